@@ -24,7 +24,7 @@ start() {
 start coordinator coordinator
 for n in 1 2 3; do
     start "node-$n" cache-node --join localhost --listen "127.0.0.1:71${n}0" --admin none --zone "rack-$n" \
-        --memory 128MiB --disk-capacity 256MiB
+        --memory 192MiB --disk-capacity 256MiB
 done
 
 mkdir "$work"/{images,models}
@@ -32,16 +32,18 @@ for n in {1..24}; do head -c 8M /dev/urandom >"$work/images/$n.tar"; done
 head -c 64M /dev/urandom >"$work/models/model.pt"
 millpond mounts add /images "file://$work/images" --option cache_profile=dataset
 millpond mounts add /models "file://$work/models" --option cache_profile=pin
-millpond load /images /models --wait
-# New files keep arriving, so that the graphs show misses too.
-(
-    for n in {25..999}; do
-        [ "$n" -gt 40 ] || head -c 8M /dev/urandom >"$work/images/$n.tar"
-        millpond fs cat '/images/*.tar' /models/model.pt >/dev/null
-    done
-) &
-sleep 115
+millpond load /models --wait
+# Each round reads one more file, so that the graphs show misses too.
+files=(/models/model.pt)
+while [ "$SECONDS" -lt 115 ]; do
+    [ "${#files[@]}" -gt 24 ] || files+=("/images/${#files[@]}.tar")
+    millpond fs cat "${files[@]}" >/dev/null
+    sleep 1
+done
+for _ in {1..9}; do again+=("${files[@]}"); done
+millpond fs cat "${again[@]}" >/dev/null &
+sleep 1
 
 chromium --headless --no-sandbox --disable-gpu --disable-background-networking --no-first-run --hide-scrollbars \
-    --user-data-dir="$work/chromium" --window-size=1200,1080 --virtual-time-budget=3000 \
+    --user-data-dir="$work/chromium" --window-size=1200,1120 --virtual-time-budget=3000 \
     --screenshot="$images/dashboard.png" http://127.0.0.1:7001/

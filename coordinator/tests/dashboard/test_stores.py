@@ -69,7 +69,7 @@ def test_a_warning_comes_and_goes_with_an_outage(
     [problem] = public.get("cluster")["problems"]
     assert "failing" in problem and NAME not in problem
     assert re.search(r"The store of /data has been failing.*\n  Last error: cannot", cluster.millpond("status"))
-    doctor = [program("millpond"), "doctor", f"--coordinator={cluster.address}", "--json"]
+    doctor = [str(program("millpond")), "doctor", f"--coordinator={cluster.address}", "--json"]
     findings = json.dumps(json.loads(subprocess.run(doctor, capture_output=True, check=False).stdout))
     assert "the store of /data has been failing" in findings
     assert 'store_trouble{mount="/data",state="failing"} 1' in cluster.api().fetch("GET", "/metrics").text

@@ -387,6 +387,31 @@ mod tests {
     }
 
     #[test]
+    fn the_window_of_the_cut_directory_is_due_once_a_quarter_is_read() {
+        let now = Instant::now();
+        let entry = |n: usize| UfsEntry {
+            name: format!("set/{:02}/{}", n / 4, n % 4),
+            metadata: millpond_ufs::Metadata::file(1, None, None),
+        };
+        let entries: Vec<_> = (0..62).map(entry).collect();
+        // The window begins at the first sample, or at the directory of all samples.
+        for start in ["set/00", "set"] {
+            let mut range = KeyRange::default();
+            range.last = Some("set/15/1".to_owned());
+            let mut window = KeyWindow::new("/m", range, &entries, now, 0);
+            window.set_successor(start, &entries);
+            let mut walk = Walk::new(now);
+            walk.add_window(window);
+            assert!(walk.has_reached_large("/m/set") && !walk.has_reached_large("/m/set/15"));
+            let due = (0..15).filter_map(|sample| {
+                walk.list(&format!("/m/set/{sample:02}"), |_| true, now)?;
+                Some((sample, walk.take_due_window()?))
+            });
+            assert_eq!(due.collect::<Vec<_>>(), [(3, "set/15".to_owned())]);
+        }
+    }
+
+    #[test]
     fn two_walks_stay_two_trees_unless_the_directory_above_them_was_listed() {
         let begun = |is_listed: bool| {
             let now = Instant::now();
