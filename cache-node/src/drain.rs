@@ -169,7 +169,7 @@ async fn drain_on_request(drain: &Drain, requested: &mut watch::Receiver<bool>) 
         if requested.wait_for(|requested| *requested).await.is_err() {
             return std::future::pending().await;
         }
-        drain.service.metadata.hand_over_trees().await;
+        // Flat listings are not handed over: writers no longer tell a draining node of their changes.
         tokio::select! {
             () = drain.run() => return,
             _ = requested.wait_for(|requested| !*requested) => {

@@ -7,8 +7,10 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use millpond_fuse::control::StatsFile;
 use millpond_fuse::control::{Config, DIRECTORY, Stats};
 use millpond_fuse::mountinfo::{self, MountEntry};
+use millpond_proto::health::StoreHealth;
 use rustix::fs::OFlags;
 
 /// Returns the part after `millpond:` in the source that the kernel lists for a mount. Returns `None` if Millpond did
@@ -118,6 +120,11 @@ impl LocalMount {
     /// Reads the counters of the mount.
     pub(crate) fn stats(&self) -> anyhow::Result<Stats> {
         self.read("stats")
+    }
+
+    /// Reads the stores with which the mount has trouble.
+    pub(crate) fn stores_in_trouble(&self) -> anyhow::Result<Vec<StoreHealth>> {
+        Ok(self.read::<StatsFile>("stats")?.stores_in_trouble)
     }
 
     /// Reads the settings and the state of the mount.

@@ -8,7 +8,8 @@ use millpond_process::UsageError;
 use millpond_ufs::all_options;
 
 /// Flags of other tools, with the option that does the same.
-const FOREIGN_FLAGS: [(&str, &str); 3] = [
+const FOREIGN_FLAGS: [(&str, &str); 4] = [
+    ("-o", "KEY=VALUE"),
     ("--endpoint-url", "endpoint=URL"),
     ("--no-sign-request", "credentials=anonymous"),
     ("--sse-kms-key-id", "kms_key_id=KEY"),
@@ -17,15 +18,18 @@ const FOREIGN_FLAGS: [(&str, &str); 3] = [
 /// Returns `error` of the parser with a better remedy, if `args` show a known mistake.
 pub(crate) fn with_remedy(error: clap::Error, args: &[OsString]) -> clap::Error {
     let words: Vec<_> = args.iter().skip(1).filter_map(|it| it.to_str()).collect();
-    let remedy = match (error.kind(), error.get(ContextKind::InvalidArg), &words[..]) {
-        (ErrorKind::DisplayHelp | ErrorKind::DisplayVersion, ..) => None,
-        (_, _, ["mount", word, ..]) if is_mounts_command(word) => Some(meant_mounts(word)),
-        (ErrorKind::UnknownArgument, Some(ContextValue::String(flag)), _) => {
-            let option = option_for(flag).filter(|_| takes_options(&words));
-            option.map(|it| format!("there is no flag {flag}: write `--option {it}`"))
-        }
-        _ => None,
+    let (ErrorKind::UnknownArgument, Some(ContextValue::String(unexpected))) =
+        (error.kind(), error.get(ContextKind::InvalidArg))
+    else {
+        return error;
     };
+    let mut after_mount = words.iter().skip_while(|word| **word != "mount");
+    let remedy = after_mount.find_map(|word| meant_mounts(word)).or_else(|| {
+        let option = option_for(unexpected).filter(|_| takes_options(&words))?;
+        Some(format!(
+            "there is no flag {unexpected}: write `--option {option}`"
+        ))
+    });
     match remedy {
         Some(remedy) => clap::Error::raw(error.kind(), format!("{remedy}\n")),
         None => error,
@@ -43,17 +47,17 @@ pub(crate) fn check_mount(
     dir_is_source: bool,
 ) -> Result<(), UsageError> {
     let first = store.or_else(|| dir.to_str()).unwrap_or_default();
-    if is_mounts_command(first) && !Path::new(first).exists() {
-        return Err(UsageError(meant_mounts(first)));
+    if let Some(remedy) = meant_mounts(first) {
+        return Err(UsageError(remedy));
     }
-    match dir_is_source && !dir.exists() {
-        true => Err(UsageError(
-            "the source comes first, and the directory second: \
-             `millpond mount s3://BUCKET /mnt/data`"
-                .to_owned(),
-        )),
-        false => Ok(()),
-    }
+    let mistake = match store {
+        _ if !dir_is_source || dir.exists() => return Ok(()),
+        Some(_) => "the source comes first, and the directory second",
+        None => "name a directory after the source",
+    };
+    Err(UsageError(format!(
+        "{mistake}: `millpond mount s3://BUCKET /mnt/data`"
+    )))
 }
 
 /// Checks the PATH of `millpond mounts add`.
@@ -71,18 +75,23 @@ pub(crate) fn check_added_path(path: &str) -> Result<(), UsageError> {
     }
 }
 
-fn is_mounts_command(word: &str) -> bool {
-    // Building the command line takes time, and real sources and directories have a slash.
-    !word.contains('/')
-        && (crate::command_line().find_subcommand("mounts"))
-            .is_some_and(|mounts| mounts.find_subcommand(word).is_some())
-}
-
-fn meant_mounts(word: &str) -> String {
-    format!(
+/// Returns the remedy if `word`, an argument of `millpond mount`, is a command of `millpond mounts`.
+fn meant_mounts(word: &str) -> Option<String> {
+    // Building the command line takes time, so real sources and directories are ruled out first.
+    if word.contains('/') || Path::new(word).exists() {
+        return None;
+    }
+    let word = match word {
+        "list" => "ls",
+        "remove" => "rm",
+        word => word,
+    };
+    let program = crate::command_line();
+    program.find_subcommand("mounts")?.find_subcommand(word)?;
+    Some(format!(
         "write `millpond mounts {word}`: `mounts` manages the stores of a cluster, and `mount` \
          shows one in a directory of this host"
-    )
+    ))
 }
 
 /// Returns the store's option, as KEY=VALUE, that the unknown `flag` probably means.

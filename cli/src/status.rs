@@ -321,17 +321,21 @@ impl ClusterReport {
         if !counts.is_empty() {
             output::line(format!("\nStores: {}.", counts.join(", ")))?;
         }
-        for store in &self.stores {
-            let (Some(trouble), Some(remedy)) = (store.describe(self.now_ms), store.state.remedy())
-            else {
-                continue;
-            };
-            output::line(format!("The {}: {remedy}.", output::printable(&trouble)))?;
-            let error = store.last_error.as_deref().unwrap_or_default();
-            output::line(format!("  Last error: {}", output::printable(error)))?;
-        }
-        Ok(())
+        print_troubles(&self.stores, self.now_ms)
     }
+}
+
+/// Prints what is wrong with each of `stores` at `now_ms`, the remedy, and the last error.
+fn print_troubles(stores: &[StoreHealth], now_ms: u64) -> anyhow::Result<()> {
+    for store in stores {
+        let (Some(trouble), Some(remedy)) = (store.describe(now_ms), store.state.remedy()) else {
+            continue;
+        };
+        output::line(format!("The {}: {remedy}.", output::printable(&trouble)))?;
+        let error = store.last_error.as_deref().unwrap_or_default();
+        output::line(format!("  Last error: {}", output::printable(error)))?;
+    }
+    Ok(())
 }
 
 /// Describes the health of a node's disks.

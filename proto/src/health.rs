@@ -38,13 +38,15 @@ impl StoreState {
     pub const fn remedy(self) -> Option<&'static str> {
         match self {
             Self::Idle | Self::Ok => None,
-            Self::Throttling => {
-                Some("lower the mount's option ufs_requests, or ask the provider for more")
-            }
+            Self::Throttling => Some(
+                "lower the mount's option concurrency or ufs_requests, or ask the provider for more",
+            ),
             Self::Refusing => {
                 Some("check the mount's credentials and their rights, and the store's free space")
             }
-            Self::Failing => Some("check that the store is up, and that these hosts reach it"),
+            Self::Failing => {
+                Some("check that the store is up and has its bucket, and that these hosts reach it")
+            }
         }
     }
 }
@@ -172,7 +174,7 @@ impl StoreHealth {
             1 => places.push("1 client".to_owned()),
             many => places.push(format!("{many} clients")),
         }
-        let last = places.pop().unwrap_or_default();
+        let last = places.pop().unwrap_or_else(|| "cache jobs".to_owned());
         match places.is_empty() {
             true => last,
             false => format!("{} and {last}", places.join(", ")),

@@ -29,7 +29,7 @@ struct ErrorDetail {
     tried: Option<Duration>,
     /// True if the call waited for a limit of this process, and was never sent.
     is_unsent: bool,
-    /// True if no call to this store can succeed, although the kind does not say so.
+    /// True if no call to this store can succeed, whatever its path.
     concerns_whole_store: bool,
     hint: Option<String>,
     source: Option<CauseLink>,
@@ -189,7 +189,8 @@ impl UfsError {
         self.edit(|detail| detail.concerns_whole_store = true)
     }
 
-    /// Reports whether the store cannot be used at all: it does not open, or its bucket is gone.
+    /// Reports whether the store cannot be used at all: it does not open, its bucket is gone, or it
+    /// knows no such credentials.
     pub(crate) fn concerns_whole_store(&self) -> bool {
         self.0.concerns_whole_store || self.0.op == UfsOp::Open
     }

@@ -70,8 +70,8 @@ pub(super) fn check(cluster: &ClusterFacts, now: SystemTime) -> Vec<DoctorFindin
     findings
 }
 
-/// Judges the stores as nodes and clients see them. `now_ms` is the coordinator's time.
-fn stores(stores: &[StoreHealth], now_ms: u64) -> Vec<DoctorFinding> {
+/// Judges the stores as nodes and clients see them. `now_ms` is the time by their reporter's clock.
+pub(super) fn stores(stores: &[StoreHealth], now_ms: u64) -> Vec<DoctorFinding> {
     let check = Check("store health");
     let troubles = stores.iter().filter_map(|store| {
         let severity = match store.state {

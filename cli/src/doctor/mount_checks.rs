@@ -18,8 +18,17 @@ const FULL_DISK: u64 = 16 << 20;
 pub(super) fn check(mount: &MountFacts, now: SystemTime) -> Vec<DoctorFinding> {
     let dir = mount.dir.display().to_string();
     let finding = match &mount.answer {
-        MountAnswer::Alive(config, stats) => {
+        MountAnswer::Alive(config, stats, troubles) => {
             let mut findings = live_mount(&dir, config);
+            // The coordinators report those of a cluster's mounts.
+            if config.cluster.is_none() {
+                let now_ms = millpond_proto::clock::unix_ms(now);
+                let mut troubles = troubles.clone();
+                troubles
+                    .iter_mut()
+                    .for_each(|it| it.mount = dir.to_string());
+                findings.extend(super::cluster_checks::stores(&troubles, now_ms));
+            }
             findings.extend(local_files(&dir, config, stats, mount.files.as_ref(), now));
             return findings;
         }
@@ -219,7 +228,7 @@ mod tests {
         };
         let mount = MountFacts {
             dir: "/m".into(),
-            answer: MountAnswer::Alive(Box::new(config), Box::default()),
+            answer: MountAnswer::Alive(Box::new(config), Box::default(), Vec::new()),
             files: None,
         };
         let expected = [("mount", Severity::Warning), ("disks", Severity::Failure)];

@@ -16,6 +16,7 @@ use millpond_net::tls::TlsIdentity;
 use millpond_process::UsageError;
 use millpond_process::run::chain;
 use millpond_proto::error::error_chain;
+use millpond_proto::health::StoreHealth;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
@@ -46,7 +47,7 @@ pub(crate) struct MountFacts {
 /// The answer of a mount to a read of its control files.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum MountAnswer {
-    Alive(Box<Config>, Box<Stats>),
+    Alive(Box<Config>, Box<Stats>, Vec<StoreHealth>),
     /// Its process has ended.
     Dead,
     /// It did not answer in time.
@@ -84,7 +85,7 @@ impl MountFacts {
     /// Returns the settings of a mount that answered.
     pub(crate) fn config(&self) -> Option<&Config> {
         match &self.answer {
-            MountAnswer::Alive(config, _) => Some(config),
+            MountAnswer::Alive(config, ..) => Some(config),
             _ => None,
         }
     }
@@ -182,7 +183,7 @@ pub(crate) fn run_child(args: ExamineMountArgs) -> anyhow::Result<()> {
         }
     });
     output::line(serde_json::to_string(&answer)?)?;
-    if let MountAnswer::Alive(config, _) = answer {
+    if let MountAnswer::Alive(config, ..) = answer {
         let state_dir = config.cluster.as_ref().and(config.state_dir.as_deref());
         let files = MountFiles {
             cache: config.cache_dir.as_deref().map(disk_space),
@@ -200,7 +201,12 @@ fn ask(mount: &LocalMount) -> anyhow::Result<MountAnswer> {
     rustix::fs::statvfs(mount.dir().join(millpond_fuse::control::DIRECTORY))
         .map_err(io::Error::from)?;
     let (config, stats) = (mount.config()?, mount.stats()?);
-    Ok(MountAnswer::Alive(Box::new(config), Box::new(stats)))
+    let troubles = mount.stores_in_trouble()?;
+    Ok(MountAnswer::Alive(
+        Box::new(config),
+        Box::new(stats),
+        troubles,
+    ))
 }
 
 /// Examines the file system of `dir`.

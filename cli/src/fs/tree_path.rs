@@ -408,10 +408,20 @@ pub(super) async fn create_dir(fs: &FileSystem, path: &str) -> Result<(), Client
 
 /// Creates the directory `path` and all missing directories above it.
 pub(super) async fn create_all_dirs(fs: &FileSystem, path: &str) -> Result<(), ClientError> {
-    for (at, _) in path.match_indices('/').skip(1) {
-        create_dir(fs, &path[..at]).await?;
+    // From below, because the credentials may not allow a look at the directories near the root.
+    let mut missing = vec![path];
+    for (at, _) in path.rmatch_indices('/').filter(|(at, _)| *at > 0) {
+        match fs.stat(&path[..at]).await {
+            Ok(attr) if attr.is_dir() => break,
+            Err(error) if error.kind().is_transient() => return Err(error),
+            // Its creation reports a file that is in the way.
+            _ => missing.push(&path[..at]),
+        }
     }
-    create_dir(fs, path).await
+    for dir in missing.into_iter().rev() {
+        create_dir(fs, dir).await?;
+    }
+    Ok(())
 }
 
 /// Number of files in a directory that are removed at once.

@@ -1,11 +1,13 @@
 //! The output of `millpond status DIR`: the settings and the state of one mount on this host.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use millpond_client::StoreOutage;
 use millpond_client::Unsent;
 use millpond_fuse::control::{Config, ConfigNode};
+use millpond_proto::clock::unix_ms;
+use millpond_proto::health::StoreHealth;
 use millpond_proto::reachability::{UNREACHABLE_REMEDY, UnreachableNode};
 use serde::Serialize;
 
@@ -22,6 +24,7 @@ struct MountReport<'a> {
     memory_use: MountMemory,
     unreachable_nodes: &'a [UnreachableNode],
     store_outages: &'a [StoreOutage],
+    stores_in_trouble: &'a [StoreHealth],
 }
 
 /// Prints the state of the mount that contains `path`.
@@ -30,12 +33,14 @@ pub(super) fn show(path: &Path, output: PrintArgs) -> anyhow::Result<()> {
     let (config, stats) = (mount.config()?, mount.stats()?);
     let (memory_use, store_outages) = (MountMemory::of(&stats), &stats.client.store_outages);
     let unreachable_nodes = &stats.client.unreachable_nodes;
+    let stores_in_trouble = &mount.stores_in_trouble()?;
     if output.is_json() {
         return output::json(&MountReport {
             config: &config,
             memory_use,
             unreachable_nodes,
             store_outages,
+            stores_in_trouble,
         });
     }
     let outages = store_outages
@@ -57,7 +62,7 @@ pub(super) fn show(path: &Path, output: PrintArgs) -> anyhow::Result<()> {
             }
         }
     }
-    Ok(())
+    super::print_troubles(stores_in_trouble, unix_ms(SystemTime::now()))
 }
 
 /// Returns the output lines as names and values.

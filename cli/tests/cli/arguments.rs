@@ -37,7 +37,12 @@ fn common_mistakes_get_their_remedy() {
         ("mounts add s3://b /data", "mounts add /data s3://BUCKET"),
         ("mount add /data s3://b", "`millpond mounts add`"),
         ("mount add s3://b", "`millpond mounts add`"),
-        ("mount ls", "`millpond mounts ls`"),
+        ("mount list", "`millpond mounts ls`"),
+        (
+            "mount --coordinator c:1 add /d s3://b",
+            "`millpond mounts add`",
+        ),
+        ("mount s3://b", "name a directory after the source"),
     ] {
         fails(&line.split(' ').collect::<Vec<_>>(), 2, &[remedy]);
     }

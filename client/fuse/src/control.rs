@@ -52,7 +52,7 @@ pub use entry::{ACCESS_DIRECTORY, DIRECTORY};
 pub(crate) use pipes::{ControlPipes, serve};
 pub use refresh::RefreshStats;
 use snapshots::Snapshots;
-pub use stats::Stats;
+pub use stats::{Stats, StatsFile};
 
 pub use crate::access_log::{AccessBatch, AccessRecord};
 pub use crate::metrics::OperationStats;
@@ -279,7 +279,7 @@ fn entries_with_dots(mount: &MountState, ino: INodeNo) -> Vec<(Arc<str>, Control
 fn render(mount: &MountState, entry: &ControlEntry) -> Result<Bytes, Errno> {
     let control = &mount.control;
     let text = match entry {
-        ControlEntry::Stats => json(&Stats::collect(mount, control.started.elapsed()))?,
+        ControlEntry::Stats => json(&StatsFile::collect(mount, control.started.elapsed()))?,
         ControlEntry::Config => json(&Config::collect(mount))?,
         ControlEntry::Metrics => {
             let mut text = String::new();

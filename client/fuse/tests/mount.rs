@@ -27,6 +27,7 @@ mod mount {
     mod page_cache;
     mod passthrough;
     mod posix;
+    mod presumed_directories;
     mod privileges;
     mod read_only;
     mod readers;

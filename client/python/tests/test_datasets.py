@@ -9,6 +9,7 @@ import tarfile
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import millpond
 import pytest
@@ -279,16 +280,19 @@ def test_a_shard_that_is_cut_off_is_named(url: str, name: str, length: int) -> N
     assert failure.value.filename == f"{url}/{name}"
 
 
-def test_small_row_groups_of_a_large_file_are_read_without_their_neighbours(url: str) -> None:
+def test_small_row_groups_are_read_once_and_through_one_open_file(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     import pyarrow.parquet
 
     with millpond.open(f"{url}/0.parquet", "wb") as file:
         pyarrow.parquet.write_table(pyarrow.table({"number": range(50_000)}), file, row_group_size=500)
     dataset = ParquetDataset(url, number_of)
+    opens = mock.Mock(wraps=dataset._files.open)
+    monkeypatch.setattr(dataset._files, "open", opens)
     before = sum(dataclasses.astuple(millpond.stats()))
     assert next(iter(DataLoader(dataset, batch_size=50_000))).tolist() == list(range(50_000))
     read = sum(dataclasses.astuple(millpond.stats())) - before
     assert read <= 2 * len(millpond.read(f"{url}/0.parquet"))
+    assert opens.call_count == 1
 
 
 def test_parquet_errors_name_the_file(url: str) -> None:

@@ -57,6 +57,12 @@ impl FileSystem {
         Box::pin(self.services.changing.look_up_on_path(path))
     }
 
+    /// Reports whether [`look_up_on_path`](Self::look_up_on_path) has only presumed the directory
+    /// `path`. A caller that wants the directory itself must then [look it up](Self::look_up).
+    pub fn is_presumed(&self, path: &str) -> bool {
+        self.services.metadata.is_presumed(path)
+    }
+
     /// Does the same as [`look_up`](Self::look_up) from memory alone; `None` if the store would have to be asked.
     /// Never waits, allocates nothing, and may be called on any thread.
     pub fn look_up_cached(&self, path: &str) -> Option<LookupAnswer> {

@@ -6,6 +6,10 @@ use futures::future::BoxFuture;
 use millpond_net::block_client::TransportChoice;
 use millpond_proto::reachability::UnreachableNode;
 use millpond_proto::{NodeId, NodeStats};
+use std::time::SystemTime;
+
+use millpond_proto::clock::unix_ms;
+use millpond_proto::health::StoreHealth;
 use serde::{Deserialize, Serialize};
 
 use super::FileSystem;
@@ -84,6 +88,22 @@ pub struct MemoryUse {
 }
 
 impl FileSystem {
+    /// Returns the stores with which this client has trouble now.
+    pub fn stores_in_trouble(&self) -> Vec<StoreHealth> {
+        let (view, now) = (self.view(), SystemTime::now());
+        let complaints = self.services.cluster.accounts.stores.complaints();
+        let troubles = complaints.into_iter().filter_map(|complaint| {
+            let mut health = StoreHealth::default();
+            health.mount = view.mounts.by_id(complaint.mount)?.path.to_string();
+            health.state = complaint.state;
+            health.since_ms = Some(unix_ms(now - complaint.duration));
+            health.clients = 1;
+            health.last_error = Some(complaint.last_error);
+            Some(health)
+        });
+        troubles.collect()
+    }
+
     /// Returns what this client has counted so far.
     pub fn stats(&self) -> ClientStats {
         let (cluster, data) = (&self.services.cluster, &self.services.data);

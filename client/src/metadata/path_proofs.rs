@@ -54,6 +54,11 @@ impl MetadataService {
         Ok(answer)
     }
 
+    /// Reports whether [`find_on_path`](Self::find_on_path) has presumed `path`, and nothing has confirmed it.
+    pub(crate) fn is_presumed(&self, path: &str) -> bool {
+        self.proofs.lock().is_presumed(path)
+    }
+
     /// Answers that `path` is still a directory, if a file below it is likely to prove that soon.
     async fn presume_directory(
         self: &Arc<Self>,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use millpond_proto::health::{StoreComplaint, StoreHealth, StoreState};
-use millpond_proto::usage::Reporter;
+use millpond_proto::usage::{JOBS, Reporter};
 use millpond_proto::{MountId, MountTable};
 
 /// Time without a request after which a store is idle.
@@ -99,7 +99,8 @@ fn summarize(mut complaints: Vec<HeardComplaint<'_>>, now_ms: u64) -> StoreHealt
     for heard in complaints {
         match heard.from {
             Reporter::Node(node) => health.nodes.push(*node),
-            Reporter::Client(_) => health.clients += 1,
+            // The client that lists files for jobs is part of a node.
+            Reporter::Client(name) => health.clients += u64::from(name != JOBS),
         }
     }
     health.nodes.sort_unstable();

@@ -69,6 +69,7 @@ def test_a_warning_comes_and_goes_with_an_outage(
     [problem] = public.get("cluster")["problems"]
     assert "failing" in problem and NAME not in problem
     assert re.search(r"The store of /data has been failing.*\n  Last error: cannot", cluster.millpond("status"))
+    assert "has been failing" in cluster.millpond("status", point)
     doctor = [str(program("millpond")), "doctor", f"--coordinator={cluster.address}", "--json"]
     findings = json.dumps(json.loads(subprocess.run(doctor, capture_output=True, check=False).stdout))
     assert "the store of /data has been failing" in findings

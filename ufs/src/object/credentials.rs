@@ -19,7 +19,7 @@ use time::format_description::well_known::Rfc3339;
 
 pub(crate) use mount_credentials::MountCredentials;
 pub(crate) use program::run_program;
-pub(crate) use resend::{ResendRejected, StoreTime};
+pub(crate) use resend::{CREDENTIAL_CODES, ResendRejected, StoreTime};
 pub(crate) use token_client::TokenClient;
 
 use crate::error::{UfsError, UfsOp};

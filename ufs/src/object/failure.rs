@@ -6,7 +6,7 @@ use object_store::client::HttpErrorKind;
 use crate::error::{NO_CREDENTIALS, UfsError, UfsOp, chain};
 use crate::object::azure;
 use crate::object::call_log::{AttemptEnd, CallLog, CallState, is_throttling_code};
-use crate::object::credentials::CredentialError;
+use crate::object::credentials::{CREDENTIAL_CODES, CredentialError};
 use crate::object::notices::Notices;
 use crate::object::permanent_refusal::find_permanent;
 use crate::redact::Redactor;
@@ -147,7 +147,11 @@ impl Failures {
             (412, _) => error(Stale, "the object was replaced"),
             (416, _) => error(Invalid, "the bytes asked for are beyond the object's end"),
             (401 | 403, _) | (400, "ExpiredToken" | "InvalidToken") => {
-                error(Denied, &answer).with_hint(self.denied_hint(code))
+                let denied = error(Denied, &answer).with_hint(self.denied_hint(code));
+                match status == 401 || CREDENTIAL_CODES.contains(&code) {
+                    true => denied.of_whole_store(),
+                    false => denied,
+                }
             }
             (301 | 302 | 307 | 308, _) => {
                 let meaning = "the bucket is at another endpoint or in another region";

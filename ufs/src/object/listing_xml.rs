@@ -31,8 +31,15 @@ pub(crate) struct ListedNames {
 }
 
 /// Returns the token of the page after one that has `token` and this `IsTruncated`. It is empty if
-/// there is such a page, but the store has not said how to ask for it.
-pub(super) fn next_token(token: Option<String>, is_truncated: Option<bool>) -> Option<String> {
+/// there is such a page, but the store has not said how to ask for it, or only repeats the token `sent`.
+pub(super) fn next_token(
+    token: Option<String>,
+    is_truncated: Option<bool>,
+    sent: Option<&str>,
+) -> Option<String> {
+    if is_truncated != Some(false) && token.is_some() && token.as_deref() == sent {
+        return Some(String::new());
+    }
     match is_truncated {
         Some(true) => Some(token.unwrap_or_default()),
         Some(false) => None,

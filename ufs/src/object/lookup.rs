@@ -30,7 +30,9 @@ impl ObjectTree {
                 }
                 // Some stores accept only prefixes that end in a slash.
                 Err(error) if error.kind() == ErrorKind::Invalid => {}
-                Err(error) if error.kind() == ErrorKind::Denied => {
+                Err(error)
+                    if error.kind() == ErrorKind::Denied && !error.concerns_whole_store() =>
+                {
                     return self.look_up_refused(key, below).await.ok_or(error);
                 }
                 Err(error) => return Err(error),

@@ -99,6 +99,7 @@ impl StoreBackend {
         if options.page_token.as_deref() == Some("") {
             return Err(no_token(self.bucket.uri_of(prefix)));
         }
+        let sent = options.page_token.clone();
         options.extensions.insert(Arc::clone(log));
         let BucketReader {
             store, failures, ..
@@ -106,7 +107,7 @@ impl StoreBackend {
         let page = store.list_paginated(Some(prefix).filter(|prefix| !prefix.is_empty()), options);
         let failed = |error| failures.explain(UfsOp::List, self.bucket.uri_of(prefix), log, &error);
         let mut page = page.await.map_err(failed)?;
-        page.page_token = next_token(page.page_token, log.is_truncated());
+        page.page_token = next_token(page.page_token, log.is_truncated(), sent.as_deref());
         Ok(page)
     }
 }

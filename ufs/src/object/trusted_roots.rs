@@ -2,6 +2,7 @@
 
 mod self_signed;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
@@ -10,6 +11,7 @@ use object_store::{ClientConfigKey, ClientOptions};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
+use self::self_signed::is_refused_server;
 use crate::environment::Environment;
 use crate::error::UfsError;
 use crate::options::{OptionSet, invalid};
@@ -37,23 +39,27 @@ impl TrustedRoots {
     /// # Errors
     /// Fails when the file cannot be read or holds no certificate.
     // `SSL_CERT_DIR`, alone or beside that file, is left to the TLS library, which reads both from
-    // the variables of the process.
+    // the variables of the process. But it refuses self-signed certificates of servers.
     pub(crate) fn from_options(
         options: &OptionSet<'_>,
         environment: &Environment,
         named: Option<(&str, &str)>,
     ) -> Result<Self, UfsError> {
-        let by_variable = || {
-            let file = environment.get("SSL_CERT_FILE")?;
-            environment
-                .get("SSL_CERT_DIR")
-                .is_none()
-                .then_some(("SSL_CERT_FILE", file))
-        };
+        let by_variable = || Some(("SSL_CERT_FILE", environment.get("SSL_CERT_FILE")?));
         let Some((setting, path)) = named.or_else(by_variable) else {
             return Ok(Self::default());
         };
-        let given = GivenRoots::read(path)
+        let mut pem = millpond_proto::text::read(Path::new(path))
+            .map_err(|error| format!("cannot be read: {error}"));
+        if let Some(dirs) = environment.get("SSL_CERT_DIR").filter(|_| named.is_none()) {
+            let is_refused = |pem: &str| certificates_in(pem).iter().any(is_refused_server);
+            match &mut pem {
+                Ok(pem) if is_refused(pem) => append_directories(pem, dirs),
+                _ => return Ok(Self::default()),
+            }
+        }
+        let given = pem
+            .and_then(|pem| GivenRoots::parse(path, &pem))
             .map_err(|why| invalid(options.uri(), format_args!("{setting}: {path} {why}")))?;
         Ok(Self { given: Some(given) })
     }
@@ -123,10 +129,8 @@ impl TrustedRoots {
 }
 
 impl GivenRoots {
-    /// Reads a file of PEM certificates.
-    fn read(path: &str) -> Result<Self, String> {
-        let pem = millpond_proto::text::read(Path::new(path))
-            .map_err(|error| format!("cannot be read: {error}"))?;
+    /// Parses `pem`, the text of the file at `path`.
+    fn parse(path: &str, pem: &str) -> Result<Self, String> {
         let broken = |why: &dyn fmt::Display| format!("is no file of PEM certificates: {why}");
         let plain = reqwest::Certificate::from_pem_bundle(pem.as_bytes())
             .map_err(|error| broken(&error))?;
@@ -135,15 +139,32 @@ impl GivenRoots {
         if plain.is_empty() {
             return Err(broken(&"it holds none"));
         }
-        let all: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
-            .flatten()
-            .collect();
         Ok(Self {
-            self_signed: self_signed::tls_config(&all),
+            self_signed: self_signed::tls_config(&certificates_in(pem)),
             path: path.to_owned(),
             plain,
             of_store,
         })
+    }
+}
+
+fn certificates_in(pem: &str) -> Vec<CertificateDer<'static>> {
+    let all = CertificateDer::pem_slice_iter(pem.as_bytes());
+    all.flatten().collect()
+}
+
+/// Appends the files with certificates in `dirs`, which is a list as in `PATH`.
+fn append_directories(pem: &mut String, dirs: &str) {
+    let entries = std::env::split_paths(dirs).flat_map(std::fs::read_dir);
+    let texts = entries
+        .flatten()
+        .flatten()
+        .flat_map(|entry| std::fs::read_to_string(entry.path()));
+    // Such a directory has each certificate under two names.
+    let texts: BTreeSet<_> = texts.filter(|it| !certificates_in(it).is_empty()).collect();
+    for text in texts {
+        pem.push('\n');
+        pem.push_str(&text);
     }
 }
 
@@ -162,7 +183,7 @@ mod tests {
     use std::sync::Arc;
 
     use object_store::client::{HttpRequest, HttpRequestBody};
-    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
@@ -197,6 +218,12 @@ mod tests {
         let mut expired = of("localhost", authority);
         expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
         check_trust(expired, false).await;
+        for name in ["localhost", "other"] {
+            let mut plain = of(name, authority);
+            plain.subject_alt_names.clear();
+            plain.distinguished_name.push(DnType::CommonName, name);
+            check_trust(plain, name == "localhost").await;
+        }
     }
 
     /// Serves with a self-signed certificate, and checks that it counts only if it is named and `is_valid`.
@@ -232,7 +259,16 @@ mod tests {
         let path = file.path().to_str().expect("UTF-8");
         let url = format!("https://localhost:{port}/");
         let given = trust(&[("SSL_CERT_FILE", path)]).expect("certificates");
-        for (trust, is_trusted) in [(given, is_valid), (TrustedRoots::default(), false)] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = ("SSL_CERT_DIR", dir.path().to_str().expect("UTF-8"));
+        let beside_dir = trust(&[("SSL_CERT_FILE", path), dir]).expect("certificates");
+        // The TLS library reads other certificates from the variables of the process.
+        let is_kept = is_valid && is_refused_server(cert.der());
+        for (trust, is_trusted) in [
+            (given, is_valid),
+            (beside_dir, is_kept),
+            (TrustedRoots::default(), false),
+        ] {
             let answer = TokenClient::new(trust.clone())
                 .text(http::Request::get(&url), "")
                 .await;

@@ -122,7 +122,9 @@ impl Episode {
 fn state_shown_by(error: &UfsError) -> StoreState {
     match (error.refusal(), error.kind()) {
         _ if error.is_unsent() => StoreState::Idle,
-        _ if error.concerns_whole_store() => StoreState::Failing,
+        (_, kind) if error.concerns_whole_store() && kind != ErrorKind::Denied => {
+            StoreState::Failing
+        }
         (Some(Refusal::NoSpace | Refusal::Quota), _) => StoreState::Refusing,
         // Many of these never reach the store, such as writes to a read-only mount.
         (Some(_), _) | (_, ErrorKind::Unsupported | ErrorKind::Invalid) => StoreState::Idle,

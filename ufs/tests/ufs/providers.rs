@@ -229,6 +229,31 @@ async fn a_policy_for_one_prefix_lets_paths_into_it_and_refuses_others() {
 }
 
 #[tokio::test]
+async fn a_listing_shows_that_a_name_is_free_where_its_head_is_refused() {
+    let store = Store::start(|request| match (request.prefix(), &*request.method) {
+        (Some("taken"), _) => page(&["taken"], ""),
+        (None, "HEAD") if request.path != "/b/f" => answer(403, &[], ""),
+        (None, "PUT") => answer(
+            200,
+            &[],
+            "<CopyObjectResult><ETag>\"1\"</ETag></CopyObjectResult>",
+        ),
+        _ => usual(request, &[]),
+    })
+    .await;
+    let ufs = store.mount("b", &[]).await;
+    let renamed = ufs.rename("f", "taken", RenameMode::NoReplace).await;
+    assert!(renamed.is_err() && store.take_seen().iter().all(|it| it.method != "PUT"));
+    let _ = ufs.rename("f", "free", RenameMode::NoReplace).await;
+    let seen = store.take_seen();
+    assert!(
+        seen.iter()
+            .any(|it| it.method == "PUT" && it.path == "/b/free"),
+        "{seen:?}"
+    );
+}
+
+#[tokio::test]
 async fn conditions_are_turned_off_by_their_code_alone() {
     for (code, is_written) in [("NotImplemented", true), ("InvalidArgument", false)] {
         let store = Store::start(move |request| match request.header("if-none-match") {
@@ -276,9 +301,9 @@ async fn a_listing_ends_at_an_empty_token_and_fails_without_a_needed_one() {
     let ending = async |end: &'static str| {
         let store = Store::start(move |_| page(&["f"], end)).await;
         let ufs = store.mount("b", &[]).await;
-        let names = names(&*ufs, "").await;
-        assert_eq!(ufs.stat("f").await.is_ok(), names.is_ok());
-        names
+        let names = names(&*ufs, "").await?;
+        assert_eq!(ufs.stat("f").await.unwrap().size, 1);
+        Ok::<_, UfsError>(names)
     };
     for end in [
         "<NextContinuationToken></NextContinuationToken>",
@@ -286,8 +311,13 @@ async fn a_listing_ends_at_an_empty_token_and_fails_without_a_needed_one() {
     ] {
         assert_eq!(ending(end).await.unwrap(), ["f"]);
     }
-    let error = ending("<IsTruncated>true</IsTruncated>").await.unwrap_err();
-    assert!(error.to_string().contains("no token"), "{error}");
+    for end in [
+        "<IsTruncated>true</IsTruncated>",
+        "<IsTruncated>true</IsTruncated><NextContinuationToken>same</NextContinuationToken>",
+    ] {
+        let error = ending(end).await.unwrap_err();
+        assert!(error.to_string().contains("no token"), "{error}");
+    }
 }
 
 #[tokio::test]

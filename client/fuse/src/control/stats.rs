@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use millpond_client::ClientStats;
+use millpond_proto::health::StoreHealth;
 use serde::{Deserialize, Serialize};
 
 use super::refresh::RefreshStats;
@@ -45,6 +46,28 @@ pub struct Stats {
     pub refreshed: RefreshStats,
     /// Statistics of each kind of request.
     pub operations: BTreeMap<String, OperationStats>,
+}
+
+/// All that `.millpond/stats` has.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StatsFile {
+    /// The counters.
+    #[serde(flatten)]
+    pub stats: Stats,
+    /// The stores with which the mount itself has trouble.
+    #[serde(default)]
+    pub stores_in_trouble: Vec<StoreHealth>,
+}
+
+impl StatsFile {
+    /// Returns the present content.
+    pub(super) fn collect(mount: &MountState, uptime: Duration) -> Self {
+        Self {
+            stats: Stats::collect(mount, uptime),
+            stores_in_trouble: mount.fs.stores_in_trouble(),
+        }
+    }
 }
 
 impl Stats {

@@ -32,6 +32,11 @@ fn a_link_publishes_a_new_file_once_and_no_other_file() {
         assert_eq!(fs::read(rig.path("1")).unwrap(), b"first");
     }
 
+    // Lance renames the file of a tag before it links it.
+    fs::write(first.path("2#1"), "tag").unwrap();
+    fs::rename(first.path("2#1"), first.path("2.a")).unwrap();
+    fs::hard_link(first.path("2.a"), first.path("2")).unwrap();
+
     s3.put("data", "old", "x");
     let of_old = fs::hard_link(first.path("old"), first.path("new"));
     assert_eq!(errno(of_old), libc::EPERM);

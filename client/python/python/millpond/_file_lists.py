@@ -47,7 +47,7 @@ class FileList(abc.ABC):
 
     @abc.abstractmethod
     def open(self, index: int, span: int = TO_THE_END) -> BinaryIO:
-        """Opens a file, of which the caller reads a range of `span` bytes. It then reads no further ahead."""
+        """Opens a file, of which the caller reads ranges of about `span` bytes. Its buffer is no larger."""
 
     @abc.abstractmethod
     def begin_read(self, parts: Sequence[Part]) -> Callable[[], list[bytes]]:

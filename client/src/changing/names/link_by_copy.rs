@@ -59,6 +59,18 @@ impl ChangeService {
         }
     }
 
+    /// Lets a file that this client has just written count as new under the name `to`, to which it
+    /// was renamed. Lance renames a file before it links it.
+    pub(super) async fn move_written(&self, from: &str, to: &str) {
+        let written = self.written.files.lock().remove(from);
+        // The copy that a rename makes may have another version.
+        if let Some((_, at)) = written
+            && let Ok(moved) = self.metadata.look_up(to).await
+        {
+            self.written.files.lock().insert(to.to_owned(), (moved, at));
+        }
+    }
+
     /// Stores a copy of `source` at `target`, where there must be nothing, and returns its attributes.
     pub(super) async fn link_by_copy(
         self: &Arc<Self>,
@@ -85,7 +97,14 @@ impl ChangeService {
             written.is_some_and(|(it, at)| it.version == attr.version && at.age() < MAX_AGE);
         let version = attr.version.as_ref();
         let version = version.filter(|_| is_new && attr.size <= MAX_COPIED_LEN);
-        let version = version.ok_or_else(refused)?;
+        let Some(version) = version else {
+            tracing::info!(
+                path = source.path,
+                "refused a hard link in spite of {COPY_ON_LINK_OPTION}: only files of at most 32 MiB \
+                 that this mount has written within a minute are copied"
+            );
+            return Err(refused());
+        };
         let ufs = &source.ufs;
         // Without a condition that the store checks, two publishers could both succeed.
         ufs.find_conditions().await?;

@@ -68,6 +68,7 @@ impl ChangeService {
             false => self.rename_by_copy(&source, &target, mode).await,
         }?;
         self.move_drafts(from, to, mode, held).await;
+        Box::pin(self.move_written(from, to)).await;
         Ok(())
     }
 

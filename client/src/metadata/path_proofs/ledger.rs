@@ -117,6 +117,11 @@ impl ProofLedger {
         })
     }
 
+    /// Reports whether `dir` was presumed, and neither a file nor the store has confirmed it since.
+    pub(super) fn is_presumed(&self, dir: &str) -> bool {
+        self.presumed.contains_key(dir)
+    }
+
     /// Reports whether `dir` has been presumed for too long without a proof.
     pub(super) fn is_overdue(&self, dir: &str, now: Instant) -> bool {
         let since = self.presumed.get(dir);

@@ -151,11 +151,16 @@ impl<I: Identity> RejectionHandler for MountCredentials<I> {
         }
         // Many mounts have some objects that they may not read. One entry is enough for all.
         if state.logged.is_none() || is_invalid && state.logged.as_ref() != Some(&why) {
-            let (code, text) = match &why {
-                Rejection::Credentials(code) => (code, "the store refuses the credentials"),
-                Rejection::Access(code) => (code, "the credentials do not allow a request"),
-            };
-            tracing::warn!(ufs = cache.uri, code, from = state.source.name, "{text}");
+            let (ufs, from) = (&cache.uri, &state.source.name);
+            match &why {
+                Rejection::Credentials(code) => {
+                    tracing::warn!(ufs, code, from, "the store refuses the credentials");
+                }
+                // Look-ups meet such refusals under a policy for one prefix, and still succeed.
+                Rejection::Access(code) => {
+                    tracing::info!(ufs, code, from, "the credentials do not allow a request");
+                }
+            }
             cache.is_rejected.store(is_invalid, Ordering::Relaxed);
             state.logged = Some(why);
         }

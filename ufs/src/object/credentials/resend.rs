@@ -176,7 +176,7 @@ fn classify_rejection(method: &Method, status: u16, code: Option<String>) -> Opt
 }
 
 /// Error codes for expired or wrong credentials: of S3, then of Azure.
-const CREDENTIAL_CODES: [&str; 9] = [
+pub(crate) const CREDENTIAL_CODES: [&str; 9] = [
     "ExpiredToken",
     "InvalidAccessKeyId",
     "InvalidToken",

@@ -61,7 +61,8 @@ impl S3Writer {
             .header("server")
             .is_some_and(|name| name.starts_with("SeaweedFS"));
         let is_truncated = xml::text(page, "IsTruncated").map(|text| text == "true");
-        let next = next_token(xml::text(page, "NextContinuationToken"), is_truncated);
+        let token = xml::text(page, "NextContinuationToken");
+        let next = next_token(token, is_truncated, query.token.as_deref());
         if next.as_deref() == Some("") {
             return Err(no_token(self.client.uri_of(below)));
         }

@@ -178,7 +178,11 @@ impl S3Writer {
         if *condition == Condition::Any {
             return Ok(());
         }
-        let there = self.head(op, key).await?;
+        let there = match self.head(op, key).await {
+            // Under a policy for one prefix, Ceph refuses the HEAD of a key that does not exist.
+            Err(error) if error.kind() == ErrorKind::Denied && self.is_unlisted(key).await => None,
+            there => there?,
+        };
         match (condition, there) {
             (Condition::Any, _) | (Condition::Absent, None) => Ok(()),
             (Condition::Absent, Some(_)) => Err(self.exists_error(op, key)),
@@ -189,6 +193,22 @@ impl S3Writer {
             }
             (Condition::Version(_), _) => Err(self.replaced_error(op, key)),
         }
+    }
+
+    /// Reports whether a listing shows that there is no object at `key`.
+    async fn is_unlisted(&self, key: &str) -> bool {
+        let (dir, name) = key.split_at(key.rfind('/').map_or(0, |at| at + 1));
+        let query = KeyQuery {
+            prefix: name.to_owned(),
+            is_shallow: true,
+            limit: 1,
+            ..KeyQuery::default()
+        };
+        let listed = self.list_objects(dir, &query).await;
+        listed.is_ok_and(|batch| {
+            let is_settled = batch.next.is_none() || !(batch.is_unordered || batch.keys.is_empty());
+            is_settled && batch.keys.iter().all(|(listed, _)| listed != name)
+        })
     }
 
     /// Returns the generation that Google gives to `version`, or an error if the object has another

@@ -1,5 +1,6 @@
 //! Accepts a server whose own certificate the user has named, although it is marked as that of an
-//! authority. `openssl req -x509` makes such certificates, and rustls refuses them for servers.
+//! authority, or has its host only as the common name. `openssl req -x509` makes such certificates,
+//! and rustls refuses them for servers.
 
 use std::sync::Arc;
 
@@ -13,9 +14,9 @@ use rustls::{
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 /// Returns the settings that trust `certificates`; `None` if the usual ones do that, because none
-/// of them is both an authority's and a server's.
+/// of them is a server's that rustls would refuse.
 pub(super) fn tls_config(certificates: &[CertificateDer<'static>]) -> Option<ClientConfig> {
-    let servers = certificates.iter().filter(|it| is_authority_and_server(it));
+    let servers = certificates.iter().filter(|it| is_refused_server(it));
     let servers: Vec<_> = servers.cloned().collect();
     servers.first()?;
     let mut roots = RootCertStore::empty();
@@ -34,7 +35,7 @@ pub(super) fn tls_config(certificates: &[CertificateDer<'static>]) -> Option<Cli
     Some(builder.with_no_client_auth())
 }
 
-fn is_authority_and_server(certificate: &CertificateDer<'_>) -> bool {
+pub(super) fn is_refused_server(certificate: &CertificateDer<'_>) -> bool {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
         return false;
     };
@@ -42,7 +43,22 @@ fn is_authority_and_server(certificate: &CertificateDer<'_>) -> bool {
         matches!(name, GeneralName::DNSName(_) | GeneralName::IPAddress(_))
     };
     let names = parsed.subject_alternative_name().ok().flatten();
-    parsed.is_ca() && names.is_some_and(|it| it.value.general_names.iter().any(is_host))
+    let has_host = names.is_some_and(|it| it.value.general_names.iter().any(is_host));
+    (parsed.is_ca() && has_host) || common_name_as_host(&parsed).is_some()
+}
+
+/// Returns the common name of a certificate without alternative names, if it looks like a host.
+/// Those of public authorities have capital letters.
+fn common_name_as_host<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
+    let has_no_other = matches!(certificate.subject_alternative_name(), Ok(None));
+    let name = certificate
+        .subject()
+        .iter_common_name()
+        .next()?
+        .as_str()
+        .ok()?;
+    let is_host = ServerName::try_from(name).is_ok() && name == name.to_lowercase();
+    (has_no_other && is_host).then_some(name)
 }
 
 #[derive(Debug)]
@@ -72,7 +88,9 @@ impl ServerCertVerifier for NamedServers {
         if now > parsed.validity().not_after.timestamp() {
             return Err(CertificateError::Expired.into());
         }
-        verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+        if common_name_as_host(&parsed) != Some(&name.to_str()) {
+            verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 

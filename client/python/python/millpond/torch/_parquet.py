@@ -5,6 +5,7 @@ import bisect
 import errno
 import re
 import urllib.parse
+import weakref
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -55,6 +56,7 @@ class ParquetDataset(Dataset):
         self._partitions = _partitions(self.names)
         self._footers: dict[int, Any] = {}
         self._other_footers: GroupCache[Any] = GroupCache(shuffle_groups)
+        self._readers: GroupCache[Any] = GroupCache(1)
         footer_bytes = 0
         threads = ThreadPoolExecutor(_AT_ONCE, "millpond-index")
         try:
@@ -106,14 +108,20 @@ class ParquetDataset(Dataset):
         return bisect.bisect_right(self._firsts, index) - 1
 
     def _decode(self, group: int) -> Any:
+        index, _, length = self._parts[group]
+        # A file that was opened for each row group would get no read-ahead, and cost a request for each.
+        reader = self._readers.get(index, lambda _: self._open(index, length))
+        # pyarrow's threads would compete with the other workers.
+        return reader.read_row_group(self._numbers[group], self.columns, use_threads=False)
+
+    def _open(self, index: int, group_length: int) -> Any:
         import pyarrow.parquet
 
-        index, _, length = self._parts[group]
         footer = self._footers.get(index) or self._other_footers.get(index, self._read_footer)
-        with self._files.open(index, length) as file:
-            # pyarrow's threads would compete with the other workers.
-            reader = pyarrow.parquet.ParquetFile(file, metadata=footer, pre_buffer=False)
-            return reader.read_row_group(self._numbers[group], self.columns, use_threads=False)
+        file = self._files.open(index, group_length)
+        reader = pyarrow.parquet.ParquetFile(file, metadata=footer, pre_buffer=False)
+        weakref.finalize(reader, file.close)
+        return reader
 
     def _read_footer(self, index: int) -> Any:
         import pyarrow.parquet
