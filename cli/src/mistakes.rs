@@ -8,8 +8,7 @@ use millpond_process::UsageError;
 use millpond_ufs::all_options;
 
 /// Flags of other tools, with the option that does the same.
-const FOREIGN_FLAGS: [(&str, &str); 4] = [
-    ("-o", "KEY=VALUE"),
+const FOREIGN_FLAGS: [(&str, &str); 3] = [
     ("--endpoint-url", "endpoint=URL"),
     ("--no-sign-request", "credentials=anonymous"),
     ("--sse-kms-key-id", "kms_key_id=KEY"),

@@ -408,6 +408,9 @@ pub(super) async fn create_dir(fs: &FileSystem, path: &str) -> Result<(), Client
 
 /// Creates the directory `path` and all missing directories above it.
 pub(super) async fn create_all_dirs(fs: &FileSystem, path: &str) -> Result<(), ClientError> {
+    if fs.stat(path).await.is_ok_and(|attr| attr.is_dir()) {
+        return Ok(());
+    }
     // From below, because the credentials may not allow a look at the directories near the root.
     let mut missing = vec![path];
     for (at, _) in path.rmatch_indices('/').filter(|(at, _)| *at > 0) {

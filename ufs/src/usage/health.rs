@@ -61,7 +61,14 @@ impl HealthRecord {
         match state_shown_by(error) {
             StoreState::Idle => {}
             StoreState::Ok => self.count_answer(),
-            fault => self.count_error(fault, now).last_call = Some(error.clone()),
+            fault => {
+                let episode = self.count_error(fault, now);
+                episode.last_call = Some(error.clone());
+                // One such error says as much as many, and a short command gets no second.
+                if error.concerns_whole_store() {
+                    episode.errors = episode.errors.max(MIN_ERRORS);
+                }
+            }
         }
     }
 
@@ -220,6 +227,15 @@ mod tests {
             assert_eq!(store.state().is_some(), round >= MIN_ERRORS);
         }
         assert_eq!(store.record.totals.throttled, 1000);
+    }
+
+    #[test]
+    fn unknown_keys_are_trouble_at_once_and_one_forbidden_file_is_none() {
+        let mut store = Store::new();
+        store.fail(1, &error(ErrorKind::Denied));
+        assert_eq!(store.state(), None);
+        store.fail(1, &error(ErrorKind::Denied).of_whole_store());
+        assert_eq!(store.state(), Some(StoreState::Refusing));
     }
 
     #[test]
