@@ -7,7 +7,6 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use millpond_fuse::control::StatsFile;
 use millpond_fuse::control::{Config, DIRECTORY, Stats};
 use millpond_fuse::mountinfo::{self, MountEntry};
 use millpond_proto::health::StoreHealth;
@@ -124,7 +123,13 @@ impl LocalMount {
 
     /// Reads the stores with which the mount has trouble.
     pub(crate) fn stores_in_trouble(&self) -> anyhow::Result<Vec<StoreHealth>> {
-        Ok(self.read::<StatsFile>("stats")?.stores_in_trouble)
+        #[derive(serde::Deserialize)]
+        struct Troubles {
+            /// A mount of an earlier release lacks it.
+            #[serde(default)]
+            stores_in_trouble: Vec<StoreHealth>,
+        }
+        Ok(self.read::<Troubles>("stats")?.stores_in_trouble)
     }
 
     /// Reads the settings and the state of the mount.

@@ -52,7 +52,8 @@ pub use entry::{ACCESS_DIRECTORY, DIRECTORY};
 pub(crate) use pipes::{ControlPipes, serve};
 pub use refresh::RefreshStats;
 use snapshots::Snapshots;
-pub use stats::{Stats, StatsFile};
+pub use stats::Stats;
+use stats::StatsFile;
 
 pub use crate::access_log::{AccessBatch, AccessRecord};
 pub use crate::metrics::OperationStats;

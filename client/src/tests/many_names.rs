@@ -77,20 +77,21 @@ async fn opening_many_files_in_any_order_costs_few_look_ups() {
 #[tokio::test]
 async fn directories_are_listed_ahead_of_a_program_that_lists_them_in_order() {
     let (server, fs) = s3(Duration::from_secs(3600)).await;
-    for number in 0..40 {
+    // Too few for a listing without a delimiter.
+    for number in 0..30 {
         server.put("bucket", &format!("d/{number:02}/f"), "x");
     }
     server.reset_counters();
     let list = async |path: &str| fs.list(path).try_concat().await.unwrap().len();
-    assert_eq!(list("/d").await, 40);
+    assert_eq!(list("/d").await, 30);
     for number in 0..4 {
         assert_eq!(list(&format!("/d/{number:02}")).await, 1);
     }
     wait_for("listings ahead", || server.counters().lists >= 10).await;
-    for number in 4..40 {
+    for number in 4..30 {
         assert_eq!(list(&format!("/d/{number:02}")).await, 1);
     }
-    assert_eq!(server.counters().lists, 41, "each is listed once");
+    assert_eq!(server.counters().lists, 31, "each is listed once");
     fs.shutdown().await;
 }
 

@@ -49,15 +49,12 @@ pub struct Stats {
 }
 
 /// All that `.millpond/stats` has.
-#[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct StatsFile {
-    /// The counters.
+#[derive(Debug, Serialize)]
+pub(super) struct StatsFile {
     #[serde(flatten)]
-    pub stats: Stats,
+    stats: Stats,
     /// The stores with which the mount itself has trouble.
-    #[serde(default)]
-    pub stores_in_trouble: Vec<StoreHealth>,
+    stores_in_trouble: Vec<StoreHealth>,
 }
 
 impl StatsFile {
