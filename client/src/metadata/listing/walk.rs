@@ -126,7 +126,7 @@ pub(super) enum NodesPart {
     Answer,
     /// A node has to begin a flat listing of this tree first.
     Begin(String),
-    /// That node has to be told that the listing is still wanted.
+    /// The node that lists this tree has to be told that the listing is still wanted.
     Remind(String),
 }
 

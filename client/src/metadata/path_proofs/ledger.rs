@@ -29,7 +29,7 @@ const MAX_WAITING: usize = 256;
 pub(in crate::metadata) struct ProofLedger {
     /// The directories for which the store was asked, with the time. The oldest is first.
     looked_up: LinkedHashMap<String, Instant>,
-    /// Those that were presumed instead.
+    /// The directories that were presumed without a request, with the time.
     presumed: LinkedHashMap<String, Instant>,
     tree: Option<ProvenTree>,
 }

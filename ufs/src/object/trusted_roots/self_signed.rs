@@ -48,7 +48,7 @@ pub(super) fn is_refused_server(certificate: &CertificateDer<'_>) -> bool {
 }
 
 /// Returns the common name of a certificate without alternative names, if it looks like a host.
-/// Those of public authorities have capital letters.
+/// The common names of public authorities have capital letters, and so do not count.
 fn common_name_as_host<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
     let has_no_other = matches!(certificate.subject_alternative_name(), Ok(None));
     let name = certificate
