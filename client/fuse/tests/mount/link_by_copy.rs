@@ -14,6 +14,7 @@ fn mount(s3: &S3Server, copies: bool) -> Option<Rig> {
 #[test]
 fn a_link_publishes_a_new_file_once_and_no_other_file() {
     let s3 = S3Server::start();
+    s3.put("data", "old", "x");
     let (Some(first), Some(second)) = (mount(&s3, true), mount(&s3, true)) else {
         return;
     };
@@ -37,7 +38,6 @@ fn a_link_publishes_a_new_file_once_and_no_other_file() {
     fs::rename(first.path("2#1"), first.path("2.a")).unwrap();
     fs::hard_link(first.path("2.a"), first.path("2")).unwrap();
 
-    s3.put("data", "old", "x");
     let of_old = fs::hard_link(first.path("old"), first.path("new"));
     assert_eq!(errno(of_old), libc::EPERM);
 }
