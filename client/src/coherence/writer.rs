@@ -86,21 +86,24 @@ pub(crate) enum NoticeStep {
 impl Audience {
     /// Takes the `roster` of a view. Nodes that it lacks begin to leave.
     pub(crate) fn follow_view(&mut self, epoch: Epoch, roster: Roster, now: Instant) {
-        self.nodes
-            .retain(|_, node| *node.leaves.get_or_insert(now + LEAVING_TIME) > now);
-        self.add(epoch, roster);
+        for node in self.nodes.values_mut() {
+            node.leaves.get_or_insert(now + LEAVING_TIME);
+        }
+        self.add(epoch, roster, now);
     }
 
     /// Takes the `roster` that a node has sent. A late answer must not bring back a process that a
     /// later epoch lacks.
-    pub(crate) fn learn(&mut self, epoch: Epoch, roster: Roster) {
+    pub(crate) fn learn(&mut self, epoch: Epoch, roster: Roster, now: Instant) {
         if self.is_behind(epoch) {
-            self.add(epoch, roster);
+            self.add(epoch, roster, now);
         }
     }
 
-    /// Adds the nodes that are in service in `epoch`.
-    fn add(&mut self, epoch: Epoch, roster: Roster) {
+    /// Adds the nodes that are in service in `epoch`. One that had left arrives anew, because it
+    /// was not told of the changes that began meanwhile.
+    fn add(&mut self, epoch: Epoch, roster: Roster, now: Instant) {
+        self.nodes.retain(|_, node| node.is_present(now));
         self.epoch = Some(epoch);
         for ((id, incarnation), addr) in roster {
             match self.nodes.get_mut(&id) {
@@ -275,10 +278,25 @@ mod tests {
         let mut audience = Audience::default();
         let now = Instant::now();
         audience.follow_view(Epoch(2), roster(2), now);
-        audience.learn(Epoch(1), roster(1));
+        audience.learn(Epoch(1), roster(1), now);
         assert_eq!(audience.processes(now), [(NodeId(1), 2)]);
-        audience.learn(Epoch(3), roster(3));
+        audience.learn(Epoch(3), roster(3), now);
         assert_eq!(audience.processes(now), [(NodeId(1), 3)]);
+    }
+
+    #[test]
+    fn a_node_that_returns_arrives_anew_only_if_it_was_no_longer_told() {
+        let roster = || vec![((NodeId(1), 1), String::new())];
+        for (away, arrivals) in [(LEASE, 1), (LEAVING_TIME, 2)] {
+            for tell in [Audience::follow_view, Audience::learn] {
+                let mut audience = Audience::default();
+                let now = Instant::now();
+                audience.follow_view(Epoch(1), roster(), now);
+                audience.follow_view(Epoch(2), Vec::new(), now);
+                tell(&mut audience, Epoch(3), roster(), now + away);
+                assert_eq!(audience.arrivals(), arrivals);
+            }
+        }
     }
 
     #[test]
@@ -289,6 +307,7 @@ mod tests {
         audience.add(
             Epoch(1),
             [drained, dead].map(|it| (it, String::new())).into(),
+            now,
         );
         assert!(audience.record_missed(dead, &[PathChange::everything()], START));
         audience.follow_view(Epoch(2), Vec::new(), now);

@@ -303,7 +303,7 @@ impl MetadataService {
                 let asking =
                     RosterQuestion::Present.ask(&peers.client, peer, epoch, deadline.into());
                 if let Some((epoch, roster)) = Box::pin(asking).await? {
-                    peers.audience.lock().learn(epoch, roster);
+                    peers.audience.lock().learn(epoch, roster, clock::now());
                 }
             }
             Ok(())
