@@ -16,6 +16,8 @@ pub(super) enum Fault {
         need: usize,
         failures: Vec<(PathBuf, io::Error)>,
     },
+    #[error("each object needs a shard on every disk, and {} has no room: {}", .0.display(), .1)]
+    FullDisk(PathBuf, IoKind),
     #[error("more of its shards are missing or damaged than the parity makes up for")]
     Lost,
     #[error("there is no such object")]
@@ -47,7 +49,7 @@ impl Fault {
                 .with_hint("bring missing disks back, and run `millpond fsck` on the store"),
             Self::NotFound => error(ErrorKind::NotFound),
             Self::Stale => error(ErrorKind::Stale),
-            Self::Locked => error(ErrorKind::Busy),
+            Self::Locked | Self::FullDisk(..) => error(ErrorKind::Busy),
             Self::Exists | Self::UploadEnded | Self::Invalid(_) => error(ErrorKind::Invalid),
         }
     }
@@ -56,6 +58,8 @@ impl Fault {
         match self {
             Self::Exists => Some(Refusal::Exists),
             Self::UploadEnded => Some(Refusal::InUse),
+            Self::FullDisk(_, IoKind::QuotaExceeded) => Some(Refusal::Quota),
+            Self::FullDisk(..) => Some(Refusal::NoSpace),
             Self::TooFewDisks { failures, .. } => {
                 failures.iter().find_map(|(_, error)| match error.kind() {
                     IoKind::StorageFull => Some(Refusal::NoSpace),

@@ -4,20 +4,21 @@ use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
-use rustix::fs::{Advice, StatVfs, fadvise, fstatvfs, statvfs};
+use rustix::fs::{Advice, fadvise, fstatvfs, statvfs};
 
 use super::ErasureStore;
 use super::code::Geometry;
 use super::disk::{Disk, DiskFile, create_staged, free_bytes, has_room};
 use super::fault::Fault;
 use super::members::Members;
-use super::quorum::Quorum;
+use super::quorum::{OnDrive, Quorum};
 use super::read::Reader;
 use super::shard::{Extent, MAX_FOOTER, PageAddress, Record};
 
@@ -40,23 +41,55 @@ pub(super) struct Staged {
     files: Mutex<Vec<Arc<DiskFile>>>,
     /// Position behind the last part.
     end: AtomicU64,
+    purpose: Purpose,
+    /// The disk that has had no room for an object, which ends its write.
+    full_disk: OnceLock<(PathBuf, io::ErrorKind)>,
+}
+
+/// The kinds of write, which differ in their need for room.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// It fails if any disk is full. No repair could add the missing shard later.
+    Object,
+    /// It goes on without a full disk.
+    Repair,
+    /// So does this, and it may take the room that is held back.
+    Tombstone,
+}
+
+impl Purpose {
+    /// Returns the disk among the `failed` ones whose lack of room ends the write.
+    fn full_disk<I: OnDrive>(
+        self,
+        failed: &[(Arc<I>, io::Error)],
+    ) -> Option<(PathBuf, io::ErrorKind)> {
+        let is_full = |kind| {
+            matches!(
+                kind,
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+            )
+        };
+        let mut failed = failed.iter().filter(|_| self == Self::Object);
+        let (item, error) = failed.find(|(_, error)| is_full(error.kind()))?;
+        Some((PathBuf::clone(&item.drive().path), error.kind()))
+    }
 }
 
 impl Staged {
-    /// Begins a new version on all disks that have room.
+    /// Begins a new version on all disks that work.
     pub(super) async fn new(store: &ErasureStore) -> Result<Self, Fault> {
-        Self::on_all(store, has_room).await
+        Self::on_all(store, Purpose::Object).await
     }
 
-    /// Begins a tombstone on all disks. It may take the room that is held back.
+    /// Begins a tombstone on all disks that work.
     pub(super) async fn for_tombstone(store: &ErasureStore) -> Result<Self, Fault> {
-        Self::on_all(store, |_| true).await
+        Self::on_all(store, Purpose::Tombstone).await
     }
 
-    async fn on_all(store: &ErasureStore, fits: fn(&StatVfs) -> bool) -> Result<Self, Fault> {
+    async fn on_all(store: &ErasureStore, purpose: Purpose) -> Result<Self, Fault> {
         let need = store.geometry.write_quorum();
         let create = |members: Arc<Members>| async move {
-            Self::create(store, &members.disks, need, None, fits).await
+            Self::create(store, &members.disks, need, None, purpose).await
         };
         store.with_members(create, |_| false).await
     }
@@ -76,6 +109,8 @@ impl Staged {
             quorum: store.writing(store.geometry.write_quorum()),
             files: Mutex::new(files),
             end: AtomicU64::new(end),
+            purpose: Purpose::Object,
+            full_disk: OnceLock::new(),
         }
     }
 
@@ -85,12 +120,11 @@ impl Staged {
         disks: &[Arc<Disk>],
         version: &Record,
     ) -> Result<Self, Fault> {
-        let fits = if version.removed {
-            |_: &_| true
-        } else {
-            has_room
+        let purpose = match version.removed {
+            true => Purpose::Tombstone,
+            false => Purpose::Repair,
         };
-        Self::create(store, disks, 1, Some(version.id), fits).await
+        Self::create(store, disks, 1, Some(version.id), purpose).await
     }
 
     async fn create(
@@ -98,14 +132,17 @@ impl Staged {
         disks: &[Arc<Disk>],
         need: usize,
         id: Option<u64>,
-        fits: fn(&StatVfs) -> bool,
+        purpose: Purpose,
     ) -> Result<Self, Fault> {
         let (name, quorum) = (rand::random(), store.writing(need));
-        let create = move |disk: &Arc<Disk>| match fits(&statvfs(&disk.home)?) {
-            true => create_staged(disk, name),
-            false => Err(io::ErrorKind::StorageFull.into()),
+        let create = move |disk: &Arc<Disk>| match has_room(&statvfs(&disk.home)?) {
+            false if purpose != Purpose::Tombstone => Err(io::ErrorKind::StorageFull.into()),
+            _ => create_staged(disk, name),
         };
         let files = quorum.each(disks, create).await;
+        if let Some((disk, kind)) = purpose.full_disk(&files.failed) {
+            return Err(Fault::FullDisk(disk, kind));
+        }
         Ok(Self {
             name,
             id: id.unwrap_or(name),
@@ -113,6 +150,8 @@ impl Staged {
             quorum,
             files: Mutex::new(files.enough()?.values()),
             end: AtomicU64::new(0),
+            purpose,
+            full_disk: OnceLock::new(),
         })
     }
 
@@ -238,13 +277,20 @@ impl Staged {
         .await
     }
 
-    /// Runs `job` on each file, and goes on without those for which it fails.
+    /// Runs `job` on each file, and goes on without those for which it fails. Once a disk has
+    /// had no room for an object, this and all later calls fail.
     async fn each(
         &self,
         job: impl Fn(&DiskFile) -> io::Result<()> + Send + Sync + 'static,
     ) -> Result<(), Fault> {
         let files = self.files.lock().clone();
         let answers = self.quorum.each(&files, move |file| job(file)).await;
+        if let Some(full) = self.purpose.full_disk(&answers.failed) {
+            self.full_disk.get_or_init(|| full);
+        }
+        if let Some((disk, kind)) = self.full_disk.get() {
+            return Err(Fault::FullDisk(disk.clone(), *kind));
+        }
         for (failed, error) in &answers.failed {
             tracing::warn!(disk = %failed.disk.drive.path.display(), %error, "cannot write a shard");
             self.files.lock().retain(|file| !Arc::ptr_eq(file, failed));
