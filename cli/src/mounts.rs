@@ -20,6 +20,7 @@ use crate::connect::ClusterArgs;
 use crate::options::{StoreLimitArgs, option_map, parse_option};
 use crate::output::{self, PrintArgs};
 use crate::status;
+use crate::write_back::wait_for_mark;
 
 /// Time limit for adding a store, which a cache node tries first. Includes the way through a second coordinator.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(65);
@@ -183,9 +184,13 @@ async fn add(args: MountsAddArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let control = cluster.control()?;
     let control = args.trial.prepare(&control, &args.uri, &options).await?;
     let care = args.trial.requested();
-    let mounted = control.add_mount_with(&path, &args.uri, options, care);
-    let done = args.trial.result_word("added");
-    print_entry(args.output, done, &mounted.await?)
+    let mounted = control
+        .add_mount_with(&path, &args.uri, options, care)
+        .await?;
+    if !care.dry_run {
+        wait_for_mark(&control, &mounted.mount).await;
+    }
+    print_entry(args.output, args.trial.result_word("added"), &mounted)
 }
 
 /// Prints all entries.
@@ -239,9 +244,12 @@ async fn update(args: MountsUpdateArgs, cluster: &ClusterArgs) -> anyhow::Result
     options.extend(set.clone());
     let control = cluster.control()?;
     let control = args.trial.prepare(&control, &before.ufs, &options).await?;
-    let mounted = control.update_mount(&path, set, args.unset, args.trial.requested());
-    let done = args.trial.result_word("updated");
-    print_entry(args.output, done, &mounted.await?)
+    let care = args.trial.requested();
+    let mounted = control.update_mount(&path, set, args.unset, care).await?;
+    if !care.dry_run {
+        wait_for_mark(&control, &mounted.mount).await;
+    }
+    print_entry(args.output, args.trial.result_word("updated"), &mounted)
 }
 
 /// Removes an entry.

@@ -4,14 +4,19 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use millpond_net::control::ControlClient;
 use millpond_process::UsageError;
-use millpond_proto::MountId;
+use millpond_proto::{Mount, MountId};
+use millpond_ufs::{Scheme, UfsUri};
 use millpond_write_back::export::{self, Unshipped};
 use millpond_write_back::{LogCopy, log_of};
 use millpond_write_log::{Change, LogCall, LogOp, LogStatus};
 
 use crate::connect::{ClusterArgs, normalize_path};
 use crate::output::{self, PrintArgs};
+
+/// Longest wait for the mark on a shared directory.
+const MARK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Show, flush or rescue changes that the store does not have yet
 ///
@@ -70,7 +75,7 @@ enum WriteBackCommand {
     },
     /// Give up unshipped changes for good, so that later ones can be shipped
     ///
-    /// Without --yes, they are only listed.
+    /// Removals that wait behind a discarded file are given up too, so that the last checkpoint stays. Without --yes, the changes are only listed.
     #[command(after_help = "Examples:
   millpond write-back discard /ckpt/step-100 --yes")]
     Discard {
@@ -207,7 +212,7 @@ fn problems(log: &LogStatus) -> impl Iterator<Item = String> {
         log.is_full
             .then(|| "the log is full, so writers wait".to_owned()),
         counted(
-            "files with a shard on a node that is not running",
+            "files with a shard whose node is not running, or cannot read it",
             log.degraded,
         ),
         counted(
@@ -288,16 +293,44 @@ async fn discard(cluster: &ClusterArgs, path: &str, is_confirmed: bool) -> anyho
             "No change of {path} waits for the store."
         ))?);
     }
+    let numbers: Vec<_> = records.iter().map(|record| record.number).collect();
+    let removals = log.read(|log| log.removals_made_for(&numbers));
+    if !removals.is_empty() {
+        output::line(
+            "These were removed after those saves. They return, because the store may have nothing newer:",
+        )?;
+    }
+    for removal in removals {
+        let path = output::printable(&removal.path);
+        output::line(format!("{:>8}  keep    {path}", removal.number))?;
+    }
     if !is_confirmed {
         bail!(UsageError::new(
             "these changes would be lost for good: add --yes to discard them; `millpond write-back export` saves the files that can be read"
         ));
     }
-    log.change(LogOp::Discard(
-        records.iter().map(|record| record.number).collect(),
-    ))
-    .await?;
+    log.change(LogOp::Discard(numbers)).await?;
     Ok(output::line("Discarded.")?)
+}
+
+/// Waits until the nodes have marked the store of the new or changed `mount`, if that is a shared
+/// directory with write-back. Warns if they do not.
+pub(crate) async fn wait_for_mark(control: &ControlClient, mount: &Mount) {
+    let is_share = UfsUri::parse(&mount.ufs).is_ok_and(|uri| uri.scheme() == Scheme::File);
+    let Some(id) = log_of(mount).filter(|_| is_share) else {
+        return;
+    };
+    let log = LogCopy::new(control.clone(), id);
+    if tokio::time::timeout(MARK_TIMEOUT, log.wait_for_mark())
+        .await
+        .is_err()
+    {
+        output::notice(format!(
+            "warning: the cache nodes have not marked {}, so a host without the share would show it \
+             empty; check that most nodes have it mounted, and may write to its root",
+            mount.ufs
+        ));
+    }
 }
 
 /// Saves as many of `files` as possible.

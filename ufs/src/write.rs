@@ -155,7 +155,8 @@ pub struct Attributes {
     // attributes.
     #[serde(skip)]
     pub replaces: bool,
-    /// The writer has just found nothing at the path, so write-back need not ask the store.
+    /// The writer has seen nothing at the path, or only what was saved there through write-back. So
+    /// write-back need not ask the store, and keeps a file that another program has put there.
     #[serde(skip)]
     pub is_new: bool,
     /// Headers, user metadata and tags of a new file, which replace all old ones. Stores without

@@ -169,6 +169,26 @@ async fn a_store_without_free_inodes_can_be_emptied() {
 }
 
 #[tokio::test]
+async fn one_full_disk_fails_a_write_and_no_removal() {
+    let Some(server) = Server::on_small_disks("size=8m") else {
+        return;
+    };
+    let content = pattern(1, 0, 1 << 20);
+    server.ask("PUT", "/lab", b"").await;
+    server.ask("PUT", "/lab/old", &content).await;
+    let other = server.disks[0].join("other");
+    for (taken, path) in [(7200 << 10, "/lab/cut-short"), (8 << 20, "/lab/not-begun")] {
+        let _ = fs::write(&other, vec![0; taken]);
+        let refused = server.ask("PUT", path, &content).await;
+        assert!(refused.status >= 500, "{path}: {}", refused.status);
+        assert_eq!(server.ask("GET", path, b"").await.status, 404);
+    }
+    assert_eq!(server.ask("DELETE", "/lab/old", b"").await.status, 204);
+    fs::remove_file(other).unwrap();
+    assert_eq!(server.ask("PUT", "/lab/new", &content).await.status, 200);
+}
+
+#[tokio::test]
 #[ignore = "long"]
 async fn an_upload_in_parts_needs_little_more_room_than_its_size() {
     let Some(server) = Server::on_small_disks("size=25m") else {

@@ -14,7 +14,7 @@ use super::jobs::JobOp;
 use super::write_back::LogChange;
 
 /// Latest format of commands and snapshots that this release reads and writes.
-const FORMAT: u32 = 7;
+const FORMAT: u32 = 8;
 
 /// First format with the logs of write-back mounts.
 pub const WRITE_BACK_FORMAT: u32 = 5;

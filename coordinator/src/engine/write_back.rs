@@ -27,7 +27,7 @@ impl LogChange {
     /// Returns the first format of the Raft log that has this change.
     pub fn first_format(&self) -> u32 {
         match &self.op {
-            Some(LogOp::Refused { .. }) => 7,
+            Some(op) if op.needs_format_8() => 8,
             Some(op) if op.needs_format_6() => 6,
             _ => WRITE_BACK_FORMAT,
         }
@@ -60,6 +60,7 @@ impl ClusterState {
     }
 
     fn change_write_log(&mut self, change: &LogChange, now_ms: u64) -> Result<(), LogRefusal> {
+        let is_format_8 = self.format() >= 8;
         let is_open = self.mounts.by_id(change.mount).is_some_and(writes_back);
         if !is_open && !self.write_back.contains_key(&change.mount) {
             return Err(LogRefusal::Closed);
@@ -77,7 +78,8 @@ impl ClusterState {
             Some(op) if is_commit(op) && !is_open => Err(LogRefusal::Closed),
             // Numbers and terms mean something else in another log. A commit names its log itself.
             Some(op) if is_foreign && !is_commit(op) => Err(LogRefusal::Outdated),
-            Some(op) => log.apply(op, now_ms),
+            Some(op) if is_format_8 => log.apply(op, now_ms),
+            Some(op) => log.apply_in_format_7(op, now_ms),
         }
     }
 

@@ -9,7 +9,7 @@ use millpond_proto::usage::{MAX_CLIENT_NAME, Reporter, UsageKey};
 use millpond_proto::wire::pb::cache_server::Cache;
 use millpond_proto::wire::pb::{self, Document};
 use millpond_proto::work::FullWorkReport;
-use millpond_write_log::{LogCall, LogStatus};
+use millpond_write_log::{LogCall, LogStatus, ShipperReport};
 use serde::de::DeserializeOwned;
 use tonic::Request;
 use tracing::instrument;
@@ -213,7 +213,15 @@ impl Cache for ControlService {
     #[instrument(level = "trace", skip_all)]
     async fn write_back(&self, request: Request<Document>) -> Answer {
         let call = async {
-            let call: LogCall = parse(&request)?;
+            let call: LogCall = match parse(&request) {
+                Ok(call) => call,
+                Err(error) => {
+                    let report: ShipperReport = parse(&request).map_err(|_| error)?;
+                    self.authorize(&request, Right::ActAsNode(report.node))?;
+                    leave_to_leader!(self, request, write_back);
+                    return Ok(self.take_shipper_report(report));
+                }
+            };
             self.authorize_log_call(&request, &call)?;
             // The leader does not see the certificate behind a forwarded call.
             let limits = (call == LogCall::Status).then(|| CallerLimits::for_request(&request));

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::audit::audited;
 use super::failure::CallFailure;
 use super::{ControlService, redacted_mount, validation};
+use crate::engine::write_back::writes_back;
 use crate::engine::{ClusterCommand, ClusterOp, CommandAnswer};
 use crate::store_trials::TrialResult;
 
@@ -60,7 +61,7 @@ impl ControlService {
         let (tries, dry_run) = (request.r#try, request.dry_run);
         let table = self.view()?.mounts.clone();
         let change = validation::update_mount(request, &table)?;
-        let mut tried = None;
+        let (mut tried, mut closed_log) = (None, None);
         if let Some(mount) = table.at(&change.path) {
             let mut after = mount.clone();
             after.options.retain(|key, _| !change.unset.contains(key));
@@ -75,11 +76,16 @@ impl ControlService {
             if dry_run {
                 return self.response_with_warnings(&after, tried);
             }
+            closed_log = (writes_back(mount) && !writes_back(&after)).then_some(mount.id);
         }
         // The audit shows only the names of the options, because their values may be secrets.
         let options: Vec<_> = change.set.keys().chain(&change.unset).cloned().collect();
         let what = format!("options of {} changed: {}", change.path, options.join(", "));
         let update = audited(ClusterOp::UpdateMount(change), by, what);
+        let _held = match closed_log {
+            Some(mount) => self.context.empty_log(mount).await,
+            None => None,
+        };
         let mount = self.propose_mount_change(update).await?;
         self.response_with_warnings(&mount, tried)
     }

@@ -1,5 +1,6 @@
 //! The call `WriteBack`: rights, changes of a log, and the wait for news.
 
+mod closing;
 mod metrics;
 mod mount_checks;
 mod queue;
@@ -10,7 +11,8 @@ use futures::future::try_join_all;
 use millpond_proto::wire::pb::Document;
 use millpond_proto::{ErrorKind, MountId};
 use millpond_write_log::{
-    BatchAnswer, LogAnswer, LogCall, LogOp, LogPosition, LogRefusal, LogStatus, WriteLog,
+    BatchAnswer, LogAnswer, LogCall, LogOp, LogPosition, LogRefusal, LogStatus, ShipperReport,
+    WriteLog,
 };
 use serde::Serialize;
 use tokio::time::timeout;
@@ -103,6 +105,12 @@ impl ControlService {
         }
     }
 
+    /// Keeps `report` as the leader, and returns the answer.
+    pub(super) fn take_shipper_report(&self, report: ShipperReport) -> Document {
+        self.context.log_queue.reports.lock().add(report, now_ms());
+        Document::of(&())
+    }
+
     /// Makes `changes`, and returns the refusal of each.
     async fn change_log_often(
         &self,
@@ -189,9 +197,12 @@ impl ControlService {
             let news = timeout(wait.min(MAX_WAIT), async { news.await.is_ok() });
             self.context.stop.run_until_cancelled(news).await;
         }
+        let mut delta = logs.borrow().get(&mount).unwrap_or(&none).delta(known);
+        let reports = &self.context.log_queue.reports;
+        delta.refused = reports.lock().refused(mount, now_ms());
         LogAnswer {
             refusal: None,
-            delta: logs.borrow().get(&mount).unwrap_or(&none).delta(known),
+            delta,
             now_ms: now_ms(),
         }
     }
@@ -206,12 +217,13 @@ impl CoordinatorContext {
         let is_running = |node| view.member(node).is_some_and(|it| is_live(it.state));
         let (logs, unused) = (self.consensus.write_logs(), WriteLog::default());
         let mounts = view.mounts.iter().filter(|mount| writes_back(mount));
+        let reports = self.log_queue.reports.lock();
         mounts
             .map(|mount| {
                 logs.borrow()
                     .get(&mount.id)
                     .unwrap_or(&unused)
-                    .status(mount, is_running, now_ms())
+                    .reported_status(mount, is_running, &reports, now_ms())
             })
             .collect()
     }

@@ -6,7 +6,9 @@ use millpond_proto::{Mount, MountId, NodeId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{LogDelta, LogOp, LogPosition, LogRefusal, WRITE_BACK_OPTION, WriteLog};
+use crate::{
+    LogDelta, LogOp, LogPosition, LogRefusal, ShipperReports, WRITE_BACK_OPTION, WriteLog,
+};
 
 /// A call about write-back. Each answer includes all changes that were acknowledged before it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +84,7 @@ pub struct LogStatus {
     pub records: u64,
     /// Bytes of their files.
     pub bytes: u64,
-    /// Unshipped files with a shard on a node that is not running.
+    /// Unshipped files with a shard whose node is not running, or cannot read it.
     pub degraded: u64,
     /// Unshipped files that cannot be read until nodes return.
     pub unreadable: u64,
@@ -115,15 +117,25 @@ impl WriteLog {
         is_running: impl Fn(NodeId) -> bool,
         now_ms: u64,
     ) -> LogStatus {
+        self.reported_status(mount, is_running, &ShipperReports::default(), now_ms)
+    }
+
+    /// Does the same, and also counts the shards that running nodes have reported as lost.
+    pub fn reported_status(
+        &self,
+        mount: &Mount,
+        is_running: impl Fn(NodeId) -> bool,
+        reports: &ShipperReports,
+        now_ms: u64,
+    ) -> LogStatus {
         let (mut degraded, mut unreadable) = (0, 0);
         // The store can make a copy without its shards.
         let uploads = self.pending().filter(|it| it.change.source().is_none());
-        for shards in uploads.filter_map(|record| record.shards()) {
-            let lost = shards
-                .nodes
-                .iter()
-                .filter(|node| !is_running(**node))
-                .count();
+        for (content, shards) in uploads.filter_map(|it| it.content().zip(it.shards())) {
+            let has_lost = |node: &&NodeId| {
+                !is_running(**node) || reports.is_lost(mount.id, **node, content.id, now_ms)
+            };
+            let lost = shards.nodes.iter().filter(has_lost).count();
             degraded += u64::from(lost > 0);
             unreadable += u64::from(lost > shards.layout.parity());
         }

@@ -1,5 +1,6 @@
 //! The rules for new records: conditions, room, and notes of changes in the store itself.
 
+use std::ops::Not;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,10 @@ pub struct Append {
     /// The lengths of runs of its records that may be shipped together. Further records go singly.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<usize>,
+    /// True if all that it renames is shipped under its old name first, so that the store can
+    /// rename a directory in one call. New in format 8.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub keeps_old_names: bool,
 }
 
 impl Append {
@@ -51,6 +56,7 @@ impl Append {
             commit,
             began,
             steps,
+            keeps_old_names: false,
         }
     }
 }
@@ -81,11 +87,11 @@ impl WriteLog {
         !self.is_full() || self.header.credit >= 2 * records as u64
     }
 
+    /// Adds the records of `commit`, which came in `append` unless it is of format 5.
     pub(crate) fn commit(
         &mut self,
         commit: &Commit,
-        began: u64,
-        steps: &[usize],
+        append: Option<&Append>,
         now_ms: u64,
     ) -> Result<(), LogRefusal> {
         if self.is_done(commit) {
@@ -97,7 +103,7 @@ impl WriteLog {
             false => 0,
         };
         match self.header.is_format_6 {
-            true => self.add(commit, began, steps, now_ms),
+            true => self.add(commit, append, now_ms),
             false => self.add_in_format_5(commit, now_ms),
         }
         Ok(())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use millpond_proto::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::{Change, Expected, Record, RecordState, WriteId};
+use crate::{Change, Expected, Record, RecordState, RefusedFile, WriteId};
 
 /// Time for which a record waits, so that a temporary file is shipped under its last name.
 const SHIP_DELAY_MS: u64 = 2_000;
@@ -97,6 +97,9 @@ pub struct LogDelta {
     /// The changes of attributes. They are apart, because releases with format 5 cannot read them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     amendments: Vec<Arc<Record>>,
+    /// The files that nodes report as refused. They are no part of the log.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<RefusedFile>,
 }
 
 impl WriteLog {
@@ -378,6 +381,7 @@ impl LogDelta {
             header,
             records,
             amendments,
+            refused: Vec::new(),
         }
     }
 

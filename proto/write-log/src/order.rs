@@ -8,14 +8,21 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::commit::source_path;
-use crate::{Change, Commit, Expected, NewRecord, Record, RecordState, WriteLog, ancestors};
+use crate::{
+    Append, Change, Commit, Expected, NewRecord, Record, RecordState, WriteLog, ancestors,
+};
 
 impl WriteLog {
-    /// Adds the records of `commit`. The other arguments are those of an [`Append`](crate::Append).
-    pub(crate) fn add(&mut self, commit: &Commit, began: u64, steps: &[usize], now_ms: u64) {
+    /// Adds the records of `commit`. Without `append`, each follows all that its writer has seen.
+    pub(crate) fn add(&mut self, commit: &Commit, append: Option<&Append>, now_ms: u64) {
+        let began = append.map_or(commit.seen, |it| it.began);
+        let steps = append.map_or(&[][..], |it| &it.steps);
         let (followed, first) = (self.last_followed(commit, began), self.header.head + 1);
         let contested = Vec::from_iter(commit.records.iter().map(|new| self.is_contested(new)));
-        let needless = self.needless_records(commit);
+        let needless = match append {
+            Some(append) if append.keeps_old_names => Vec::new(),
+            _ => self.needless_records(commit),
+        };
         let since_ms = self.skip(commit, &needless, now_ms);
         let (mut steps, mut left, mut after) = (steps.iter(), 0_usize, followed);
         for (new, is_contested) in commit.records.iter().zip(contested) {

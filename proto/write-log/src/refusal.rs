@@ -9,27 +9,28 @@ use std::sync::Arc;
 use millpond_proto::NodeId;
 
 use crate::rules::require;
-use crate::{Change, LogRefusal, Record, RecordState, WriteLog};
+use crate::{Change, Content, LogRefusal, Record, RecordState, WriteLog};
+
+/// The kind of change as which a rename counts behind a refused file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Renames {
+    /// Jobs rename an old checkpoint before they remove it.
+    Remove,
+    /// The rule up to format 7.
+    Save,
+}
 
 impl WriteLog {
-    /// Reports whether no data is lost without `record`. A file must have been removed or renamed
-    /// since; its new name is then shipped from the shards.
-    pub fn is_dispensable(&self, record: &Record) -> bool {
-        match &record.change {
-            Change::Put(_) | Change::MakeDir => {
-                let latest = self.latest(&record.path);
-                !is_only_stored(record) && latest.is_some_and(|it| it.change.is_removal())
-            }
-            _ => true,
-        }
-    }
-
     /// Reports whether `record` is the first that waits, and holds up one that cannot rely on it.
     pub fn holds_up_others(&self, record: &Record) -> bool {
+        self.holds_up_more_than(record, &self.relying_on(&[record]))
+    }
+
+    fn holds_up_more_than(&self, record: &Record, reliant: &[Arc<Record>]) -> bool {
         if self.ordinary().next().map(|it| it.number) != Some(record.number) {
             return false;
         }
-        let reliant = BTreeSet::from_iter(self.reliant(record).iter().map(|it| it.number));
+        let reliant = BTreeSet::from_iter(reliant.iter().map(|it| it.number));
         self.ordinary()
             .any(|it| it.follows(record.number) && !reliant.contains(&it.number))
     }
@@ -47,22 +48,45 @@ impl WriteLog {
         cause: &str,
         now_ms: u64,
     ) -> Result<(), LogRefusal> {
-        let record = Arc::clone(self.record(number).ok_or(LogRefusal::Outdated)?);
-        require(record.claim().is_some_and(|claim| claim.node == node))?;
-        if self.is_dispensable(&record) {
-            let markers = self.outdated_markers(&record);
-            self.ship(number, node, None, now_ms)?;
-            for marker in markers {
-                self.finish(marker, RecordState::Skipped, now_ms);
-            }
-            return Ok(());
+        let record = Arc::clone(self.claimed_by(number, node)?);
+        if !self.is_dispensable(&record) {
+            return self.let_others_pass(&record, Renames::Remove, cause, now_ms);
         }
-        require(self.holds_up_others(&record))?;
-        let mut moved = self.reliant(&record);
+        let mut companions =
+            self.outdated_markers(&record, self.next_removal(&record).unwrap_or(0));
+        companions.extend(self.removals_made_for(&[number]).iter().map(|it| it.number));
+        self.drop_refused(number, node, companions, now_ms)
+    }
+
+    /// Ends the record `number` as a conflict, and skips its `companions`.
+    pub(crate) fn drop_refused(
+        &mut self,
+        number: u64,
+        node: NodeId,
+        companions: Vec<u64>,
+        now_ms: u64,
+    ) -> Result<(), LogRefusal> {
+        self.ship(number, node, None, now_ms)?;
+        for companion in companions {
+            self.finish(companion, RecordState::Skipped, now_ms);
+        }
+        Ok(())
+    }
+
+    /// Moves `refused` to the end of the log, with all that may rely on it.
+    pub(crate) fn let_others_pass(
+        &mut self,
+        refused: &Record,
+        renames: Renames,
+        cause: &str,
+        now_ms: u64,
+    ) -> Result<(), LogRefusal> {
+        let mut moved = self.relying_with(&[refused], renames);
+        require(self.holds_up_more_than(refused, &moved))?;
         // Another node may be writing it at this moment. It does not follow the refused record.
         moved.retain(|it| {
             let is_claimed = it.claim().is_some_and(|claim| claim.holds(now_ms));
-            it.number == number || !(is_claimed && self.is_turn_of(it))
+            it.number == refused.number || !(is_claimed && self.is_turn_of(it))
         });
         self.header.blocked = Some((self.header.head + 1, cause.to_owned()));
         self.header.failures += 1;
@@ -70,18 +94,30 @@ impl WriteLog {
         Ok(())
     }
 
-    /// Returns the first pending record `refused`, and the commits that may rely on it:
+    /// Returns the pending records `files`, and the later commits that may rely on them:
     ///
-    /// - those in its top-level directory, such as a `DONE` file;
+    /// - those in their top-level directories, such as a `DONE` file;
     /// - files in the root, such as `latest`;
-    /// - removals in top-level directories that have got no file since, such as the last checkpoint;
+    /// - removals and renames in top-level directories where nothing was saved since, such as
+    ///   those of the last checkpoint;
     /// - those in the top-level directories that any of these touch.
-    fn reliant(&self, refused: &Record) -> Vec<Arc<Record>> {
-        let saved = self.records_after(refused.first_number());
-        let saved = saved.filter(|it| it.content().is_some() && it.state != RecordState::Skipped);
+    pub fn relying_on(&self, files: &[&Record]) -> Vec<Arc<Record>> {
+        self.relying_with(files, Renames::Remove)
+    }
+
+    fn relying_with(&self, files: &[&Record], renames: Renames) -> Vec<Arc<Record>> {
+        let numbers = BTreeSet::from_iter(files.iter().map(|it| it.number));
+        let Some(first) = files.iter().min_by_key(|it| it.number) else {
+            return Vec::new();
+        };
+        let saved = self.records_after(first.first_number());
+        let is_save = |it: &Content| it.source.is_none() || renames == Renames::Save;
+        let saved = saved
+            .filter(|it| it.content().is_some_and(is_save) && it.state != RecordState::Skipped);
         let in_use: BTreeSet<_> = saved.map(|it| top(&it.path)).collect();
-        let (mut held, mut reliant) = (BTreeSet::from([top(&refused.path)]), Vec::new());
-        let pending: Vec<_> = self.ordinary().collect();
+        let (mut held, mut reliant) = (BTreeSet::new(), Vec::new());
+        let pending = self.ordinary().skip_while(|it| it.number < first.number);
+        let pending: Vec<_> = pending.collect();
         for commit in pending.chunk_by(|one, other| one.commit == other.commit) {
             let sources = commit.iter().filter_map(|it| it.change.source());
             let paths = commit.iter().map(|it| &it.path);
@@ -95,9 +131,12 @@ impl WriteLog {
             };
             let clears =
                 |it: &&Arc<Record>| it.change.is_removal() && !in_use.contains(top(&it.path));
-            if tops.clone().any(|top| held.contains(top))
+            let clears_file = |it: &&Arc<Record>| it.change == Change::Remove && clears(it);
+            if commit.iter().any(|it| numbers.contains(&it.number))
+                || tops.clone().any(|top| held.contains(top))
                 || commit.iter().any(is_root_file)
                 || commit.iter().all(clears)
+                || renames == Renames::Remove && commit.iter().any(clears_file)
             {
                 held.extend(tops);
                 reliant.extend(commit.iter().copied().cloned());
@@ -140,37 +179,9 @@ impl WriteLog {
             self.insert(new);
         }
     }
-
-    /// Returns the files that may vouch for `refused`, and were removed or replaced like it: those
-    /// in its directory or one above, from the time in which it was there. The latest comes first.
-    fn outdated_markers(&self, refused: &Record) -> Vec<u64> {
-        let end = self.latest(&refused.path).map_or(0, |it| it.number);
-        let is_marker = |it: &&Arc<Record>| {
-            let dir = it.path.rfind('/').map_or("", |slash| &it.path[..=slash]);
-            (refused.number + 1..end).contains(&it.number)
-                && it.follows(refused.number)
-                && it.content().is_some()
-                && !is_only_stored(it)
-                && refused.path.starts_with(dir)
-                && self
-                    .latest(&it.path)
-                    .is_some_and(|last| last.number > it.number)
-        };
-        self.ordinary()
-            .rev()
-            .filter(is_marker)
-            .map(|it| it.number)
-            .collect()
-    }
-}
-
-/// Reports whether `record` copies bytes that have no shards. The next record may remove the only
-/// object that has them.
-fn is_only_stored(record: &Record) -> bool {
-    record.change.source().is_some() && record.shards().is_none()
 }
 
 /// Returns the first name of `path`.
-fn top(path: &str) -> &str {
+pub(crate) fn top(path: &str) -> &str {
     path.split_once('/').map_or(path, |(top, _)| top)
 }

@@ -85,7 +85,8 @@ pub enum LogOp {
         /// True if a node needs the room of shipped shards.
         is_short: bool,
     },
-    /// Gives up these pending records for good.
+    /// Gives up these pending records for good, and the [removals that were made for
+    /// them](WriteLog::removals_made_for).
     Discard(Vec<u64>),
     /// Adds records, like `Commit`. This and all further operations are new in format 6.
     Append(Append),
@@ -115,7 +116,8 @@ pub enum LogOp {
     /// Names the mark by which nodes recognise the store, unless it has one.
     MarkStore(u64),
     /// Lets shipping go on without a file or directory that the store refuses for good. It waits at
-    /// the end of the log, or counts as a conflict if it was removed since. New in format 7.
+    /// the end of the log. If it was removed since, it is given up like a discarded one, and counts
+    /// as a conflict. New in format 7.
     Refused {
         /// The record.
         number: u64,
@@ -138,6 +140,15 @@ impl LogOp {
                 | Self::MarkStore(_)
                 | Self::Refused { .. }
         )
+    }
+
+    /// Reports whether coordinators from before format 8 would give the operation another effect.
+    pub const fn needs_format_8(&self) -> bool {
+        match self {
+            Self::Append(append) => append.keeps_old_names,
+            Self::Refused { .. } | Self::Discard(_) => true,
+            _ => false,
+        }
     }
 }
 
@@ -165,16 +176,26 @@ impl WriteLog {
     /// # Errors
     /// The reason for which the log stays as it is.
     pub fn apply(&mut self, op: &LogOp, now_ms: u64) -> Result<(), LogRefusal> {
-        let was_format_6 = self.header.is_format_6;
-        self.header.is_format_6 |= op.needs_format_6();
-        self.carry_out(op, now_ms)
-            .inspect_err(|_| self.header.is_format_6 = was_format_6)
+        self.revise(op, |log| log.carry_out(op, now_ms))
     }
 
-    fn carry_out(&mut self, op: &LogOp, now_ms: u64) -> Result<(), LogRefusal> {
+    /// Makes the next revision by `change`, which carries out `op`.
+    pub(crate) fn revise(
+        &mut self,
+        op: &LogOp,
+        change: impl FnOnce(&mut Self) -> Result<(), LogRefusal>,
+    ) -> Result<(), LogRefusal> {
+        let was_format_6 = self.header.is_format_6;
+        self.header.is_format_6 |= op.needs_format_6();
+        change(self).inspect_err(|_| self.header.is_format_6 = was_format_6)?;
+        self.header.position.revision += 1;
+        Ok(())
+    }
+
+    pub(crate) fn carry_out(&mut self, op: &LogOp, now_ms: u64) -> Result<(), LogRefusal> {
         match op {
-            LogOp::Commit(commit) => self.commit(commit, commit.seen, &[], now_ms)?,
-            LogOp::Append(it) => self.commit(&it.commit, it.began, &it.steps, now_ms)?,
+            LogOp::Commit(commit) => self.commit(commit, None, now_ms)?,
+            LogOp::Append(it) => self.commit(&it.commit, Some(it), now_ms)?,
             LogOp::Note(commit) => self.note(commit, now_ms)?,
             LogOp::Amend {
                 number,
@@ -248,7 +269,6 @@ impl WriteLog {
             }
             LogOp::Discard(numbers) => self.discard(numbers, now_ms),
         }
-        self.header.position.revision += 1;
         Ok(())
     }
 
@@ -323,6 +343,13 @@ impl WriteLog {
         Ok(())
     }
 
+    /// Returns the record `number` if `node` has the last claim on it.
+    pub(crate) fn claimed_by(&self, number: u64, node: NodeId) -> Result<&Arc<Record>, LogRefusal> {
+        let is_claimed = |it: &&Arc<Record>| it.claim().is_some_and(|claim| claim.node == node);
+        let record = self.record(number).filter(is_claimed);
+        record.ok_or(LogRefusal::Outdated)
+    }
+
     pub(crate) fn ship(
         &mut self,
         number: u64,
@@ -330,9 +357,8 @@ impl WriteLog {
         left: Option<&Expected>,
         now_ms: u64,
     ) -> Result<(), LogRefusal> {
-        let record = self.record(number).ok_or(LogRefusal::Outdated)?;
-        require(record.claim().is_some_and(|claim| claim.node == node) && self.is_turn_of(record))?;
-        let record = Arc::clone(record);
+        let record = Arc::clone(self.claimed_by(number, node)?);
+        require(self.is_turn_of(&record))?;
         if let (Change::SetAttributes, Some(left)) = (&record.change, left) {
             self.follow_new_version(&record, left);
         }
@@ -437,25 +463,6 @@ impl WriteLog {
                     *holder = node;
                 }
             });
-        }
-    }
-
-    /// Skips the pending records among `numbers`. The source of a discarded rename keeps its old
-    /// name, since the store may have the only copy there.
-    fn discard(&mut self, numbers: &[u64], now_ms: u64) {
-        let mut numbers = numbers.to_vec();
-        while let Some(number) = numbers.pop() {
-            let Some(record) = self.record(number).filter(|record| record.is_pending()) else {
-                continue;
-            };
-            if let Some(source) = record.change.source() {
-                let removals = self
-                    .history(&source.path)
-                    .filter(|it| it.commit == record.commit);
-                numbers.extend(removals.map(|removal| removal.number));
-            }
-            self.header.discarded += 1;
-            self.finish(number, RecordState::Skipped, now_ms);
         }
     }
 

@@ -7,10 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use millpond_net::block_client::{BlockClient, VerifiedData};
-use millpond_net::control::{ControlClient, Routing, ViewWatch};
-use millpond_proto::wire::frame::{NodeOp, NodeRequest};
-use millpond_proto::wire::query::{PathQuery, encode};
-use millpond_proto::{BlockId, ErrorKind, FileId, Member, MemberState, Mount, MountId, NodeId};
+use millpond_net::control::{Routing, ViewWatch};
+use millpond_proto::{ErrorKind, Member, MemberState, Mount, MountId, NodeId};
 use millpond_ufs::{Metadata, UfsContext};
 use millpond_write_log::Layout;
 use parking_lot::Mutex;
@@ -21,12 +19,10 @@ use tokio::time::Instant;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::failure::{Failure, Result};
+use crate::links::{LeaderLink, NodeLink};
 use crate::shards::{Label, ShardId};
+use crate::sighting::Sighting;
 use crate::{LogCopy, WriteBackNode};
-
-/// Longest time for a node's answer. Syncing a long shard takes a while; a dead node is noticed
-/// much sooner, by its silence.
-const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Time for which a node that could not store a shard is chosen last.
 const AVOID_TIME: Duration = Duration::from_secs(30);
@@ -34,8 +30,8 @@ const AVOID_TIME: Duration = Duration::from_secs(30);
 /// The coordinators and nodes of a cluster, as write-back uses them.
 #[derive(Debug)]
 pub struct Cluster {
-    control: ControlClient,
-    pub(crate) nodes: BlockClient,
+    pub(crate) leader: Arc<dyn LeaderLink>,
+    pub(crate) nodes: Box<dyn NodeLink>,
     pub(crate) views: watch::Receiver<Option<Arc<Routing>>>,
     logs: Mutex<HashMap<MountId, Arc<LogCopy>>>,
     /// The node of this process, which is called without the network.
@@ -68,15 +64,28 @@ pub(crate) enum NodeCall {
     Put(ShardId, Label),
     /// Answered with a `bool`: true if the node's store has this mark.
     HasMark(u64),
+    /// Tells an answer of the store. If the node's last listing differs, all nodes renew theirs.
+    Seen(Sighting),
+    /// Says that the last listing of this directory is outdated.
+    Outdated(String),
 }
 
 impl Cluster {
     /// Returns the cluster whose views `watch` follows.
     pub fn new(watch: &ViewWatch, nodes: BlockClient) -> Arc<Self> {
+        let leader = Arc::new(watch.control().clone());
+        Self::with_links(watch.subscribe(), leader, Box::new(nodes))
+    }
+
+    pub(crate) fn with_links(
+        views: watch::Receiver<Option<Arc<Routing>>>,
+        leader: Arc<dyn LeaderLink>,
+        nodes: Box<dyn NodeLink>,
+    ) -> Arc<Self> {
         Arc::new(Self {
-            control: watch.control().clone(),
+            leader,
             nodes,
-            views: watch.subscribe(),
+            views,
             logs: Mutex::default(),
             own_node: OnceLock::new(),
             refusals: Mutex::default(),
@@ -96,7 +105,7 @@ impl Cluster {
 
     /// Returns this process's copy of the log of `mount`.
     pub(crate) fn log(&self, mount: MountId) -> Arc<LogCopy> {
-        let new = || Arc::new(LogCopy::new(self.control.clone(), mount));
+        let new = || Arc::new(LogCopy::with_link(Arc::clone(&self.leader), mount));
         Arc::clone(self.logs.lock().entry(mount).or_insert_with(new))
     }
 
@@ -192,24 +201,7 @@ impl Cluster {
             let (peer, epoch) = peer.ok_or_else(|| {
                 Failure::new(ErrorKind::Unavailable, format!("{node} is not running"))
             })?;
-            let request = NodeRequest {
-                len: data.map_or(0, |data| data.bytes.len() as u32),
-                query: Some(PathQuery::WriteBack {
-                    mount,
-                    call: encode(&call)?,
-                }),
-                ..NodeRequest::new(NodeOp::Store, epoch, BlockId::new(FileId([0; 16]), 0))
-            };
-            let deadline = Instant::now() + CALL_TIMEOUT;
-            let response = match data {
-                Some(data) => {
-                    self.nodes
-                        .request_with_data(&peer, &request, data, deadline)
-                        .await?
-                }
-                None => self.nodes.request(&peer, &request, deadline).await?,
-            };
-            Ok(response.read_data().await?.bytes)
+            self.nodes.call(&peer, epoch, mount, call, data).await
         })
     }
 }

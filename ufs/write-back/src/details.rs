@@ -1,13 +1,12 @@
-//! The attributes in a record, and the write id that a shipped object carries.
+//! The attributes in a record.
 
 use std::time::SystemTime;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use bytes::Bytes;
 use millpond_proto::wire::query::{decode, encode};
 use millpond_proto::{ErrorKind, FileVersion};
-use millpond_ufs::object_call::{ObjectCall, ObjectHeaders, ObjectInfo, ObjectTags, WRITE_ID};
-use millpond_ufs::{Abilities, AttributeChange, Attributes, EntryKind, Metadata, Ufs};
+use millpond_ufs::object_call::{ObjectHeaders, ObjectTags};
+use millpond_ufs::{Abilities, AttributeChange, Attributes, EntryKind, Metadata};
 use millpond_write_log::{Expected, Record, RecordState, WriteId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,9 +15,6 @@ use crate::failure::{Failure, Result};
 
 /// Longest details of a record. A file with more is written to the store at once.
 const MAX_DETAILS: usize = 16 << 10;
-
-/// The extended attribute that takes the place of [`WRITE_ID`] in local directories.
-pub(crate) const WRITE_ID_XATTR: &str = "user.millpond-write-id";
 
 /// The part of a record that coordinators do not read. It is stored as postcard in Base64, so its
 /// fields cannot change.
@@ -201,62 +197,6 @@ pub(crate) fn state_of(metadata: Option<&Metadata>) -> Expected {
             .clone()
             .map_or(Expected::Unversioned, Expected::Version)
     })
-}
-
-/// Adds the write id to the attributes of a file for `store`.
-pub(crate) fn add_write_id(store: &dyn Ufs, attributes: &mut Attributes, id: WriteId) {
-    if store.abilities().local_files {
-        attributes
-            .xattrs
-            .insert(WRITE_ID_XATTR.to_owned(), stamp(id, attributes.mtime));
-    } else {
-        attributes
-            .headers
-            .get_or_insert_default()
-            .user
-            .insert(WRITE_ID.to_owned(), id.to_string());
-    }
-}
-
-/// Returns the version of the object at `path` if it carries the write id `id`.
-pub(crate) async fn version_with_id(
-    store: &dyn Ufs,
-    path: &str,
-    id: WriteId,
-) -> Result<Option<FileVersion>> {
-    let found = write_id_at(store, path).await?;
-    Ok(found.filter(|(own, _)| *own == id).map(|(_, it)| it))
-}
-
-/// Returns the write id that the object at `path` carries, and its version.
-pub(crate) async fn write_id_at(
-    store: &dyn Ufs,
-    path: &str,
-) -> Result<Option<(WriteId, FileVersion)>> {
-    if store.abilities().local_files {
-        let metadata = store.stat(path).await?;
-        let found = store.attributes(path).await?.xattrs.remove(WRITE_ID_XATTR);
-        let id = found.and_then(|found| {
-            let id = std::str::from_utf8(&found).ok()?.split(' ').next()?;
-            id.parse()
-                .ok()
-                .filter(|id| found == stamp(*id, metadata.mtime))
-        });
-        return Ok(id.zip(metadata.version));
-    }
-    let info = ObjectInfo::try_from(store.object_call(path, &ObjectCall::Describe(None)).await?)?;
-    let id = info
-        .headers
-        .user
-        .get(WRITE_ID)
-        .and_then(|id| id.parse().ok());
-    Ok(id.zip(info.metadata.version))
-}
-
-// A local file keeps its extended attributes when another program writes into it, but not its time.
-fn stamp(id: WriteId, mtime: Option<SystemTime>) -> Bytes {
-    let since = mtime.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
-    format!("{id} {}", since.unwrap_or_default().as_micros()).into()
 }
 
 /// Reports whether two versions have the same bytes. A new name or mode changes only the `ctime`.

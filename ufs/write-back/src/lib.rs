@@ -6,8 +6,11 @@
 //! | module | holds |
 //! |---|---|
 //! | `cluster` | [`Cluster`]: the way of a process to the nodes, and the choice of nodes for a file |
+//! | `links` | the calls that leave a process |
 //! | `log_copy` | [`LogCopy`]: a process's copy of a mount's log, and waits for shipping |
-//! | `details` | the attributes in a record, and the write id on a shipped object |
+//! | `details` | the attributes in a record |
+//! | `write_id` | the id by which a shipped object is recognised |
+//! | `sighting` | an answer of the store, as nodes compare it with their last listings |
 //! | `shared_dir` | the mark by which hosts recognise a shared directory, its times and its owners |
 //! | `shards` | files cut into shards: their geometry, writer, reader, and format on disk |
 //! | `overlay` | the `Ufs` of a write-back mount: the log's records laid over the store |
@@ -18,11 +21,16 @@ mod cluster;
 mod details;
 pub mod export;
 mod failure;
+mod links;
 mod log_copy;
 mod node;
 mod overlay;
 mod shards;
 mod shared_dir;
+mod sighting;
+#[cfg(test)]
+mod simulation;
+mod write_id;
 
 pub use cluster::{Cluster, log_of};
 pub use failure::Failure;
@@ -30,3 +38,4 @@ pub use log_copy::LogCopy;
 pub use node::{NodeHooks, WriteBackNode};
 pub use shards::store::{ShardConfig, ShardStore};
 pub use shared_dir::owner_finding;
+pub use write_id::is_saved_version;

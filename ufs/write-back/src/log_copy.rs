@@ -1,20 +1,21 @@
 //! A process's copy of the log of one mount, and waits for shipping.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use millpond_net::control::ControlClient;
 use millpond_proto::{ErrorKind, FileVersion, MountId};
 use millpond_write_log::{
-    BatchAnswer, Expected, LogAnswer, LogCall, LogOp, LogRefusal, RecordState, WriteId, WriteLog,
+    Expected, LogAnswer, LogCall, LogOp, LogRefusal, RecordState, RefusedFile, WriteId, WriteLog,
 };
 use moka::sync::Cache;
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::failure::{Failure, Result};
+use crate::links::LeaderLink;
 
 /// Time for which a call is repeated while no coordinator leads.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -53,9 +54,11 @@ type QueuedOp = (LogOp, oneshot::Sender<Option<LogRefusal>>);
 /// A copy of a log. It follows the leader's with every call.
 #[derive(Debug)]
 pub struct LogCopy {
-    control: ControlClient,
+    leader: Arc<dyn LeaderLink>,
     pub(crate) mount: MountId,
     log: watch::Sender<WriteLog>,
+    /// The files that the store refuses, as of the leader's last answer.
+    refused: Mutex<Vec<RefusedFile>>,
     /// The leader's clock, and the moment at which it was read.
     clock: Mutex<(u64, Instant)>,
     /// The start of the last successful refresh. Locked during a refresh.
@@ -106,10 +109,15 @@ impl Drop for Begun<'_> {
 impl LogCopy {
     /// Returns an empty copy of the log of `mount`.
     pub fn new(control: ControlClient, mount: MountId) -> Self {
+        Self::with_link(Arc::new(control), mount)
+    }
+
+    pub(crate) fn with_link(leader: Arc<dyn LeaderLink>, mount: MountId) -> Self {
         Self {
-            control,
+            leader,
             mount,
             log: watch::Sender::default(),
+            refused: Mutex::default(),
             clock: Mutex::new((0, Instant::now())),
             refreshed: tokio::sync::Mutex::default(),
             shipped: Cache::new(MAX_SHIPPED),
@@ -123,6 +131,27 @@ impl LogCopy {
     /// Looks at the copy as it is.
     pub fn read<T>(&self, look: impl FnOnce(&WriteLog) -> T) -> T {
         look(&self.log.borrow())
+    }
+
+    /// Returns the files that the store refuses, or has no room for.
+    pub(crate) fn refused(&self) -> Vec<RefusedFile> {
+        self.refused.lock().clone()
+    }
+
+    /// Reports whether the store has no room for a file.
+    pub(crate) fn is_store_full(&self) -> bool {
+        self.refused.lock().iter().any(RefusedFile::lacks_room)
+    }
+
+    /// Waits until the log names the mark of its store, which must be a shared directory.
+    ///
+    /// # Errors
+    /// No coordinator leads.
+    pub async fn wait_for_mark(&self) -> Result<()> {
+        while self.read(|log| log.header().store_mark.is_none()) {
+            self.poll().await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<WriteLog> {
@@ -250,7 +279,7 @@ impl LogCopy {
                 known: self.read(|log| log.header().position),
                 ops,
             };
-            let batch: BatchAnswer = self.call(&call, asked).await.ok()?;
+            let batch = until_led(asked, || self.leader.batch(&call)).await.ok()?;
             self.follow(batch.answer).ok()?;
             for (reply, refusal) in replies.into_iter().zip(batch.refusals) {
                 // The caller may have given up.
@@ -329,30 +358,11 @@ impl LogCopy {
             op,
             wait_ms,
         };
-        self.follow(self.call(&call, asked).await?)
+        self.follow(until_led(asked, || self.leader.sync(&call)).await?)
     }
 
-    /// Repeats `call` while no coordinator leads.
-    async fn call<T: DeserializeOwned + Send + 'static>(
-        &self,
-        call: &LogCall,
-        asked: Instant,
-    ) -> Result<T> {
-        let mut cause = "no coordinator leads".to_owned();
-        while asked.elapsed() < LEADER_TIMEOUT {
-            match self.control.write_back(call).await {
-                Err(error) if error.kind().is_transient() => cause = error.to_string(),
-                answer => return Ok(answer?),
-            }
-            sleep(RETRY_PAUSE).await;
-        }
-        Err(Failure::new(
-            ErrorKind::Unavailable,
-            format!("write-back needs the coordinators: {cause}"),
-        ))
-    }
-
-    fn follow(&self, answer: LogAnswer) -> Result<()> {
+    fn follow(&self, mut answer: LogAnswer) -> Result<()> {
+        *self.refused.lock() = std::mem::take(&mut answer.delta.refused);
         *self.clock.lock() = (answer.now_ms, Instant::now());
         self.log.send_if_modified(|log| {
             let own = log.header().position;
@@ -372,6 +382,25 @@ impl LogCopy {
         });
         answer.refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
     }
+}
+
+/// Repeats `call`, which was first wanted at the time `asked`, while no coordinator leads.
+async fn until_led<T, F>(asked: Instant, call: impl Fn() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    let mut cause = "no coordinator leads".to_owned();
+    while asked.elapsed() < LEADER_TIMEOUT {
+        match call().await {
+            Err(error) if error.kind().is_transient() => cause = error.to_string(),
+            answer => return answer,
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    Err(Failure::new(
+        ErrorKind::Unavailable,
+        format!("write-back needs the coordinators: {cause}"),
+    ))
 }
 
 /// Reports whether `op` is short, and one of those that each file takes.

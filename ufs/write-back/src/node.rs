@@ -7,6 +7,9 @@
 //! | `shipment` | the way of one record into the store, and conflicts with other programs |
 //! | `sending` | the upload of a file from its shards |
 //! | `refusals` | changes that the store refuses for good |
+//! | `room` | removals that go first while the store is full |
+//! | `reporting` | refusals and lost shards, for the leader |
+//! | `marking` | the mark on a new shared directory |
 //! | `times` | the order of the times that an object store gives to files |
 //! | `packing` | short shards that are synced together |
 //! | `repair` | shards that are lost, damaged, or under another node's name |
@@ -15,9 +18,12 @@
 
 mod lease;
 mod listings;
+mod marking;
 mod packing;
 mod refusals;
 mod repair;
+mod reporting;
+mod room;
 mod schedule;
 mod sending;
 mod shipment;
@@ -66,6 +72,12 @@ pub trait NodeHooks: Debug + Send + Sync + 'static {
 
     /// Drops the cached metadata of a path of the namespace, also at the node's clients.
     fn forget(&self, path: String, recursive: bool);
+
+    /// Returns the store through which the node reaches `store`. A simulation adds its faults here.
+    #[doc(hidden)]
+    fn wrap_store(&self, store: Arc<dyn Ufs>) -> Arc<dyn Ufs> {
+        store
+    }
 }
 
 /// Keeps shards, and ships the records of all write-back mounts.
@@ -97,7 +109,7 @@ struct Shipper {
     knows_conditions: AtomicBool,
     /// The mount's share of the memory. It is its own, so that a hanging store stops no other.
     memory: Semaphore,
-    refusals: Refusals,
+    refusals: Arc<Refusals>,
 }
 
 impl WriteBackNode {
@@ -194,6 +206,8 @@ impl WriteBackNode {
                 self.cluster.log(mount).refresh().await?;
                 self.with_listings(mount, |listings| listings.set(&path, metadata));
             }
+            NodeCall::Seen(sighting) => Box::pin(self.compare_listing(mount, sighting)).await?,
+            NodeCall::Outdated(dir) => self.with_listings(mount, |listings| listings.outdate(&dir)),
             NodeCall::HasMark(id) => {
                 let store = self.store_of(mount).await.ok_or_else(Failure::not_found)?;
                 let has_it = Box::pin(has_mark(&*store, id)).await?;
@@ -252,10 +266,13 @@ impl WriteBackNode {
                 .flat_map(|routing| routing.view.mounts.iter())
             {
                 if log_of(mount).is_some() {
+                    let mut options = MetadataOptions::driver_options(&mount.options);
+                    // It stops new changes. Those that were acknowledged before are still shipped.
+                    options.remove("read_only");
                     wanted.insert(
                         mount.id,
                         Some(Mount {
-                            options: MetadataOptions::driver_options(&mount.options),
+                            options,
                             ..mount.clone()
                         }),
                     );
@@ -287,6 +304,7 @@ impl WriteBackNode {
 
     async fn work(self: Arc<Self>, id: MountId, mount: Option<Mount>, hooks: Arc<dyn NodeHooks>) {
         let log = self.cluster.log(id);
+        let refusals = Arc::<Refusals>::default();
         let follow = async {
             loop {
                 if let Err(error) = log.poll().await {
@@ -305,12 +323,13 @@ impl WriteBackNode {
                 store,
                 knows_conditions: AtomicBool::new(false),
                 memory: Semaphore::new(self.memory.0 as usize),
-                refusals: Refusals::default(),
+                refusals: Arc::clone(&refusals),
             });
             tokio::join!(
                 shipper.ship_records(),
                 shipper.keep_listings(),
                 shipper.test_conditions(),
+                shipper.mark_share(),
                 shipper.correct_caches(mount, &*hooks)
             );
         };
@@ -318,6 +337,7 @@ impl WriteBackNode {
             follow,
             Box::pin(ship),
             self.release_shards(&log),
+            Box::pin(self.report_troubles(&log, &refusals)),
             Box::pin(self.repair_shards(&log)),
             Box::pin(self.scrub_shards(&log))
         );
@@ -335,7 +355,7 @@ async fn open_store(
         let context = hooks.context(mount.id);
         // Shipping needs no keys, so the layers above are not opened.
         let error = match millpond_ufs::open_limited(&mount.ufs, &mount.options, &context).await {
-            Ok(limited) => return limited.store,
+            Ok(limited) => return hooks.wrap_store(limited.store),
             Err(error) => error,
         };
         // Records pass this node over from then on.

@@ -11,6 +11,7 @@
 //! | `outage` | answers while the store is down |
 //! | `reading` | the bytes of a file, before and after it is shipped |
 //! | `changes` | commits, and changes of one name |
+//! | `refused` | saves beside a file that the store refuses |
 //! | `marking` | the proof that this host has the shared directory |
 //! | `direct` | changes in the store itself, and their notes in the log |
 //! | `rename` | renames and copies |
@@ -26,6 +27,7 @@ mod marking;
 mod outage;
 mod properties;
 mod reading;
+mod refused;
 mod rename;
 mod upload;
 
@@ -35,10 +37,9 @@ use std::sync::atomic::AtomicBool;
 use millpond_proto::Mount;
 use millpond_ufs::Ufs;
 use millpond_write_log::Layout;
-use parking_lot::Mutex;
-use tokio_util::task::AbortOnDropHandle;
 
 use self::marking::Marks;
+use self::outage::StoreWatch;
 use crate::{Cluster, LogCopy};
 
 /// The [`Ufs`] of a write-back mount. Clones share everything.
@@ -48,8 +49,7 @@ pub(crate) struct WriteBackUfs {
     cluster: Arc<Cluster>,
     log: Arc<LogCopy>,
     layout: Layout,
-    /// Runs from the time at which the store fails until it answers again.
-    probe: Arc<Mutex<Option<AbortOnDropHandle<()>>>>,
+    watch: Arc<StoreWatch>,
     marks: Arc<tokio::sync::Mutex<Marks>>,
     /// True if the last read has found the store without its mark.
     was_bare: Arc<AtomicBool>,
@@ -64,7 +64,7 @@ impl Cluster {
             cluster: Arc::clone(self),
             log: self.log(mount.id),
             layout,
-            probe: Arc::default(),
+            watch: Arc::default(),
             marks: Arc::default(),
             was_bare: Arc::default(),
         }))

@@ -1,25 +1,71 @@
 //! A store that is a directory which all hosts share.
 //!
-//! A host that lacks the share has an empty directory at the same path. So the first writer marks
-//! the root, the log names the mark, and writers and nodes work only where they find it.
+//! A host that lacks the share has an empty directory at the same path. So a node marks the root
+//! of a new mount, or else the first writer does. The log names the mark, and writers and nodes
+//! work only where they find it.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use millpond_proto::{ErrorKind, Finding};
+use futures::future::join_all;
+use millpond_proto::wire::query::decode;
+use millpond_proto::{ErrorKind, Finding, MountId};
 use millpond_ufs::{AttributeChange, Attributes, Condition, Scheme, Ufs, UfsError, UfsUri};
-use millpond_write_log::{Change, Layout, Record, WriteLog};
+use millpond_write_log::{Change, Layout, LogOp, Record, WriteLog};
 use rustix::process::{geteuid, getgroups};
+use tokio::time::timeout;
 
-use crate::LogCopy;
+use crate::cluster::NodeCall;
 use crate::details::Details;
 use crate::failure::{Failure, Result};
 use crate::overlay::split;
+use crate::{Cluster, LogCopy};
 
 /// The beginning of the mark's name: as an extended attribute of the root, or else as a file in it.
 pub(crate) const MARK_XATTR: &str = "user.millpond-store-";
 pub(crate) const MARK_FILE: &str = ".millpond-store-";
+
+/// Most nodes that are asked whether they find a new mark, and the time for their answers.
+const MAX_ASKED: usize = 9;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The numbers of nodes that were asked for a mark, that find it, and that miss it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MarkVotes {
+    pub(crate) asked: usize,
+    pub(crate) found: usize,
+    pub(crate) missed: usize,
+}
+
+/// Asks the first nodes whether their store of `mount` has the mark `id`.
+pub(crate) async fn ask_nodes_for_mark(cluster: &Cluster, mount: MountId, id: u64) -> MarkVotes {
+    let mut calls = Vec::new();
+    for node in cluster.running_nodes().into_iter().take(MAX_ASKED) {
+        let call = cluster.call(node, mount, NodeCall::HasMark(id), None);
+        calls.push(timeout(ANSWER_TIMEOUT, call));
+    }
+    let asked = calls.len();
+    let answers = join_all(calls).await.into_iter().flatten().flatten();
+    let answers: Vec<bool> = answers.flat_map(|answer| decode(&answer)).collect();
+    let found = answers.iter().filter(|has_it| **has_it).count();
+    MarkVotes {
+        asked,
+        found,
+        missed: answers.len() - found,
+    }
+}
+
+/// Has `log` name the mark `id`, and takes that back from `store` if it names another.
+pub(crate) async fn name_mark(store: &dyn Ufs, log: &LogCopy, id: u64) {
+    if let Err(error) = log.change(LogOp::MarkStore(id)).await {
+        tracing::debug!(%error, "the log names no mark by which nodes recognise the store");
+    }
+    let named = log.read(|log| log.header().store_mark);
+    if named.is_some_and(|named| named != id) {
+        remove_mark(store, id).await;
+    }
+}
 
 /// Returns the change that gives the attribute of the mark `id` this `value`, or removes it.
 fn mark_change(id: u64, value: Option<Bytes>) -> AttributeChange {
@@ -76,7 +122,7 @@ pub(crate) async fn check_mark(store: &dyn Ufs, log: &LogCopy) -> Result<()> {
 /// Returns the error of a host whose `store` lacks the mark `id`.
 pub(crate) fn lacks_mark(store: &dyn Ufs, id: u64) -> Failure {
     let cause = format!(
-        "on this host, {} is not the directory that the first writer has used: mount the share. \
+        "on this host, {} is not the directory that the cluster has marked: mount the share. \
          If the directory was restored or replaced, create the empty file {MARK_FILE}{id} in it",
         store.uri()
     );

@@ -1,9 +1,13 @@
 //! `millpond write-back`, and the changes of the mount table that write-back forbids.
 
 use std::fs;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
 use super::fixture::{Fixture, NODES, assert_same, read_tree, save, tree_of};
 use crate::cli::support::mount_fixture::succeeds;
+use crate::cli::support::mount_fixture::wait_for;
 use crate::cli::support::process::isolated_millpond;
 
 #[track_caller]
@@ -137,4 +141,71 @@ fn a_backlog_is_exported_from_the_cluster_and_from_shards_alone() {
     assert_same(&rescued, &saved);
     assert!(!export(&NODES[..1], "incomplete").status.success());
     assert!(!fs::exists(pond.path("incomplete/step/parts")).unwrap());
+}
+
+#[test]
+fn a_discard_lists_and_keeps_the_checkpoint_that_was_removed_for_the_discarded_one() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    let kept = pond.save_checkpoint("step-1");
+    pond.flush();
+    pond.block_shipping();
+    pond.save_checkpoint("step-2");
+    fs::remove_dir_all(pond.at("step-1")).unwrap();
+    let listed = pond.run(&["write-back", "discard", "/data/step-2", "--yes"]);
+    assert!(listed.contains("keep    step-1/parts"), "{listed}");
+    pond.assert_ships(&kept);
+}
+
+#[test]
+fn write_back_is_turned_off_beside_a_busy_job_which_notices_nothing() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    let (root, steps, is_over) = (pond.at(""), AtomicU64::new(0), AtomicBool::new(false));
+    let job = || {
+        while !is_over.load(Relaxed) {
+            let step = steps.load(Relaxed).to_string();
+            fs::create_dir(root.join(&step)).unwrap();
+            save(root.join("tmp"), step.as_bytes()).unwrap();
+            fs::rename(root.join("tmp"), root.join("latest")).unwrap();
+            fs::remove_dir(root.join(&step)).unwrap();
+            steps.fetch_add(1, Relaxed);
+            std::thread::park_timeout(Duration::from_millis(100));
+        }
+    };
+    let turned_off = std::thread::scope(|scope| {
+        let job = scope.spawn(job);
+        let wait_for_step = || {
+            let seen = steps.load(Relaxed);
+            wait_for("a step", || steps.load(Relaxed) > seen || job.is_finished());
+        };
+        wait_for_step();
+        let output = pond.command(&["mounts", "update", "/data", "--option=write_back=off"]);
+        wait_for_step();
+        is_over.store(true, Relaxed);
+        output
+    });
+    succeeds(&turned_off);
+    let last = (steps.into_inner() - 1).to_string();
+    assert_same(&pond.bucket(), &tree_of(&[("latest", last.as_bytes())]));
+}
+
+#[test]
+fn a_mount_that_becomes_read_only_still_ships_its_backlog() {
+    let Some(pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    pond.block_shipping();
+    let saved = pond.save_checkpoint("step");
+    pond.run(&[
+        "mounts",
+        "update",
+        "/data",
+        "--option=read_only=true",
+        "--no-check",
+    ]);
+    pond.refused(&["fs", "mkdir", "/data/new"]);
+    pond.assert_ships(&saved);
 }

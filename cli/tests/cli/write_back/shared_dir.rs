@@ -175,9 +175,8 @@ fn other_directories_pass_a_refused_file_and_its_marker_waits_with_it() {
     pond.flush();
     // Without the right to search it, nodes cannot make it writable for a moment either.
     chmod(store.join("step/rank"), 0o600);
-    for path in ["step/rank/model", "step/DONE", "latest"] {
-        pond.run(&["fs", "touch", &format!("/data/{path}")]);
-    }
+    let paths = ["/data/step/rank/model", "/data/step/DONE", "/data/latest"];
+    pond.run(&[&["fs", "touch"], &paths[..]].concat());
     for path in ["other/first", "other/second"] {
         save(pond.at(path), b"1").unwrap();
         wait_for(path, || store.join(path).exists());
@@ -189,6 +188,9 @@ fn other_directories_pass_a_refused_file_and_its_marker_waits_with_it() {
             .to_string()
             .contains("step/rank/model")
     );
+
+    let late = pond.refused(&["fs", "touch", "/data/step/late"]);
+    assert!(late.contains("does not take step/rank/model"), "{late}");
 
     chmod(store.join("step/rank"), 0o755);
     pond.flush();
@@ -227,10 +229,9 @@ fn nodes_without_the_share_do_not_answer_for_it() {
     let Some((mut pond, store)) = start() else {
         return;
     };
+    // Nobody writes through the mount, so the mark is that of the nodes.
     fs::write(store.join("earlier"), b"stored").unwrap();
-    let mut saved = pond.save_checkpoint("step");
-    saved.insert("earlier".into(), b"stored".into());
-    pond.flush();
+    let saved = tree_of(&[("earlier", b"stored")]);
     let bare = pond.path("bare");
     fs::create_dir(&bare).unwrap();
     for node in &NODES[..2] {

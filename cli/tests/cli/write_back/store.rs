@@ -1,6 +1,7 @@
 //! A store that is down, slow or shared with other programs, and the limit of the backlog.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write as _;
 use std::time::{Duration, Instant, SystemTime};
 
 use millpond_s3_fixture::{CUT, FailurePoint, S3Op};
@@ -119,22 +120,30 @@ fn files_of_different_seconds_keep_their_order_in_time_when_their_records_are_go
 }
 
 #[test]
-fn a_save_after_the_write_of_another_program_replaces_it() {
+fn a_save_replaces_the_write_of_another_program_only_after_its_writer_has_seen_that() {
     let Some(pond) = Fixture::start(2, "2") else {
         return;
     };
     pond.block_shipping();
-    save(pond.at("latest"), b"first").unwrap();
-    save(pond.at("between"), b"").unwrap();
-    pond.store.put("lake", "latest", "theirs");
-    // The store keeps whole seconds.
-    let second = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let then = second();
-    wait_for("the next second", || second() > then);
-    save(pond.at("latest"), b"second").unwrap();
+    let mut log = File::create(pond.at("log")).unwrap();
+    let mut append = |line: &str| {
+        log.write_all(line.as_bytes()).unwrap();
+        log.sync_all().unwrap();
+    };
+    append("first");
+    pond.store.put("lake", "log", "theirs");
     pond.flush();
-    assert_eq!(pond.bucket()["latest"], b"second");
-    assert_eq!(pond.log()["conflicts"], 1);
+    append("second");
+    pond.flush();
+    assert_eq!(pond.bucket()["log"], b"theirs");
+    assert_eq!(pond.log()["conflicts"], 2);
+    drop(log);
+
+    let is_theirs = || fs::read(pond.at("log")).is_ok_and(|it| it == b"theirs");
+    wait_for("their file", is_theirs);
+    save(pond.at("log"), b"third").unwrap();
+    pond.flush();
+    assert_eq!(pond.bucket()["log"], b"third");
 }
 
 #[test]

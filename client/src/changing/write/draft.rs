@@ -42,6 +42,7 @@ use std::time::SystemTime;
 use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, FileId, Refusal};
 use millpond_ufs::{Abilities, AttributeChange, Attributes};
+use millpond_write_back::is_saved_version;
 use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
 
@@ -319,7 +320,14 @@ impl Draft {
             }
             attributes.apply(&change);
         }
-        (attributes.replaces, attributes.is_new) = (replaces, !replaces);
+        let is_own = |base: &Arc<FileHandle>| {
+            is_saved_version(
+                &base.source().version,
+                &target.ufs.object_uri(&target.below),
+            )
+        };
+        attributes.replaces = replaces;
+        attributes.is_new = self.state().base.as_ref().is_none_or(is_own);
         Ok(attributes)
     }
 

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_proto::ErrorKind;
-use millpond_write_log::{LogOp, LogRefusal};
+use millpond_write_log::{LogOp, LogRefusal, ShipperReports};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
+use super::closing::HeldCommits;
 use super::log_entry;
 use crate::engine::write_back::LogChange;
 use crate::service::rights::now_ms;
@@ -27,11 +28,14 @@ const TIDY_INTERVAL: Duration = Duration::from_secs(1);
 
 type Reply = oneshot::Sender<Result<Option<LogRefusal>, CallFailure>>;
 
-/// The changes of write-back logs that wait for their Raft entry.
+/// The changes of write-back logs that wait for their Raft entry, and all else about these logs
+/// that only the leader knows.
 #[derive(Debug, Default)]
 pub struct LogQueue {
     waiting: Mutex<Waiting>,
     arrived: Notify,
+    pub(super) held_commits: HeldCommits,
+    pub(super) reports: Mutex<ShipperReports>,
 }
 
 #[derive(Debug, Default)]
@@ -79,6 +83,9 @@ impl CoordinatorContext {
         change: LogChange,
         bytes: usize,
     ) -> Result<Option<LogRefusal>, CallFailure> {
+        if matches!(change.op, Some(LogOp::Commit(_) | LogOp::Append(_))) {
+            self.log_queue.held_commits.pass(change.mount).await;
+        }
         let (reply, answer) = oneshot::channel();
         self.log_queue.push(change, bytes, reply)?;
         match self.stop.run_until_cancelled(answer).await {

@@ -4,12 +4,14 @@
 //! one file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
+use crate::refusal::top;
 
 const PATHS: [&str; 6] = ["d/a", "d/b", "e/a", "e/b", "tmp", "DONE"];
 
@@ -308,14 +310,17 @@ impl World {
                 || self.begun.contains(&commit)
                 || self.log.pending().all(|it| it.commit != commit)
         };
-        // After a refusal, only a file in the root is sure to follow other directories.
-        let dir = match record.path.split_once('/') {
-            _ if self.deferrals == 0 => "",
-            Some((dir, _)) => dir,
-            None if record.change == Change::SetAttributes => &record.path,
-            None => "",
+        // A record passes only what a refusal has moved behind it, and never in its own directory.
+        let is_passed = |path: &str| {
+            let is_deferred = |it: &Arc<Record>| {
+                it.is_pending() && it.deferred_from.is_some() && !record.follows(it.number)
+            };
+            let is_root_file = !record.path.contains('/') && record.change != Change::SetAttributes;
+            !is_root_file
+                && top(path) != top(&record.path)
+                && self.log.history(path).any(is_deferred)
         };
-        for path in PATHS.into_iter().filter(|path| path.starts_with(dir)) {
+        for path in PATHS.into_iter().filter(|path| !is_passed(path)) {
             let writes = |commit: u64| {
                 let records = &self.intents[commit as usize].append.commit.records;
                 records.iter().any(|it| it.path == path)

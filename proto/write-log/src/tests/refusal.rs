@@ -94,3 +94,60 @@ fn the_markers_of_a_refused_checkpoint_go_with_it_when_it_is_removed() {
     assert_eq!(backlog(log), "2/model latest -1/DONE -1/bad");
     assert_eq!(log.header().conflicts, 1);
 }
+
+/// Returns a log in which `run/1` is stored, `run/2` waits, and the removal of `run/1` behind it.
+fn rotated() -> WriteLog {
+    let mut log = new_log();
+    put(&mut log, &["run/1"]);
+    ship_others(&mut log);
+    put(&mut log, &["run/2"]);
+    remove(&mut log, "run/1");
+    log
+}
+
+#[test]
+fn a_file_that_is_given_up_takes_along_the_removals_that_were_made_for_it() {
+    let log = &mut rotated();
+    put(log, &["run/logs/tmp", "run/3"]);
+    remove(log, "run/logs/tmp");
+    remove(log, "run/2");
+    put(log, &["run/4"]);
+    refuse(log).unwrap();
+    assert_eq!(
+        backlog(log),
+        "run/logs/tmp run/3 -run/logs/tmp -run/2 run/4"
+    );
+    assert!(log.latest("run/1").unwrap().content().is_some());
+}
+
+#[test]
+fn a_discard_keeps_a_file_that_was_renamed_before_its_removal() {
+    let log = &mut new_log();
+    put(log, &["run/1"]);
+    ship_others(log);
+    put(log, &["run/2"]);
+    rename(log, &[("run/1", "run/trash")]);
+    remove(log, "run/trash");
+    log.apply(&LogOp::Discard(vec![2]), 0).unwrap();
+    assert_eq!(backlog(log), "run/trash<run/1 -run/1");
+}
+
+#[test]
+fn entries_of_format_7_are_replayed_with_their_removals() {
+    let mut discarded = rotated();
+    discarded
+        .apply_in_format_7(&LogOp::Discard(vec![2]), 0)
+        .unwrap();
+    assert_eq!(backlog(&discarded), "-run/1");
+
+    let log = &mut rotated();
+    remove(log, "run/2");
+    log.apply(&claim(log, 2, NODE), 0).unwrap();
+    let refused = LogOp::Refused {
+        number: 2,
+        node: NODE,
+        cause: String::new(),
+    };
+    log.apply_in_format_7(&refused, 0).unwrap();
+    assert_eq!(backlog(log), "-run/1 -run/2");
+}

@@ -2,6 +2,7 @@
 //!
 //! A node lists the first directories of a mount at its start, and later those that get records. It
 //! keeps them up to date from the shipped records, and on its disk for a restart during an outage.
+//! When the store has shown anybody something else, all nodes list that directory again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
@@ -10,17 +11,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
+use futures::future::join_all;
 use millpond_proto::MountId;
+use millpond_proto::path::join;
 use millpond_proto::wire::query::{decode, encode};
-use millpond_ufs::{Metadata, UfsEntry};
+use millpond_ufs::{EntryKind, Metadata, UfsEntry};
 use millpond_write_log::{Change, LogPosition, Record, RecordState, WriteLog, ancestors};
 use tokio::time::{Instant, sleep};
 
 use super::{Shipper, TICK, WriteBackNode};
+use crate::cluster::NodeCall;
 use crate::details::{Amendment, metadata_of, stored_version};
 use crate::failure::{Result, blocking, if_found};
 use crate::overlay::{below, split};
 use crate::shared_dir::check_mark;
+use crate::sighting::Sighting;
 
 /// Directories that are listed at the start, the outermost first.
 const FIRST_DIRS: usize = 16;
@@ -110,6 +115,25 @@ impl Listings {
                     .all(|it| !it.metadata.is_directory())
                     .then_some(None)
             }
+        }
+    }
+
+    /// Reports whether the store has shown other entries than these listings have.
+    fn contradict(&self, sighting: &Sighting) -> bool {
+        let Some(known) = self.entries(&sighting.dir, sighting.name.as_deref()) else {
+            return false;
+        };
+        let checksum = |it: &UfsEntry| sighting.checksum(&it.name, &it.metadata);
+        known.iter().flatten().map(checksum).sum::<u64>() != sighting.digest
+    }
+
+    /// Drops the listing that answers for `dir`, and has it made again.
+    pub(super) fn outdate(&mut self, dir: &str) {
+        let mut outwards = [""].into_iter().chain(ancestors(dir)).chain([dir]).rev();
+        if let Some(listed) = outwards.find(|it| self.dirs.contains_key(*it)) {
+            self.dirs.remove(listed);
+            self.used.insert(listed.to_owned());
+            self.is_unsaved = true;
         }
     }
 
@@ -279,6 +303,28 @@ impl WriteBackNode {
         blocking(move || shards.write_file(&file, &bytes)).await
     }
 
+    /// Answers [`NodeCall::Seen`].
+    pub(super) async fn compare_listing(&self, mount: MountId, sighting: Sighting) -> Result<()> {
+        let contradicts = || self.with_listings(mount, |listings| listings.contradict(&sighting));
+        if !contradicts() {
+            return Ok(());
+        }
+        // The difference may come from a record that was shipped meanwhile.
+        let log = self.cluster.log(mount);
+        log.refresh().await?;
+        if !contradicts() || log.read(|log| has_changed_during(log, &sighting)) {
+            return Ok(());
+        }
+        let mut calls = Vec::new();
+        for node in self.cluster.running_nodes() {
+            let call = NodeCall::Outdated(sighting.dir.clone());
+            calls.push(self.cluster.call(node, mount, call, None));
+        }
+        // A node that misses the call lists the directory when it starts again.
+        join_all(calls).await;
+        Ok(())
+    }
+
     /// Runs `work` on the listings of `mount`, with all shipped records that this node knows.
     pub(super) fn with_listings<T>(
         &self,
@@ -290,6 +336,19 @@ impl WriteBackNode {
         self.cluster.log(mount).read(|log| listings.follow(log));
         work(listings)
     }
+}
+
+/// Reports whether a record of an entry that counts in `sighting` has changed since its question.
+fn has_changed_during(log: &WriteLog, sighting: &Sighting) -> bool {
+    let looked_up = sighting.name.as_ref().map(|it| join(&sighting.dir, it));
+    let counts = |path: &str| match &looked_up {
+        Some(asked) => path == asked || below(asked, path).is_some(),
+        None => below(&sighting.dir, path)
+            .and_then(|rest| rest.split('/').next())
+            .is_some_and(|name| !sighting.skipped.contains(name)),
+    };
+    let mut changed = log.changed_since(sighting.revision);
+    changed.any(|record| counts(&record.path))
 }
 
 impl Shipper {
@@ -351,6 +410,13 @@ impl Shipper {
                 }
                 Some(None) => break,
                 None => return Ok(Vec::new()),
+            }
+        }
+        // A local file that has just changed is listed without the version that a save replaces.
+        let lacks_version = |it: &Metadata| it.kind == EntryKind::File && it.version.is_none();
+        for (name, listed) in entries.iter_mut().filter(|(_, it)| lacks_version(it)) {
+            if let Some(found) = if_found(self.store.stat(&join(dir, name)).await)? {
+                *listed = found;
             }
         }
         let subdirs = entries

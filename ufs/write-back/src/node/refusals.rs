@@ -2,19 +2,20 @@
 //! keeps such a change from stopping the others.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::{Attributes, Metadata, Ufs};
-use millpond_write_log::{Change, LogOp, Record, RecordState, WriteLog};
+use millpond_write_log::{Change, LogOp, Record, RecordState, RefusedFile, WriteLog};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Shipper;
-use super::schedule::cause_of;
+use super::schedule::{cause_of, shortened};
 use super::shipment::{Shipment, is_expected};
 use crate::failure::{Failure, Result, if_found};
 use crate::overlay::{below, split};
@@ -25,67 +26,104 @@ const MAX_COMPARED: usize = 4;
 /// Time for which the refusals of a record must last. The other nodes try meanwhile.
 const REFUSAL_TIME: Duration = Duration::from_secs(5);
 
-/// Time for which a refusal says something about the store.
+/// Time for which a final refusal says something about the next record.
 const MEMORY: Duration = Duration::from_secs(15);
 
 /// Number of final refusals in a row after which further ones need not last. Otherwise `rm -r` in a
 /// store that deletes nothing would hold up shipping for hours.
 const STREAK: u32 = 3;
 
+/// Longest time for which a full store is not examined again, unless the log has new records.
+const ROOM_PAUSE: Duration = Duration::from_secs(30);
+
 /// One node's recent refusals from one store.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(Mutex<Recent>);
+pub(super) struct Refusals {
+    recent: Mutex<Recent>,
+    /// Wakes the task that reports them.
+    pub(super) news: Notify,
+}
 
 #[derive(Debug, Default)]
 struct Recent {
-    /// The times of the first and the last refusal, by the numbers of the records.
-    series: HashMap<u64, (Instant, Instant)>,
+    /// The time since which each record is refused, by its first number.
+    series: HashMap<u64, Instant>,
     /// The number of final refusals in a row, and the time of the last.
     streak: Option<(u32, Instant)>,
+    /// The refusals that writers are told of, by the same numbers.
+    known: BTreeMap<u64, RefusedFile>,
+    /// The leader's time from which saves have failed for lack of room.
+    full_since_ms: u64,
+    /// For each record that no room could be made for, the log's head and the time of that.
+    without_room: HashMap<u64, (u64, Instant)>,
 }
 
 impl Shipper {
     /// Lets shipping go on without the record of `shipment`, if `error` is a refusal that has lasted
-    /// although the store has taken new files all the time. Each refusal costs a trial upload.
+    /// although the store has taken new files all the time, or is full. Each refusal costs a trial
+    /// upload.
     pub(super) async fn pass_if_refused(
         &self,
         shipment: &Shipment<'_>,
         error: Failure,
     ) -> Result<()> {
-        let (record, node) = (shipment.record, self.node.me);
-        let is_refusal = matches!(
-            error.kind(),
-            ErrorKind::Denied | ErrorKind::Invalid | ErrorKind::Unsupported
-        ) || error.refusal() == Some(Refusal::InUse);
-        let (is_dispensable, is_first) = self.log.read(|log| {
-            let first = log.pending().next().map(|it| it.number);
-            let is_dispensable = log.is_turn_of(record) && log.is_dispensable(record);
-            (is_dispensable, first == Some(record.number))
+        let record = shipment.record;
+        let key = record.first_number();
+        let recent = &self.refusals.recent;
+        let is_entry = matches!(record.change, Change::Put(_) | Change::MakeDir);
+        let refused = self.log.read(|log| {
+            RefusedFile::new(
+                log,
+                record,
+                error.kind(),
+                error.refusal(),
+                shortened(&error),
+            )
         });
-        if !is_refusal || !matches!(error, Failure::Store(_)) || !(is_dispensable || is_first) {
+        let lacks_room = is_entry && refused.lacks_room();
+        if !matches!(error, Failure::Store(_)) || !self.log.read(|log| log.is_turn_of(record)) {
             return Err(error);
         }
-        let (is_writable, now) = (takes_files(&*self.store).await, Instant::now());
-        let (recent, key) = (&self.refusals.0, record.first_number());
-        let may_pass = match is_dispensable {
-            true => recent.lock().note(key, is_writable, now),
-            false => {
-                let has_lasted = recent.lock().has_lasted(key, is_writable, now);
-                has_lasted && self.log.read(|log| log.holds_up_others(record))
-            }
+        if !lacks_room && !is_refusal(&error) {
+            recent.lock().forget(key);
+            return Err(error);
+        }
+        let takes_files = takes_files(&*self.store).await;
+        let is_up = takes_files || lacks_room;
+        let is_dispensable = self.log.read(|log| log.is_dispensable(record));
+        let is_final = match is_dispensable {
+            true => recent.lock().note(key, is_up, Instant::now()),
+            false => recent.lock().has_lasted(key, is_up, Instant::now()),
         };
-        if !may_pass {
+        if is_entry && (is_final || lacks_room) {
+            self.refusals
+                .make_known(record, refused.clone(), self.log.now_ms());
+        }
+        if !is_final
+            || lacks_room
+                && Box::pin(self.try_to_make_room(shipment, &refused, takes_files)).await?
+            || !is_dispensable && !self.log.read(|log| log.holds_up_others(record))
+        {
             return Err(error);
         }
         // A long file is refused before it is claimed.
         shipment.lease.renew().await?;
+        self.pass(record, &error).await
+    }
+
+    /// Tells the log that the store refuses `record` for good, with `error`.
+    async fn pass(&self, record: &Record, error: &Failure) -> Result<()> {
         tracing::warn!(path = record.path, %error, "the store refuses a change for good: others go on");
-        let (number, cause) = (record.number, cause_of(node, record, &error));
+        let (number, node) = (record.number, self.node.me);
+        let returning = self.log.read(|log| match log.is_dispensable(record) {
+            true => log.removals_made_for(&[number]),
+            false => Vec::new(),
+        });
         let op = match record.change {
             Change::Put(_) | Change::MakeDir => LogOp::Refused {
                 number,
                 node,
-                cause,
+                cause: cause_of(node, record, error),
             },
             _ => LogOp::Shipped {
                 number,
@@ -93,8 +131,46 @@ impl Shipper {
                 left: None,
             },
         };
-        self.log.change(op).await
+        self.log.change(op).await?;
+        if let Some(first) = returning.first() {
+            tracing::warn!(
+                count = returning.len(),
+                first = first.path,
+                refused = record.path,
+                "removed files return, because a file that was saved before their removal has never reached the store"
+            );
+        }
+        Ok(())
     }
+
+    /// Makes room for the `refused` file of `shipment`, unless that has just been tried in vain.
+    async fn try_to_make_room(
+        &self,
+        shipment: &Shipment<'_>,
+        refused: &RefusedFile,
+        takes_a_byte: bool,
+    ) -> Result<bool> {
+        let recent = &self.refusals.recent;
+        let head = self.log.read(|log| log.header().head);
+        let last = recent.lock().without_room.get(&refused.number).copied();
+        if last.is_some_and(|(then, at)| then == head && at.elapsed() < ROOM_PAUSE) {
+            return Ok(false);
+        }
+        let since_ms = recent.lock().full_since_ms;
+        let has_made = shipment.make_room(refused, takes_a_byte, since_ms).await?;
+        if !has_made {
+            let tried = (head, Instant::now());
+            recent.lock().without_room.insert(refused.number, tried);
+        }
+        Ok(has_made)
+    }
+}
+
+fn is_refusal(error: &Failure) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::Denied | ErrorKind::Invalid | ErrorKind::Unsupported
+    ) || error.refusal() == Some(Refusal::InUse)
 }
 
 impl Shipment<'_> {
@@ -164,7 +240,33 @@ fn failed_removals(log: &WriteLog, record: &Record) -> Vec<Arc<Record>> {
 impl Refusals {
     /// Notes that the store has made a change that could have been given up.
     pub(super) fn end_streak(&self) {
-        self.0.lock().streak = None;
+        self.recent.lock().streak = None;
+    }
+
+    /// Returns the refusals that writers have to know of, and forgets those that are over.
+    pub(super) fn present(&self, log: &WriteLog) -> Vec<RefusedFile> {
+        let recent = &mut *self.recent.lock();
+        if recent.series.is_empty() && recent.known.is_empty() {
+            return Vec::new();
+        }
+        let waiting: HashSet<_> = log.pending().map(|it| it.first_number()).collect();
+        recent.series.retain(|key, _| waiting.contains(key));
+        recent.without_room.retain(|key, _| waiting.contains(key));
+        (recent.known).retain(|key, it| waiting.contains(key) || it.is_in_force(log));
+        recent.known.values().cloned().collect()
+    }
+
+    /// Has writers told that the store has `refused` the file of `record`.
+    fn make_known(&self, record: &Record, refused: RefusedFile, now_ms: u64) {
+        let recent = &mut *self.recent.lock();
+        if refused.lacks_room() && record.written_ms >= Some(recent.full_since_ms) {
+            recent.full_since_ms = now_ms;
+        }
+        // Nothing waits for a part of a gateway's upload.
+        if !record.is_upload_part() {
+            recent.known.entry(refused.number).or_insert(refused);
+            self.news.notify_one();
+        }
     }
 }
 
@@ -176,10 +278,13 @@ impl Recent {
             *self = Self::default();
             return false;
         }
-        self.series.retain(|_, (_, last)| now - *last < MEMORY);
-        let (first, last) = self.series.entry(number).or_insert((now, now));
-        *last = now;
-        now - *first >= REFUSAL_TIME
+        now - *self.series.entry(number).or_insert(now) >= REFUSAL_TIME
+    }
+
+    /// Notes that the record `number` has failed for another reason, as in an outage.
+    fn forget(&mut self, number: u64) {
+        self.series.remove(&number);
+        self.known.remove(&number);
     }
 
     /// Notes a refusal of the dispensable record `number`, and reports whether it is final.

@@ -52,7 +52,7 @@ impl WriteBackNode {
             let elsewhere = shards_of(&record)
                 .into_iter()
                 .filter(|(_, node)| *node != self.me);
-            found.extend(elsewhere.filter(|(id, _)| self.shards.has(log.mount, *id)));
+            found.extend(elsewhere.filter(|(id, _)| self.shards.is_sound(log.mount, *id)));
         }
         found
     }
@@ -78,11 +78,12 @@ impl WriteBackNode {
     }
 
     /// Returns the shard of `record` that this node has to rebuild, and whether it stays here: its
-    /// own if that is gone, and as the first running holder, those that need another node.
+    /// own if that cannot be read, and as the first running holder, those that need another node.
     fn lost_shard(&self, log: &LogCopy, record: &Record) -> Option<(ShardId, bool)> {
         let shards = shards_of(record);
         let own = shards.iter().position(|(_, node)| *node == self.me)?;
-        if !self.shards.has(log.mount, shards[own].0) && self.cluster.may_keep_shards(self.me) {
+        if !self.shards.is_sound(log.mount, shards[own].0) && self.cluster.may_keep_shards(self.me)
+        {
             return Some((shards[own].0, true));
         }
         if shards[..own]
@@ -108,7 +109,9 @@ impl WriteBackNode {
         };
         let mut spares = self.cluster.choose_nodes(&shards.nodes, MAX_SPARES);
         if stays {
-            spares.insert(0, self.me);
+            // A disk that has damaged the shard twice comes last.
+            let is_last = self.shards.was_replaced(log.mount, id);
+            spares.insert(if is_last { spares.len() } else { 0 }, self.me);
         }
         let label = Label {
             written_ms: record.written_ms.unwrap_or(record.since_ms),
@@ -161,49 +164,38 @@ impl WriteBackNode {
         Err(failure)
     }
 
-    /// Reads this node's shards of waiting files again and again, and mends damaged pieces.
+    /// Reads this node's shards of waiting files again and again, so that damage is found.
     pub(super) async fn scrub_shards(&self, log: &LogCopy) {
         loop {
             sleep(SCRUB_PAUSE).await;
             for record in old_records(log) {
                 for (id, node) in shards_of(&record) {
-                    if node == self.me
-                        && let Err(error) = self.scrub(log, &record, id).await
-                    {
-                        tracing::warn!(path = record.path, %error, "a damaged shard cannot be mended yet");
+                    if node == self.me {
+                        self.scrub(log, &record, id).await;
                     }
                 }
             }
         }
     }
 
-    async fn scrub(&self, log: &LogCopy, record: &Record, id: ShardId) -> Result<()> {
+    /// Reads the shard `id` of `record` up to its first failure, which the shard store notes. A
+    /// shard that can be read to its end is sound, whatever has failed before.
+    async fn scrub(&self, log: &LogCopy, record: &Record, id: ShardId) {
         let (Some(shards), mount) = (record.shards(), log.mount) else {
-            return Ok(());
+            return;
         };
         let stripes: Vec<_> = Stripe::within(shards.layout, &shards.parts, 0..u64::MAX).collect();
         for stripe in stripes {
             let (store, slot) = (Arc::clone(&self.shards), stripe.slot);
-            let Some(now) = still_pending(log, record.number) else {
-                break;
-            };
-            let read = blocking(move || store.read(mount, id, slot)).await;
-            // A shard that is gone is rebuilt as a whole.
-            if !self.shards.has(mount, id) {
-                break;
-            }
-            if read.is_err()
-                && let Some(reader) = ShardReader::of(&self.cluster, mount, &now)
+            if still_pending(log, record.number).is_none()
+                || blocking(move || store.read(mount, id, slot)).await.is_err()
             {
-                let piece = reader.rebuild_piece(&stripe, id.place).await?;
-                let store = Arc::clone(&self.shards);
-                blocking(move || store.mend(mount, id, slot, &piece)).await?;
-                tracing::info!(path = record.path, "mended a damaged shard");
+                return;
             }
             let mebibytes = stripe.piece_len(shards.layout) as f64 / PIECE as f64;
             sleep(SCRUB_TIME.mul_f64(mebibytes.max(0.25))).await;
         }
-        Ok(())
+        self.shards.note_sound(mount, id);
     }
 
     fn target(&self, log: &LogCopy, id: ShardId, node: NodeId) -> Target<'_> {
@@ -228,7 +220,7 @@ fn still_pending(log: &LogCopy, number: u64) -> Option<Arc<Record>> {
 }
 
 /// Returns the shards of `record`, each with its node.
-fn shards_of(record: &Record) -> Vec<(ShardId, NodeId)> {
+pub(super) fn shards_of(record: &Record) -> Vec<(ShardId, NodeId)> {
     let (Some(content), Some(shards)) = (record.content().map(|it| it.id), record.shards()) else {
         return Vec::new();
     };

@@ -6,6 +6,7 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -83,6 +84,7 @@ impl Shipper {
                                     || running.values().filter(|it| **it).count() < MAX_UPLOADS)
                                 && can_start_ahead(log, record, is_long)
                                 && (!is_long || self.can_get_own_second(log, record))
+                                && !self.log.is_store_full()
                         }
                     };
                     let waited = stalled
@@ -247,8 +249,12 @@ pub(super) async fn give_up(log: &LogCopy, record: &Record, me: NodeId, failure:
 
 /// Returns the text by which `status` names the `error` of the node `me`.
 pub(super) fn cause_of(me: NodeId, record: &Record, error: &Failure) -> String {
-    let cause = format!("{me} cannot ship {}: {error}", record.path);
-    cause.chars().take(MAX_CAUSE).collect()
+    shortened(&format_args!("{me} cannot ship {}: {error}", record.path))
+}
+
+/// Returns as much of `cause` as the log and its reports take.
+pub(super) fn shortened(cause: &dyn Display) -> String {
+    cause.to_string().chars().take(MAX_CAUSE).collect()
 }
 
 /// Reports whether `record` can be claimed, and its file be sent if it `is_long`, while earlier

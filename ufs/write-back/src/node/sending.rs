@@ -11,11 +11,12 @@ use millpond_ufs::{Attributes, Condition, Metadata, Upload, read_to_bytes};
 use millpond_write_log::Content;
 use tokio::sync::SemaphorePermit;
 
-use super::shipment::{Shipment, is_of_parent};
-use crate::details::{Details, add_write_id, version_with_id};
+use super::shipment::{Shipment, is_expected, is_of_parent};
+use crate::details::Details;
 use crate::failure::{Failure, Result, if_found};
 use crate::overlay::split;
 use crate::shards::reader::{ShardReader, join_pieces};
+use crate::write_id::{add_write_id, version_with_id};
 
 /// Parts of one file that are in flight, as for a writer without write-back.
 const PARALLEL_PARTS: usize = 16;
@@ -148,11 +149,18 @@ impl Shipment<'_> {
         Ok((join_pieces(reader.stream(range), len).await?, permit))
     }
 
-    /// Reports whether the object `there` is the record's own, from an attempt whose end is unknown.
+    /// Reports whether the object `there` is the record's own, from an attempt whose end is unknown, or
+    /// from the rename of its directory.
     pub(super) async fn is_own(&self, content: &Content, there: &Metadata) -> Result<bool> {
         let (details, path) = (Details::of(self.record)?, &*self.record.path);
         if (there.kind, there.size) != (details.metadata.kind, content.size) {
             return Ok(false);
+        }
+        if let Some(source) = content.source.as_ref().filter(|it| it.is_moved)
+            && is_expected(&source.version, there)
+            && if_found(self.store.stat(&source.path).await)?.is_none()
+        {
+            return Ok(true);
         }
         let Some(version) = &there.version else {
             return Ok(match details.target {

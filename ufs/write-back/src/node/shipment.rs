@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::{
-    AttributeChange, Attributes, Condition, Metadata, RenameMode, Ufs, UfsError, Upload,
+    AttributeChange, Attributes, Condition, EntryKind, Metadata, RenameMode, Ufs, UfsError, Upload,
 };
 use millpond_write_log::{
     Change, Content, Expected, LogOp, LogRefusal, Record, Source, WriteLog, ancestors,
@@ -23,6 +23,7 @@ use crate::details::{Amendment, Details, is_same_content, state_of};
 use crate::failure::{Failure, Result, if_found};
 use crate::overlay::split;
 use crate::shared_dir::{check_mark, drop_foreign_owner, parent_time};
+use crate::write_id::{is_id_for, write_id_at};
 
 /// The directory for files whose path another program has written meanwhile.
 const CONFLICTS_DIR: &str = ".millpond-conflicts";
@@ -94,9 +95,11 @@ impl Shipment<'_> {
             if let Some((content, upload)) = long.zip(own) {
                 self.send_parts(&*upload, content).await?;
             }
-            // Behind a record that fails, only an upload is worth a claim.
-            let is_over = |log: &WriteLog| {
-                log.is_turn_of(record) || long.is_none() && log.header().blocked.is_some()
+            // Behind a record that fails, only an upload is worth a claim, unless it takes the
+            // room of that record.
+            let is_over = |now: &WriteLog| {
+                let is_blocked = now.header().blocked.is_some();
+                now.is_turn_of(record) || is_blocked && (long.is_none() || log.is_store_full())
             };
             let _ = log.subscribe().wait_for(is_over).await;
             if long.is_none() {
@@ -242,18 +245,23 @@ impl Shipment<'_> {
             };
             match self.write(path, content, &condition).await {
                 Err(error) if is_in_the_way(&error) || error.kind() == ErrorKind::NotFound => {}
-                written => return Ok(written?.map(|it| state_of(Some(&it)))),
+                written => return self.state_after(written?),
             }
         }
         let there = if_found(self.store.stat(path).await)?;
+        let in_place_of = |it: &Metadata| {
+            it.version
+                .clone()
+                .map_or(Condition::Any, Condition::Version)
+        };
         let condition = match &there {
             None => Condition::Absent,
-            Some(there) if is_expected(expected, there) || self.is_saved_after(there) => there
-                .version
-                .clone()
-                .map_or(Condition::Any, Condition::Version),
+            Some(there) if is_expected(expected, there) => in_place_of(there),
             Some(there) if self.is_own(content, there).await? => {
                 return Ok(Some(state_of(Some(there))));
+            }
+            Some(there) if *expected == Expected::Absent && self.is_earlier_save(there).await? => {
+                in_place_of(there)
             }
             Some(_) => return self.put_aside(content).await,
         };
@@ -261,19 +269,29 @@ impl Shipment<'_> {
             Err(error) if error.refusal() == Some(Refusal::NotADirectory) => {
                 self.put_aside(content).await
             }
-            written => Ok(written?.map(|it| state_of(Some(&it)))),
+            written => self.state_after(written?),
         }
     }
 
-    /// Reports whether the file `there` has caused a conflict before this record was committed. The
-    /// record then replaces it, as it would on a plain mount.
-    fn is_saved_after(&self, there: &Metadata) -> bool {
-        let written_ms = self.shipper.log.read(|log| {
-            log.record(self.record.number)
-                .filter(|it| it.is_contested)?
-                .written_ms
-        });
-        written_ms.is_some_and(|at| is_expected(&Expected::OlderThan(at), there))
+    /// Returns the state that the record leaves with the entry `written`, as `stat` shows it. A
+    /// link has no version there, even if the store has answered its copy with one.
+    fn state_after(&self, written: Option<Metadata>) -> Result<Option<Expected>> {
+        let is_file = Details::of(self.record)?.metadata.kind == EntryKind::File;
+        Ok(written.map(|written| match is_file {
+            true => state_of(Some(&written)),
+            false => Expected::Unversioned,
+        }))
+    }
+
+    /// Reports whether the file `there` is an earlier save through this log, whose record was
+    /// released while the writer had the file open. As on a plain mount, the last close wins.
+    async fn is_earlier_save(&self, there: &Metadata) -> Result<bool> {
+        let (Some(version), path) = (&there.version, &*self.record.path) else {
+            return Ok(false);
+        };
+        let found = write_id_at(self.store, path).await?;
+        let uri = self.store.object_uri(path);
+        Ok(found.is_some_and(|(id, its)| its == *version && is_id_for(id, &uri)))
     }
 
     /// Saves a file whose path belongs to another program now.
@@ -361,6 +379,7 @@ impl Shipment<'_> {
 
     async fn make_dir(&self) -> Result<Option<Expected>> {
         let (path, attributes) = (&*self.record.path, self.plain_attributes()?);
+        Box::pin(self.rename_whole_directory()).await?;
         let create = || self.store.create_dir(path, &attributes);
         match self.make(path, create).await {
             Err(error) if is_in_the_way(&error) => {}
@@ -386,6 +405,25 @@ impl Shipment<'_> {
             }
         }
         Ok(Some(Expected::Unversioned))
+    }
+
+    /// If the record begins the rename of a directory, and the store can do that in one call, has it
+    /// done so. The other records of the rename then find their work done.
+    async fn rename_whole_directory(&self) -> Result<()> {
+        if !self.store.abilities().atomic_rename {
+            return Ok(());
+        }
+        let Some(old) = self.shipper.log.read(|log| old_name(log, self.record)) else {
+            return Ok(());
+        };
+        let new = &*self.record.path;
+        let rename = || self.store.rename(&old, new, RenameMode::Replace);
+        match self.make(new, rename).await {
+            Ok(()) => self.sync(split(&old).0).await,
+            Err(error) if error.kind().is_transient() => Err(error),
+            // An earlier attempt has done it, or the members have to go one by one.
+            Err(_) => Ok(()),
+        }
     }
 
     async fn remove_dir(&self) -> Result<Option<Expected>> {
@@ -476,6 +514,19 @@ impl Shipment<'_> {
             synced => Ok(synced?),
         }
     }
+}
+
+/// Returns the old name of the directory that `first` makes, if its commit renames that, and the
+/// store has all members under their old names.
+fn old_name(log: &WriteLog, first: &Record) -> Option<String> {
+    let later = log.records_after(first.number);
+    let rest: Vec<_> = later.take_while(|it| it.commit == first.commit).collect();
+    let last = rest.last().filter(|it| it.change == Change::RemoveDir)?;
+    let is_whole = |it: &&Arc<Record>| {
+        it.is_pending() && it.content().is_none_or(|content| content.source.is_some())
+    };
+    let is_rename = Details::of(last).ok()?.target? == first.path;
+    (is_rename && rest.iter().all(is_whole)).then(|| last.path.clone())
 }
 
 /// Reports whether the file or link `there` is the one that a record means to replace.

@@ -15,7 +15,7 @@ use millpond_ufs::{
     Abilities, AttributeChange, Attributes, Condition, Metadata, NamePage, RenameMode, SortedKeys,
     Space, Ufs, UfsError, UfsOp, Upload,
 };
-use millpond_write_log::{Change, WriteId};
+use millpond_write_log::{Change, LogRefusal, WriteId};
 
 use super::WriteBackUfs;
 use super::changes::{CommitKind, check_form};
@@ -238,7 +238,8 @@ impl Ufs for WriteBackUfs {
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        self.copy_file(from, to, condition)
+        let logged = self.copy_file(from, to, condition);
+        self.unless_closed(to, logged, || self.store.copy(from, to, condition))
             .await
             .map_err(self.error_of(UfsOp::Copy, from))
     }
@@ -250,7 +251,8 @@ impl Ufs for WriteBackUfs {
     }
 
     async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        self.remove_file(path, Change::Remove, CommitKind::Plain)
+        let logged = self.remove_file(path, Change::Remove, CommitKind::Plain);
+        self.unless_closed(path, logged, || self.store.remove(path))
             .await
             .map_err(self.error_of(UfsOp::Remove, path))
     }
@@ -267,7 +269,7 @@ impl Ufs for WriteBackUfs {
             .await
         {
             // The directory may hide an object of its name, which no record can describe.
-            Err(Failure::Refused(Refusal::IsADirectory, _)) => {
+            Err(Failure::Refused(Refusal::IsADirectory, _) | Failure::Log(LogRefusal::Closed)) => {
                 self.write_through(&[], self.store.remove_member(path))
                     .await
             }
@@ -277,19 +279,22 @@ impl Ufs for WriteBackUfs {
     }
 
     async fn remove_old_name(&self, path: &str) -> Result<(), UfsError> {
-        self.remove_file(path, Change::Remove, CommitKind::Rename)
+        let logged = self.remove_file(path, Change::Remove, CommitKind::Rename);
+        self.unless_closed(path, logged, || self.store.remove_old_name(path))
             .await
             .map_err(self.error_of(UfsOp::Remove, path))
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
-        self.make_directory(path, attributes)
+        let logged = self.make_directory(path, attributes);
+        self.unless_closed(path, logged, || self.store.create_dir(path, attributes))
             .await
             .map_err(self.error_of(UfsOp::CreateDir, path))
     }
 
     async fn remove_dir(&self, path: &str) -> Result<(), UfsError> {
-        self.remove_directory(path)
+        let logged = self.remove_directory(path);
+        self.unless_closed(path, logged, || self.store.remove_dir(path))
             .await
             .map_err(self.error_of(UfsOp::RemoveDir, path))
     }
@@ -300,9 +305,12 @@ impl Ufs for WriteBackUfs {
         target: &str,
         attributes: &Attributes,
     ) -> Result<(), UfsError> {
-        self.make_link(path, target, attributes)
-            .await
-            .map_err(self.error_of(UfsOp::Link, path))
+        let logged = self.make_link(path, target, attributes);
+        self.unless_closed(path, logged, || {
+            self.store.symlink(path, target, attributes)
+        })
+        .await
+        .map_err(self.error_of(UfsOp::Link, path))
     }
 
     async fn hard_link(&self, from: &str, to: &str) -> Result<(), UfsError> {

@@ -43,13 +43,15 @@ pub(super) struct Plan {
     pub(super) records: Vec<NewRecord>,
     /// The lengths of the runs that may be shipped together; empty if each follows the last.
     pub(super) steps: Vec<usize>,
+    /// As in [`Append`].
+    pub(super) keeps_old_names: bool,
 }
 
 impl From<Vec<NewRecord>> for Plan {
     fn from(records: Vec<NewRecord>) -> Self {
         Self {
             records,
-            steps: Vec::new(),
+            ..Self::default()
         }
     }
 }
@@ -102,7 +104,15 @@ impl WriteBackUfs {
             let (mut log, seen) = self
                 .log
                 .read(|log| (log.header().position.log, log.header().head));
-            let Plan { records, steps } = plan().await?;
+            let Plan {
+                records,
+                steps,
+                keeps_old_names,
+            } = plan().await?;
+            if matches!(kind, CommitKind::Plain) {
+                let mut saves = records.iter().filter(|it| it.change.content().is_some());
+                saves.try_for_each(|save| self.check_not_refused(&save.path))?;
+            }
             let count = records.len();
             let Some(first) = records.first().map(|first| first.path.clone()) else {
                 return Ok(());
@@ -123,7 +133,11 @@ impl WriteBackUfs {
             };
             let op = match kind {
                 CommitKind::Note => LogOp::Note(commit),
-                _ => LogOp::Append(Append::new(commit, begun.head, steps)),
+                _ => {
+                    let mut append = Append::new(commit, begun.head, steps);
+                    append.keeps_old_names = keeps_old_names;
+                    LogOp::Append(append)
+                }
             };
             begun.gather().await;
             let refusal = match self.log.change(op).await {

@@ -2,7 +2,8 @@
 //! answers for its path while the store is down.
 
 use futures::future::{join_all, ready};
-use millpond_write_log::{Change, NewRecord};
+use millpond_ufs::UfsError;
+use millpond_write_log::{Change, LogRefusal, NewRecord};
 
 use super::WriteBackUfs;
 use super::changes::{CommitKind, put_without_bytes};
@@ -17,7 +18,7 @@ impl WriteBackUfs {
         change: impl Future<Output = Result<T, E>>,
     ) -> Result<T> {
         self.check_writable()?;
-        self.log.flush().await?;
+        Box::pin(self.wait_for_earlier_changes(paths)).await?;
         Box::pin(self.check_share()).await?;
         let changed: Result<T> = change.await.map_err(Into::into);
         match &changed {
@@ -29,6 +30,24 @@ impl WriteBackUfs {
             Err(_) => {}
         }
         changed
+    }
+
+    /// Returns the result of the `logged` change of `path`. If write-back was turned off during it,
+    /// has `direct` make it in the store.
+    pub(super) async fn unless_closed<T, F>(
+        &self,
+        path: &str,
+        logged: impl Future<Output = Result<T>>,
+        direct: impl FnOnce() -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T, UfsError>>,
+    {
+        match logged.await {
+            Err(Failure::Log(LogRefusal::Closed)) => {}
+            changed => return changed,
+        }
+        Box::pin(self.write_through(&[path], direct())).await
     }
 
     /// Notes the state that `paths` have in the store now.

@@ -1,9 +1,10 @@
 //! Look-ups and listings. They use the copy of the log as it is: their callers refresh it.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use millpond_proto::path::join;
 use millpond_ufs::ufs::EntryStream;
 use millpond_ufs::{Metadata, NamePage, UfsEntry, UfsError};
 use millpond_write_log::{Change, Expected, Record, WriteLog, ancestors};
@@ -14,9 +15,13 @@ use super::{WriteBackUfs, below, split};
 use crate::details::{metadata_of, state_of};
 use crate::failure::{Failure, Result, if_found};
 use crate::shared_dir::MARK_FILE;
+use crate::sighting::Sighting;
 
 /// Entries of a page that comes from the log alone.
 const PAGE_LEN: usize = 1000;
+
+/// Most names that a sighting skips. They travel in the head of a request.
+const MAX_SKIPPED: usize = 32;
 
 /// The state of a path.
 #[derive(Debug, Clone)]
@@ -147,16 +152,58 @@ impl WriteBackUfs {
                     .await?
                     .and_then(|mut found| Some(found.pop()?.metadata)),
             };
-            Some(Found {
-                replaces: Expected::OlderThan(self.log.now_ms()),
-                ..Found::of_stored(metadata, logged)
-            })
+            Some(Found::of_stored(metadata, logged))
         };
-        let answer = self.ask(self.store.stat(path), last_known).await;
-        match answer {
-            Answer::Store(stat) => Ok(Found::of_stored(if_found(stat)?, logged)),
-            Answer::LastKnown(found) => Ok(found),
+        let sighting = self.begin_sighting(dir, Some(name));
+        let metadata = match self.ask(self.store.stat(path), last_known).await {
+            Answer::Store(stat) => if_found(stat)?,
+            Answer::LastKnown(found) => return Ok(found),
+        };
+        if let Some(mut sighting) = sighting.filter(|_| !path.is_empty()) {
+            metadata.iter().for_each(|found| sighting.add(name, found));
+            self.report_sighting(sighting);
         }
+        Ok(Found::of_stored(metadata, logged))
+    }
+
+    /// Returns an empty sighting for a question about `dir`, or its entry `name`, that is asked
+    /// next. `None` if the answer says little, because much of it is being shipped.
+    fn begin_sighting(&self, dir: &str, name: Option<&str>) -> Option<Sighting> {
+        self.log.read(|log| {
+            let skipped: BTreeSet<_> = match name {
+                Some(name) if is_being_shipped(log, &join(dir, name)) => return None,
+                Some(_) => BTreeSet::new(),
+                None => pending_below(log, dir)
+                    .filter_map(|(path, _)| path.split('/').next())
+                    .collect(),
+            };
+            (skipped.len() <= MAX_SKIPPED).then(|| Sighting {
+                dir: dir.to_owned(),
+                name: name.map(str::to_owned),
+                revision: log.header().position.revision,
+                skipped: skipped.into_iter().map(str::to_owned).collect(),
+                digest: 0,
+            })
+        })
+    }
+
+    /// Returns `pages`, and reports them in `sighting` if they are read to their end.
+    fn sighted(&self, pages: EntryStream, sighting: Option<Sighting>) -> EntryStream {
+        let Some(sighting) = sighting else {
+            return pages;
+        };
+        let start = (self.clone(), pages, sighting);
+        let pages = stream::try_unfold(start, |(ufs, mut pages, mut sighting)| async {
+            let Some(page) = pages.try_next().await? else {
+                ufs.report_sighting(sighting);
+                return Ok(None);
+            };
+            for entry in &page {
+                sighting.add(&entry.name, &entry.metadata);
+            }
+            Ok(Some((page, (ufs, pages, sighting))))
+        });
+        pages.boxed()
     }
 
     /// Lists `dir` as programs see it.
@@ -240,7 +287,8 @@ impl WriteBackUfs {
 
     /// Returns the store's listing of `dir`; `None` if it has no such directory.
     async fn stored_pages(&self, dir: &str) -> Result<Option<EntryStream>> {
-        let mut pages = self.store.list(dir).fuse();
+        let sighting = self.begin_sighting(dir, None);
+        let mut pages = self.sighted(self.store.list(dir), sighting).fuse();
         let answer = self
             .ask(pages.try_next(), self.last_listing(dir, None))
             .await;
@@ -295,6 +343,11 @@ pub(super) fn pending_below<'a>(
         log.latest(&record.path)
             .is_some_and(|latest| latest.number == record.number)
     })
+}
+
+/// Reports whether a record waits for `path`, or for something below it.
+fn is_being_shipped(log: &WriteLog, path: &str) -> bool {
+    log.history(path).any(|it| it.is_pending()) || pending_below(log, path).next().is_some()
 }
 
 /// Returns the pending records that add or remove names, the latest first; or none, if nothing

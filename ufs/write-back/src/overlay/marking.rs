@@ -1,24 +1,17 @@
 //! A host's proof that it has the shared directory, and not the bare mount point.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use futures::future::{join_all, ready};
+use futures::future::ready;
 use millpond_proto::ErrorKind;
-use millpond_proto::wire::query::decode;
 use millpond_ufs::{UfsError, UfsOp};
-use millpond_write_log::LogOp;
-use tokio::time::timeout;
 
 use super::WriteBackUfs;
 use super::outage::Answer;
-use crate::cluster::NodeCall;
 use crate::failure::{Failure, Result};
-use crate::shared_dir::{has_mark, lacks_mark, remove_mark, set_mark};
-
-/// Most nodes that are asked whether they find a new mark, and the time for their answers.
-const MAX_ASKED: usize = 9;
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::shared_dir::{
+    ask_nodes_for_mark, has_mark, lacks_mark, name_mark, remove_mark, set_mark,
+};
 
 /// The marks that one writer knows.
 #[derive(Debug, Default)]
@@ -103,18 +96,8 @@ impl WriteBackUfs {
 
     /// Has the log name the mark `id`, unless most of the nodes that answer do not find it.
     async fn propose_mark(&self, id: u64) -> Result<()> {
-        let mut calls = Vec::new();
-        for node in self.cluster.running_nodes().into_iter().take(MAX_ASKED) {
-            let call = self
-                .cluster
-                .call(node, self.log.mount, NodeCall::HasMark(id), None);
-            calls.push(timeout(ANSWER_TIMEOUT, call));
-        }
-        let mut lead = 0_i32;
-        for answer in join_all(calls).await.into_iter().flatten().flatten() {
-            lead += decode::<bool>(&answer).map_or(0, |has_it| if has_it { 1 } else { -1 });
-        }
-        if lead < 0 {
+        let votes = ask_nodes_for_mark(&self.cluster, self.log.mount, id).await;
+        if votes.found < votes.missed {
             remove_mark(&*self.store, id).await;
             let cause = format!(
                 "{} is another directory on this host than on most cache nodes: mount the share",
@@ -122,12 +105,7 @@ impl WriteBackUfs {
             );
             return Err(Failure::new(ErrorKind::Invalid, cause));
         }
-        if let Err(error) = self.log.change(LogOp::MarkStore(id)).await {
-            tracing::debug!(%error, "the log names no mark by which nodes recognise the store");
-        }
-        if self.named_mark().is_some_and(|named| named != id) {
-            remove_mark(&*self.store, id).await;
-        }
+        name_mark(&*self.store, &self.log, id).await;
         Ok(())
     }
 }

@@ -1,22 +1,29 @@
 //! Answers while the store is down or refuses everything, from the last listings that the nodes keep.
+//!
+//! The store is down from a failed listing of its root until one succeeds. A question that fails or
+//! takes long only starts such a test. So a slow store is waited for, up to its option `timeout`.
 
 use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_proto::ErrorKind;
 use millpond_proto::wire::query::decode;
+use millpond_proto::{ErrorKind, NodeId};
 use millpond_ufs::{Ufs, UfsEntry, UfsError, probe};
+use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::WriteBackUfs;
 use crate::cluster::NodeCall;
 use crate::failure::Failure;
 use crate::shared_dir::has_mark;
+use crate::sighting::Sighting;
 
-/// Time without an answer after which the store counts as down.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time without an answer after which the store is tested.
+const DOUBT_AFTER: Duration = Duration::from_secs(1);
 
 /// Pause between two tests of a store that is down.
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
@@ -24,9 +31,27 @@ const PROBE_PAUSE: Duration = Duration::from_millis(500);
 /// Most nodes that are asked for a listing. Each has the same ones, unless it has restarted.
 const MAX_ASKED: usize = 8;
 
+/// Longest time that a node gets to take a sighting.
+const SIGHTING_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(super) enum Answer<T, K> {
     Store(Result<T, UfsError>),
     LastKnown(K),
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum StoreState {
+    #[default]
+    Up,
+    UnderTest,
+    Down,
+}
+
+/// The state of the store, and the task that tests it.
+#[derive(Debug, Default)]
+pub(super) struct StoreWatch {
+    state: watch::Sender<StoreState>,
+    test: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
 impl WriteBackUfs {
@@ -60,22 +85,26 @@ impl WriteBackUfs {
         question: impl Future<Output = Result<T, UfsError>>,
         last_known: impl Future<Output = Option<K>>,
     ) -> Answer<T, K> {
-        let (mut question, mut failure) = (pin!(question), None);
-        if !self.is_store_down() {
-            let answer = timeout(ANSWER_TIMEOUT, &mut question).await;
+        let mut question = pin!(question);
+        let mut failure = None;
+        while failure.is_none() && !self.is_store_down() {
+            let doubt = async {
+                sleep(DOUBT_AFTER).await;
+                self.test_store().await;
+            };
+            let answer = tokio::select! {
+                biased;
+                answer = &mut question => answer,
+                () = doubt => continue,
+            };
             match answer {
-                Ok(Err(error)) if error.kind().is_transient() => failure = Some(error),
-                // The refusal of one path is an answer.
-                Ok(Err(error)) if error.kind() == ErrorKind::Denied => {
-                    if timeout(ANSWER_TIMEOUT, is_down(&*self.store)).await == Ok(false) {
-                        return Answer::Store(Err(error));
-                    }
-                    failure = Some(error);
-                }
-                Ok(answer) => return Answer::Store(answer),
-                Err(_) => {}
+                // The failure or refusal of one path is an answer.
+                Err(error) if is_sign_of_outage(&error) => match self.test_store().await {
+                    StoreState::Down => failure = Some(error),
+                    _ => return Answer::Store(Err(error)),
+                },
+                answer => return Answer::Store(answer),
             }
-            self.watch_outage();
         }
         match (last_known.await, failure) {
             (Some(known), _) => Answer::LastKnown(known),
@@ -85,29 +114,26 @@ impl WriteBackUfs {
     }
 
     pub(super) fn is_store_down(&self) -> bool {
-        self.probe
-            .lock()
-            .as_ref()
-            .is_some_and(|probe| !probe.is_finished())
+        *self.watch.state.borrow() == StoreState::Down
     }
 
-    /// Counts the store as down until it answers a probe.
-    fn watch_outage(&self) {
-        let mut running = self.probe.lock();
-        if running.as_ref().is_some_and(|probe| !probe.is_finished()) {
-            return;
-        }
-        let (store, mark) = (Arc::clone(&self.store), self.named_mark());
-        tracing::warn!(
-            store = store.uri(),
-            "the store does not answer: write-back goes on with its last listings"
-        );
-        *running = Some(self.cluster.spawn(async move {
-            while is_down(&*store).await || is_bare(&*store, mark).await {
-                sleep(PROBE_PAUSE).await;
+    /// Returns the result of a test of the store, which all callers share. It goes on if they give up.
+    async fn test_store(&self) -> StoreState {
+        let begin = |state: &mut StoreState| {
+            let was_up = *state == StoreState::Up;
+            if was_up {
+                *state = StoreState::UnderTest;
             }
-            tracing::info!(store = store.uri(), "the store answers again");
-        }));
+            was_up
+        };
+        if self.watch.state.send_if_modified(begin) {
+            let state = self.watch.state.clone();
+            let test = test_until_up(Arc::clone(&self.store), self.named_mark(), state);
+            *self.watch.test.lock() = Some(self.cluster.spawn(test));
+        }
+        let mut states = self.watch.state.subscribe();
+        let result = states.wait_for(|it| *it != StoreState::UnderTest).await;
+        result.map_or(StoreState::Up, |state| *state)
     }
 
     /// Returns the answer to [`NodeCall::LastListing`]; `None` if no node knows it.
@@ -116,18 +142,51 @@ impl WriteBackUfs {
         dir: &str,
         name: Option<&str>,
     ) -> Option<Option<Vec<UfsEntry>>> {
-        let nodes = self
-            .cluster
-            .me()
-            .into_iter()
-            .chain(self.cluster.running_nodes());
-        for node in nodes.take(MAX_ASKED) {
+        for node in self.listing_nodes().take(MAX_ASKED) {
             let call = NodeCall::LastListing(dir.to_owned(), name.map(str::to_owned));
             if let Ok(answer) = self.cluster.call(node, self.log.mount, call, None).await {
                 return decode(&answer).ok();
             }
         }
         None
+    }
+
+    /// Has the last listings compared with an answer of the store, in the background. So an outage
+    /// does not bring back an older state than programs have seen.
+    pub(super) fn report_sighting(&self, sighting: Sighting) {
+        let Some(node) = self.listing_nodes().next() else {
+            return;
+        };
+        let cluster = Arc::clone(&self.cluster);
+        let mount = self.log.mount;
+        let report = async move {
+            let call = cluster.call(node, mount, NodeCall::Seen(sighting), None);
+            let _ = timeout(SIGHTING_TIMEOUT, call).await;
+        };
+        self.cluster.spawn(report).detach();
+    }
+
+    /// Returns the nodes in the order in which all processes ask them for their listings.
+    fn listing_nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
+        let mut nodes = self.cluster.running_nodes();
+        nodes.sort_by_key(|node| !self.cluster.answers(*node));
+        nodes.into_iter()
+    }
+}
+
+/// Keeps `state` at `Down` for as long as `store` fails, or lacks the `mark` of its share.
+async fn test_until_up(store: Arc<dyn Ufs>, mark: Option<u64>, state: watch::Sender<StoreState>) {
+    while is_down(&*store).await || is_bare(&*store, mark).await {
+        if state.send_replace(StoreState::Down) != StoreState::Down {
+            tracing::warn!(
+                store = store.uri(),
+                "the store does not answer: write-back goes on with its last listings"
+            );
+        }
+        sleep(PROBE_PAUSE).await;
+    }
+    if state.send_replace(StoreState::Up) == StoreState::Down {
+        tracing::info!(store = store.uri(), "the store answers again");
     }
 }
 
@@ -141,8 +200,11 @@ async fn is_bare(store: &dyn Ufs, mark: Option<u64>) -> bool {
 
 /// Reports whether `store` fails or refuses even a listing of its root.
 async fn is_down(store: &dyn Ufs) -> bool {
-    let listed = probe(store).await;
-    listed.is_err_and(|error| error.kind().is_transient() || error.kind() == ErrorKind::Denied)
+    probe(store).await.is_err_and(|it| is_sign_of_outage(&it))
+}
+
+fn is_sign_of_outage(error: &UfsError) -> bool {
+    error.kind().is_transient() || error.kind() == ErrorKind::Denied
 }
 
 pub(super) fn store_is_down() -> Failure {

@@ -17,9 +17,10 @@ use super::lookup::{covers, pending_below};
 use super::outage::{Answer, store_is_down};
 use super::reading::replaced;
 use super::{WriteBackUfs, split};
-use crate::details::{Amendment, Details, WRITE_ID_XATTR, metadata_of, write_id_at};
+use crate::details::{Amendment, Details, metadata_of};
 use crate::failure::{Failure, Result, if_found};
 use crate::shared_dir::MARK_XATTR;
+use crate::write_id::{WRITE_ID_XATTR, write_id_at};
 
 /// The place that has the properties of a path.
 enum Origin {
@@ -185,6 +186,7 @@ impl WriteBackUfs {
             })
         });
         match committed.await {
+            Err(Failure::Log(LogRefusal::Closed)) => Ok(false),
             Err(error) if self.log.lacks_format_6(&error) => Ok(false),
             committed => committed.map(|()| true),
         }

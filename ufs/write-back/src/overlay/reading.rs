@@ -11,9 +11,10 @@ use millpond_proto::{ErrorKind, FileVersion};
 use millpond_write_log::{Expected, Record, RecordState, WriteId};
 
 use super::WriteBackUfs;
-use crate::details::{is_same_content, version_with_id};
+use crate::details::is_same_content;
 use crate::failure::{Failure, Result, if_found};
 use crate::shards::reader::ShardReader;
+use crate::write_id::version_with_id;
 
 type Pieces = BoxStream<'static, Result<Bytes>>;
 

@@ -6,7 +6,9 @@ use std::time::SystemTime;
 use futures::TryStreamExt as _;
 use millpond_proto::ErrorKind;
 use millpond_ufs::{Attributes, Condition, EntryKind, Metadata, RenameMode};
-use millpond_write_log::{Change, Content, Expected, NewRecord, Record, Source, WriteId};
+use millpond_write_log::{
+    Change, Content, Expected, LogRefusal, NewRecord, Record, Source, WriteId,
+};
 use parking_lot::Mutex;
 
 use super::changes::{CommitKind, Plan, exists, is_a_directory};
@@ -68,6 +70,11 @@ impl WriteBackUfs {
                 .await
             {
                 Err(error) if error.kind() == ErrorKind::Unsupported && can_rename => {}
+                Err(Failure::Log(LogRefusal::Closed)) if can_rename => {}
+                // The caller then copies, as on a plain mount.
+                Err(Failure::Log(closed @ LogRefusal::Closed)) => {
+                    return Err(Failure::new(ErrorKind::Unsupported, closed.to_string()));
+                }
                 result => return result,
             }
         }
@@ -170,7 +177,11 @@ impl WriteBackUfs {
         {
             return Err(too_large());
         }
-        Ok(Plan { records, steps })
+        Ok(Plan {
+            records,
+            steps,
+            keeps_old_names: self.store.abilities().atomic_rename,
+        })
     }
 
     /// Returns the directory `path` and everything below it, each directory before its members.

@@ -12,18 +12,22 @@ use bytes::Bytes;
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use millpond_ufs::parts::send_parts;
 use millpond_ufs::{Attributes, Condition, EntryKind, Metadata, UfsError, UfsOp, Upload};
-use millpond_write_log::{Change, Content, Expected, Layout, LogRefusal, WriteId};
+use millpond_write_log::{
+    Change, Content, Expected, Layout, LogRefusal, Record, WriteId, WriteLog,
+};
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::WriteBackUfs;
 use super::changes::CommitKind;
-use super::lookup::Found;
+use super::logged::last_known;
+use super::lookup::{Found, pending_below};
 use crate::details::Details;
 use crate::failure::{Failure, Result, if_found};
 use crate::log_copy::Begun;
 use crate::shards::PIECE;
 use crate::shards::writer::{SentPart, ShardWriter};
+use crate::write_id::new_id_for;
 
 /// The beginning of the ids of uploads to the nodes.
 pub(super) const UPLOAD_PREFIX: &str = "write-back-";
@@ -132,7 +136,11 @@ impl WriteBackUfs {
 
 impl NewFile {
     fn writer(&self, layout: Layout) -> Result<ShardWriter> {
-        ShardWriter::new(&self.ufs.cluster, self.ufs.log.mount, layout)
+        ShardWriter::new(&self.ufs.cluster, self.ufs.log.mount, self.new_id(), layout)
+    }
+
+    fn new_id(&self) -> WriteId {
+        new_id_for(&self.ufs.store.object_uri(&self.path))
     }
 
     /// Seals the shards of `writer`, and commits the file.
@@ -151,9 +159,10 @@ impl NewFile {
                 "its attributes are too long for a record",
             )));
         };
+        ufs.check_not_refused(path)?;
         ufs.wait_for_room(1).await?;
         let (id, shards, label) = match writer {
-            None => (WriteId(rand::random()), None, None),
+            None => (self.new_id(), None, None),
             Some(writer) => match Box::pin(writer.seal(&ufs.log, path, size)).await {
                 Ok((shards, label)) => (writer.content, Some(shards), Some(label)),
                 Err(reason) => return Ok(Attempt::Bypass(reason)),
@@ -186,16 +195,15 @@ impl NewFile {
         }
     }
 
-    /// Returns the state that the file replaces. A new file does not wait for the store.
+    /// Returns the state that the file replaces. A writer that has seen no file of another program
+    /// must not replace one, and so need not wait for the store.
     async fn replaced(&self, condition: &Condition) -> Result<Found> {
-        let (log, path) = (&self.ufs.log, &*self.path);
-        let is_new = self.attributes.is_new && *condition == Condition::Any;
-        if is_new
-            && log.read(|log| {
-                log.history(path).next().is_none() && log.paths_below(path).next().is_none()
-            })
+        let path = &*self.path;
+        if self.attributes.is_new
+            && *condition == Condition::Any
+            && let Some(state) = self.ufs.log.read(|log| self.logged_state(log))
         {
-            return Ok(Found::nothing(Expected::OlderThan(log.now_ms())));
+            return Ok(Found::nothing(state));
         }
         let found = self.ufs.find_replaceable(path, condition).await?;
         if found.is_directory() {
@@ -205,6 +213,19 @@ impl NewFile {
             ));
         }
         Ok(found)
+    }
+
+    /// Returns the state that the file replaces if its writer has seen nothing but the log. `None`
+    /// if the path has to be looked up.
+    fn logged_state(&self, log: &WriteLog) -> Option<Expected> {
+        let is_directory = |it: &Record| it.is_pending() && it.change == Change::MakeDir;
+        match last_known(log, &self.path) {
+            _ if pending_below(log, &self.path).next().is_some() => None,
+            Some(record) => (!is_directory(record)).then_some(Expected::Earlier),
+            // A share may have no place for the write id, by which shippers know a released file.
+            None if self.attributes.replaces && self.ufs.store.abilities().local_files => None,
+            None => Some(Expected::Absent),
+        }
     }
 
     /// Waits for earlier records, and has `write` make the file appear in the store.
@@ -277,7 +298,7 @@ impl WriteBackUpload {
         let begin = || async {
             // The file's directory may still be in the log.
             if ufs.store.abilities().local_files {
-                ufs.log.flush().await?;
+                ufs.wait_for_earlier_changes(&[path]).await?;
             }
             Ok::<_, Failure>(ufs.store.upload(path, attributes).await?)
         };

@@ -24,7 +24,7 @@
 use std::borrow::Cow;
 use std::fs::File;
 use std::num::NonZeroU64;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use aws_lc_rs::aead::{Aad, LessSafeKey, Nonce};
@@ -118,13 +118,6 @@ impl ShardFile<'_> {
 
     pub(crate) fn label(&self) -> Result<Label> {
         Ok(decode(&self.read(0)?)?)
-    }
-
-    /// Reports whether the file is a pack, or other names may mean it.
-    pub(crate) fn is_shared(&self) -> Result<bool> {
-        let mut magic = [0; PACK.len()];
-        let is_pack = self.file.read_exact_at(&mut magic, 0).is_ok() && magic == PACK;
-        Ok(is_pack || self.file.metadata()?.nlink() > 1)
     }
 
     /// Returns the offset of `slot`, and the distance of its piece from there.

@@ -1,5 +1,8 @@
 //! The shards on a node's disk. Nothing here is evicted: only the log releases a sealed shard. All
 //! calls that touch the disk block.
+//!
+//! A sealed shard that fails a read is *damaged*. It can then be written again, into a new file.
+//! Its other pieces may be the last good ones, so they are read until the new file is sealed.
 
 mod packs;
 
@@ -10,7 +13,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aws_lc_rs::aead::LessSafeKey;
 use bytes::Bytes;
@@ -21,6 +24,7 @@ use millpond_proto::wire::query::encode;
 use millpond_proto::{ErrorKind, MountId};
 use millpond_write_log::WriteId;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 pub(crate) use self::packs::ShortShard;
 use super::file::{HEADER, ShardFile, UNSEALED, file_name, parse_name};
@@ -73,6 +77,18 @@ struct Shard {
     /// True if an earlier process has begun it, so its file has pieces without a digest.
     is_inherited: bool,
     stage: Stage,
+    /// `Some` while it is damaged.
+    replacement: Option<Replacement>,
+    /// True if it was damaged before.
+    was_replaced: bool,
+}
+
+/// The new file of a damaged shard.
+#[derive(Debug, Default)]
+struct Replacement {
+    bytes: u64,
+    /// The digest of each slot that was written.
+    digests: HashMap<u64, u64>,
 }
 
 impl Shard {
@@ -83,6 +99,8 @@ impl Shard {
             touched: Instant::now(),
             is_inherited: false,
             stage: Stage::Open(HashMap::new()),
+            replacement: None,
+            was_replaced: false,
         }))
     }
 }
@@ -153,7 +171,7 @@ impl ShardStore {
             return Ok(());
         };
         let stage = match unsealed {
-            Some(_) if self.has(mount, id) => return fs::remove_file(entry.path()),
+            Some(_) if self.is_sound(mount, id) => return fs::remove_file(entry.path()),
             Some(_) => Stage::Open(HashMap::new()),
             None => match self.shard_file(File::open(entry.path())?, id).label() {
                 Ok(label) => Stage::sealed(&label),
@@ -174,6 +192,8 @@ impl ShardStore {
             touched: Instant::now(),
             is_inherited: true,
             stage,
+            replacement: None,
+            was_replaced: false,
         };
         self.used.fetch_add(shard.bytes, Ordering::Relaxed);
         let shard = Arc::new(Mutex::new(shard));
@@ -211,10 +231,24 @@ impl ShardStore {
         self.used.load(Ordering::Relaxed) > self.limit / 2
     }
 
-    /// Reports whether the shard is here, and sealed.
-    pub(crate) fn has(&self, mount: MountId, id: ShardId) -> bool {
-        let shard = self.shards.lock().get(&(mount, id)).cloned();
-        shard.is_some_and(|shard| matches!(shard.lock().stage, Stage::Sealed(_)))
+    /// Reports whether the shard is here, sealed, and not damaged.
+    pub(crate) fn is_sound(&self, mount: MountId, id: ShardId) -> bool {
+        self.get(mount, id).is_ok_and(|shard| {
+            let shard = shard.lock();
+            matches!(shard.stage, Stage::Sealed(_)) && shard.replacement.is_none()
+        })
+    }
+
+    /// Reports whether the shard has been damaged, and was written again here.
+    pub(crate) fn was_replaced(&self, mount: MountId, id: ShardId) -> bool {
+        self.get(mount, id).is_ok_and(|it| it.lock().was_replaced)
+    }
+
+    /// Notes that all of a shard could be read. Its damage was none, unless it is being replaced.
+    pub(crate) fn note_sound(&self, mount: MountId, id: ShardId) {
+        if let Ok(shard) = self.get(mount, id) {
+            shard.lock().replacement.take_if(|it| it.bytes == 0);
+        }
     }
 
     /// Reports whether a living writer has an unsealed shard of `mount` here.
@@ -229,7 +263,7 @@ impl ShardStore {
         self.shards.lock().keys().map(|(mount, _)| *mount).collect()
     }
 
-    /// Stores a piece. A sealed shard has it already.
+    /// Stores a piece. A sealed shard has it already, unless it is damaged.
     pub(crate) fn write(
         &self,
         mount: MountId,
@@ -243,14 +277,15 @@ impl ShardStore {
         let shard = Arc::clone(self.shards.lock().entry((mount, id)).or_insert_with(new));
         let shard = &mut *shard.lock();
         shard.touched = Instant::now();
-        let digests = match &mut shard.stage {
-            Stage::Open(digests) => digests,
-            Stage::Sealed(_) => return Ok(()),
-            Stage::Deleted => return Err(missing()),
+        let (digests, bytes) = match (&mut shard.stage, &mut shard.replacement) {
+            (Stage::Open(digests), _) => (digests, &mut shard.bytes),
+            (Stage::Sealed(_), Some(new)) => (&mut new.digests, &mut new.bytes),
+            (Stage::Sealed(_), None) => return Ok(()),
+            (Stage::Deleted, _) => return Err(missing()),
         };
         if digests.remove(&slot).is_none() {
-            let label = if shard.bytes == 0 { 2 * HEADER } else { 0 };
-            shard.bytes +=
+            let label = if *bytes == 0 { 2 * HEADER } else { 0 };
+            *bytes +=
                 self.reserve(label + HEADER + (piece.bytes.len() as u64).next_multiple_of(HEADER))?;
         }
         let path = self.path(mount, id, UNSEALED);
@@ -290,52 +325,70 @@ impl ShardStore {
     ) -> Result<()> {
         let shard = self.get(mount, id)?;
         let shard = &mut *shard.lock();
-        match &mut shard.stage {
-            Stage::Open(digests) => {
-                let path = self.path(mount, id, UNSEALED);
-                let file = OpenOptions::new().read(true).write(true).open(&path)?;
-                let file = self.shard_file(file, id);
-                // A piece that a power failure has torn does not match its checksum.
+        match (&mut shard.stage, &mut shard.replacement) {
+            (Stage::Open(digests), _) => {
                 let is_inherited = std::mem::take(&mut shard.is_inherited);
-                let read = |slot| {
-                    let piece = is_inherited.then(|| file.read(slot).ok())??;
-                    Some(piece_digest(slot, &page_checksums(&piece)))
-                };
-                let mut stripes = Stripe::within(label.layout, &label.parts, 0..u64::MAX);
-                let sum = stripes.try_fold(0_u64, |sum, Stripe { slot, .. }| {
-                    Some(sum.wrapping_add(digests.get(&slot).copied().or_else(|| read(slot))?))
-                });
-                if sum != Some(digest) {
-                    return Err(Failure::new(
-                        ErrorKind::Corrupt,
-                        "the shard lacks pieces that were sent",
-                    ));
-                }
-                // After a failed sync, another one may succeed without the data.
-                digests.clear();
-                file.write(0, &encode(label)?)?;
-                file.file.sync_data()?;
-                fs::rename(path, self.path(mount, id, ""))?;
-                self.lock_dir()?.sync_all()?;
+                self.seal_file(mount, id, label, digest, digests, is_inherited)?;
             }
-            Stage::Sealed(_) => {}
-            Stage::Deleted => return Err(missing()),
+            (Stage::Sealed(_), Some(new)) => {
+                self.seal_file(mount, id, label, digest, &mut new.digests, false)?;
+                self.used.fetch_sub(shard.bytes, Ordering::Relaxed);
+                shard.bytes = new.bytes;
+                shard.replacement = None;
+                shard.was_replaced = true;
+            }
+            (Stage::Sealed(_), None) => {}
+            (Stage::Deleted, _) => return Err(missing()),
         }
         (shard.stage, shard.touched) = (Stage::sealed(label), Instant::now());
         Ok(())
     }
 
-    /// Reads a piece. A sealed shard that turns out to be gone is forgotten, so that it is rebuilt.
+    /// Gives the unsealed file of a shard its `label` and its final name. `digests` are those of
+    /// the slots that this process has written; an inherited file may have more.
+    fn seal_file(
+        &self,
+        mount: MountId,
+        id: ShardId,
+        label: &Label,
+        digest: u64,
+        digests: &mut HashMap<u64, u64>,
+        is_inherited: bool,
+    ) -> Result<()> {
+        let path = self.path(mount, id, UNSEALED);
+        let file = OpenOptions::new().read(true).write(true).open(&path)?;
+        let file = self.shard_file(file, id);
+        // A piece that a power failure has torn does not match its checksum.
+        let read = |slot| {
+            let piece = is_inherited.then(|| file.read(slot).ok())??;
+            Some(piece_digest(slot, &page_checksums(&piece)))
+        };
+        let mut stripes = Stripe::within(label.layout, &label.parts, 0..u64::MAX);
+        let sum = stripes.try_fold(0_u64, |sum, Stripe { slot, .. }| {
+            Some(sum.wrapping_add(digests.get(&slot).copied().or_else(|| read(slot))?))
+        });
+        if sum != Some(digest) {
+            return Err(Failure::new(
+                ErrorKind::Corrupt,
+                "the shard lacks pieces that were sent",
+            ));
+        }
+        // After a failed sync, another one may succeed without the data.
+        digests.clear();
+        file.write(0, &encode(label)?)?;
+        file.file.sync_data()?;
+        fs::rename(path, self.path(mount, id, ""))?;
+        Ok(self.lock_dir()?.sync_all()?)
+    }
+
+    /// Reads a piece. A shard that turns out to be gone is forgotten. A sealed one that fails in
+    /// another way is damaged from then on. Both are rebuilt.
     pub(crate) fn read(&self, mount: MountId, id: ShardId, slot: u64) -> Result<Bytes> {
         check_slot(slot, 0)?;
-        let shard = self.get(mount, id)?;
-        let mut shard = shard.lock();
-        let suffix = if matches!(shard.stage, Stage::Open(_)) {
-            UNSEALED
-        } else {
-            ""
-        };
-        let file = File::open(self.path(mount, id, suffix));
+        let shared = self.get(mount, id)?;
+        let mut shard = shared.lock();
+        let is_sealed = !matches!(shard.stage, Stage::Open(_));
+        let file = File::open(self.path(mount, id, if is_sealed { "" } else { UNSEALED }));
         if file
             .as_ref()
             .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -343,28 +396,26 @@ impl ShardStore {
             self.delete(mount, id, &mut shard);
         }
         drop(shard);
-        let piece = self.shard_file(file?, id).read(slot);
-        piece.inspect_err(
-            |error| tracing::warn!(shard = file_name(mount, id), %error, "cannot read a shard"),
-        )
+        let read = || self.shard_file(file?, id).read(slot);
+        read().inspect_err(|error| {
+            let mut shard = shared.lock();
+            if shard.replacement.is_none() {
+                tracing::warn!(shard = file_name(mount, id), %error, "cannot read a shard");
+                shard.replacement = is_sealed.then(Replacement::default);
+            }
+        })
     }
 
-    /// Replaces a damaged piece of a sealed shard. Its other pieces may be the last good ones.
-    pub(crate) fn mend(&self, mount: MountId, id: ShardId, slot: u64, piece: &[u8]) -> Result<()> {
-        let path = self.path(mount, id, "");
-        let file = self.shard_file(OpenOptions::new().read(true).write(true).open(path)?, id);
-        if file.is_shared()? {
-            // It has no other piece, and is rebuilt in a file of its own.
-            self.delete(mount, id, &mut self.get(mount, id)?.lock());
-            return Ok(());
-        }
-        file.write(slot, piece)?;
-        Ok(file.file.sync_data()?)
-    }
-
+    /// Notes that the writer of a shard lives. A damaged shard counts as missing, so that a node
+    /// with a sound copy takes it over.
     pub(crate) fn touch(&self, mount: MountId, id: ShardId) -> Result<()> {
-        self.get(mount, id)?.lock().touched = Instant::now();
-        Ok(())
+        let shard = self.get(mount, id)?;
+        let mut shard = shard.lock();
+        shard.touched = Instant::now();
+        shard
+            .replacement
+            .as_ref()
+            .map_or(Ok(()), |_| Err(missing()))
     }
 
     /// Deletes a shard unless it is sealed: its writer cannot know that no record names it.
@@ -374,7 +425,18 @@ impl ShardStore {
         if matches!(shard.stage, Stage::Open(_)) {
             self.delete(mount, id, &mut shard);
         }
+        self.drop_replacement(mount, id, &mut shard);
         Ok(())
+    }
+
+    /// Deletes what was written to replace a damaged shard.
+    fn drop_replacement(&self, mount: MountId, id: ShardId, shard: &mut Shard) {
+        if let Some(new) = shard.replacement.as_mut().filter(|it| it.bytes > 0) {
+            self.used.fetch_sub(new.bytes, Ordering::Relaxed);
+            *new = Replacement::default();
+            // A file that stays is deleted at the next start.
+            let _ = fs::remove_file(self.path(mount, id, UNSEALED));
+        }
     }
 
     /// Deletes the unsealed shards of dead writers, and the sealed ones that `keep` rejects. It gets
@@ -425,6 +487,7 @@ impl ShardStore {
     }
 
     fn delete(&self, mount: MountId, id: ShardId, shard: &mut Shard) {
+        self.drop_replacement(mount, id, shard);
         let suffix = match std::mem::replace(&mut shard.stage, Stage::Deleted) {
             Stage::Open(_) => UNSEALED,
             Stage::Sealed(_) => "",
@@ -543,7 +606,27 @@ mod tests {
                 store.read(MOUNT, ID, 1).unwrap_err().kind(),
                 ErrorKind::Corrupt
             );
+            assert!(!store.is_sound(MOUNT, ID) && store.touch(MOUNT, ID).is_err());
         }
+    }
+
+    #[test]
+    fn a_damaged_shard_keeps_its_good_pieces_until_its_new_file_is_sealed() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = open(dir.path(), false).unwrap();
+        store.limit *= 2;
+        seal(&store, write(&store, "secret")).unwrap();
+        let used = store.used.load(Ordering::Relaxed);
+        assert!(store.read(MOUNT, ID, 2).is_err());
+        write(&store, "halted");
+        store.abort(MOUNT, ID).unwrap();
+        let digest = write(&store, "mended");
+        assert_eq!(store.read(MOUNT, ID, 1).unwrap(), "secret");
+        seal(&store, digest).unwrap();
+        assert_eq!(store.read(MOUNT, ID, 1).unwrap(), "mended");
+        assert!(store.is_sound(MOUNT, ID) && store.was_replaced(MOUNT, ID));
+        assert_eq!(store.used.load(Ordering::Relaxed), used);
+        assert_eq!(fs::read_dir(&store.dir).unwrap().count(), 1);
     }
 
     #[test]
@@ -565,10 +648,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let digest = write(&open(dir.path(), true).unwrap(), "secret");
         let store = open(dir.path(), true).unwrap();
-        assert!(store.has_writer(MOUNT) && !store.has(MOUNT, ID));
+        assert!(store.has_writer(MOUNT) && !store.is_sound(MOUNT, ID));
         assert_eq!(store.read(MOUNT, ID, 1).unwrap(), "secret");
         seal(&store, digest).unwrap();
-        assert!(store.has(MOUNT, ID));
+        assert!(store.is_sound(MOUNT, ID));
     }
 
     #[test]

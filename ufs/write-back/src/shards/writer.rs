@@ -74,7 +74,12 @@ pub(crate) struct SentPart {
 
 impl ShardWriter {
     /// Chooses the nodes for a new file.
-    pub(crate) fn new(cluster: &Arc<Cluster>, mount: MountId, layout: Layout) -> Result<Self> {
+    pub(crate) fn new(
+        cluster: &Arc<Cluster>,
+        mount: MountId,
+        content: WriteId,
+        layout: Layout,
+    ) -> Result<Self> {
         let nodes = cluster.choose_nodes(&[], layout.shards());
         if nodes.len() < layout.shards() {
             let cause = format!(
@@ -87,7 +92,7 @@ impl ShardWriter {
         Ok(Self {
             cluster: Arc::clone(cluster),
             mount,
-            content: WriteId(rand::random()),
+            content,
             layout,
             placement: Mutex::new(Placement {
                 nodes,

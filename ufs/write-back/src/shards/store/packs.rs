@@ -106,8 +106,7 @@ mod tests {
             *bytes.last_mut().unwrap() ^= 1;
             fs::write(path, bytes).unwrap();
             assert!(read(0).is_err() && read(2).is_err());
-            store.mend(MOUNT, shorts[2].id, 1, b"text 3").unwrap();
-            assert!(!store.has(MOUNT, shorts[2].id));
+            assert!(!store.is_sound(MOUNT, shorts[2].id));
             assert_eq!(read(1).unwrap(), "text 2");
         }
     }

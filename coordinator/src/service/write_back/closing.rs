@@ -1,0 +1,74 @@
+//! Empties a log that writers keep busy, so that write-back can be turned off.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use millpond_proto::MountId;
+use millpond_write_log::{LogOp, LogPosition, WriteLog};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::engine::write_back::LogChange;
+use crate::service::CoordinatorContext;
+
+/// Longest wait for the records that were there, while writers go on.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Longest time for which new commits wait. Their calls time out after five seconds.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The mounts whose new commits have to wait.
+#[derive(Debug, Default)]
+pub(super) struct HeldCommits(watch::Sender<BTreeSet<MountId>>);
+
+/// Holds the commits of one mount back until it is dropped.
+#[derive(Debug)]
+pub(in crate::service) struct CommitHold<'a>(&'a HeldCommits, MountId);
+
+impl HeldCommits {
+    /// Waits until commits of `mount` may enter its log.
+    pub(super) async fn pass(&self, mount: MountId) {
+        if self.0.borrow().contains(&mount) {
+            let mut held = self.0.subscribe();
+            let _ = held.wait_for(|held| !held.contains(&mount)).await;
+        }
+    }
+
+    fn hold(&self, mount: MountId) -> CommitHold<'_> {
+        self.0.send_modify(|held| _ = held.insert(mount));
+        CommitHold(self, mount)
+    }
+}
+
+impl Drop for CommitHold<'_> {
+    fn drop(&mut self) {
+        self.0.0.send_modify(|held| _ = held.remove(&self.1));
+    }
+}
+
+impl CoordinatorContext {
+    /// Has the backlog of `mount` shipped, and keeps its log empty until the result is dropped.
+    /// Returns `None` if shipping is blocked or far behind.
+    pub(in crate::service) async fn empty_log(&self, mount: MountId) -> Option<CommitHold<'_>> {
+        self.ship_backlog(mount, CATCH_UP_TIMEOUT).await?;
+        let hold = self.log_queue.held_commits.hold(mount);
+        self.ship_backlog(mount, HOLD_TIMEOUT).await?;
+        Some(hold)
+    }
+
+    /// Waits until the store has all commits that were queued before the call, at most for `limit`.
+    async fn ship_backlog(&self, mount: MountId, limit: Duration) -> Option<()> {
+        let hurry = LogChange {
+            mount,
+            known: LogPosition::default(),
+            op: Some(LogOp::Hurry(u64::MAX)),
+        };
+        self.queue_log_change(hurry, 0).await.ok()?;
+        let mut logs = self.consensus.write_logs();
+        let head = logs.borrow().get(&mount)?.header().head;
+        let is_over = |log: &WriteLog| log.has_shipped(head) || log.header().blocked.is_some();
+        let over = logs.wait_for(|logs| logs.get(&mount).is_none_or(is_over));
+        let logs = timeout(limit, over).await.ok()?.ok()?;
+        logs.get(&mount)?.has_shipped(head).then_some(())
+    }
+}

@@ -1,0 +1,29 @@
+//! Real writers, shippers and repairs in one thread, on tokio's paused clock, under seeded faults.
+//!
+//! Shards lie in temporary directories. The leader is the real log without Raft, which the
+//! coordinator's own simulation covers. A seed fixes calls and faults, but not every interleaving.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `world` | hosts, and the calls between them |
+//! | `store` | a store that is slow, down, refusing or full, and records its states |
+//! | `changes` | random changes, compared with a model |
+//! | `checkpoints` | a job that rotates checkpoints while the store fails them |
+//! | `other_programs` | files that others write to the store |
+
+mod changes;
+mod checkpoints;
+mod other_programs;
+mod store;
+mod world;
+
+/// Runs `test` with each of the first `count` seeds, or as many as `MILLPOND_TEST_SEEDS` says.
+fn for_seeds(count: u64, test: impl AsyncFn(u64)) {
+    let wanted = std::env::var_os("MILLPOND_TEST_SEEDS").and_then(|it| it.to_str()?.parse().ok());
+    for seed in 0..wanted.unwrap_or(count) {
+        println!("seed {seed}");
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+        runtime.block_on(Box::pin(test(seed)));
+    }
+}
