@@ -8,10 +8,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::join_all;
 use millpond_proto::{ErrorKind, FileVersion, Lock, LockKind};
 use serde::{Deserialize, Serialize};
 
-use crate::error::{UfsError, UfsOp};
+use crate::error::{UfsError, UfsOp, if_found};
 use crate::metadata::Metadata;
 use crate::write::{AttributeChange, Condition};
 
@@ -22,6 +23,9 @@ pub type VersionHold = Arc<()>;
 
 /// The time for which locks were granted, or a lock of another client that is in their way.
 pub type LockOutcome = Result<Duration, Lock>;
+
+/// Inodes that are asked for at a time, where each takes a request.
+const PARALLEL_STATS: usize = 32;
 
 /// Begins a path that starts at an inode. No name has this character, so no user can write one.
 const INODE_MARK: char = '\0';
@@ -66,6 +70,20 @@ pub trait InodeStore: Send + Sync {
     /// # Errors
     /// `NotFound` if it is gone; the kinds of [`Ufs::stat`](crate::Ufs::stat).
     async fn stat_inode(&self, number: u64) -> Result<Metadata, UfsError>;
+
+    /// Does the same for those of `numbers` that still exist. A database answers in one round trip.
+    ///
+    /// # Errors
+    /// The kinds of [`Ufs::stat`](crate::Ufs::stat).
+    async fn stat_inodes(&self, numbers: &[u64]) -> Result<Vec<Metadata>, UfsError> {
+        let mut found = Vec::new();
+        for some in numbers.chunks(PARALLEL_STATS) {
+            for answer in join_all(some.iter().map(|number| self.stat_inode(*number))).await {
+                found.extend(if_found(answer)?);
+            }
+        }
+        Ok(found)
+    }
 
     /// Returns up to two paths of the inode `number`.
     ///

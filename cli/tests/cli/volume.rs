@@ -4,6 +4,7 @@ mod deployed;
 mod hosts;
 mod locks;
 mod outage;
+mod power_failure;
 mod same_names;
 
 use std::fs::{self, File};

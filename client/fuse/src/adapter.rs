@@ -235,6 +235,7 @@ impl Filesystem for Adapter {
     ) {
         let (mount, reply) = self.begin(req, "flush", Subject::Inode(ino), reply);
         let tid = caller::current();
+        kept_locks::note_close(&mount, ino.0, fh);
         if mount
             .open
             .kept_locks

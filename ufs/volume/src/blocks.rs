@@ -163,6 +163,8 @@ impl BlockStore {
         }
     }
 
+    /// Stores a block so that it survives a power failure. The commit that names it may reach its
+    /// disk at any time.
     pub(crate) async fn put(&self, key: BlockKey, data: Bytes) -> Result<Block> {
         let checksums = page_checksums(&data)
             .into_iter()
@@ -187,6 +189,9 @@ impl BlockStore {
             self.delete(vec![key]).await?;
             let cause = "its disk is full; remove files, and run `millpond volume gc`";
             return Err(Failure::Refused(Refusal::NoSpace, cause.to_owned()));
+        }
+        if self.is_local {
+            self.ufs.sync(&path).await?;
         }
         Ok(Block {
             key,
@@ -214,14 +219,6 @@ impl BlockStore {
             Err(error) => Err(error),
             Ok(()) => self.ufs.sync(path).await,
         }
-    }
-
-    /// Makes blocks survive a power failure.
-    pub(crate) async fn sync(&self, keys: Vec<BlockKey>) -> Result<()> {
-        if !self.is_local {
-            return Ok(());
-        }
-        for_each(keys, |path| async move { self.ufs.sync(&path).await }).await
     }
 
     pub(crate) async fn delete(&self, keys: Vec<BlockKey>) -> Result<()> {

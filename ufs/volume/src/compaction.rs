@@ -229,7 +229,6 @@ async fn rewrite(
     data.truncate(packed);
     let slice = PendingSlice::store(volume, data.into()).await?;
     let new = slice.extents(&ranges);
-    volume.blocks.sync(slice.keys().collect()).await?;
 
     let swapped = volume.database.transact(Access::Change, move |tx| {
         let Some(inode) = Inode::find(tx, number)? else {

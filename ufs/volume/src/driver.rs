@@ -24,7 +24,7 @@ use crate::inodes::{Inode, ROOT, check_xattrs};
 use crate::lookup::{self, Listed, PAGE_LEN, resolve};
 use crate::names::{self, Entry};
 use crate::session::SessionTasks;
-use crate::upload::{VolumeUpload, sync_blocks};
+use crate::upload::VolumeUpload;
 use crate::{Volume, block_map, locks, objects, reading};
 
 /// The files of a volume. Unlike in other stores, a version stays readable while it is held or
@@ -198,16 +198,8 @@ impl Ufs for VolumeUfs {
     }
 
     async fn sync(&self, path: &str) -> Result<(), UfsError> {
-        let work = async {
-            if self.volume.blocks.is_local {
-                sync_blocks(
-                    &self.volume,
-                    self.transact(UfsOp::Stat, path, resolve).await?,
-                )
-                .await?;
-            }
-            self.volume.database.sync().await
-        };
+        // Blocks are durable before a commit names them.
+        let work = self.volume.database.sync();
         self.volume.call(UfsOp::Sync, path, work).await
     }
 
@@ -390,6 +382,15 @@ impl InodeStore for VolumeUfs {
     async fn stat_inode(&self, number: u64) -> Result<Metadata, UfsError> {
         let inode = self.transact(UfsOp::Stat, "", move |tx, _| Inode::get(tx, number));
         Ok(inode.await?.metadata())
+    }
+
+    async fn stat_inodes(&self, numbers: &[u64]) -> Result<Vec<Metadata>, UfsError> {
+        let numbers = numbers.to_vec();
+        let inodes = self.transact(UfsOp::Stat, "", move |tx, _| {
+            let params = numbers.iter().map(|number| [*number]);
+            tx.rows_of_each("SELECT * FROM inodes WHERE number = ?1", params)
+        });
+        Ok(inodes.await?.iter().map(Inode::metadata).collect())
     }
 
     async fn paths_of(&self, number: u64) -> Result<Vec<String>, UfsError> {

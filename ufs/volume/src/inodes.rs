@@ -36,7 +36,6 @@ pub(crate) struct Inode {
     pub(crate) ctime: i64,
     pub(crate) generation: u64,
     pub(crate) stamp: i64,
-    pub(crate) unsynced: bool,
     /// As it was read; `None` in the transaction that has made the inode.
     pub(crate) revision: Option<u64>,
     pub(crate) base: Generation,
@@ -69,7 +68,6 @@ impl FromRow for Inode {
             ctime: row.get(10)?,
             generation: row.get(11)?,
             stamp: row.get(12)?,
-            unsynced: row.get(13)?,
             revision: row.get(14)?,
             base: (row.get(15)?, row.get(16)?, row.get(17)?),
         })
@@ -148,15 +146,17 @@ impl Inode {
             ctime: tx.now,
             generation: 1,
             stamp,
-            unsynced: false,
             revision: None,
             base: (1, stamp, 0),
         };
         inode.change_columns(&attributes.to_change());
         let mut row = inode.changing_columns();
         row.0.extend([letter.into(), device.cast_signed().into()]);
-        tx.run("INSERT INTO inodes VALUES (?1, ?16, ?17, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12,
-                0, ?13, ?14, ?15, NULL, NULL, NULL)", row)?;
+        tx.run(
+            "INSERT INTO inodes VALUES (?1, ?15, ?16, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, 0,
+                0, ?12, ?13, ?14, NULL, NULL, NULL)",
+            row,
+        )?;
         tx.plan(|plan| plan.new_inodes.push(inode.number));
         inode.set_all(tx, attributes)?;
         Ok(inode)
@@ -170,8 +170,8 @@ impl Inode {
         }
         tx.run(
             "UPDATE inodes SET mode = ?2, uid = ?3, gid = ?4, links = ?5, size = ?6, atime = ?7,
-                mtime = ?8, ctime = ?9, generation = ?10, stamp = ?11, unsynced = ?12,
-                base_generation = ?13, base_stamp = ?14, base_size = ?15, revision = revision + 1
+                mtime = ?8, ctime = ?9, generation = ?10, stamp = ?11,
+                base_generation = ?12, base_stamp = ?13, base_size = ?14, revision = revision + 1
              WHERE number = ?1",
             self.changing_columns(),
         )
@@ -190,7 +190,6 @@ impl Inode {
             self.ctime.into(),
             self.generation.into(),
             self.stamp.into(),
-            self.unsynced.into(),
             self.base.0.into(),
             self.base.1.into(),
             self.base.2.into(),

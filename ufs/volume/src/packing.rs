@@ -151,7 +151,6 @@ async fn find_damaged(volume: &Arc<Volume>, selection: Selection) -> Result<Vec<
 /// Stores `data` as the pack of `members`.
 async fn pack(volume: &Volume, members: Vec<Extent>, data: Vec<u8>) -> Result<()> {
     let pack = PendingSlice::store(volume, data.into()).await?;
-    volume.blocks.sync(pack.keys().collect()).await?;
     let moved = volume.database.transact(Access::Housekeeping, move |tx| {
         let former: Vec<(Option<SliceId>,)> = tx.rows_of_each(
             "SELECT pack FROM slices WHERE id = ?1",

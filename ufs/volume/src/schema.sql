@@ -42,7 +42,7 @@ CREATE TABLE inodes (
     ctime      BIGINT  NOT NULL,
     generation BIGINT  NOT NULL,
     stamp      BIGINT  NOT NULL,
-    -- Some of its blocks are in a local directory, and may not have reached the disk.
+    -- Only releases up to 0.5.0 use it, for a file whose blocks may not have reached the disk.
     unsynced   BIGINT  NOT NULL,
     -- Counts the changes of the row, and of the inode's entries, extents and extended attributes.
     revision   BIGINT  NOT NULL,

@@ -138,10 +138,6 @@ impl PendingSlice {
         self.id
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = BlockKey> {
-        self.blocks.iter().map(|block| block.key)
-    }
-
     /// Commits the slice. The same transaction must add an extent or a slice that uses it.
     pub(crate) fn commit(&self, tx: &Transaction<'_>) -> Result<()> {
         if let Content::Inline(stored) = &self.content {

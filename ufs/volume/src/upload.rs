@@ -13,7 +13,7 @@ use millpond_ufs::{Attributes, Condition, EntryKind, Metadata, UfsError, UfsOp, 
 use parking_lot::Mutex;
 use rangemap::RangeSet;
 
-use crate::blocks::{BlockKey, PARALLEL_REQUESTS};
+use crate::blocks::PARALLEL_REQUESTS;
 use crate::database::{Access, Transaction, pack_time};
 use crate::extents::{self, CHUNK, ExtentMap, MAX_FILE_SIZE, Source, len, split, within};
 use crate::failure::{Failure, Result};
@@ -35,8 +35,6 @@ pub(crate) struct VolumeUpload {
 struct Sent {
     slices: Vec<Arc<PendingSlice>>,
     extents: ExtentMap,
-    /// True if the blocks may not survive a power failure.
-    unsynced: bool,
 }
 
 impl VolumeUpload {
@@ -87,33 +85,8 @@ impl VolumeUpload {
         let slice = PendingSlice::write(&self.volume, data).await?;
         let mut sent = self.sent.lock();
         sent.extents.extend(slice.extents(ranges));
-        sent.unsynced |= self.volume.blocks.is_local && slice.keys().next().is_some();
         sent.slices.push(Arc::new(slice));
         Ok(())
-    }
-
-    /// Returns what was sent, for a commit to the inode `number`, or else to the path.
-    ///
-    /// Blocks for a file that has bytes are synced first: a commit may reach the disk at any time,
-    /// and a power failure must not leave it with neither the old bytes nor the new ones.
-    async fn prepare(&self, number: Option<u64>) -> Result<Sent> {
-        let (mut sent, path) = (self.sent.lock().clone(), self.path.clone());
-        let has_bytes = self.volume.database.transact(Access::Snapshot, move |tx| {
-            let number = match number {
-                None => lookup::number_at(tx, &path)?,
-                known => known,
-            };
-            tx.exists(
-                "SELECT 1 FROM inodes WHERE number = ?1 AND size > 0",
-                [number],
-            )
-        });
-        if sent.unsynced && has_bytes.await? {
-            let keys = sent.slices.iter().flat_map(|slice| slice.keys()).collect();
-            self.volume.blocks.sync(keys).await?;
-            sent.unsynced = false;
-        }
-        Ok(sent)
     }
 }
 
@@ -164,7 +137,6 @@ impl Sent {
         {
             slice.commit(tx)?;
         }
-        inode.unsynced |= self.unsynced;
         ranges.extend((cut < inode.size).then_some(cut..inode.size));
         extents::replace(tx, inode, &ranges, &extents)
     }
@@ -201,10 +173,9 @@ impl Upload for VolumeUpload {
                 if wanted.end > size {
                     return Err(Failure::invalid("the range ends beyond the file"));
                 }
-                Ok((extents::load(tx, &inode, generation, &wanted)?, inode))
+                extents::load(tx, &inode, generation, &wanted)
             });
-            let (found, inode) = found.await?;
-            sync_blocks(&self.volume, inode).await?;
+            let found = found.await?;
             check_size(offset)?;
             let extents = &mut self.sent.lock().extents;
             if !range.is_empty() {
@@ -225,7 +196,7 @@ impl Upload for VolumeUpload {
         let condition = condition.clone();
         let work = async {
             check_size(size)?;
-            let sent = self.prepare(None).await?;
+            let sent = self.sent.lock().clone();
             let commit = self.volume.database.transact(Access::Change, move |tx| {
                 let mut inode = file_to_replace(tx, &path, &attributes, &condition)?;
                 // A new file that stays empty has its final row already.
@@ -267,7 +238,7 @@ impl PatchUpload for VolumeUpload {
                     .max()
                     .unwrap_or(0),
             )?;
-            let sent = self.prepare(Some(number)).await?;
+            let sent = self.sent.lock().clone();
             let commit = self.volume.database.transact(Access::Change, move |tx| {
                 let mut inode = Inode::find(tx, number)?
                     .filter(|inode| inode.kind == EntryKind::File)
@@ -360,32 +331,4 @@ fn check_size(size: u64) -> Result<()> {
         true => Ok(()),
         false => Err(Refusal::TooLarge.into()),
     }
-}
-
-/// Makes the blocks of `inode` survive a power failure.
-pub(crate) async fn sync_blocks(volume: &Volume, inode: Inode) -> Result<()> {
-    if !inode.unsynced {
-        return Ok(());
-    }
-    let slices = volume.database.transact(Access::Snapshot, move |tx| {
-        tx.rows(
-            "SELECT DISTINCT id, size FROM extents JOIN slices ON id = slice
-             WHERE inode = ?1 AND dropped = 0 AND inlined_at IS NULL AND pack IS NULL",
-            [inode.number],
-        )
-    });
-    let keys = slices
-        .await?
-        .into_iter()
-        .flat_map(|(id, size)| BlockKey::all(id, size))
-        .collect();
-    volume.blocks.sync(keys).await?;
-    let marked = volume.database.transact(Access::Change, move |tx| {
-        tx.run(
-            "UPDATE inodes SET unsynced = 0, revision = revision + 1
-             WHERE number = ?1 AND generation = ?2",
-            (inode.number, inode.generation),
-        )
-    });
-    marked.await
 }

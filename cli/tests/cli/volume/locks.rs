@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -59,6 +60,64 @@ fn holders_of_a_lock_on_two_hosts_lose_no_update() {
         let count = fs::read_to_string(hosts[1].fixture.dir().join(name)).unwrap();
         assert_eq!(count.trim(), "30");
     }
+}
+
+#[test]
+fn a_granted_lock_brings_other_open_files_up_to_date() {
+    let Some(volume) = TestVolume::shared(&[]) else {
+        return;
+    };
+    let hosts = [(); 2].map(|()| volume.host(&["--metadata-ttl=1h"]));
+    fs::write(hosts[0].fixture.dir().join("count"), [0]).unwrap();
+    let mut lockers = hosts
+        .each_ref()
+        .map(|it| locker(&it.fixture.dir().join("lock")));
+    let open = |host: &super::Host| {
+        let mut options = File::options();
+        options
+            .read(true)
+            .write(true)
+            .open(host.fixture.dir().join("count"))
+            .unwrap()
+    };
+    let files = hosts.each_ref().map(open);
+    for turn in 0..10 {
+        let (locker, file) = (&mut lockers[turn % 2], &files[turn % 2]);
+        assert_eq!(locker.ask("flock exclusive"), "ok");
+        let mut count = [0];
+        file.read_exact_at(&mut count, 0).unwrap();
+        assert_eq!(usize::from(count[0]), turn);
+        file.write_all_at(&[count[0] + 1], 0).unwrap();
+        file.sync_all().unwrap();
+        assert_eq!(locker.ask("flock unlock"), "ok");
+    }
+}
+
+#[test]
+fn the_lock_of_an_open_file_is_gone_when_its_last_close_returns() {
+    let Some(volume) = TestVolume::with_settings(false, None, &[]) else {
+        return;
+    };
+    let host = volume.host(&[]);
+    // In a process of its own, since children of this one would keep the file open.
+    let script = "
+import fcntl, os, struct, sys
+def lock(fd, call):
+    return struct.unpack('hhqqi', fcntl.fcntl(fd, call, struct.pack('hhqqi', fcntl.F_WRLCK, 0, 0, 10, 0)))[0]
+asker = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
+for _ in range(20):
+    holder = os.open(sys.argv[1], os.O_RDWR)
+    lock(holder, fcntl.F_OFD_SETLK)
+    os.close(os.dup(holder))
+    assert lock(asker, fcntl.F_OFD_GETLK) == fcntl.F_WRLCK
+    os.close(holder)
+    assert lock(asker, fcntl.F_OFD_GETLK) == fcntl.F_UNLCK
+";
+    let mut python = Command::new("python3");
+    python
+        .args(["-c", script])
+        .arg(host.fixture.dir().join("f"));
+    succeeds(&python.output().unwrap());
 }
 
 #[test]

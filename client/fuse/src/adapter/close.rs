@@ -46,7 +46,10 @@ pub(super) fn flush(mount: &Arc<MountState>, fh: FileHandle, pid: u32, reply: Re
         if is_unwritten && logs::note_output(writer, open.ino, pid) {
             return Ok(());
         }
-        update_inode(&task, open.ino, writer, writer.finish()).await
+        let finished = update_inode(&task, open.ino, writer, writer.finish()).await;
+        // The call returns only now.
+        super::kept_locks::note_close(&task, open.ino, fh);
+        finished
     });
 }
 

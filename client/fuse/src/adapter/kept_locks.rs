@@ -2,7 +2,7 @@
 //! a mount that has a volume and no cluster locks.
 //!
 //! Locks on a volume order writes. What was written is committed before others can get a lock, and
-//! whoever gets one sees the file as the database has it.
+//! whoever gets one sees all open files as the database has them.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use fuser::{Errno, FileHandle, INodeNo};
 use millpond_client::{LockLease, RecordId};
 use millpond_proto::backoff::Backoff;
 use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::lock_request::LockRequest;
 use super::setlk::CLOSE_GRACE;
@@ -31,6 +31,9 @@ const MAX_LOCKS: usize = 4096;
 
 /// Shortest and longest pause before the database is asked again for a lock of another mount.
 const POLL_PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+
+/// Longest time for which others wait while the locks of a closed file are released.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A lease is renewed after this fraction of its rest.
 const RENEWAL_FRACTION: u32 = 4;
@@ -54,6 +57,7 @@ pub(super) async fn conflicting_lock(
     let kind = wanted.kind()?.ok_or(Errno::EINVAL)?;
     // `flock` has no such query.
     let lock = wanted.lock(String::new(), LockFamily::Fcntl, kind)?;
+    wait_for_closed_holder(mount, wanted.ino.0, &lock).await;
     let held = mount.open.kept_locks.held(wanted.ino.0);
     if let Some(found) = held.conflict(&lock) {
         return Ok(Some((found.clone(), true)));
@@ -61,6 +65,20 @@ pub(super) async fn conflicting_lock(
     Ok(test(mount, &held, &[lock])
         .await?
         .map(|found| (found, false)))
+}
+
+/// Waits while a lock in the way of `wanted` may belong to a file that is closed already. The locks
+/// of an open file end with `release`, which the kernel sends only after `close` has returned.
+async fn wait_for_closed_holder(mount: &MountState, ino: u64, wanted: &Lock) {
+    let kept = &mount.open.kept_locks;
+    loop {
+        let mut changed = pin!(kept.changed.notified());
+        changed.as_mut().enable();
+        let Some(until) = kept.closing_holder(ino, wanted) else {
+            return;
+        };
+        let _ = timeout_at(until, changed).await;
+    }
 }
 
 /// Commits what was written, takes or releases the lock, and brings the file up to date.
@@ -97,6 +115,11 @@ pub(super) async fn change_lock(
     check_not_lost(mount, wanted)
 }
 
+/// Records that a descriptor of the handle `fh` was closed, which may have been its last one.
+pub(super) fn note_close(mount: &MountState, ino: u64, fh: FileHandle) {
+    mount.open.kept_locks.note_closing(ino, fh.0, CLOSE_GRACE);
+}
+
 /// Handles the `close` of a descriptor by `owner`, who has locks on the file and loses them all.
 pub(super) fn flush(
     mount: &Arc<MountState>,
@@ -128,6 +151,10 @@ pub(super) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: FileHandle, rep
     if !mount.open.kept_locks.has(ino.0, is_its) {
         return finish(mount, reply);
     }
+    mount
+        .open
+        .kept_locks
+        .note_closing(ino.0, fh.0, RELEASE_TIMEOUT);
     let task = Arc::clone(mount);
     mount.run_to_end(async move {
         if let Some(open) = task.open.files.get(fh.0) {
@@ -236,6 +263,9 @@ async fn take(
     let mut pauses = Backoff::new(POLL_PAUSES.0, POLL_PAUSES.1);
     let mut interrupted = pin!(caller::wait_for_signal(wanted.tid));
     let mut is_first = true;
+    if let Some(lock) = fcntl.filter(|_| !waits) {
+        wait_for_closed_holder(mount, open.ino, lock).await;
+    }
     loop {
         let mut changed = pin!(kept.changed.notified());
         changed.as_mut().enable();
@@ -372,12 +402,16 @@ fn no_locks(error: &millpond_client::ClientError) -> Errno {
     Errno::ENOLCK
 }
 
-/// Lets all handles of the newly locked `open` read what the database has.
+/// Lets all handles of the newly locked `open`, and of all other files in volumes, read what the
+/// database has.
 async fn show_stored_version(mount: &Arc<MountState>, open: &FuseFile) -> Result<(), Errno> {
+    let failed = |error| log_failure("lock", &error);
     let Some(file) = volume::file_of(mount, open.ino) else {
         return Ok(());
     };
-    let failed = |error| log_failure("lock", &error);
+    volume::catch_up_all(mount, open.ino)
+        .await
+        .map_err(failed)?;
     let attr = file.stat_fresh().await.map_err(failed)?;
     volume::catch_up(mount, open.ino, &attr)
         .await

@@ -12,8 +12,8 @@ use millpond_client::{ClientError, LockError, LockGrant};
 use millpond_proto::{ErrorKind, Lock, LockFamily, LockRange};
 use tracing::Instrument;
 
-use super::kept_locks;
 use super::lock_request::{LockRequest, lock_path, locked_file, share_written};
+use super::{kept_locks, volume};
 use crate::callers::caller;
 use crate::errno::errno_of_lock;
 use crate::kernel_cache::invalidation;
@@ -82,7 +82,11 @@ async fn change_lock(
         // cached may be older than their changes.
         mount.fs.forget_everything();
     }
-    if let Err(error) = switch_to_stored_version(mount, &open).await {
+    let catching_up = async {
+        Box::pin(volume::catch_up_all(mount, open.ino)).await?;
+        switch_to_stored_version(mount, &open).await
+    };
+    if let Err(error) = catching_up.await {
         // The program is told that it has no lock, so it would not release this one before it
         // closes the file.
         release_range(locks, wanted, range).await?;

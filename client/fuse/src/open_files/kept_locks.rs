@@ -14,6 +14,7 @@ use millpond_proto::{Lock, LockFamily, LockRange};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The locks of one file. Pure.
@@ -131,6 +132,9 @@ struct LockState {
     lost: HashMap<u64, Arc<Option<Record>>>,
     /// By owner, the file and the `fcntl` lock that it waits for.
     waiting: HashMap<u64, (u64, Lock)>,
+    /// The handles with locks that may just have lost their last descriptor, and the time until
+    /// which the end of these locks is expected.
+    closing: HashMap<u64, Instant>,
 }
 
 #[derive(Debug)]
@@ -254,10 +258,32 @@ impl KeptLocks {
         self.is_used.load(Ordering::Relaxed) && self.state_of(ino).lost.contains_key(&fh)
     }
 
-    /// Forgets that the handle `fh`, which is closed, has lost a lock.
+    /// Records that the locks of `ino` that were taken through `fh` may end `within` this time.
+    pub(crate) fn note_closing(&self, ino: u64, fh: u64, within: Duration) {
+        if self.has(ino, |_, handle| handle == fh) {
+            self.state
+                .lock()
+                .closing
+                .insert(fh, Instant::now() + within);
+        }
+    }
+
+    /// Returns the time until which a lock in the way of `wanted` is expected to end.
+    pub(crate) fn closing_holder(&self, ino: u64, wanted: &Lock) -> Option<Instant> {
+        let state = self.state_of(ino);
+        let held = &state.files.get(&ino)?.held;
+        let holder = held.conflict(wanted)?.owner;
+        let (_, fh) = held.handles.iter().find(|(owner, _)| *owner == holder)?;
+        let until = state.closing.get(fh).copied();
+        until.filter(|until| *until > Instant::now())
+    }
+
+    /// Forgets the handle `fh`, which is closed.
     pub(crate) fn forget_handle(&self, fh: u64) {
         if self.is_used.load(Ordering::Relaxed) {
-            self.state.lock().lost.remove(&fh);
+            let mut state = self.state.lock();
+            state.lost.remove(&fh);
+            state.closing.remove(&fh);
         }
     }
 

@@ -3,6 +3,7 @@
 //! In a cluster, the caches answer as long as the path still leads to the inode. All other answers
 //! come from the database.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,6 +65,36 @@ impl FileRef {
             let place = self.place().await?;
             Ok(place.attr(self.ask(place.target.ufs.stat(&place.address)).await?))
         })
+    }
+
+    /// Does the same for all `files`, with one question to each of their volumes. A file that is
+    /// gone, or whose volume is, gets `None`.
+    ///
+    /// # Errors
+    /// The errors of a volume.
+    pub async fn stat_all_fresh(files: &[Self]) -> Result<Vec<Option<Arc<Attr>>>, ClientError> {
+        let mut by_volume = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for (index, file) in files.iter().enumerate() {
+            if let (Some((mount, number)), Ok(place)) = (file.inode, file.place().await) {
+                let places = by_volume.entry(mount).or_default();
+                places.insert(number, (index, place));
+            }
+        }
+        let mut attrs = vec![None; files.len()];
+        for places in by_volume.values() {
+            let Some((first, place)) = places.values().next() else {
+                continue;
+            };
+            let numbers: Vec<_> = places.keys().copied().collect();
+            let asking = place.volume()?.stat_inodes(&numbers);
+            for metadata in files[*first].ask(asking).await? {
+                let inode = metadata.version.as_ref().and_then(|it| it.inode());
+                if let Some((index, place)) = inode.and_then(|(number, _)| places.get(&number)) {
+                    attrs[*index] = Some(place.attr(metadata));
+                }
+            }
+        }
+        Ok(attrs)
     }
 
     /// Looks up `name` in this directory.

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use millpond_client::{Attr, ClientError, Draft};
+use millpond_client::{Attr, ClientError, Draft, FileRef};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -50,6 +50,32 @@ pub(in crate::adapter) async fn catch_up(
         let _ = done.send(Box::pin(switch(&task, ino, stored)).await);
     });
     ended.await.unwrap_or(Err(ClientError::ShutDown))
+}
+
+/// Lets all open files of volumes show what their databases have now, because a lock on `locked`
+/// was granted, which may guard any of them. That file itself is left to the caller.
+pub(in crate::adapter) async fn catch_up_all(
+    mount: &Arc<MountState>,
+    locked: u64,
+) -> Result<(), ClientError> {
+    if !mount.volumes.is_used() {
+        return Ok(());
+    }
+    let others = open_inodes(mount).into_iter().filter(|ino| *ino != locked);
+    let (inos, files): (Vec<_>, Vec<_>) = others
+        .filter_map(|ino| Some((ino, file_of(mount, ino)?)))
+        .unzip();
+    for (ino, stored) in inos.into_iter().zip(FileRef::stat_all_fresh(&files).await?) {
+        if let Some(stored) = stored.filter(|it| !is_current(mount, ino, it)) {
+            catch_up(mount, ino, &stored).await?;
+            invalidation::drop_attributes(mount, ino);
+        }
+    }
+    Ok(())
+}
+
+fn open_inodes(mount: &MountState) -> HashSet<u64> {
+    mount.open.files.all().iter().map(|file| file.ino).collect()
 }
 
 /// Reports whether the handles of `ino` and the kernel's pages are at least as new as `stored`.
@@ -152,7 +178,7 @@ pub(crate) async fn follow_open_files(mount: Arc<MountState>, mut ended: watch::
 
 /// Catches up with each open file whose last answer has expired, according to `valid_until`.
 async fn check_open_files(mount: &Arc<MountState>, valid_until: &mut HashMap<u64, Instant>) {
-    let open: HashSet<u64> = mount.open.files.all().iter().map(|file| file.ino).collect();
+    let open = open_inodes(mount);
     valid_until.retain(|ino, until| open.contains(ino) && *until > Instant::now());
     for ino in open {
         let Some(file) = file_of(mount, ino).filter(|_| !valid_until.contains_key(&ino)) else {
