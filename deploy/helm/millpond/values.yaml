@@ -10,7 +10,7 @@ image:
   # Names of Secrets for a private registry.
   pullSecrets: []
 
-# Address at which coordinators and cache nodes listen: "0.0.0.0", or "[::]" where the first address of pods is IPv6.
+# Address at which the servers listen: "0.0.0.0", or "[::]" where the first address of pods is IPv6.
 listenAddress: 0.0.0.0
 
 # Labels of Kubernetes nodes that name their zone. The first one that a node has counts.
@@ -20,7 +20,7 @@ zoneLabels: [topology.kubernetes.io/zone]
 # host directly. Each host can run one cache node, and must accept port 7100 (UDP and TCP) and 7101.
 hostNetwork: false
 
-# Settings for the pods that reach the stores: cache nodes, mounters and both parts of the CSI driver.
+# Settings for the pods that reach the stores: cache nodes, mounters, gateways and both parts of the CSI driver.
 stores:
   # Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID. It need not exist. Running pods get
   # its changes.
@@ -130,6 +130,33 @@ csi:
     # Directory of the namespace, or URI of a store, below which each claim gets a directory.
     source: /volumes
     reclaimPolicy: Delete
+
+# Serves the mounts over S3, and the API of the Hugging Face Hub, at millpond-gateway:9000: docs/GATEWAY.md.
+gateway:
+  # It needs either tlsSecret or insecurePlaintext.
+  enabled: false
+  replicas: 2
+  # Secret of type kubernetes.io/tls, for HTTPS. Running pods get a renewed certificate.
+  tlsSecret: ""
+  # true: HTTP. Whoever sees the traffic can read the data, and the keys and tokens of the hub's clients.
+  insecurePlaintext: false
+  # Secret whose key `keys` has further access keys, as lines of --keys. Pods read it when they start. Keys from
+  # `millpond token create --role s3` need none.
+  keysSecret: ""
+  args: []
+  service:
+    # ClusterIP, NodePort or LoadBalancer.
+    type: ClusterIP
+    annotations: {}
+  resources:
+    requests: {cpu: 250m, memory: 1Gi}
+    # Three quarters of this limit hold blocks and requests.
+    limits: {memory: 1Gi}
+  disk:
+    # An emptyDir. Nine tenths of it hold uploads until they are complete, which limits the size of an object or part.
+    size: 20Gi
+  nodeSelector: {}
+  tolerations: []
 
 # PodMonitors for the Prometheus Operator, whose definitions must be installed.
 podMonitors:

@@ -116,10 +116,12 @@ def test_only_the_pods_that_mount_need_more_than_the_restricted_standard(api: Co
     api.call("POST", "/api/v1/namespaces", {"metadata": {"name": "restricted", "labels": labels}})
     api.call("POST", "/api/v1/namespaces/restricted/serviceaccounts", {"metadata": {"name": "default"}})
     refused = set()
-    for name, template in pod_templates(base):
+    gateway = helm_template("--values=values.yaml", "--show-only=templates/gateway.yaml")
+    for name, template in pod_templates(base + parse(gateway)):
         spec = template["spec"] | {"serviceAccountName": "default"}
         # A StatefulSet would add this volume.
-        spec["volumes"] = [*spec.get("volumes", []), {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+        volumes = {"data": {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}}
+        spec["volumes"] = list((volumes | {volume["name"]: volume for volume in spec.get("volumes", [])}).values())
         try:
             api.call("POST", "/api/v1/namespaces/restricted/pods", {"metadata": {"name": name}, "spec": spec})
         except Refused as error:
@@ -134,6 +136,16 @@ def test_helm_can_upgrade_although_a_job_cannot_change(api: ControlPlane) -> Non
     api.run("helm", "upgrade", *release, "--set=image.tag=next")
     [job] = api.items("/apis/batch/v1/namespaces/second/jobs")
     assert job["spec"]["template"]["spec"]["containers"][0]["image"] == "millpond:next"
+
+
+def test_an_upgrade_adds_a_gateway_and_names_its_address(api: ControlPlane) -> None:
+    release = ["third", CHART, "--namespace=third", "--set=csi.enabled=false"]
+    assert "gateway" not in api.run("helm", "install", *release, "--create-namespace")
+    for value, scheme in [("tlsSecret=certificate", "https"), ("insecurePlaintext=true", "http")]:
+        notes = api.run("helm", "upgrade", *release, f"--set=gateway.enabled=true,gateway.{value}")
+        assert f"HF_ENDPOINT={scheme}://millpond-gateway.third.svc:9000/v1/hub" in notes
+        service = api.call("GET", "/api/v1/namespaces/third/services/millpond-gateway")
+        assert [(port["name"], port["port"]) for port in service["spec"]["ports"]] == [(scheme, 9000)]
 
 
 def test_each_account_reaches_only_its_own_secrets(api: ControlPlane, base: list[Object]) -> None:

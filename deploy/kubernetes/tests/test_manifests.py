@@ -28,6 +28,7 @@ from manifests import (
 
 OVERLAYS = sorted(f"overlays/{path.name}" for path in (KUBERNETES / "overlays").iterdir())
 VARIANTS = ["base", *OVERLAYS, "chart"]
+GATEWAY = "gateway.enabled=true,gateway.insecurePlaintext=true"
 
 
 @cache
@@ -148,7 +149,14 @@ def test_the_pod_monitors_give_the_jobs_that_the_alerts_need() -> None:
 
 @pytest.mark.parametrize(
     ("setting", "named"),
-    [("coordinator.replicas=2", "replicas"), ("cache.replica=5", "replica"), ("cache.disk.size=100GB", "size")],
+    [
+        ("coordinator.replicas=2", "replicas"),
+        ("cache.replica=5", "replica"),
+        ("cache.disk.size=100GB", "size"),
+        ("gateway.tls=certificate", "tls"),
+        ("gateway.service.type=Ingress", "type"),
+        ("gateway.resources.limits.memory=1G", "memory"),
+    ],
 )
 def test_the_chart_refuses_a_wrong_value(setting: str, named: str) -> None:
     with pytest.raises(AssertionError, match=f"(?s)specifications of the schema.*{named}"):
@@ -170,9 +178,16 @@ def test_a_second_cluster_can_do_without_the_driver() -> None:
     ],
 )
 def test_exactly_the_pods_that_reach_stores_get_the_identity_and_the_keys(provider: str, annotation: str) -> None:
-    objects = parse(helm_template(f"--set=stores.workloadIdentity.provider={provider},stores.workloadIdentity.id=me"))
+    identity = f"stores.workloadIdentity.provider={provider},stores.workloadIdentity.id=me"
+    objects = parse(helm_template(f"--set={identity},{GATEWAY}"))
     for name, pod in pod_templates(objects):
-        has_access = name.removeprefix("millpond-") in {"cache-node", "mounter", "csi-node", "csi-controller"}
+        has_access = name.removeprefix("millpond-") in {
+            "cache-node",
+            "mounter",
+            "csi-node",
+            "csi-controller",
+            "gateway",
+        }
         account = find(objects, "ServiceAccount", pod["spec"]["serviceAccountName"])["metadata"]
         assert account.get("annotations") == ({annotation: "me"} if has_access else None)
         label = pod["metadata"]["labels"].get("azure.workload.identity/use")
@@ -191,6 +206,10 @@ def test_exactly_the_pods_that_reach_stores_get_the_identity_and_the_keys(provid
         ("stores.workloadIdentity.id=me", "eks, gke or aks"),
         ("writeBack.enabled=true,cache.disk.persistent=false", "set cache.disk.persistent=true"),
         ("writeBack.enabled=true,coordinator.disk.persistent=false", "set coordinator.disk.persistent=true"),
+        ("gateway.enabled=true", "set gateway.tlsSecret .* or allow HTTP with gateway.insecurePlaintext=true"),
+        (f"{GATEWAY},gateway.tlsSecret=certificate", "either HTTPS or HTTP"),
+        (f"{GATEWAY},gateway.resources.limits.memory=48Mi", "128Mi or more"),
+        (f"{GATEWAY},gateway.service=null", "--reset-then-reuse-values"),
     ],
 )
 def test_the_chart_refuses_values_that_cannot_work_together(values: str, remedy: str) -> None:
@@ -213,6 +232,43 @@ def test_the_metrics_of_volumes_are_scraped_at_the_driver() -> None:
     [port] = driver["ports"]
     assert (endpoint["port"], endpoint["relabelings"][0]["replacement"]) == (port["name"], "millpond-client")
     assert f"--admin=0.0.0.0:{port['containerPort']}" in driver["command"]
+
+
+def test_values_from_before_the_gateway_render_as_the_defaults() -> None:
+    assert helm_template("--set=gateway=null,podMonitors.enabled=true") == helm_template(
+        "--set=podMonitors.enabled=true"
+    )
+
+
+def test_the_service_and_the_monitor_of_the_gateway_find_its_ports() -> None:
+    objects = rendered("chart")
+    pod = dict(pod_templates(objects))["millpond-gateway"]
+    [container] = pod["spec"]["containers"]
+    ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+    values = {variable["name"]: variable.get("value") for variable in container["env"]}
+    service, monitor = (find(objects, kind, "millpond-gateway")["spec"] for kind in ["Service", "PodMonitor"])
+    assert service["selector"] == monitor["selector"]["matchLabels"]
+    assert service["selector"].items() <= pod["metadata"]["labels"].items()
+    [port], [endpoint] = service["ports"], monitor["podMetricsEndpoints"]
+    assert (port["name"], port["port"]) == ("https", 9000)
+    assert values["MILLPOND_GATEWAY__LISTEN"] == f"[::]:{ports[port['targetPort']]}"
+    assert values["MILLPOND_GATEWAY__ADMIN"] == f"[::]:{ports[endpoint['port']]}"
+    assert endpoint["relabelings"][0]["replacement"] == "millpond-client"
+
+
+def test_a_gateway_knows_each_setting_and_fits_its_memory_its_disk_and_its_time_to_stop() -> None:
+    pod = dict(pod_templates(rendered("chart")))["millpond-gateway"]["spec"]
+    [container] = pod["containers"]
+    values = {variable["name"]: variable["value"] for variable in container["env"] if "value" in variable}
+    command = [program("millpond"), *container["command"][1:], *container["args"], "--print-config"]
+    printed = tomllib.loads(subprocess.check_output(command, env=values, text=True))["gateway"]
+    assert {name.split("__")[1].lower() for name in values if "__" in name} <= printed.keys()
+    assert (printed["read_only"], printed["staging_size"]) == (True, "1GiB"), "the args override the variables"
+    assert mebibytes(printed["memory_limit"]) + 96 <= mebibytes(container["resources"]["limits"]["memory"])
+    [disk] = [volume["emptyDir"] for volume in pod["volumes"] if volume["name"] == "data"]
+    assert mebibytes(values["MILLPOND_GATEWAY__STAGING_SIZE"]) <= 0.9 * mebibytes(disk["sizeLimit"])
+    _, pause = container["lifecycle"]["preStop"]["exec"]["command"]
+    assert int(pause) + 25 < pod["terminationGracePeriodSeconds"]
 
 
 def manual_examples(page: str) -> list[Object]:

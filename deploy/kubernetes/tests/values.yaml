@@ -29,3 +29,14 @@ csi:
   storageClass: {name: ""}
 podMonitors: {enabled: true, labels: {release: prometheus}}
 writeBack: {enabled: true}
+gateway:
+  enabled: true
+  replicas: 3
+  tlsSecret: certificate
+  keysSecret: access-keys
+  args: [--read-only, --staging-size=1GiB]
+  service: {type: LoadBalancer, annotations: {example.com/internal: "true"}}
+  resources: {limits: {memory: 2Gi}}
+  disk: {size: 50Gi}
+  nodeSelector: {example.com/gateway: "true"}
+  tolerations: [{key: example.com/gpu, operator: Exists}]

@@ -222,3 +222,7 @@ readinessProbe:
 - {name: token, secret: {secretName: millpond-client-token}}
 {{ include "millpond.storeVolumes" . }}
 {{- end }}
+
+{{- define "millpond.gatewayScheme" -}}
+{{ if .Values.gateway.tlsSecret }}https{{ else }}http{{ end }}
+{{- end }}

@@ -13,3 +13,14 @@
 {{- fail "GKE gives pods on the host's network the account of their host, not their workload identity: set hostNetwork=false" }}
 {{- end }}
 {{- end }}
+{{- if (.Values.gateway).enabled }}
+{{- with .Values.gateway }}
+{{- if not (or .tlsSecret .insecurePlaintext) }}
+{{- fail "a gateway needs a certificate: set gateway.tlsSecret to a Secret of type kubernetes.io/tls, or allow HTTP with gateway.insecurePlaintext=true" }}
+{{- else if and .tlsSecret .insecurePlaintext }}
+{{- fail "a gateway serves either HTTPS or HTTP: set gateway.insecurePlaintext=false, or remove gateway.tlsSecret" }}
+{{- else if lt (include "millpond.part" (list .resources.limits.memory 100) | trimSuffix "MiB" | int) 128 }}
+{{- fail "a gateway needs more memory: set gateway.resources.limits.memory to 128Mi or more" }}
+{{- end }}
+{{- end }}
+{{- end }}

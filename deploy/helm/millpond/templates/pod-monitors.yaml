@@ -1,6 +1,7 @@
 {{- if .Values.podMonitors.enabled }}
 {{- $jobs := dict "coordinator" "millpond-coordinator" "cache-node" "millpond-node" }}
 {{- if .Values.csi.enabled }}{{ $_ := set $jobs "csi-node" "millpond-client" }}{{ end }}
+{{- if (.Values.gateway).enabled }}{{ $_ := set $jobs "gateway" "millpond-client" }}{{ end }}
 {{- range $component, $job := $jobs }}
 ---
 apiVersion: monitoring.coreos.com/v1
