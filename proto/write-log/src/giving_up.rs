@@ -14,10 +14,35 @@ impl WriteLog {
     pub fn is_dispensable(&self, record: &Record) -> bool {
         match &record.change {
             Change::Put(_) | Change::MakeDir => {
-                !is_only_stored(record) && self.next_removal(record).is_some()
+                !is_only_stored(record)
+                    && self.next_removal(record).is_some()
+                    && !self.replaces_directory(record)
             }
             _ => true,
         }
+    }
+
+    /// Reports whether the renamed file of `record` may go into a directory that was removed for it,
+    /// and made again. If that removal were given up, two checkpoints would mix there.
+    fn replaces_directory(&self, record: &Record) -> bool {
+        let is_made_again =
+            |it: &Arc<Record>| it.change == Change::RemoveDir && self.successor(it).is_some();
+        self.lives_on(record)
+            && self
+                .removals_made_for(&[record.number])
+                .iter()
+                .any(is_made_again)
+    }
+
+    /// Reports whether any name still has the bytes that `record` saves.
+    pub(crate) fn lives_on(&self, record: &Record) -> bool {
+        let is_latest = |it: &Arc<Record>| {
+            self.latest(&it.path)
+                .is_some_and(|last| last.number == it.number)
+        };
+        record
+            .content()
+            .is_some_and(|content| self.with_content(content.id).any(is_latest))
     }
 
     /// Returns the waiting removals that may have been made because the files among the records

@@ -16,7 +16,7 @@ use crate::{Change, Content, LogRefusal, Record, RecordState, WriteLog};
 pub(crate) enum Renames {
     /// Jobs rename an old checkpoint before they remove it.
     Remove,
-    /// The rule up to format 7.
+    /// The rule up to format 7, in which a save also counts after its removal.
     Save,
 }
 
@@ -98,8 +98,8 @@ impl WriteLog {
     ///
     /// - those in their top-level directories, such as a `DONE` file;
     /// - files in the root, such as `latest`;
-    /// - removals and renames in top-level directories where nothing was saved since, such as
-    ///   those of the last checkpoint;
+    /// - removals and renames in top-level directories that keep no file which was saved since,
+    ///   such as those of the last checkpoint;
     /// - those in the top-level directories that any of these touch.
     pub fn relying_on(&self, files: &[&Record]) -> Vec<Arc<Record>> {
         self.relying_with(files, Renames::Remove)
@@ -114,6 +114,7 @@ impl WriteLog {
         let is_save = |it: &Content| it.source.is_none() || renames == Renames::Save;
         let saved = saved
             .filter(|it| it.content().is_some_and(is_save) && it.state != RecordState::Skipped);
+        let saved = saved.filter(|it| renames == Renames::Save || self.lives_on(it));
         let in_use: BTreeSet<_> = saved.map(|it| top(&it.path)).collect();
         let (mut held, mut reliant) = (BTreeSet::new(), Vec::new());
         let pending = self.ordinary().skip_while(|it| it.number < first.number);

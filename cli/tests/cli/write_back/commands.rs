@@ -170,7 +170,9 @@ fn write_back_is_turned_off_beside_a_busy_job_which_notices_nothing() {
             fs::create_dir(root.join(&step)).unwrap();
             save(root.join("tmp"), step.as_bytes()).unwrap();
             fs::rename(root.join("tmp"), root.join("latest")).unwrap();
-            fs::remove_dir(root.join(&step)).unwrap();
+            save(root.join(&step).join("model"), b"").unwrap();
+            fs::rename(root.join(&step), root.join("old")).unwrap();
+            fs::remove_dir_all(root.join("old")).unwrap();
             steps.fetch_add(1, Relaxed);
             std::thread::park_timeout(Duration::from_millis(100));
         }

@@ -121,6 +121,18 @@ fn a_file_that_is_given_up_takes_along_the_removals_that_were_made_for_it() {
 }
 
 #[test]
+fn a_save_that_is_removed_with_the_last_checkpoint_does_not_free_its_removal() {
+    let log = &mut new_log();
+    put(log, &["1/model"]);
+    ship_others(log);
+    put(log, &["2/bad", "1/score"]);
+    remove(log, "1/model");
+    remove(log, "1/score");
+    ship_others(log);
+    assert_eq!(backlog(log), "2/bad -1/model -1/score");
+}
+
+#[test]
 fn a_discard_keeps_a_file_that_was_renamed_before_its_removal() {
     let log = &mut new_log();
     put(log, &["run/1"]);

@@ -258,9 +258,13 @@ impl Ufs for WriteBackUfs {
     }
 
     async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        self.remove_file_in_version(path, version)
-            .await
-            .map_err(self.error_of(UfsOp::Remove, path))
+        let removed = match self.remove_file_in_version(path, version).await {
+            Err(Failure::Log(LogRefusal::Closed)) => {
+                Box::pin(self.remove_copied_directly(path, version)).await
+            }
+            removed => removed,
+        };
+        removed.map_err(self.error_of(UfsOp::Remove, path))
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {

@@ -2,7 +2,8 @@
 //! answers for its path while the store is down.
 
 use futures::future::{join_all, ready};
-use millpond_ufs::UfsError;
+use millpond_proto::FileVersion;
+use millpond_ufs::{Condition, UfsError};
 use millpond_write_log::{Change, LogRefusal, NewRecord};
 
 use super::WriteBackUfs;
@@ -48,6 +49,21 @@ impl WriteBackUfs {
             changed => return changed,
         }
         Box::pin(self.write_through(&[path], direct())).await
+    }
+
+    /// Removes the old name of a renamed file in the store, if it holds the version that was `copied`.
+    pub(super) async fn remove_copied_directly(
+        &self,
+        path: &str,
+        copied: &FileVersion,
+    ) -> Result<()> {
+        let condition = Condition::Version(copied.clone());
+        let stored = match self.stored_condition(path, &condition).await? {
+            Condition::Version(stored) => stored,
+            _ => copied.clone(),
+        };
+        self.write_through(&[path], self.store.remove_copied(path, &stored))
+            .await
     }
 
     /// Notes the state that `paths` have in the store now.

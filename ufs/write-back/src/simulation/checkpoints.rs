@@ -174,6 +174,26 @@ fn saves_beside_a_refused_file_fail_until_it_is_removed_and_others_go_on() {
 }
 
 #[test]
+fn a_checkpoint_that_replaces_another_is_not_mixed_with_it_after_a_refusal() {
+    for_seeds(2, async |seed| {
+        let (world, job) = Job::start(seed, "run/step-", false).await;
+        world.store.set_trouble(Trouble::Largest(FILES[1].1));
+        let (host, attributes) = (&job.host, Attributes::default());
+        host.create_dir("run/new", &attributes).await.unwrap();
+        write(&**host, "run/new/whole", SIZE).await.unwrap();
+        job.remove(2).await;
+        let renamed = host.rename("run/new", "run/step-2", RenameMode::Replace);
+        renamed.await.unwrap();
+        sleep(SETTLE).await;
+        assert_eq!(whole(&world.stored().await).len(), 2);
+        world.store.set_trouble(Trouble::None);
+        let stored = world.flush().await;
+        let files = stored.keys().filter(|it| it.starts_with("run/step-2/"));
+        assert_eq!(Vec::from_iter(files), ["run/step-2/whole"]);
+    });
+}
+
+#[test]
 fn saving_goes_on_while_the_store_fails_or_refuses_everything() {
     for_seeds(2, async |seed| {
         let (world, job) = Job::start(seed, "run/step-", true).await;
