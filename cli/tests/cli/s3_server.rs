@@ -184,6 +184,10 @@ async fn one_full_disk_fails_a_write_and_no_removal() {
         assert_eq!(server.ask("GET", path, b"").await.status, 404);
     }
     assert_eq!(server.ask("DELETE", "/lab/old", b"").await.status, 204);
+    // The removal has freed the shard on the full disk too.
+    let mut more = File::options().append(true).open(&other).unwrap();
+    std::io::Write::write_all(&mut more, &[0; 100 << 10]).unwrap();
+    drop(more);
     fs::remove_file(other).unwrap();
     assert_eq!(server.ask("PUT", "/lab/new", &content).await.status, 200);
 }

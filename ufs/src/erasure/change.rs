@@ -131,9 +131,13 @@ impl ErasureStore {
                 .iter()
                 .any(|(file, ())| file.disk.place == *place)
         };
-        let missed: Vec<_> = (0..self.geometry.disks())
+        let mut missed: Vec<_> = (0..self.geometry.disks())
             .filter(|place| !has(place))
             .collect();
+        if record.removed && committed.done.len() >= need {
+            let cleared = self.remove_shards(lock, &record.key, &missed).await;
+            missed.retain(|place| !cleared.contains(place));
+        }
         if missed.is_empty() && record.removed {
             self.erase(lock, &record.key).await;
         }
@@ -163,6 +167,25 @@ impl ErasureStore {
         self.writing(need)
             .each(&locked, move |file| file.disk.commit(name, &key))
             .await
+    }
+
+    /// Removes the shards at `places` of `key`, whose tombstone other disks have. That is as good as a
+    /// tombstone, and works on a full disk. Returns the places where it has worked.
+    pub(super) async fn remove_shards(
+        &self,
+        lock: &KeyLock<'_>,
+        key: &str,
+        places: &[usize],
+    ) -> Vec<usize> {
+        let (mut files, key) = (lock.files.clone(), key.to_owned());
+        files.retain(|file| places.contains(&file.disk.place));
+        let remove = move |file: &Arc<DiskFile>| file.disk.remove_durably(&key);
+        let removed = self.writing(0).each(&files, remove).await;
+        removed
+            .done
+            .iter()
+            .map(|(file, ())| file.disk.place)
+            .collect()
     }
 
     /// Removes the files of `key`, when no disk has a version before its tombstone any more.

@@ -120,7 +120,11 @@ impl ErasureStore {
         health.size = (!record.removed).then(|| record.size());
         health.bad = places(&bad);
         if plan.repairs && !bad.is_empty() {
-            match self.rebuild(&reader, &bad).await {
+            let rebuilt = match self.rebuild(&reader, &bad).await {
+                Err(_) if record.removed => self.finish_removal(&record, &bad).await,
+                rebuilt => rebuilt,
+            };
+            match rebuilt {
                 Ok(repaired) => health.repaired = repaired,
                 Err(Fault::Lost) => return Err(Fault::Lost),
                 Err(error) => {
@@ -202,6 +206,28 @@ impl ErasureStore {
         } else {
             // The writer of the later version has marked the disks that it missed.
             places(disks)
+        };
+        self.unlock(&lock.files).await;
+        Ok(repaired)
+    }
+
+    /// Removes the shards that `disks` have kept although `tombstone` is later, when they have no
+    /// room for it. Returns the places that are repaired.
+    async fn finish_removal(
+        &self,
+        tombstone: &Record,
+        disks: &[Arc<Disk>],
+    ) -> Result<Vec<usize>, Fault> {
+        let (key, places) = (&tombstone.key, places(disks));
+        let lock = self.lock(key, self.geometry.write_quorum()).await?;
+        let now = self.survey(key, false).await?;
+        let repaired = match now
+            .latest()
+            .is_some_and(|it| it.order() == tombstone.order())
+        {
+            true => self.remove_shards(&lock, key, &places).await,
+            // The writer of the later version has marked the disks that it missed.
+            false => places,
         };
         self.unlock(&lock.files).await;
         Ok(repaired)
