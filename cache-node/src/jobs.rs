@@ -17,6 +17,7 @@
 mod begin_load;
 mod change;
 mod check_names;
+mod commits;
 mod listing;
 mod lists;
 mod load;

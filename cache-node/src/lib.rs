@@ -13,7 +13,7 @@
 //! | [`view`] | the cluster view in use, and the previous owners of blocks |
 //! | [`quotas`] | limits what one mount may keep in the tiers |
 //! | [`jobs`] | runs the jobs that load, free, pin and unpin files |
-//! | [`catalog`], [`pins`], `retention` | the paths of cached files; pinned paths; applies pins and idle times to cached blocks |
+//! | [`catalog`], [`pins`], `hub_pins`, `retention` | the paths of cached files; pinned paths; applies pins and idle times to cached blocks |
 //! | [`reconcile`] | releases the blocks of deleted and replaced files |
 //! | [`renames`], `transfer` | lets blocks follow renames; sends a block to its owner |
 //! | [`usage`] | counts and reports reads |
@@ -35,6 +35,7 @@ mod error;
 pub mod fill;
 mod gateway;
 pub mod hand_over;
+mod hub_pins;
 pub mod jobs;
 pub mod memory;
 pub mod metadata;

@@ -143,6 +143,7 @@ pub fn run(
         let mut ufs_context = UfsContext::new(ufs_metrics);
         ufs_context.serves_clients = true;
         let mut ufs = UfsTable::new(ufs_context.clone());
+        ufs.files = Some(millpond_stack::ClusterFiles::new(&watch, peers.clone()));
         let others = millpond_write_back::Cluster::new(&watch, peers.clone());
         ufs.write_back = Some(write_back::open(&config, key, member, others).await?);
 

@@ -4,9 +4,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use millpond_proto::change::parent;
-use millpond_proto::{Mount, MountPath, Profile};
+use millpond_proto::{Mount, MountPath, MountTable, Profile};
 use millpond_store::Policy;
 use tokio::sync::watch;
+
+use crate::hub_pins::HubPins;
 
 /// The pins, as this node last heard of them.
 #[derive(Debug, Default)]
@@ -31,6 +33,11 @@ impl Pins {
         self.0.subscribe()
     }
 
+    /// Returns the pins in the hubs of `mounts`; `None` until a coordinator has named the pins.
+    pub(crate) fn of_hubs(&self, mounts: &MountTable) -> Option<HubPins> {
+        Some(self.0.borrow().as_ref()?.of_hubs(mounts))
+    }
+
     /// Returns the policy for the blocks of the file at `below` in `mount`.
     pub fn policy(&self, mount: &Mount, below: &str) -> Policy {
         match &*self.0.borrow() {
@@ -41,6 +48,11 @@ impl Pins {
 }
 
 impl PinSet {
+    /// Returns those that lie in the hubs of `mounts`.
+    pub(crate) fn of_hubs(&self, mounts: &MountTable) -> HubPins {
+        HubPins::new(mounts, self.0.iter().map(String::as_str))
+    }
+
     /// Returns the policy for the blocks of the file at `below` in `mount`.
     pub fn policy(&self, mount: &Mount, below: &str) -> Policy {
         let is_pinned = || {

@@ -8,8 +8,10 @@
 //! | `suspects` | the queues of paths to check |
 //! | `listings` | compares cached files with the listings that nodes have made anyway |
 //! | `check` | asks the store, and releases or restores blocks |
+//! | `hub` | the same for the model hub, whose files have a path in each revision |
 
 mod check;
+mod hub;
 mod listings;
 mod suspects;
 

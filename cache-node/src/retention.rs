@@ -1,5 +1,6 @@
 //! Applies pins, profiles and idle times to the blocks that are already cached, and keeps the catalog small and saved.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,12 +13,14 @@ use millpond_proto::wire::frame::Tier;
 use millpond_proto::wire::manage::BlockChange;
 use millpond_proto::{BlockId, BlockSize, FileId, MountId, MountPath, MountTable};
 use millpond_store::{BlockStore, Policy, Quota};
+use millpond_ufs::hub::HubMount;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::catalog::{CatalogEntry, FileCatalog, blocks_of};
+use crate::catalog::{CatalogEntry, Depth, FileCatalog, blocks_of};
+use crate::hub_pins::is_hub;
 use crate::pins::{PinSet, mount_policy};
 use crate::server::NodeService;
 
@@ -33,6 +36,8 @@ const PRUNE_SLACK: usize = 4096;
 const FILL_TIME: Duration = Duration::from_secs(60);
 /// Number of blocks that are changed at a time.
 const BATCH: usize = 1024;
+/// Most cached commits of a model hub that one answer names.
+const MAX_LISTED_COMMITS: usize = 10_000;
 
 /// A cached block with its length.
 type SizedBlock = (BlockId, u32);
@@ -151,16 +156,52 @@ impl NodeService {
             }
             BlockChange::Pin => self.set_policy(blocks, Policy::Pin).await,
             BlockChange::Unpin => {
-                let policy = self
-                    .view
-                    .load()
-                    .view()
-                    .mounts
-                    .by_id(mount)
-                    .map(mount_policy);
-                self.set_policy(blocks, policy.unwrap_or_default()).await
+                let mount = self.view.load().view().mounts.by_id(mount).cloned();
+                let policy = mount.as_ref().map(mount_policy).unwrap_or_default();
+                let cached = self.set_policy(blocks, policy).await;
+                if mount.as_ref().is_some_and(is_hub) {
+                    self.suspect_pinned(blocks);
+                }
+                cached
             }
         }
+    }
+
+    /// Has the files of `blocks` checked that still count as pinned, as by another revision.
+    fn suspect_pinned(&self, blocks: &[BlockId]) {
+        let files = blocks.chunk_by(|a, b| a.file == b.file);
+        let entries = files.filter_map(|blocks| self.quotas.catalog.get(blocks[0].file));
+        for entry in entries.filter(|entry| entry.rule == Some(Policy::Pin)) {
+            (self.suspects).add(entry.mount, &entry.below, Depth::File, Duration::ZERO);
+        }
+    }
+
+    /// Returns the directories of the commits below `dir` of `hub` of which this node has a block.
+    pub(crate) async fn cached_commits(
+        &self,
+        mount: MountId,
+        hub: HubMount,
+        dir: String,
+    ) -> Vec<String> {
+        let (quotas, store) = (Arc::clone(&self.quotas), self.store.clone());
+        let block_size = self.view.load().view().block_size;
+        let found = spawn_blocking(move || {
+            let mut commits = BTreeSet::new();
+            for (file, entry) in quotas.catalog.files_at(mount, &dir, Depth::Tree) {
+                let version = entry.version.as_ref().filter(|_| !entry.is_gone);
+                if let Some(commit) = version.and_then(|it| hub.commit_directory(&entry.below, it))
+                    && !commits.contains(&commit)
+                    && cached_blocks(&store, file, entry.size, block_size)
+                        .next()
+                        .is_some()
+                {
+                    commits.insert(commit);
+                }
+            }
+            commits.into_iter().take(MAX_LISTED_COMMITS).collect()
+        });
+        // Fails only if the task panics.
+        found.await.unwrap_or_default()
     }
 
     /// Changes the cached blocks of all files in the catalog at and below `path`. Returns the number of bytes that changed.
@@ -190,14 +231,22 @@ impl NodeService {
     }
 
     /// Gives the blocks of each file the policy that `mounts` and `pins` prescribe, if that has changed.
-    async fn apply_rules(&self, mounts: MountTable, pins: Arc<PinSet>) {
+    async fn apply_rules(self: &Arc<Self>, mounts: MountTable, pins: Arc<PinSet>) {
+        let (hub_pins, service) = (pins.of_hubs(&mounts), Arc::clone(self));
         let found = self.find_blocks(move |entry| {
-            if entry.is_gone {
-                return None;
-            }
             // The blocks of a removed mount must not stay pinned for ever.
             let mount = mounts.by_id(entry.mount);
             let rule = mount.map_or_else(Policy::default, |mount| pins.policy(mount, &entry.below));
+            // Only the hub's trees tell whether a pinned revision has the same file.
+            if (rule != Policy::Pin || entry.is_gone)
+                && mount.is_some_and(|mount| hub_pins.may_cover(mount, &entry.below))
+            {
+                (service.suspects).add(entry.mount, &entry.below, Depth::File, Duration::ZERO);
+                return None;
+            }
+            if entry.is_gone {
+                return None;
+            }
             let before = entry.rule.replace(rule);
             // A job may have pinned the file by a list. Only the end of a pin or of the mount undoes that.
             let keeps_pins = mount.is_some() && before != Some(Policy::Pin) && rule != Policy::Pin;

@@ -37,12 +37,13 @@ use millpond_proto::wire::local::LocalRequest;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::query::MAX_ANSWER_LEN;
 use millpond_proto::{BlockId, Epoch, ErrorKind, Mount, MountId, NodeId};
-use millpond_store::{BlockStore, Demand, Quota};
+use millpond_store::{BlockStore, Demand, Policy, Quota};
 use millpond_ufs::Ufs;
 use millpond_ufs::remote::CallServer;
 
 use crate::catalog::CatalogEntry;
 use crate::fill::{FillJob, FillReader, Fills, JoinedFill};
+use crate::hub_pins::is_hub;
 use crate::jobs::ListStore;
 use crate::metadata::NodeMetadata;
 use crate::metrics::NodeMetrics;
@@ -420,17 +421,21 @@ impl NodeService {
             return Err(RequestRefusal::new(ErrorKind::Invalid, message));
         }
         // Recorded for every mount: it may get a quota, a pin or an idle time later, which then includes this file.
-        self.quotas.catalog.record(derived, || {
-            // The versions of a volume's file share blocks, so a second one is no news.
-            if version.inode().is_none() {
-                self.suspect_other_versions(derived, mount.id, path);
-            }
+        if !self.quotas.catalog.touch(derived) {
             let rule = Some(self.pins.policy(&mount, path));
-            CatalogEntry {
+            let mut entry = CatalogEntry {
                 version: Some(version.clone()),
                 ..CatalogEntry::new(mount.id, path, request.file_size, rule)
+            };
+            if is_hub(&mount) && rule != Some(Policy::Pin) {
+                entry = Box::pin(self.at_pinned_path(derived, &mount, entry)).await;
             }
-        });
+            // The versions of a volume's file share blocks, so a second one is no news.
+            if version.inode().is_none() {
+                self.suspect_other_versions(derived, entry.mount, &entry.below);
+            }
+            self.quotas.catalog.record(derived, || entry);
+        }
         Ok(BlockOrigin { mount, ufs, source })
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use millpond_stack::Role;
+use millpond_stack::{ClusterFiles, Role, open_in_cluster};
 use millpond_write_back::{WriteBackNode, log_of};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -12,8 +12,10 @@ use tracing::{info, warn};
 use millpond_proto::{MetadataOptions, Mount, MountId, MountTable};
 use millpond_ufs::{StoreAccounts, Ufs, UfsContext, UfsError};
 
+use crate::hub_pins::is_hub;
+
 /// URI and options of a UFS. Mounts that have both in common share one. If the options of a mount change, it gets
-/// another UFS. A write-back mount always has its own.
+/// another UFS. A mount with write-back, or of the model hub, always has its own.
 type UfsKey = (String, BTreeMap<String, String>, Option<MountId>);
 
 /// An entry of the table. The UFS may not be open yet.
@@ -32,6 +34,8 @@ pub struct UfsTable {
     pub accounts: StoreAccounts,
     /// The node's part in write-back. Without it, the stores of such mounts cannot be opened.
     pub write_back: Option<Arc<WriteBackNode>>,
+    /// The way of mounts of the model hub to the trees that the cluster has cached.
+    pub(crate) files: Option<ClusterFiles>,
     opened: Mutex<HashMap<UfsKey, Arc<UfsSlot>>>,
 }
 
@@ -42,6 +46,7 @@ impl UfsTable {
             context,
             accounts: StoreAccounts::default(),
             write_back: None,
+            files: None,
             opened: Mutex::default(),
         }
     }
@@ -61,7 +66,13 @@ impl UfsTable {
                 mount: self.write_back.as_ref().map(|node| (mount, node.cluster())),
                 is_read_only: false,
             };
-            let ufs = millpond_stack::open(&uri, &options, self.context_of(mount.id), role);
+            let ufs = open_in_cluster(
+                &uri,
+                &options,
+                self.context_of(mount.id),
+                role,
+                self.files.as_ref(),
+            );
             ufs.await
                 .inspect(|ufs| info!(mount = %mount.path, ufs = ufs.uri(), "opened the UFS"))
                 .inspect_err(|error| {
@@ -98,7 +109,7 @@ fn key_of(mount: &Mount) -> UfsKey {
     (
         mount.ufs.clone(),
         MetadataOptions::store_options(&mount.ufs, &mount.options),
-        log_of(mount),
+        log_of(mount).or_else(|| is_hub(mount).then_some(mount.id)),
     )
 }
 

@@ -29,6 +29,9 @@ use crate::options::parse_option;
   An S3 server on a directory, without a cluster:
     millpond gateway file:///srv/s3
 
+  A cache of the Hugging Face Hub, for HF_ENDPOINT=http://127.0.0.1:9000/v1/hub:
+    millpond gateway hf:// --cache-dir /var/cache/millpond
+
   The cluster, for programs on this host:
     millpond gateway
   One directory as a bucket, for other hosts:

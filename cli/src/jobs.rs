@@ -37,7 +37,8 @@ const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
 #[command(after_help = "Examples:
   millpond load /data/train --wait
   millpond load /data/train --list epoch-3.txt --max-rate 500MiB
-  millpond load /models/llama --replicas 2 --pin")]
+  millpond load /models/llama --replicas 2 --pin
+  millpond load hf://OWNER/NAME@COMMIT --pin      # a model of the Hugging Face Hub")]
 pub(crate) struct LoadArgs {
     #[command(flatten)]
     common: SubmitArgs,

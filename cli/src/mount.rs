@@ -129,6 +129,8 @@ Examples:
   A bucket, without a cluster, cached in memory and on disk:
     millpond mount s3://bucket/prefix /mnt/data --option region=eu-central-1 \\
         --cache-dir /var/cache/millpond --cache-size 100GiB
+  One commit of a model of the Hugging Face Hub:
+    millpond mount hf://OWNER/NAME@COMMIT /mnt/model
   An S3-compatible store; keys come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY:
     millpond mount s3://bucket /mnt/data --option endpoint=http://minio:9000
   A local directory:

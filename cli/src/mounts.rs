@@ -76,12 +76,13 @@ enum MountsCommand {
   millpond mounts add /data s3://bucket/prefix --option region=eu-central-1 --dry-run
   millpond mounts add /data s3://bucket/prefix --option region=eu-central-1
   millpond mounts add /lake s3://lake --option endpoint=http://minio:9000 --option path_style=true
+  millpond mounts add /hub hf:// --option bearer_token=TOKEN
   millpond mounts add /shared s3://shared --ufs-bandwidth 500MB/s --ufs-requests 1000
   millpond mounts add /scratch file:///srv/scratch --coordinator 10.0.0.1:7000")]
 pub(crate) struct MountsAddArgs {
     /// Path in the namespace, such as /data
     path: String,
-    /// URI of the store: s3://bucket/prefix, gs://…, az://…, http(s)://… or file:///dir
+    /// URI of the store: s3://bucket/prefix, gs://…, az://…, http(s)://…, file:///dir, or hf:// for the Hugging Face Hub
     uri: String,
     /// Option of the store, such as region=eu-central-1; may be repeated
     #[arg(long = "option", value_name = "KEY=VALUE", value_parser = parse_option)]
@@ -357,7 +358,8 @@ impl StoreTrialArgs {
             })?);
         }
         let ufs = opened.map_err(crate::connect::classify_ufs_error)?;
-        let probed = millpond_ufs::probe(ufs.as_ref()).await;
+        let login = millpond_ufs::hub::try_login(ufs.as_ref()).await;
+        let probed = login.and(millpond_ufs::probe(ufs.as_ref()).await);
         let has_files =
             probed.context("this host cannot use the store; --no-check skips the trial")?;
         let parsed = UfsUri::parse(uri).ok().filter(|_| !has_files);

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use millpond_fuse::control::Config;
 use millpond_process::UsageError;
-use millpond_proto::MountPath;
+use millpond_proto::{MountPath, MountTable};
+use millpond_ufs::hub::HUB_URI;
 
 use crate::connect::{ClusterArgs, namespace_path};
 use crate::local_mount::LocalMount;
@@ -53,6 +54,19 @@ impl PathResolver {
         Ok(resolved)
     }
 
+    /// Does the same as [`resolve`](Self::resolve), and also takes a URI of the model hub that
+    /// `cluster` has mounted.
+    pub(crate) async fn resolve_with_hub(
+        &mut self,
+        path: &Path,
+        cluster: &ClusterArgs,
+    ) -> anyhow::Result<MountPath> {
+        match path.to_str().filter(|text| text.starts_with(HUB_URI)) {
+            Some(uri) => path_of_uri(&cluster.control()?.status().await?.view.mounts, uri),
+            None => self.resolve(path),
+        }
+    }
+
     /// Does the same as [`resolve`](Self::resolve) by the text alone, for paths on the mount that the last one was on.
     pub(crate) fn resolve_like_last(&self, path: &Path) -> anyhow::Result<MountPath> {
         match self
@@ -81,4 +95,45 @@ impl PathResolver {
 /// Returns `path` as a path of the namespace.
 fn parse(path: &Path) -> anyhow::Result<MountPath> {
     Ok(MountPath::parse(&namespace_path(path)?).map_err(|error| UsageError(error.to_string()))?)
+}
+
+/// Returns the path at which `uri` of the model hub is mounted. The narrowest mount counts.
+fn path_of_uri(mounts: &MountTable, uri: &str) -> anyhow::Result<MountPath> {
+    let places = mounts.iter().filter_map(|mount| {
+        let below = uri.strip_prefix(mount.ufs.trim_end_matches('/'))?;
+        (below.is_empty() || below.starts_with('/')).then_some((below, &mount.path))
+    });
+    let Some((below, root)) = places.min_by_key(|(below, _)| below.len()) else {
+        let message = format!("{uri} is in no mount: run `millpond mounts add /hub {HUB_URI}`");
+        return Err(UsageError(message).into());
+    };
+    let path = format!(
+        "{}/{}",
+        root.as_str().trim_end_matches('/'),
+        below.trim_matches('/')
+    );
+    Ok(MountPath::parse(&path).map_err(|error| UsageError(error.to_string()))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_uri_of_the_hub_stands_for_its_path_in_the_narrowest_mount() {
+        let mut mounts = MountTable::default();
+        assert!(path_of_uri(&mounts, "hf://org/m").is_err());
+        for (id, path, uri) in [(1, "/hub", "hf://"), (2, "/m", "hf://org/m")] {
+            let mount = millpond_proto::Mount {
+                id: millpond_proto::MountId(id),
+                path: MountPath::parse(path).unwrap(),
+                ufs: uri.to_owned(),
+                options: Default::default(),
+            };
+            mounts.add(mount).unwrap();
+        }
+        for (uri, path) in [("hf://org/m", "/m"), ("hf://org/m@v1/a", "/hub/org/m@v1/a")] {
+            assert_eq!(path_of_uri(&mounts, uri).unwrap().as_str(), path);
+        }
+    }
 }

@@ -10,12 +10,14 @@
 //! | `hedge_budget` | how much the store may be read in place of slow nodes |
 //! | `through_nodes` | stores that the cache nodes reach for a client without credentials |
 //! | `locks` | file locks that hold for all clients |
+//! | `hub_notices` | the model hub's pauses, and reads that go past the cache |
 //! | `usage_reports` | reports of usage to the coordinators |
 
 pub(crate) mod bypass;
 pub(crate) mod caveats;
 pub(crate) mod connect;
 pub(crate) mod hedge_budget;
+mod hub_notices;
 pub(crate) mod locks;
 pub(crate) mod namespace;
 pub(crate) mod pace;
@@ -44,6 +46,7 @@ use crate::read_times::HopClock;
 use crate::shareable::shareable;
 use crate::sources::OriginBytes;
 use crate::tasks::Tasks;
+use hub_notices::HubPauses;
 use peers::Peers;
 use snapshot::Snapshot;
 
@@ -57,6 +60,7 @@ pub(crate) struct ClusterService {
     pub(crate) metrics: ClientMetrics,
     pub(crate) accounts: Accounts,
     pub(crate) hops: HopClock,
+    pub(crate) hub_pauses: HubPauses,
     /// Held during a report, so that the last one cannot overtake another.
     usage_reporter: tokio::sync::Mutex<UsageReporter>,
     pub(crate) tasks: Tasks,
@@ -72,6 +76,7 @@ shareable!(ClusterService {
     metrics,
     accounts,
     hops,
+    hub_pauses,
     usage_reporter,
     tasks,
     peers,
@@ -92,6 +97,7 @@ impl ClusterService {
             me: Weak::clone(me),
             accounts: Accounts::default(),
             hops: HopClock::default(),
+            hub_pauses: HubPauses::new(),
             usage_reporter: usage_reports::reporter(&config).into(),
             config,
             metrics,
@@ -158,7 +164,8 @@ impl ClusterService {
             mount: snapshot.view().mounts.by_id(mount).zip(write_back),
             is_read_only: self.config.read_only,
         };
-        let opened = store.open(context, role, &self.me).await;
+        let cache = self.peers.as_ref().map(|peers| &peers.files);
+        let opened = store.open(context, role, cache, &self.me).await;
         Ok(opened.inspect_err(|error| usage.count_result(Err(error)))?)
     }
 

@@ -14,6 +14,7 @@
 //! | `stats` | counters, memory, and where the blocks of a file are |
 
 mod changes;
+mod hub;
 mod names;
 mod objects;
 mod reading;

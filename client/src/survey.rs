@@ -10,11 +10,13 @@
 //! | `refresh` | makes a load list the store |
 //! | `cached` | asks the nodes which of their blocks are cached |
 //! | `browse` | the same for each entry of a directory, within a budget |
+//! | `commits` | asks them which commits of a model hub they have |
 //! | `locate` | the question behind that, which loads ask too |
 //! | `path_list` | long lists of paths, which cache nodes keep for jobs |
 
 mod browse;
 mod cached;
+mod commits;
 mod find;
 mod links;
 mod locate;
@@ -28,6 +30,7 @@ mod walked_tree;
 pub(crate) use browse::browse;
 pub(crate) use cached::measure;
 pub use cached::nodes_to_ask;
+pub(crate) use commits::cached_commits;
 pub use find::FindPurpose;
 pub(crate) use find::{FindMode, find};
 pub use locate::{locate_blocks, positions_by_owner};

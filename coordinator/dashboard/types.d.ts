@@ -173,7 +173,7 @@ interface Backlog {
 
 interface StoreHealth {
   mount: string;
-  state: "idle" | "ok" | "throttling" | "refusing" | "failing";
+  state: "idle" | "ok" | "bypassed" | "throttling" | "refusing" | "failing";
   since_ms: number | null;
   nodes: number[];
   clients: number;

@@ -21,6 +21,8 @@ crate::named_enum! {
         Idle = "idle",
         /// It answers.
         Ok = "ok",
+        /// Clients or gateways have lately read it themselves, past the cache nodes.
+        Bypassed = "bypassed",
         /// It asks for fewer requests.
         Throttling = "throttling",
         /// It refuses the credentials or the access, or is full.
@@ -38,6 +40,9 @@ impl StoreState {
     pub const fn remedy(self) -> Option<&'static str> {
         match self {
             Self::Idle | Self::Ok => None,
+            Self::Bypassed => Some(
+                "such reads are not cached; if they should be, give the mount credentials with which the nodes can make them",
+            ),
             Self::Throttling => Some(
                 "lower the mount's option concurrency or ufs_requests, or ask the provider for more",
             ),
@@ -82,7 +87,7 @@ impl StoreErrors {
             StoreState::Failing => self.failed += 1,
             StoreState::Refusing => self.refused += 1,
             StoreState::Throttling => self.throttled += 1,
-            StoreState::Idle | StoreState::Ok => {}
+            StoreState::Idle | StoreState::Ok | StoreState::Bypassed => {}
         }
     }
 }
@@ -93,7 +98,7 @@ impl StoreErrors {
 pub struct StoreComplaint {
     /// The mount of the store.
     pub mount: MountId,
-    /// One of [`StoreState::FAULTS`].
+    /// One of [`StoreState::FAULTS`], or [`StoreState::Bypassed`].
     pub state: StoreState,
     /// Time since the first error. Durations need no agreement of clocks.
     pub duration: Duration,
@@ -154,6 +159,7 @@ impl StoreHealth {
         };
         let state = match self.state {
             StoreState::Failing => "failing".to_owned(),
+            StoreState::Bypassed => "read past the cache".to_owned(),
             other => format!("{} requests", other.name()),
         };
         let (mount, places) = (&self.mount, self.places());

@@ -2,7 +2,7 @@
 //!
 //! | path below `hf://` | is |
 //! |---|---|
-//! | `OWNER/NAME`, `datasets/OWNER/NAME`, `spaces/OWNER/NAME` | the branch `main` of a repository |
+//! | `OWNER/NAME`, or the same below `datasets`, `spaces` or `kernels` | the branch `main` of a repository |
 //! | `OWNER/NAME@REVISION` | a branch, tag or commit; a slash in it is written `%2F` |
 //! | `OWNER/NAME@REVISION:info` | the hub's description of that revision, in JSON |
 //! | `-/NAME` | a repository under its old name without an owner |
@@ -10,12 +10,24 @@
 //! The directories above the repositories cannot be listed. A file's version names its hash and the
 //! commit in which it was found, so every process reads the same bytes while a branch moves. Its
 //! id leaves the commit out, so revisions share blocks.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `place`, `mount` | the meaning of paths: for this driver, and for pins and jobs |
+//! | `client`, `remembered` | requests to the hub; answers that are used again |
+//! | `description`, `tree`, `content` | the commit of a revision; its files; their hashes |
+//! | `record`, `shared` | trees and descriptions as files, which a cluster fetches once |
+//! | `access` | the requests that a gateway makes for its users |
 
 mod access;
 mod client;
 mod content;
+mod description;
+mod mount;
 mod place;
+mod record;
 mod remembered;
+mod shared;
 mod tree;
 
 use std::ops::Range;
@@ -25,20 +37,24 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
 use millpond_proto::path::join;
-use millpond_proto::{ErrorKind, FileId, FileVersion};
-use serde_json::{Map, Value};
+use millpond_proto::{ErrorKind, FileVersion};
 
-pub use self::access::{HubAccess, admits_by_hub};
-pub use self::client::HubRefusal;
+pub use self::access::{HubAccess, PassedAnswer, PassedRequest, admits_by_hub};
+pub use self::client::{HubRefusal, next_page, pause_named_in};
 pub use self::content::{ContentHasher, HubVersion};
+pub(crate) use self::mount::file_id;
+pub use self::mount::{HubMount, RevisionPath};
 pub(crate) use self::place::HubPlace;
-pub use self::place::{HubRevision, REPOSITORY_KINDS};
+pub use self::place::{HubRevision, REPOSITORY_KINDS, is_repository_kind};
+pub use self::shared::CachedFiles;
+pub(crate) use self::shared::SharedRecords;
 
 use self::client::HubClient;
-use self::remembered::Remembered;
+use self::description::{Description, Descriptions};
+use self::record::{HeadVersion, Record, RecordFile, Subject};
 use self::tree::CommitTrees;
 use crate::environment::Environment;
-use crate::error::{UfsError, UfsOp};
+use crate::error::{UfsError, UfsOp, if_found};
 use crate::layer::RequestLimiter;
 use crate::metadata::Metadata;
 use crate::name::check_form;
@@ -49,27 +65,29 @@ use crate::uri::UfsUri;
 /// The URI of the whole hub, with which those of its parts begin.
 pub const HUB_URI: &str = "hf://";
 
-/// The fields of a description that are passed on. Others, such as the number of downloads, change
-/// all the time, and each change would make a new file.
-const INFO_FIELDS: &str = "id modelId author sha lastModified createdAt private gated disabled \
-    tags pipeline_tag library_name cardData config transformersInfo safetensors siblings";
+/// A path of each mount that exists if the hub accepts the mount's token. Looking it up asks the hub.
+const LOGIN: &str = ".git/login";
 
-/// The hub, or a part of it, as a store.
+/// The hub, or a part of it, as a store. Clones share what they know.
 #[derive(Debug, Clone)]
 pub(crate) struct HubUfs {
     uri: String,
     root: String,
     client: Arc<HubClient>,
-    revisions: Remembered<HubRevision, Arc<RevisionInfo>>,
+    descriptions: Descriptions,
     trees: CommitTrees,
 }
 
-/// The description of a revision.
-#[derive(Debug)]
-struct RevisionInfo {
-    /// The commit of the revision, and the hash of `json`.
-    version: HubVersion,
-    json: Bytes,
+/// Tries the hub and the token of `ufs`, if that is a mount above the repositories, where a listing
+/// asks the hub nothing. Returns whether the mount has a token; `None` for other stores.
+///
+/// # Errors
+/// The hub does not answer, or refuses the token.
+pub async fn try_login(ufs: &dyn Ufs) -> Result<Option<bool>, UfsError> {
+    match HubMount::of(ufs.uri()).is_some_and(|hub| hub.is_above_repositories("")) {
+        true => Ok(Some(if_found(ufs.stat(LOGIN).await)?.is_some())),
+        false => Ok(None),
+    }
 }
 
 impl HubUfs {
@@ -93,7 +111,7 @@ impl HubUfs {
             uri: uri.to_string(),
             root: uri.root().to_owned(),
             client: Arc::new(client),
-            revisions: Remembered::new(options, |error| error.kind().is_transient())?,
+            descriptions: Descriptions::new(options)?,
             trees: CommitTrees::new(),
         })
     }
@@ -107,34 +125,67 @@ impl HubUfs {
         HubPlace::parse(&join(&self.root, path)).ok_or_else(|| self.missing(op, path))
     }
 
-    /// Returns the description of `revision`, and keeps it as that of its commit too.
-    async fn info(&self, op: UfsOp, revision: &HubRevision) -> Result<Arc<RevisionInfo>, UfsError> {
-        let ask = async {
-            let url = self.client.api_url(revision, "revision");
-            let (all, _) = self.client.json::<Value>(op, revision, &url).await?;
-            let field = |name: &str| Some((name.to_owned(), all.get(name)?.clone()));
-            let kept: Map<_, _> = INFO_FIELDS.split(' ').filter_map(field).collect();
-            let json = Bytes::from(Value::Object(kept).to_string());
-            let version = all["sha"]
-                .as_str()
-                .and_then(|commit| HubVersion::of(&json, commit));
-            let version = version.ok_or_else(|| self.client.broken(op, revision, "no commit"))?;
-            let info = Arc::new(RevisionInfo { version, json });
-            if !revision.is_commit() {
-                let commit = revision.at(&info.version.commit);
-                self.revisions.insert(commit, Arc::clone(&info));
-            }
-            Ok(info)
-        };
-        self.revisions.get(revision, ask.boxed()).await
+    async fn describe(
+        &self,
+        op: UfsOp,
+        revision: &HubRevision,
+    ) -> Result<Arc<Description>, UfsError> {
+        self.descriptions.get(&self.client, op, revision).await
     }
 
     /// Returns the commit that `revision` stands for.
     async fn commit(&self, op: UfsOp, revision: HubRevision) -> Result<HubRevision, UfsError> {
         match revision.is_commit() {
             true => Ok(revision),
-            false => Ok(revision.at(&self.info(op, &revision).await?.version.commit)),
+            false => Ok(revision.at(self.describe(op, &revision).await?.commit())),
         }
+    }
+
+    /// Returns the description of `revision`, or else of its commit, which a reader knows as `wanted`.
+    async fn description_in(
+        &self,
+        revision: &HubRevision,
+        wanted: &HubVersion,
+    ) -> Result<Arc<Description>, UfsError> {
+        let present = self.describe(UfsOp::Read, revision).await?;
+        match present.commit() == wanted.commit {
+            true => Ok(present),
+            false => {
+                self.describe(UfsOp::Read, &revision.at(&wanted.commit))
+                    .await
+            }
+        }
+    }
+
+    /// Returns the record about `subject` of `commit`.
+    async fn record(
+        &self,
+        op: UfsOp,
+        commit: &HubRevision,
+        subject: Subject,
+    ) -> Result<Record, UfsError> {
+        let client = &self.client;
+        Ok(match (subject, op) {
+            (Subject::Tree, _) => self.trees.get(client, op, commit).await?.record.clone(),
+            // This process may hold the lock of its own copy, while it waits for this very read.
+            (_, UfsOp::Read) => Description::fetch(client, op, commit).await?.json.clone(),
+            _ => self.describe(op, commit).await?.json.clone(),
+        })
+    }
+
+    /// Returns the attributes and the content of `file` of `commit`; `None` if it needs no such file.
+    async fn record_file(
+        &self,
+        op: UfsOp,
+        commit: &HubRevision,
+        file: RecordFile,
+    ) -> Result<Option<(Metadata, Bytes)>, UfsError> {
+        let version = self.client.head_version(commit, file.subject);
+        let record = self.record(op, commit, file.subject).await?;
+        Ok(match file.is_rest {
+            true => record.rest(&version),
+            false => Some((version.metadata(), record.head())),
+        })
     }
 }
 
@@ -150,11 +201,20 @@ impl Ufs for HubUfs {
 
     async fn stat(&self, path: &str) -> Result<Metadata, UfsError> {
         let op = UfsOp::Stat;
+        if path == LOGIN {
+            let login = self.client.log_in().await?.then(Metadata::directory);
+            return login.ok_or_else(|| self.missing(op, path));
+        }
         match self.place(op, path)? {
             HubPlace::Above => Ok(Metadata::directory()),
-            HubPlace::Info(revision) => {
-                let info = self.info(op, &revision).await?;
-                Ok(info.version.metadata(info.json.len() as u64))
+            HubPlace::Info(revision) => Ok(self.describe(op, &revision).await?.metadata()),
+            HubPlace::Record(revision, file) => {
+                let commit = self.commit(op, revision).await?;
+                if !file.is_rest {
+                    return Ok(self.client.head_version(&commit, file.subject).metadata());
+                }
+                let rest = self.record_file(op, &commit, file).await?;
+                Ok(rest.ok_or_else(|| self.missing(op, path))?.0)
             }
             HubPlace::Tree(revision, below) => {
                 let commit = self.commit(op, revision).await?;
@@ -172,7 +232,7 @@ impl Ufs for HubUfs {
                     let cause = "repositories cannot be listed; open one as OWNER/NAME";
                     Err(hub.error(ErrorKind::Unsupported, op, &dir, cause))
                 }
-                HubPlace::Info(_) => Err(hub.missing(op, &dir)),
+                HubPlace::Info(_) | HubPlace::Record(..) => Err(hub.missing(op, &dir)),
                 HubPlace::Tree(revision, below) => {
                     let commit = hub.commit(op, revision).await?;
                     let tree = hub.trees.get(&hub.client, op, &commit).await?;
@@ -198,7 +258,7 @@ impl Ufs for HubUfs {
         }
         let op = UfsOp::Read;
         let stale = || self.error(ErrorKind::Stale, op, path, "it has no such version");
-        let wanted = HubVersion::parse(version).ok_or_else(stale)?;
+        let wanted = || HubVersion::parse(version).ok_or_else(stale);
         // The hash decides under which id the bytes are cached, so the commit has to have it.
         let size_of = |found: Metadata| {
             if found.version.as_ref() != Some(version) {
@@ -210,15 +270,25 @@ impl Ufs for HubUfs {
                 false => Err(self.error(ErrorKind::Invalid, op, path, cause)),
             }
         };
+        let send = |found: Metadata, content: &Bytes| {
+            size_of(found)?;
+            let bytes = content.slice(range.start as usize..range.end as usize);
+            Ok(futures::stream::iter([Ok(bytes)]).boxed())
+        };
         match self.place(op, path)? {
             HubPlace::Above => Err(self.missing(op, path)),
             HubPlace::Info(revision) => {
-                let info = self.info(op, &revision.at(&wanted.commit)).await?;
-                size_of(info.version.metadata(info.json.len() as u64))?;
-                let bytes = info.json.slice(range.start as usize..range.end as usize);
-                Ok(futures::stream::iter([Ok(bytes)]).boxed())
+                let description = self.description_in(&revision, &wanted()?).await?;
+                send(description.metadata(), &description.json.bytes)
+            }
+            HubPlace::Record(revision, file) => {
+                let commit = revision.at(HeadVersion::commit_in(version).ok_or_else(stale)?);
+                let found = self.record_file(op, &commit, file).await?;
+                let (found, content) = found.ok_or_else(stale)?;
+                send(found, &content)
             }
             HubPlace::Tree(revision, below) => {
+                let wanted = wanted()?;
                 let commit = revision.at(&wanted.commit);
                 let tree = self.trees.get(&self.client, op, &commit).await?;
                 let size = size_of(tree.stat(&below).ok_or_else(|| self.missing(op, path))?)?;
@@ -248,13 +318,4 @@ impl Ufs for HubUfs {
         let cause = "the hub has no symbolic links";
         Err(self.error(ErrorKind::Unsupported, UfsOp::ReadLink, path, cause))
     }
-}
-
-/// Returns the id of a file of the hub, which is the same in all revisions with that content.
-pub(crate) fn file_id(object_uri: &str, version: &FileVersion, size: u64) -> Option<FileId> {
-    let hash = FileVersion::ETag(HubVersion::parse(version)?.hash.into());
-    // Files with an `@` in their names may get the same text. Their hashes keep them apart.
-    let names = object_uri.split('/');
-    let names: Vec<_> = names.filter_map(|name| name.split('@').next()).collect();
-    Some(FileId::derive(&names.join("/"), &hash, size))
 }

@@ -10,7 +10,7 @@ use crate::encoded::EncodedUfs;
 use crate::erasure::ErasureBackend;
 use crate::error::UfsError;
 use crate::http::HttpUfs;
-use crate::hub::HubUfs;
+use crate::hub::{CachedFiles, HubUfs, SharedRecords};
 use crate::layer::{
     Deadline, Limited, Metered, Rates, ReadOnly, RequestLimiter, Shaped, StoreShape,
 };
@@ -51,9 +51,20 @@ pub struct LimitedStore<'a> {
     /// The store with the objects as they are kept.
     pub store: Arc<dyn Ufs>,
     options: OptionSet<'a>,
+    /// The driver within `store`, if that is of the model hub.
+    hub: Option<HubUfs>,
+    timeout: std::time::Duration,
 }
 
 impl LimitedStore<'_> {
+    /// Has a store of the model hub take the trees and descriptions of commits from `cache`.
+    pub fn share_through(&mut self, cache: Arc<dyn CachedFiles>) {
+        if let Some(hub) = self.hub.take() {
+            let inner = Arc::clone(&self.store);
+            self.store = Arc::new(SharedRecords::new(inner, hub, cache, self.timeout));
+        }
+    }
+
     fn wants_write_back(&self) -> bool {
         !matches!(self.options.text("write_back"), None | Some("off"))
     }
@@ -119,7 +130,7 @@ pub fn open_limited<'a>(
             parsed.scheme() == Scheme::S3 && s3::is_directory_bucket(parsed.authority());
         let read_only = options.flag("read_only", false)? || is_directory_bucket;
 
-        let driver = open_driver(&parsed, &options, policy, context, &limiter).await?;
+        let (driver, hub) = open_driver(&parsed, &options, policy, context, &limiter).await?;
         let driver = match read_only {
             true => Arc::new(ReadOnly(driver)),
             false => driver,
@@ -141,30 +152,46 @@ pub fn open_limited<'a>(
         ));
         // Outside of the limits, so that durations include the wait for a slot.
         let store = Arc::new(Metered::new(driver, metrics));
-        Ok(LimitedStore { store, options })
+        Ok(LimitedStore {
+            store,
+            options,
+            hub,
+            timeout: policy.timeout,
+        })
     })
 }
 
-/// Creates the driver for the scheme of `uri`.
+/// Creates the driver for the scheme of `uri`. That of the model hub is also returned as itself.
 async fn open_driver(
     uri: &UfsUri,
     options: &OptionSet<'_>,
     policy: RetryPolicy,
     context: &UfsContext,
     limiter: &Arc<RequestLimiter>,
-) -> Result<Arc<dyn Ufs>, UfsError> {
+) -> Result<(Arc<dyn Ufs>, Option<HubUfs>), UfsError> {
     let environment = &context.environment;
     let backend: Box<dyn ObjectBackend> = match uri.scheme() {
-        Scheme::File => return Ok(Arc::new(LocalUfs::open(uri, options, context).await?)),
-        Scheme::Http => return Ok(Arc::new(HttpUfs::open(uri, options, policy, limiter)?)),
-        Scheme::Hub => return Ok(Arc::new(HubUfs::open(uri, options, environment, limiter)?)),
+        Scheme::File => return Ok((Arc::new(LocalUfs::open(uri, options, context).await?), None)),
+        Scheme::Http => {
+            return Ok((
+                Arc::new(HttpUfs::open(uri, options, policy, limiter)?),
+                None,
+            ));
+        }
+        Scheme::Hub => {
+            let hub = HubUfs::open(uri, options, environment, limiter)?;
+            return Ok((Arc::new(hub.clone()), Some(hub)));
+        }
         Scheme::Memory => Box::new(MemoryStore::named(uri.authority())),
         Scheme::Erasure => Box::new(ErasureBackend::open(uri, options, context).await?),
         Scheme::S3 => Box::new(s3::open(uri, options, policy, context, limiter)?),
         Scheme::Gcs => Box::new(gcs::open(uri, options, policy, context, limiter)?),
         Scheme::Azure => Box::new(azure::open(uri, options, policy, context, limiter)?),
     };
-    Ok(Arc::new(ObjectUfs::new(backend, uri, options, context)?))
+    Ok((
+        Arc::new(ObjectUfs::new(backend, uri, options, context)?),
+        None,
+    ))
 }
 
 /// Largest value of the option `concurrency`.

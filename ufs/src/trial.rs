@@ -8,6 +8,7 @@ use millpond_proto::{ErrorKind, Finding};
 
 use crate::context::UfsContext;
 use crate::error::UfsError;
+use crate::hub::try_login;
 use crate::metadata::{EntryKind, UfsEntry};
 use crate::open::open;
 use crate::ufs::{Ufs, first_entries, read_to_bytes};
@@ -37,6 +38,15 @@ pub fn try_out_opened<'a>(
             Ok(ufs) => ufs,
             Err(error) => return vec![fatal_finding("open", &error)],
         };
+        match try_login(&*ufs).await {
+            Ok(None) => {}
+            Ok(Some(false)) => return vec![Finding::success("reach")],
+            Ok(Some(true)) => return ["reach", "log in to"].map(Finding::success).into(),
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                return vec![fatal_finding("log in to", &error)];
+            }
+            Err(error) => return vec![fatal_finding("reach", &error)],
+        }
         let mut findings = Vec::new();
         match first_entries(&*ufs).await {
             Ok(entries) => {

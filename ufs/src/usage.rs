@@ -142,6 +142,12 @@ impl StoreUsage {
         }
     }
 
+    /// Notes for the store's health `why` a read has gone past the cache. Reports whether the log
+    /// should say so, which it does once in ten minutes.
+    pub fn count_bypass(&self, why: &str) -> bool {
+        self.0.lock().health.count_bypass(why, Instant::now())
+    }
+
     /// Notes for the store's health that one attempt of a call showed `fault`.
     pub(crate) fn count_failed_attempt(&self, fault: StoreState, why: String) {
         let health = &mut self.0.lock().health;

@@ -4,7 +4,10 @@
 //! a root directory of its own, and stores are buckets of the S3 fixture. New commands and pages are included
 //! automatically. Commands that cannot run belong in [`NOT_RUN`].
 
+mod hub;
+
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use millpond_bench::cluster::fuse_or_skip;
@@ -182,9 +185,9 @@ struct World {
     starting: Vec<(String, PathBuf)>,
     started: usize,
     failures: Vec<String>,
-    _networks: Networks,
+    networks: Networks,
     _store: S3Fixture,
-    _runtime: Runtime,
+    runtime: Runtime,
 }
 
 impl World {
@@ -201,10 +204,7 @@ impl World {
                 store.put(bucket, key, *key);
             }
         }
-        let listener = runtime.block_on(TcpListener::bind((networks.gateway(), 0)));
-        let listener = listener.unwrap();
-        let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        TaskTracker::new().spawn_on(forward(listener, store.addr()), runtime.handle());
+        let endpoint = reachable_url(&runtime, &networks, store.addr());
 
         let home = tempfile::tempdir().unwrap();
         let hosts = (0..count).map(|index| {
@@ -221,9 +221,9 @@ impl World {
             starting: Vec::new(),
             started: 0,
             failures: Vec::new(),
-            _networks: networks,
+            networks,
             _store: store,
-            _runtime: runtime,
+            runtime,
         })
     }
 
@@ -325,8 +325,16 @@ fn without_variables(mut command: &str) -> &str {
     command
 }
 
-/// Forwards connections to the fixture, which listens only at the loopback device.
-async fn forward(listener: TcpListener, to: std::net::SocketAddr) {
+/// Returns a URL at which all hosts reach a fixture, which listens only at the loopback device.
+fn reachable_url(runtime: &Runtime, networks: &Networks, fixture: SocketAddr) -> String {
+    let listener = runtime.block_on(TcpListener::bind((networks.gateway(), 0)));
+    let listener = listener.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    TaskTracker::new().spawn_on(forward(listener, fixture), runtime.handle());
+    url
+}
+
+async fn forward(listener: TcpListener, to: SocketAddr) {
     let tasks = TaskTracker::new();
     while let Ok((mut from, _)) = listener.accept().await {
         tasks.spawn(async move {
@@ -441,6 +449,7 @@ fn the_commands_of_all_other_pages_work_on_a_running_cluster() {
         !FIRST_PAGES.contains(&step.file.as_str())
             && !SEVERAL_HOSTS.contains(&step.heading.as_str())
             && step.heading != GROUP
+            && step.file != hub::PAGE
     });
     for page in rest.chunk_by(|a, b| a.file == b.file) {
         // Each page assumes this mount, and may replace it.

@@ -12,16 +12,19 @@ use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::{ClusterView, ErrorKind, MountPath};
 
 use super::begin_load::ListedPaths;
+use super::commits::Commits;
 use super::manifest::{Manifest, ManifestFile};
 use super::run::JobRun;
+use crate::hub_pins::HubPins;
 
 impl JobRun {
-    /// Adds the files at and below `roots` to `manifest`. Returns the roots of a free or unpin that do not exist: their
-    /// blocks may still be cached.
+    /// Adds the files at and below `roots` to `manifest`, and their `commits`. Returns the roots of a
+    /// free or unpin that do not exist: their blocks may still be cached.
     pub(super) async fn list(
         &self,
         roots: Box<dyn Iterator<Item = String> + Send>,
         manifest: &mut Manifest,
+        commits: &mut Commits,
     ) -> io::Result<Vec<(String, ClientError)>> {
         let purpose = match self.spec.kind {
             JobKind::Load => FindPurpose::Load,
@@ -34,7 +37,7 @@ impl JobRun {
             match step {
                 WalkStep::Files(found) => {
                     listed.add(&found);
-                    self.add_files(&found, manifest).await?;
+                    self.add_files(&found, manifest, commits).await?;
                 }
                 WalkStep::Failed(path, error) => {
                     let is_named = self.spec.paths.iter().any(|named| named.as_str() == path);
@@ -60,8 +63,14 @@ impl JobRun {
     }
 
     /// Counts the files of `found`, and adds those with blocks to `manifest`.
-    async fn add_files(&self, found: &WalkedFiles, manifest: &mut Manifest) -> io::Result<()> {
+    async fn add_files(
+        &self,
+        found: &WalkedFiles,
+        manifest: &mut Manifest,
+        commits: &mut Commits,
+    ) -> io::Result<()> {
         let view = self.files.view();
+        let hub_pins = HubPins::new(&view.mounts, self.other_pins().map(MountPath::as_str));
         for entry in found.files() {
             let bytes = if self.spec.metadata_only {
                 0
@@ -75,16 +84,17 @@ impl JobRun {
             });
             if bytes > 0 {
                 let path = found.path_of(entry);
-                if let Some(pin) = self.pin_in_the_way(&path) {
-                    self.progress.fail(
-                        &path,
-                        &format!("it is pinned as a part of {pin}: unpin {pin} first"),
-                    );
+                if let Some(pin) = self.other_pins().find(|pin| self.is_in_the_way(pin, &path)) {
+                    self.fail_as_pinned(&path, pin.as_str());
                     continue;
                 }
                 let names = self.files.block_names(&path, &entry.attr).await;
                 match names.and_then(|names| manifest_file(&view, &path, &entry.attr, names)) {
-                    Some(file) => manifest.add(file).await?,
+                    Some(file) if self.is_kept_for_revision(&hub_pins, &view, &file).await => {}
+                    Some(file) => {
+                        commits.add(&view, &file.source);
+                        manifest.add(file).await?;
+                    }
                     None => self.progress.fail(
                         &path,
                         "its mount was removed, or its store gives it no version",
@@ -95,14 +105,56 @@ impl JobRun {
         Ok(())
     }
 
-    /// Returns the pin that keeps this job from freeing or unpinning `path`. Coordinators check only
-    /// the named paths, and not those behind links, patterns and lists.
-    fn pin_in_the_way(&self, path: &str) -> Option<&MountPath> {
-        if self.spec.force || !matches!(self.spec.kind, JobKind::Free | JobKind::Unpin) {
-            return None;
+    /// Returns the pins that this job has to respect and does not name, if it frees or unpins.
+    fn other_pins(&self) -> impl Iterator<Item = &MountPath> + Clone {
+        let takes_away = matches!(self.spec.kind, JobKind::Free | JobKind::Unpin);
+        let is_named = |pin: &MountPath| self.spec.paths.iter().any(|it| it.covers(pin.as_str()));
+        let pins = self.pins.iter();
+        pins.filter(move |pin| takes_away && !self.spec.force && !is_named(pin))
+    }
+
+    /// Reports whether `pin` keeps this job from freeing or unpinning `path`. Coordinators check
+    /// only the named paths, and not those behind links, patterns and lists.
+    fn is_in_the_way(&self, pin: &MountPath, path: &str) -> bool {
+        pin.covers(path) && !self.spec.paths.iter().any(|named| named.covers(path))
+    }
+
+    /// Reports whether `file` of the model hub is left alone, and counts it: one of `pins` covers it
+    /// in another revision.
+    async fn is_kept_for_revision(
+        &self,
+        pins: &HubPins,
+        view: &ClusterView,
+        file: &ManifestFile,
+    ) -> bool {
+        let BlockSource {
+            mount,
+            path,
+            version,
+        } = &file.source;
+        let Some(mount) = view
+            .mounts
+            .by_id(*mount)
+            .filter(|it| pins.may_cover(it, path))
+        else {
+            return false;
+        };
+        let id = file.names.get(view.block_size, 0).id.file;
+        match Box::pin(pins.find(&self.service.ufs, mount, path, id, version)).await {
+            Ok(None) => return false,
+            Ok(Some(_)) if self.spec.kind == JobKind::Unpin => self.progress.update(|progress| {
+                progress.done_files += 1;
+                progress.done_bytes += file.size;
+            }),
+            Ok(Some(place)) => self.fail_as_pinned(&file.path, place.pin),
+            Err(error) => self.progress.fail(&file.path, &error_chain(&error)),
         }
-        let is_named = || self.spec.paths.iter().any(|named| named.covers(path));
-        self.pins.iter().find(|pin| pin.covers(path) && !is_named())
+        true
+    }
+
+    fn fail_as_pinned(&self, path: &str, pin: &str) {
+        let reason = format!("it is pinned as a part of {pin}: unpin {pin} first");
+        self.progress.fail(path, &reason);
     }
 }
 

@@ -13,10 +13,12 @@ use millpond_proto::job::{JobKind, JobPhase, JobSpec, ListId, MAX_LIST_BYTES};
 use millpond_proto::wire::manage::{BlockChange, CacheCall};
 use millpond_proto::{MountPath, NodeId};
 
+use super::commits::Commits;
 use super::load::Loader;
 use super::manifest::{BlockInPass, Manifest};
 use super::nodes::JobNodes;
 use super::progress::ProgressCounter;
+use crate::server::NodeService;
 
 /// Longest wait for a piece of a list.
 const LIST_PATIENCE: Duration = Duration::from_secs(5);
@@ -34,6 +36,8 @@ pub(super) struct JobRun {
     /// The client through which files are listed.
     pub(super) files: FileSystem,
     pub(super) nodes: JobNodes,
+    /// The node that runs the job.
+    pub(super) service: Arc<NodeService>,
     pub(super) progress: Arc<ProgressCounter>,
     /// The directory for the manifest.
     pub(super) dir: PathBuf,
@@ -55,16 +59,21 @@ impl JobRun {
         let began = clock::now();
         let roots = self.roots(failed_before).await?;
         let mut manifest = Manifest::create(self.dir.clone()).await?;
-        let missing = self.list(roots, &mut manifest).await?;
+        let mut commits = Commits::default();
+        let missing = self.list(roots, &mut manifest, &mut commits).await?;
         self.progress
             .update(|progress| progress.phase = JobPhase::Working);
         let change = match self.spec.kind {
             JobKind::Load => {
                 Loader::new(self).load_all(&manifest).await?;
+                self.load_records(&commits).await;
                 self.check_names(began).await;
                 return Ok(());
             }
-            JobKind::Pin => return self.change_all(&manifest, BlockChange::Pin).await,
+            JobKind::Pin => {
+                self.load_records(&commits).await;
+                return self.change_all(&manifest, BlockChange::Pin).await;
+            }
             JobKind::Free => BlockChange::Free,
             JobKind::Unpin => BlockChange::Unpin,
         };

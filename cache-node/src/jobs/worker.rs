@@ -251,6 +251,7 @@ impl JobWorker {
             self.client.data_dir().to_owned(),
             Arc::clone(&progress),
         );
+        let service = Arc::clone(&self.service);
         let run = async move {
             info!(kind = %spec.kind, paths = spec.describe_paths(), attempt, "job started");
             let failed_list = match files.await {
@@ -260,6 +261,7 @@ impl JobWorker {
                         pins,
                         files,
                         nodes,
+                        service,
                         progress: Arc::clone(&counter),
                         dir,
                     };

@@ -10,6 +10,7 @@ use millpond_proto::path::join;
 use millpond_proto::wire::manage::BlockChange;
 use millpond_proto::{ErrorKind, FileId, FileVersion, Mount};
 use millpond_store::{Policy, Quota};
+use millpond_ufs::hub::HubMount;
 use millpond_ufs::inodes::InodeStore;
 use millpond_ufs::{Ufs, UfsError};
 use tracing::debug;
@@ -86,11 +87,21 @@ impl Reconciler {
 
     /// Checks `paths` of the directory `dir`.
     async fn check_dir(&self, mount: &Mount, ufs: &dyn Ufs, dir: &str, paths: Versions) {
-        let listed = &list_cheaply(ufs, dir, &paths).await;
+        let hub = &HubMount::of(&mount.ufs);
+        let listed = &match hub {
+            Some(_) => HashMap::new(),
+            None => list_cheaply(ufs, dir, &paths).await,
+        };
         let checks = stream::iter(paths).for_each_concurrent(
             PARALLEL_CHECKS,
             |(path, versions)| async move {
                 let checked = async {
+                    if let Some(hub) = hub {
+                        for (file, entry) in &versions {
+                            self.check_hub_file(hub, mount, ufs, *file, entry).await?;
+                        }
+                        return Ok(());
+                    }
                     let present = match listed.get(&path) {
                         Some(present) => *present,
                         None => if_found(ufs.stat(&path).await)?
@@ -224,7 +235,7 @@ impl Reconciler {
     }
 
     /// Releases the blocks of a file that is gone, unless they are following a rename.
-    async fn release(&self, file: FileId, entry: &CatalogEntry) {
+    pub(super) async fn release(&self, file: FileId, entry: &CatalogEntry) {
         let service = &self.service;
         let is_settled =
             entry.is_gone && entry.read_ms < unix_ms(SystemTime::now() - GONE_FILE_TIMEOUT);

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::catalog::Depth;
+use crate::hub_pins::is_hub;
 use crate::server::NodeService;
 
 /// Pause between two checks of a file that is gone and still being fetched.
@@ -124,13 +125,15 @@ impl NodeService {
     /// Returns the policy for a new block of `file`. A file that is gone gets no pin or hold, and
     /// is checked again: it may be back.
     pub(crate) fn policy_of(&self, file: FileId, mount: &Mount, below: &str) -> Policy {
-        match self.quotas.catalog.get(file).filter(|entry| entry.is_gone) {
-            Some(gone) => {
+        match self.quotas.catalog.get(file) {
+            Some(gone) if gone.is_gone => {
                 self.suspects
                     .add(gone.mount, &gone.below, Depth::File, RECHECK_PAUSE);
                 Policy::default()
             }
-            None => self.pins.policy(mount, below),
+            // Another path of it may be the pinned one.
+            Some(known) if known.rule == Some(Policy::Pin) && is_hub(mount) => Policy::Pin,
+            _ => self.pins.policy(mount, below),
         }
     }
 

@@ -4,7 +4,9 @@ use millpond_names::TreeCall;
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::wire::query::{PathInMount, decode};
 use millpond_proto::{ErrorKind, MountId};
+use millpond_ufs::hub::HubMount;
 
+use super::access::check_path_access;
 use super::paths::encode_answer;
 use super::{NodeService, RequestRefusal};
 
@@ -19,7 +21,8 @@ impl NodeService {
         let unknown =
             || RequestRefusal::new(ErrorKind::Invalid, "this call about trees is unknown");
         let call = decode(call).map_err(|_| unknown())?;
-        if !matches!(call, TreeCall::ListFlat { .. }) && !matches!(caller.role, PeerRole::Node(_)) {
+        let is_for_clients = matches!(call, TreeCall::ListFlat { .. } | TreeCall::CachedCommits(_));
+        if !is_for_clients && !matches!(caller.role, PeerRole::Node(_)) {
             let message = format!("only nodes may make this call about trees, and not {caller}");
             return Err(RequestRefusal::new(ErrorKind::Denied, message));
         }
@@ -69,6 +72,12 @@ impl NodeService {
             }
             TreeCall::FindLostNames { trees, age_ms } => {
                 encode_answer(&self.metadata.find_lost_names(trees, age_ms))
+            }
+            TreeCall::CachedCommits(dir) => {
+                let mount = self.known_mount(mount).await?;
+                check_path_access(caller, mount.path.as_str())?;
+                let hub = HubMount::of(&mount.ufs).ok_or_else(unknown)?;
+                encode_answer(&self.cached_commits(mount.id, hub, dir).await)
             }
             _ => Err(unknown()),
         }

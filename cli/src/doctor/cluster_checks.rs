@@ -75,7 +75,7 @@ pub(super) fn stores(stores: &[StoreHealth], now_ms: u64) -> Vec<DoctorFinding> 
     let check = Check("store health");
     let troubles = stores.iter().filter_map(|store| {
         let severity = match store.state {
-            StoreState::Throttling => Severity::Warning,
+            StoreState::Bypassed | StoreState::Throttling => Severity::Warning,
             _ => Severity::Failure,
         };
         let (trouble, error) = (store.describe(now_ms)?, store.last_error.as_ref()?);

@@ -16,6 +16,7 @@ use crate::output::{self, PrintArgs, human};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond du --cached /data/train
+  millpond du --cached hf://         # the cached models of the Hugging Face Hub
   millpond fs du /data
   millpond fs du -s --bytes /data/train
   millpond fs du / --uri s3://bucket/prefix -o json")]

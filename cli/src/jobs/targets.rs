@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use millpond_client::{HintList, encode_list};
 use millpond_process::UsageError;
+use millpond_proto::MountPath;
 use millpond_proto::change::parent;
 use millpond_proto::job::{JobSpec, MAX_JOB_PATH_BYTES, MAX_JOB_PATHS};
-use millpond_proto::{MountPath, MountTable};
-use millpond_ufs::hub::HUB_URI;
 
 use crate::connect::ClusterArgs;
 use crate::namespace_paths::PathResolver;
@@ -51,12 +50,7 @@ impl TargetArgs {
         let mut resolver = PathResolver::default();
         let mut paths = Vec::new();
         for path in &self.paths {
-            paths.push(
-                match path.to_str().filter(|text| text.starts_with(HUB_URI)) {
-                    Some(uri) => path_of_uri(&named.control()?.status().await?.view.mounts, uri)?,
-                    None => resolver.resolve(path)?,
-                },
-            );
+            paths.push(resolver.resolve_with_hub(path, named).await?);
         }
         if let Some(file) = &self.list {
             let listed = parse_list(&read_list(file)?, &paths, &mut resolver)
@@ -81,24 +75,6 @@ impl TargetArgs {
         spec.list = Some(shared.context("cannot store the list of paths on the cache nodes")?);
         Ok(cluster)
     }
-}
-
-/// Returns the path at which `uri` of the model hub is mounted. The narrowest mount counts.
-fn path_of_uri(mounts: &MountTable, uri: &str) -> anyhow::Result<MountPath> {
-    let places = mounts.iter().filter_map(|mount| {
-        let below = uri.strip_prefix(mount.ufs.trim_end_matches('/'))?;
-        (below.is_empty() || below.starts_with('/')).then_some((below, &mount.path))
-    });
-    let Some((below, root)) = places.min_by_key(|(below, _)| below.len()) else {
-        let message = format!("{uri} is in no mount: run `millpond mounts add /hub {HUB_URI}`");
-        return Err(UsageError(message).into());
-    };
-    let path = format!(
-        "{}/{}",
-        root.as_str().trim_end_matches('/'),
-        below.trim_matches('/')
-    );
-    Ok(MountPath::parse(&path).map_err(|error| UsageError(error.to_string()))?)
 }
 
 /// Returns the paths in `lines`. Relative ones begin at the only path of `named`.
@@ -162,24 +138,6 @@ mod tests {
             &mut PathResolver::default(),
         )?);
         Ok(paths.iter().map(ToString::to_string).collect())
-    }
-
-    #[test]
-    fn a_uri_of_the_hub_stands_for_its_path_in_the_narrowest_mount() {
-        let mut mounts = MountTable::default();
-        assert!(path_of_uri(&mounts, "hf://org/m").is_err());
-        for (id, path, uri) in [(1, "/hub", "hf://"), (2, "/m", "hf://org/m")] {
-            let mount = millpond_proto::Mount {
-                id: millpond_proto::MountId(id),
-                path: MountPath::parse(path).unwrap(),
-                ufs: uri.to_owned(),
-                options: Default::default(),
-            };
-            mounts.add(mount).unwrap();
-        }
-        for (uri, path) in [("hf://org/m", "/m"), ("hf://org/m@v1/a", "/hub/org/m@v1/a")] {
-            assert_eq!(path_of_uri(&mounts, uri).unwrap().as_str(), path);
-        }
     }
 
     #[test]

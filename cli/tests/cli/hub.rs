@@ -1,5 +1,7 @@
 //! The hashes of the model hub's files, as mounts, loads and commands meet them.
 
+mod commits;
+
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -150,6 +152,31 @@ fn a_file_that_is_read_backwards_is_verified_from_the_caches() {
         // The first block, and a part of it that was fetched by itself.
         assert!(tier.hub.state().sent - before <= 5 * MIB);
     }
+}
+
+#[test]
+fn no_host_gets_a_part_of_a_file_that_is_known_to_be_wrong() {
+    if !can_mount() {
+        return;
+    }
+    let mut tier = Tier::start();
+    tier.lake
+        .mount_path("one", "/hub/org/m", Command::new(MILLPOND), &[]);
+    let path = tier.lake.path("one/weights");
+    let read_beginning = || {
+        let mut beginning = [0; 9];
+        let read = File::open(&path).and_then(|file| file.read_exact_at(&mut beginning, 0));
+        read.map(|()| beginning)
+    };
+    tier.lake.refused(&["fs", "cat", WEIGHTS]);
+    assert!(read_beginning().is_err());
+    assert!(tier.lake.command(&["fs", "cat", WEIGHTS]).stdout.is_empty());
+    tier.hub.state().damages = false;
+    wait_for("a read that succeeds", || {
+        let read = read_beginning();
+        read.inspect(|it| assert_eq!(*it, tier.weights[..9]))
+            .is_ok()
+    });
 }
 
 #[test]

@@ -1,17 +1,22 @@
 //! `/v1/hub`: the reading calls of the Hugging Face Hub, answered from a mount of `hf://`.
 //!
 //! A request that the mount's rights allow gets all that the mount can read. With the option
-//! `hub_rights`, any other gets what the hub allows its token. Data is always fetched with the
-//! token of the mount.
+//! `hub_rights`, any other gets what the hub allows its token. The cache is filled only with the
+//! token of the mount. What that may not read, and calls that are not cached, are passed on with the
+//! sender's own token.
 
 mod download;
+mod errors;
+mod listings;
+mod passing;
 mod route;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures::TryStreamExt as _;
+use futures::FutureExt as _;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
@@ -19,20 +24,24 @@ use hyper::{Method, Request, StatusCode};
 use millpond_client::Attr;
 use millpond_proto::path::join;
 use millpond_proto::{Mount, MountId};
-use millpond_ufs::hub::{HUB_URI, HubAccess, HubRefusal, HubRevision, HubVersion, admits_by_hub};
+use millpond_ufs::hub::{HUB_URI, HubAccess, HubRevision, admits_by_hub};
 use parking_lot::Mutex;
 use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Result};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 use url::form_urlencoded;
 
+pub(crate) use self::errors::{may_be_of_hub, wrong_endpoint};
+
 use self::download::DamagedFiles;
-use self::route::HubCall;
+use self::errors::{WRONG_TOKEN, error_response, paused, refused, unanswered};
+use self::listings::{description, json_response, path_in, paths_info, tree, version_of};
+use self::passing::pass_on;
+use self::route::{HubCall, HubRoute};
 use crate::access::rights::{NEEDS_KEY, PathUse, denied};
 use crate::error::{invalid, no_such_key, not_implemented, other_error, read_error, s3_error};
 use crate::objects::headers::{header_text, set_header};
-use crate::objects::key_path::is_name;
 use crate::served::ServedFiles;
-use crate::server::memory::{guarded, no_memory};
 
 /// The beginning of the API's URLs.
 pub(crate) const PREFIX: &str = "/v1/hub";
@@ -40,8 +49,8 @@ pub(crate) const PREFIX: &str = "/v1/hub";
 /// Most bytes of a request's body.
 const MAX_FORM: usize = 1 << 20;
 
-/// The hub's message for a wrong token. Its clients take any other 401 for a wrong name.
-const WRONG_TOKEN: &str = "Invalid credentials in Authorization header";
+/// Longest wait for the hub that is hidden from its clients. They give up after 10 s.
+const MAX_HIDDEN_WAIT: Duration = Duration::from_secs(3);
 
 type MountOptions = BTreeMap<String, String>;
 
@@ -54,20 +63,38 @@ pub(crate) struct HubApi {
 
 millpond_proto::debug_fields!(HubApi {});
 
+/// A request, and what its headers say about its sender.
+struct HubRequest<'a> {
+    served: &'a ServedFiles,
+    parts: &'a Parts,
+    form: Bytes,
+    /// The scheme and the host by which the sender has reached the gateway.
+    origin: &'a str,
+    /// The sender's own token of the hub.
+    token: Option<&'a str>,
+    /// The id of the sender's access key, which is verified.
+    key: Option<String>,
+}
+
 impl HubApi {
-    /// Answers `request`, whose path begins with [`PREFIX`].
+    /// Answers `request`, whose path begins with [`PREFIX`]. `origin` is its scheme and host.
     pub(crate) async fn answer(
         &self,
         served: &ServedFiles,
         request: Request<Body>,
+        origin: &str,
     ) -> HttpResponse {
-        let (request, body) = request.into_parts();
+        let (parts, body) = request.into_parts();
         let mut commit = None;
-        let answered = self.try_answer(served, &request, body, &mut commit).await;
+        let answered = async {
+            let request = HubRequest::read(served, &parts, body, origin).await?;
+            self.try_answer(&request, &mut commit).await
+        };
+        let answered = answered.await;
         let mut response = answered.unwrap_or_else(|error| error_response(&error));
         let headers = response.headers_mut();
         if let Some(Ok(commit)) = commit.map(HeaderValue::try_from) {
-            headers.insert("x-repo-commit", commit);
+            headers.entry("x-repo-commit").or_insert(commit);
         }
         set_header(headers, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
         response
@@ -76,121 +103,136 @@ impl HubApi {
     /// Sets `commit` as soon as it is known, since clients want it with errors too.
     async fn try_answer(
         &self,
-        served: &ServedFiles,
-        request: &Parts,
-        body: Body,
+        request: &HubRequest<'_>,
         commit: &mut Option<String>,
     ) -> S3Result<HttpResponse> {
-        let is_allowed = |(_, call): &(HubRevision, HubCall)| match call {
-            HubCall::PathsInfo => request.method == Method::POST,
-            _ => matches!(request.method, Method::GET | Method::HEAD),
-        };
-        let parsed = route::parse(&request.uri.path()[PREFIX.len()..]).filter(is_allowed);
-        let (revision, call) = parsed.ok_or_else(|| not_implemented("this call of the hub"))?;
-        let mount = self.admit(served, request, &revision).await?;
-        let root = mount.path.as_str();
-        let dir = match find_commit(served, root, &revision).await {
-            Ok(found) => join(root, &revision.at(commit.insert(found)).directory()),
-            Err(error) => return Err(self.explain(&mount, &revision, error).await),
-        };
-        let answered = match call {
-            HubCall::AuthCheck => Ok(HttpResponse::default()),
-            HubCall::Info if is_set(request, "blobs") => Err(not_implemented("blobs=true")),
-            HubCall::Info => {
-                let found = revision.at(commit.as_deref().unwrap_or_default());
-                info(served, &join(root, &found.info_file())).await
+        let route = route::parse(&request.parts.method, request.path());
+        let route = route.ok_or_else(|| not_implemented("changes of the hub, or its web pages"))?;
+        let revision = match (route, &request.key) {
+            (HubRoute::Cached(revision, call), _) => {
+                return self
+                    .answer_cacheable(request, &revision, &call, commit)
+                    .await;
             }
-            HubCall::Tree(path) => tree(served, &dir, path, is_set(request, "recursive")).await,
-            HubCall::PathsInfo => paths_info(served, &dir, body).await,
+            (HubRoute::Whoami, Some(key)) => return json_response(request.served, holder_of(key)),
+            (HubRoute::Whoami, None) => None,
+            (HubRoute::Passed(revision), _) => revision,
+        };
+        // The hub itself judges the sender's token.
+        let (mount, _) = request.find_mount(revision.as_ref())?;
+        pass_on(&*self.access(&mount)?, request).await
+    }
+
+    /// Answers from the cache if that can, and otherwise as the hub does.
+    async fn answer_cacheable(
+        &self,
+        request: &HubRequest<'_>,
+        revision: &HubRevision,
+        call: &HubCall,
+        commit: &mut Option<String>,
+    ) -> S3Result<HttpResponse> {
+        let mount = self.admit(request, revision).await?;
+        let hub = self.access(&mount)?;
+        if *call == HubCall::Info && request.is_set("blobs") {
+            return pass_on(&hub, request).await;
+        }
+        // Only the hub knows the last commit of each file. Many clients ask without needing it.
+        if matches!(call, HubCall::Tree(_) | HubCall::PathsInfo)
+            && request.is_set("expand")
+            && let Ok(Ok(answer)) = timeout(MAX_HIDDEN_WAIT, pass_on(&hub, request)).await
+            && answer.status().is_success()
+        {
+            return Ok(answer);
+        }
+        let root = mount.path.as_str();
+        let answered = self.answer_from_cache(request, root, revision, call, commit);
+        let error = match answered.await {
+            Err(error) if is_refusal(&error) => error,
+            answered => return answered,
+        };
+        if request.token.is_none() {
+            let refusal = hub.explain(revision).await;
+            return Err(refusal.as_ref().map_or(error, refused));
+        }
+        let answer = pass_on(&hub, request).await?;
+        let is_download =
+            matches!(call, HubCall::Download(_)) && request.parts.method == Method::GET;
+        if is_download && answer.status().is_success() {
+            // The name of a private repository is not for all who may see the cluster's state.
+            let why = "a gateway passes a download on with its user's own token, because the hub \
+                       refuses the repository to the mount; the mount's bearer_token needs access to it";
+            request.served.fs.note_bypass(mount.id, why.to_owned());
+        }
+        Ok(answer)
+    }
+
+    /// Answers `call` from the mount at `root`.
+    async fn answer_from_cache(
+        &self,
+        request: &HubRequest<'_>,
+        root: &str,
+        revision: &HubRevision,
+        call: &HubCall,
+        commit: &mut Option<String>,
+    ) -> S3Result<HttpResponse> {
+        let served = request.served;
+        let id = match revision.commit() {
+            Some(id) => id.to_owned(),
+            None => version_of(&request.stat(&join(root, &revision.info_file())).await?)?.commit,
+        };
+        let found = revision.at(&id);
+        let dir = join(root, &found.directory());
+        // The description of a gated repository is public, and its tree is not.
+        if *call != HubCall::Info {
+            request.stat(&dir).await?;
+            *commit = Some(id);
+        }
+        let answered = match call {
+            HubCall::Info => {
+                let path = join(root, &found.info_file());
+                let json = request.unless_paused(&path, description(served, &path));
+                return json_response(served, json.await?);
+            }
+            HubCall::AuthCheck => Ok(HttpResponse::default()),
+            HubCall::Tree(path) => {
+                tree(served, &dir, path.clone(), request.is_set("recursive")).await
+            }
+            HubCall::PathsInfo => paths_info(served, &dir, &request.form).await,
             // Clients take the hash from one request and the bytes from the next. A branch may
             // move in between.
             HubCall::Download(path) if revision.commit().is_none() => {
-                let found = revision.at(commit.as_deref().unwrap_or_default());
-                path_in(&dir, &path).and_then(|_| redirect(&found.download_path(&path)))
+                path_in(&dir, path).and_then(|_| redirect(&found.download_path(path)))
             }
-            HubCall::Download(path) => match path_in(&dir, &path) {
-                Ok(path) => self.damaged.send(served, &path, request).await,
+            HubCall::Download(path) => match path_in(&dir, path) {
+                Ok(path) => {
+                    let sending = self.damaged.send(served, &path, request.parts);
+                    request.unless_paused(&path, sending).await
+                }
                 Err(error) => Err(error),
             },
         };
-        match answered {
-            Err(error) if *error.code() == S3ErrorCode::NoSuchKey => Err(other_error(
-                StatusCode::NOT_FOUND,
-                "EntryNotFound",
-                "Entry not found",
-            )),
-            Err(error) => Err(self.explain(&mount, &revision, error).await),
-            answered => answered,
-        }
+        answered.map_err(|error| match error.code() {
+            S3ErrorCode::NoSuchKey => {
+                other_error(StatusCode::NOT_FOUND, "EntryNotFound", "Entry not found")
+            }
+            _ => error,
+        })
     }
 
     /// Returns the mount through which the sender of `request` may read `revision`.
-    async fn admit(
-        &self,
-        served: &ServedFiles,
-        request: &Parts,
-        revision: &HubRevision,
-    ) -> S3Result<Mount> {
-        // An access key has a colon, and is never sent to the hub.
-        let token = header_text(&request.headers, header::AUTHORIZATION)
-            .and_then(|value| value.strip_prefix("Bearer "))
-            .filter(|token| !token.contains(':'));
-        let scope = match token {
-            Some(_) => served.scope_of_key(None, &request.headers),
-            None => match served.scope_by_token(&request.headers).await {
-                Err(error) if *error.code() == S3ErrorCode::InvalidAccessKeyId => {
-                    return Err(other_error(StatusCode::UNAUTHORIZED, "", WRONG_TOKEN));
-                }
-                scope => scope?,
-            },
-        };
-        let (view, below) = (served.fs.view(), revision.directory());
-        let dir = |mount: &Mount| join(mount.path.as_str(), &below);
-        let is_hub = |mount: &&Mount| {
-            mount.ufs.eq_ignore_ascii_case(HUB_URI)
-                && served.buckets.contain(&dir(mount))
-                && view
-                    .mounts
-                    .resolve(&dir(mount))
-                    .is_some_and(|(holder, _)| holder.id == mount.id)
-        };
-        let hubs: Vec<&Mount> = view.mounts.iter().filter(is_hub).collect();
-        if let Some(mount) = hubs
-            .iter()
-            .find(|hub| scope.path(&dir(hub), PathUse::List).is_ok())
-        {
-            return Ok(Mount::clone(mount));
+    async fn admit(&self, request: &HubRequest<'_>, revision: &HubRevision) -> S3Result<Mount> {
+        let (mount, has_rights) = request.find_mount(Some(revision))?;
+        if has_rights {
+            return Ok(mount);
         }
-        match hubs.iter().find(|hub| admits_by_hub(&hub.options)) {
-            Some(mount) => {
-                let refusal = self.access(mount)?.refusal(revision, token).await;
-                match refusal.map_err(|error| s3_error(error.into()))? {
-                    Some(refusal) => Err(passed_on(&refusal)),
-                    None => Ok(Mount::clone(mount)),
-                }
-            }
-            None if hubs.is_empty() => Err(other_error(
-                StatusCode::NOT_IMPLEMENTED,
-                "",
-                "This gateway serves no mount of the hub. Run `millpond mounts add /hub hf://`.",
-            )),
-            None => Err(denied(NEEDS_KEY)),
-        }
-    }
-
-    /// Returns the hub's own error in place of `error`, if it has one for `revision`.
-    async fn explain(&self, mount: &Mount, revision: &HubRevision, error: S3Error) -> S3Error {
-        let is_of_hub = matches!(
-            error.code(),
-            S3ErrorCode::NoSuchKey | S3ErrorCode::AccessDenied
-        );
-        match self.access(mount) {
-            Ok(hub) if is_of_hub => hub
-                .explain(revision)
-                .await
-                .as_ref()
-                .map_or(error, passed_on),
-            _ => error,
+        let hub = self.access(&mount)?;
+        let was_public = was_public(request, mount.path.as_str(), revision).boxed();
+        let verdict = hub
+            .refusal_or_public(revision, request.token, was_public)
+            .await;
+        match verdict.map_err(unanswered)? {
+            Some(refusal) => Err(refused(&refusal)),
+            None => Ok(mount),
         }
     }
 
@@ -208,17 +250,135 @@ impl HubApi {
     }
 }
 
-/// Returns the commit that `revision` stands for in the mount at `root`.
-async fn find_commit(served: &ServedFiles, root: &str, revision: &HubRevision) -> S3Result<String> {
-    let path = match revision.commit() {
-        Some(_) => join(root, &revision.directory()),
-        None => join(root, &revision.info_file()),
-    };
-    let attr = served.fs.stat(&path).await.map_err(read_error)?;
-    match revision.commit() {
-        Some(commit) => Ok(commit.to_owned()),
-        None => Ok(version_of(&attr)?.commit),
+impl<'a> HubRequest<'a> {
+    /// Verifies the access key of the request, if it has one, and receives its body.
+    async fn read(
+        served: &'a ServedFiles,
+        parts: &'a Parts,
+        body: Body,
+        origin: &'a str,
+    ) -> S3Result<Self> {
+        // An access key has a colon, and is never sent to the hub.
+        let token = header_text(&parts.headers, header::AUTHORIZATION)
+            .and_then(|value| value.strip_prefix("Bearer "))
+            .filter(|token| !token.contains(':'));
+        let key = match token {
+            Some(_) => None,
+            None => match served.admission.key_in_token(&parts.headers).await {
+                Err(error) if *error.code() == S3ErrorCode::InvalidAccessKeyId => {
+                    return Err(other_error(StatusCode::UNAUTHORIZED, "", WRONG_TOKEN));
+                }
+                key => key?,
+            },
+        };
+        let mut request = Self {
+            served,
+            parts,
+            form: Bytes::new(),
+            origin,
+            token,
+            key,
+        };
+        if parts.method == Method::POST && route::parse(&parts.method, request.path()).is_some() {
+            let form = Limited::new(body, MAX_FORM).collect().await;
+            let form = form.map_err(|_| invalid("The form is incomplete or too long."))?;
+            request.form = form.to_bytes();
+        }
+        Ok(request)
     }
+
+    /// Returns the path of its URL at the hub.
+    fn path(&self) -> &str {
+        &self.parts.uri.path()[PREFIX.len()..]
+    }
+
+    /// Reports whether its query or its form sets `parameter`.
+    fn is_set(&self, parameter: &str) -> bool {
+        let query = self.parts.uri.query().unwrap_or_default();
+        let mut fields =
+            form_urlencoded::parse(query.as_bytes()).chain(form_urlencoded::parse(&self.form));
+        fields.any(|(name, value)| {
+            name == parameter && (value.eq_ignore_ascii_case("true") || value == "1")
+        })
+    }
+
+    /// Returns the mount for a call about `revision`, or about no repository. The flag is true if
+    /// the sender has the rights to that mount, and false if the hub has to judge its token.
+    fn find_mount(&self, revision: Option<&HubRevision>) -> S3Result<(Mount, bool)> {
+        let (served, view) = (self.served, self.served.fs.view());
+        let scope = served.scope_of_key(self.key.as_deref(), &self.parts.headers);
+        let below = revision.map(HubRevision::directory).unwrap_or_default();
+        let dir = |mount: &Mount| join(mount.path.as_str(), &below);
+        let is_hub = |mount: &&Mount| {
+            let holder = view
+                .mounts
+                .resolve(&dir(mount))
+                .map(|(holder, _)| holder.id);
+            mount.ufs.eq_ignore_ascii_case(HUB_URI)
+                && served.buckets.contain(&dir(mount))
+                && holder == Some(mount.id)
+        };
+        let hubs: Vec<&Mount> = view.mounts.iter().filter(is_hub).collect();
+        let own = hubs
+            .iter()
+            .find(|hub| scope.path(&dir(hub), PathUse::List).is_ok());
+        match own.or_else(|| hubs.iter().find(|hub| admits_by_hub(&hub.options))) {
+            Some(mount) => Ok((Mount::clone(mount), own.is_some())),
+            None if hubs.is_empty() => Err(other_error(
+                StatusCode::NOT_IMPLEMENTED,
+                "",
+                "This gateway serves no mount of the hub. Run `millpond mounts add /hub hf://`.",
+            )),
+            None => Err(denied(NEEDS_KEY)),
+        }
+    }
+
+    async fn stat(&self, path: &str) -> S3Result<Attr> {
+        let found = async { self.served.fs.stat(path).await.map_err(read_error) };
+        self.unless_paused(path, found).await
+    }
+
+    /// Runs `call`, unless it has to wait long for the hub's rate limit at `path`.
+    async fn unless_paused<T>(
+        &self,
+        path: &str,
+        call: impl Future<Output = S3Result<T>>,
+    ) -> S3Result<T> {
+        let pause = self.served.fs.long_pause(path, MAX_HIDDEN_WAIT);
+        tokio::select! {
+            biased;
+            answered = call => answered,
+            left = pause => Err(paused(left)),
+        }
+    }
+}
+
+/// Reports whether `error` says that the mount cannot read a revision at all.
+fn is_refusal(error: &S3Error) -> bool {
+    matches!(
+        error.code(),
+        S3ErrorCode::NoSuchKey | S3ErrorCode::AccessDenied
+    )
+}
+
+/// Reports whether `revision` is a commit that its cached description calls open to everybody.
+async fn was_public(request: &HubRequest<'_>, root: &str, revision: &HubRevision) -> bool {
+    if revision.commit().is_none() {
+        return false;
+    }
+    let path = join(root, &revision.info_file());
+    let json = timeout(MAX_HIDDEN_WAIT, description(request.served, &path)).await;
+    let json = json.ok().and_then(Result::ok).unwrap_or_default();
+    serde_json::from_slice(&json)
+        .is_ok_and(|it: Value| it["private"] == false && it["gated"] == false)
+}
+
+/// Describes the holder of the access key `key` as a user of the hub, for `hf auth login`.
+fn holder_of(key: &str) -> Bytes {
+    let token = json!({ "displayName": key, "role": "read" });
+    let auth = json!({ "type": "access_token", "accessToken": token });
+    let user = json!({ "type": "user", "name": key, "orgs": [], "auth": auth });
+    user.to_string().into()
 }
 
 /// Sends the client on to `path` of this API.
@@ -228,155 +388,4 @@ fn redirect(path: &str) -> S3Result<HttpResponse> {
     *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
     response.headers_mut().insert(header::LOCATION, location);
     Ok(response)
-}
-
-/// Sends the description at `path`.
-async fn info(served: &ServedFiles, path: &str) -> S3Result<HttpResponse> {
-    let file = served
-        .fs
-        .open_without_prefetch(path)
-        .await
-        .map_err(read_error)?;
-    let json = file
-        .read(0, file.attr().size as u32)
-        .await
-        .map_err(read_error)?;
-    json_response(served, json)
-}
-
-/// Sends the entries of the directory `path` of the commit at `dir`.
-async fn tree(
-    served: &ServedFiles,
-    dir: &str,
-    path: String,
-    is_recursive: bool,
-) -> S3Result<HttpResponse> {
-    // The nodes know that a directory is absent. For its listing, the hub would be asked.
-    if !served
-        .fs
-        .stat(&path_in(dir, &path)?)
-        .await
-        .map_err(read_error)?
-        .is_dir()
-    {
-        return Err(no_such_key());
-    }
-    let (mut waiting, mut entries) = (vec![path], Vec::new());
-    while let Some(path) = waiting.pop() {
-        let mut pages = served.fs.pages(&path_in(dir, &path)?);
-        while let Some(page) = pages.try_next().await.map_err(read_error)? {
-            for listed in page.entries() {
-                let path = format!("{path}/{}", listed.name)
-                    .trim_start_matches('/')
-                    .to_owned();
-                entries.push(entry(&path, &listed.attr)?.to_string());
-                if is_recursive && listed.attr.is_dir() {
-                    waiting.push(path);
-                }
-            }
-        }
-    }
-    json_response(served, format!("[{}]", entries.join(",")).into())
-}
-
-/// Sends the entries that the form in `body` names, and that the commit at `dir` has.
-async fn paths_info(served: &ServedFiles, dir: &str, body: Body) -> S3Result<HttpResponse> {
-    let form = Limited::new(body, MAX_FORM).collect().await;
-    let form = form
-        .map_err(|_| invalid("The form is incomplete or too long."))?
-        .to_bytes();
-    let fields = form_urlencoded::parse(&form).into_owned();
-    let fields: Vec<_> = fields.filter(|(name, _)| name == "paths").collect();
-    let mut entries = Vec::new();
-    for (_, path) in fields {
-        let Ok(full) = path_in(dir, &path) else {
-            continue;
-        };
-        match served.fs.stat(&full).await.map_err(read_error) {
-            Err(error) if *error.code() == S3ErrorCode::NoSuchKey => {}
-            attr => entries.push(entry(&path, &attr?)?),
-        }
-    }
-    json_response(served, Value::Array(entries).to_string().into())
-}
-
-/// Describes an entry as the hub does. Without a hash of Xet, clients download by plain HTTP.
-fn entry(path: &str, attr: &Attr) -> S3Result<Value> {
-    if attr.is_dir() {
-        return Ok(json!({ "type": "directory", "path": path, "size": 0, "oid": "0".repeat(40) }));
-    }
-    let (version, size) = (version_of(attr)?, attr.size);
-    let mut entry = json!({ "type": "file", "path": path, "size": size, "oid": version.hash });
-    if let Some((blob, len)) = version.lfs_pointer(size) {
-        entry["oid"] = blob.into();
-        entry["lfs"] = json!({ "oid": version.hash, "size": size, "pointerSize": len });
-    }
-    Ok(entry)
-}
-
-/// Returns `path` of the commit at `dir` in the namespace. It cannot leave that directory.
-fn path_in(dir: &str, path: &str) -> S3Result<String> {
-    match path {
-        "" => Ok(dir.to_owned()),
-        path if path.split('/').all(is_name) => Ok(join(dir, path)),
-        _ => Err(no_such_key()),
-    }
-}
-
-fn version_of(attr: &Attr) -> S3Result<HubVersion> {
-    attr.version
-        .as_ref()
-        .and_then(HubVersion::parse)
-        .ok_or_else(no_such_key)
-}
-
-fn is_set(request: &Parts, parameter: &str) -> bool {
-    let query = request.uri.query().unwrap_or_default();
-    form_urlencoded::parse(query.as_bytes()).any(|(name, value)| {
-        name == parameter && (value.eq_ignore_ascii_case("true") || value == "1")
-    })
-}
-
-fn json_response(served: &ServedFiles, json: Bytes) -> S3Result<HttpResponse> {
-    let pools = [&served.memory.bodies, &served.memory.pieces];
-    let memory = pools.iter().find_map(|pool| pool.try_take(json.len()));
-    let mut response = HttpResponse::new(guarded(json, memory.ok_or_else(no_memory)?).into());
-    let headers = response.headers_mut();
-    set_header(headers, header::CONTENT_TYPE, "application/json");
-    Ok(response)
-}
-
-fn passed_on(refusal: &HubRefusal) -> S3Error {
-    // Clients know the 401 of a wrong name by the form of the hub's URLs, which ours do not have.
-    let code = match (refusal.status, refusal.code.as_str()) {
-        (401, "") if refusal.message != WRONG_TOKEN => "RepoNotFound",
-        (_, code) => code,
-    };
-    let status = StatusCode::from_u16(refusal.status).unwrap_or(StatusCode::BAD_GATEWAY);
-    other_error(status, code, &refusal.message)
-}
-
-/// Converts an error to a response in the hub's form.
-fn error_response(error: &S3Error) -> HttpResponse {
-    let message = error.message().unwrap_or_default();
-    let mut response = HttpResponse::new(json!({ "error": message }).to_string().into());
-    *response.status_mut() = match error.code() {
-        S3ErrorCode::SlowDown => StatusCode::TOO_MANY_REQUESTS,
-        _ => error
-            .status_code()
-            .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-    };
-    let code = match error.code() {
-        S3ErrorCode::Custom(_) => error.code().as_str(),
-        _ => "",
-    };
-    let headers = response.headers_mut();
-    headers.extend(error.headers().cloned().unwrap_or_default());
-    set_header(headers, header::CONTENT_TYPE, "application/json");
-    for (name, text) in [("x-error-code", code), ("x-error-message", message)] {
-        if let (false, Ok(value)) = (text.is_empty(), HeaderValue::from_str(text)) {
-            headers.insert(name, value);
-        }
-    }
-    response
 }

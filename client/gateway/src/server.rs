@@ -245,7 +245,9 @@ impl GatewayServer {
         };
         let acceptor = ConnectionAcceptor {
             memory: Arc::clone(&served.memory.connections),
-            router: Arc::new(ApiRouter::new(Arc::new(served), web, registry).await),
+            router: Arc::new(
+                ApiRouter::new(Arc::new(served), web, registry, certificate.is_some()).await,
+            ),
             certificate: certificate.clone(),
             connections: server.connections.clone(),
             stop: server.stop.clone(),

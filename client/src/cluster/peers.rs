@@ -19,6 +19,7 @@ pub(crate) struct Peers {
     /// Also keeps the health of each node.
     pub(crate) client: BlockClient,
     pub(crate) write_back: Arc<millpond_write_back::Cluster>,
+    pub(crate) files: millpond_stack::ClusterFiles,
     watch: ViewWatch,
     /// Decides which nodes are bypassed because the store is faster.
     pub(crate) bypasses: Mutex<BypassPolicy>,
@@ -40,6 +41,7 @@ impl Peers {
         Self {
             audience: Mutex::new(audience),
             write_back: millpond_write_back::Cluster::new(&watch, client.clone()),
+            files: millpond_stack::ClusterFiles::new(&watch, client.clone()),
             client,
             watch,
             bypasses: Mutex::default(),

@@ -13,7 +13,7 @@ use millpond_proto::overlap::PathAliases;
 use millpond_proto::profile::{caches_writes, copies_on_link};
 use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch, StoreKind};
 use millpond_proto::{MetadataOptions, MetadataTrust, Mount, MountId, MountTable, NodeId};
-use millpond_stack::Role;
+use millpond_stack::{ClusterFiles, Role, open_in_cluster};
 use millpond_ufs::remote::RemoteUfs;
 use millpond_ufs::{Ufs, UfsContext, UfsError};
 use millpond_write_back::log_of;
@@ -253,11 +253,12 @@ impl LazyStore {
         &self,
         context: UfsContext,
         role: Role<'_>,
+        cache: Option<&ClusterFiles>,
         client: &Weak<ClusterService>,
     ) -> Result<Arc<dyn Ufs>, UfsError> {
         let open = || async {
             let Some(mount) = self.reached_through else {
-                return millpond_stack::open(&self.uri, &self.options, context, role).await;
+                return open_in_cluster(&self.uri, &self.options, context, role, cache).await;
             };
             let nodes = Arc::new(ThroughNodes::new(Weak::clone(client), mount));
             let ufs: Arc<dyn Ufs> = Arc::new(RemoteUfs::open(nodes, &self.uri).await?);

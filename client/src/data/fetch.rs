@@ -670,6 +670,7 @@ async fn fetch_with_retries(
             "no source delivered the range, trying again"
         );
         service.cluster.metrics.retries.inc();
+        service.cluster.hub_pauses.note_failure(&file.path, &error);
         failed = Some(error);
         sleep(pause).await;
     }

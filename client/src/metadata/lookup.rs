@@ -302,6 +302,7 @@ impl MetadataService {
                 "a look-up failed, trying again"
             );
             self.cluster.metrics.metadata_retries.inc();
+            self.cluster.hub_pauses.note_failure(path, &error);
             failed = Some(error);
             sleep(pause).await;
         }

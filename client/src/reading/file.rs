@@ -220,7 +220,7 @@ impl FileHandle {
     /// # Errors
     /// `Stale` if the object changed and the bytes are no longer to be had in the version that was opened; an error of
     /// the store if no source has them; `Timeout`; `Unavailable` after shutdown; [`ClientError::WrongHash`] from the read
-    /// that completes a wrong file, and from all later ones.
+    /// that completes a wrong file, and from all later ones until the store has the right bytes.
     ///
     /// # Cancel safety
     /// Safe; what is in flight still reaches the local memory tier.

@@ -15,6 +15,7 @@ use millpond_proto::path::join;
 use parking_lot::Mutex;
 
 use super::cached::{Batch, Tally, locate};
+use super::commits::cached_commits;
 use crate::attr::{Attr, DirEntry, FileKind};
 use crate::changing::ChangeService;
 use crate::cluster::ClusterService;
@@ -38,6 +39,7 @@ struct Budget {
 
 /// The services and the knowledge that all entries of a page share.
 struct PageMaker<'a> {
+    cluster: &'a ClusterService,
     files: &'a Arc<ChangeService>,
     client: &'a BlockClient,
     routing: &'a Routing,
@@ -68,7 +70,11 @@ pub(crate) async fn browse(
     let Some(peers) = &cluster.peers else {
         return Err(ClientError::NoNodes { path: dir });
     };
-    let mut entries = list_from(files, &dir, query.offset.min(MAX_OFFSET)).await?;
+    let offset = query.offset.min(MAX_OFFSET);
+    let mut entries = match cached_commits(cluster, &dir).await {
+        Some(commits) => entries_for(&dir, commits.iter().skip(offset)),
+        None => list_from(files, &dir, offset).await?,
+    };
     let mut page = BrowsedPage::default();
     page.has_more = entries.len() > PAGE_ENTRIES;
     entries.truncate(PAGE_ENTRIES);
@@ -80,6 +86,7 @@ pub(crate) async fn browse(
     };
     let snapshot = cluster.snapshot();
     let maker = PageMaker {
+        cluster,
         files,
         client: &peers.client,
         routing: snapshot.routing(),
@@ -105,6 +112,16 @@ async fn list_from(
     }
     let wanted = entries.into_iter().skip(offset).take(PAGE_ENTRIES + 1);
     Ok(wanted.collect())
+}
+
+/// Returns the first of the directories `commits` as entries of `dir`: a page and one more.
+fn entries_for<'a>(dir: &str, commits: impl Iterator<Item = &'a String>) -> Vec<DirEntry> {
+    let names = commits.filter_map(|commit| commit.strip_prefix(dir));
+    let entries = names.take(PAGE_ENTRIES + 1).map(|name| DirEntry {
+        name: name.trim_start_matches('/').into(),
+        attr: Arc::new(Attr::virtual_directory()),
+    });
+    entries.collect()
 }
 
 fn is_directory(attr: &Attr) -> bool {
@@ -145,6 +162,10 @@ impl EntryMeter<'_> {
         let mut waiting = vec![root];
         while let Some(dir) = waiting.pop() {
             self.budget.listings = self.budget.listings.checked_sub(1).ok_or(OverBudget)?;
+            if let Some(commits) = cached_commits(self.page.cluster, &dir).await {
+                waiting.extend(commits.into_iter().rev());
+                continue;
+            }
             let mut pages = self.page.files.pages(&dir);
             let mut below = Vec::new();
             let mut is_first = true;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use futures::stream::FuturesOrdered;
+use futures::stream::{FuturesOrdered, select_all};
 use millpond_net::block_client::BlockClient;
 use millpond_net::control::Routing;
 use millpond_proto::cached::{CachedAtNode, CachedQuery, CachedReport, Percent};
@@ -18,6 +18,7 @@ use millpond_proto::wire::manage::{MAX_CALL_BLOCKS, Presence};
 use millpond_proto::{BlockId, BlockSize, ClusterView, MemberState, NodeId, Ring};
 use parking_lot::Mutex;
 
+use super::commits::cached_commits;
 use super::find::{FindMode, find};
 use super::locate::{NodeCopies, locate_blocks, positions_by_owner};
 use super::walk::WalkStep;
@@ -105,11 +106,9 @@ pub(crate) async fn measure(
     let ask = |batch| locate(&peers.client, snapshot.routing(), &silent, batch);
     let (mut tally, mut batch, mut asked) =
         (Tally::default(), Batch::default(), FuturesOrdered::new());
-    let mut steps = find(
-        files,
-        Box::new(std::iter::once(path.clone())),
-        FindMode::AsRead(None),
-    );
+    let find_in =
+        |roots: Vec<String>| find(files, Box::new(roots.into_iter()), FindMode::AsRead(None));
+    let mut steps = select_all([find_in(vec![path.clone()])]);
     let mut is_cut = false;
     while !is_cut {
         // Answers are taken while the listing goes on.
@@ -118,8 +117,14 @@ pub(crate) async fn measure(
             step = steps.next() => match step {
                 None => break,
                 Some(WalkStep::Files(found)) => found,
-                Some(WalkStep::Failed(failed, error)) if failed == path => return Err(error),
-                Some(WalkStep::Failed(path, error)) => { tally.add_failure(path, &error); continue }
+                Some(WalkStep::Failed(failed, error)) => {
+                    match cached_commits(cluster, &failed).await {
+                        Some(commits) => steps.push(find_in(commits)),
+                        None if failed == path => return Err(error),
+                        None => tally.add_failure(failed, &error),
+                    }
+                    continue;
+                }
             },
         };
         for file in found.files().collect::<Vec<_>>() {

@@ -7,7 +7,14 @@ import { badge, note } from "./widgets.js";
 
 /** Most nodes that a row names. */
 const MAX_NAMED_NODES = 8;
-const TONES = /** @type {const} */ ({ idle: "plain", ok: "good", throttling: "warn", refusing: "bad", failing: "bad" });
+const TONES = /** @type {const} */ ({
+  idle: "plain",
+  ok: "good",
+  bypassed: "warn",
+  throttling: "warn",
+  refusing: "bad",
+  failing: "bad",
+});
 
 /** @type {Table<StoreHealth>} */
 const table = new Table("Stores in trouble", (store) => store.mount, "Mount");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use millpond_net::control::ClusterStatus;
-use millpond_proto::health::StoreHealth;
+use millpond_proto::health::{StoreHealth, StoreState};
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::pb::change_node_request::Change;
@@ -286,7 +286,10 @@ async fn store_problems(caller: &WebCaller, status: &ClusterStatus) -> Vec<Strin
     // A leader of an earlier release has no such call.
     let answer = caller.service.stores(request).await.ok();
     let stores: Option<Vec<StoreHealth>> = answer.and_then(|answer| parse(&answer).ok());
-    let sentences = stores.into_iter().flatten().filter_map(|store| {
+    // A user's private model goes past the cache of a sound cluster too.
+    let stores = stores.into_iter().flatten();
+    let faulty = stores.filter(|store| StoreState::FAULTS.contains(&store.state));
+    let sentences = faulty.filter_map(|store| {
         let trouble = store.describe(status.clock_ms?)?;
         Some(format!("The {trouble}: {}.", store.state.remedy()?))
     });

@@ -44,6 +44,8 @@ pub struct HubState {
     pub hangs_once: bool,
     /// The number of requests.
     pub requests: usize,
+    /// The number of listings that were begun.
+    pub listings: usize,
     /// The bytes of files that were sent.
     pub sent: usize,
     /// The header `Authorization` of each request that had one, with `true` at the second server.
@@ -95,6 +97,11 @@ impl HubFixture {
             state,
             _stop: stop.drop_guard(),
         }
+    }
+
+    /// Returns the address of the hub.
+    pub const fn addr(&self) -> SocketAddr {
+        self.addr
     }
 
     /// Returns the options of a mount of this hub, with `more`. It takes no token of the process.
@@ -155,6 +162,14 @@ impl HubState {
         if redirect.is_none() && query.is_empty() {
             return reply(302, &[("location", &format!("{raw}?signed"))], Bytes::new());
         }
+        if raw == "/api/whoami-v2" {
+            return match token {
+                Some(name @ (HubFixture::TOKEN | HubFixture::OTHER_TOKEN)) => {
+                    reply(200, &[], format!(r#"{{"name":"{name}"}}"#).into())
+                }
+                _ => refusal(401, "", "Invalid credentials in Authorization header"),
+            };
+        }
         let path = percent_decode_str(raw).decode_utf8_lossy();
         let path = path
             .trim_start_matches("/api/models")
@@ -174,7 +189,8 @@ impl HubState {
             };
         };
         let is_barred = name == "gated" && !is_member;
-        if is_barred && matches!(rest[0], "auth-check" | "resolve") {
+        let call = rest.first().copied().unwrap_or_default();
+        if is_barred && matches!(call, "auth-check" | "resolve") {
             let status = if token.is_some() { 403 } else { 401 };
             return refusal(status, "GatedRepo", "Access to this model is restricted.");
         }
@@ -191,21 +207,33 @@ impl HubState {
             return refusal(404, "RevisionNotFound", "Invalid rev id");
         };
         let files = &self.commits[index].1;
-        match rest[0] {
-            "tree" => tree_page(files, query, is_barred),
+        let commit = format!("{index:040x}");
+        match call {
+            "tree" => {
+                self.listings += usize::from(!query.starts_with("cursor="));
+                tree_page(files, query, is_barred)
+            }
             "resolve" => match (files.get(&rest[2..].join("/")).cloned(), redirect) {
                 (None, _) => refusal(404, "EntryNotFound", "Entry not found"),
                 (Some(data), Some(to)) if data.len() >= LFS_SIZE => reply(
                     302,
-                    &[("location", &format!("http://{to}{raw}"))],
+                    &[
+                        ("location", &format!("http://{to}{raw}")),
+                        ("x-repo-commit", &commit),
+                    ],
                     Bytes::new(),
                 ),
                 (Some(data), _) => self.send(&data, header("range")),
             },
             _ => {
                 let (id, downloads) = (repository.trim_start_matches("datasets/"), self.requests);
+                let rights = format!(
+                    r#""private":{},"gated":{}"#,
+                    name == "private",
+                    name == "gated"
+                );
                 let json =
-                    format!(r#"{{"id":"{id}","sha":"{index:040x}","downloads":{downloads}}}"#);
+                    format!(r#"{{"id":"{id}","sha":"{commit}",{rights},"downloads":{downloads}}}"#);
                 reply(200, &[], json.into())
             }
         }
@@ -214,12 +242,15 @@ impl HubState {
     fn send(&mut self, data: &Bytes, range: Option<&str>) -> Response<Body> {
         let bounds = range.and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
         let bounds = bounds.and_then(|(first, last)| first.parse().ok().zip(last.parse().ok()));
-        let (first, last): (usize, usize) = bounds.expect("a request for a range");
+        let (first, last) = bounds.unwrap_or((0, data.len() - 1));
         let mut part = data[first..=last].to_vec();
         part[0] ^= u8::from(self.damages && first == 0);
         self.sent += part.len();
         let range = format!("bytes {first}-{last}/{}", data.len());
-        reply(206, &[("content-range", &range)], part.into())
+        match bounds {
+            Some(_) => reply(206, &[("content-range", &range)], part.into()),
+            None => reply(200, &[], part.into()),
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use crate::page::NamesPage;
 use crate::wire::NameState;
 
 /// A call about trees. Paths are relative to the mount that the request names. Clients may send
-/// only `ListFlat`.
+/// only `ListFlat` and `CachedCommits`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum TreeCall {
@@ -62,6 +62,9 @@ pub enum TreeCall {
         /// The greatest age of the listings that count.
         age_ms: u64,
     },
+    /// Asks of which commits below this directory of a model hub the node has cached files.
+    /// Answered with their directories.
+    CachedCommits(String),
 }
 
 /// A range of a flat listing, with its keys if it has any.

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use bytes::Bytes;
 use futures::StreamExt;
 use millpond_proto::ErrorKind;
 use millpond_proto::backoff::{Backoff, jittered};
-use reqwest::header::{AUTHORIZATION, HeaderName, LOCATION};
+use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderName, LOCATION};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response};
 
@@ -95,13 +96,25 @@ impl HttpRequests {
         url: &str,
         headers: &[(HeaderName, String)],
     ) -> Result<Response, UfsError> {
+        self.send_body(op, method, url, headers, Bytes::new()).await
+    }
+
+    /// Does the same as [`send`](Self::send) for a request with a `body` that changes nothing.
+    pub(crate) async fn send_body(
+        &self,
+        op: UfsOp,
+        method: Method,
+        url: &str,
+        headers: &[(HeaderName, String)],
+        body: Bytes,
+    ) -> Result<Response, UfsError> {
         let started = Instant::now();
         let mut pauses = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
         loop {
             let has_retries = (pauses.failures() as usize) < self.policy.max_retries;
             let pause = jittered(pauses.fail(), rand::random());
             let (sent, used) = (tokio::time::Instant::now(), started.elapsed());
-            let answer = Box::pin(self.follow_redirects(&method, url, headers)).await;
+            let answer = Box::pin(self.follow_redirects(&method, url, headers, &body)).await;
             let asked = answer.as_ref().ok().and_then(pause_asked_by);
             let pause = pause.max(asked.unwrap_or_default());
             let is_last =
@@ -131,16 +144,19 @@ impl HttpRequests {
         }
     }
 
-    /// Sends a request once, and follows its redirects. Only the first server gets credentials.
+    /// Sends a request once, and follows its redirects. Only the first server gets credentials. The
+    /// response keeps the [`DESCRIBING_HEADERS`] of the redirects.
     // The HTTP library would send them again when another server redirects to itself.
     async fn follow_redirects(
         &self,
         method: &Method,
         url: &str,
         headers: &[(HeaderName, String)],
+        body: &Bytes,
     ) -> reqwest::Result<Response> {
         let mut target = self.client.get(url).build()?.url().clone();
         let (first, mut redirects) = (target.origin(), 0);
+        let mut described = HeaderMap::new();
         loop {
             let is_first = target.origin() == first;
             let mut request = self.client.request(method.clone(), target.clone());
@@ -156,12 +172,23 @@ impl HttpRequests {
                 HttpAuth::Bearer(token) if is_first => request.bearer_auth(token),
                 _ => request,
             };
-            let response = request.send().await?;
+            if !body.is_empty() {
+                request = request.body(body.clone());
+            }
+            let mut response = request.send().await?;
             let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
             let location = response.headers().get(LOCATION).filter(|_| is_redirect);
             match location.and_then(|to| target.join(str::from_utf8(to.as_bytes()).ok()?).ok()) {
                 Some(next) if redirects < MAX_REDIRECTS => target = next,
-                _ => return Ok(response),
+                _ => {
+                    response.headers_mut().extend(described);
+                    return Ok(response);
+                }
+            }
+            for name in DESCRIBING_HEADERS {
+                if let Some(value) = response.headers().get(name) {
+                    described.insert(name, value.clone());
+                }
             }
             redirects += 1;
         }
@@ -237,6 +264,8 @@ fn is_transient(status: u16) -> bool {
     matches!(status, 408 | 429 | 500..)
 }
 
+/// The headers in which the model hub describes a file while it redirects to its bytes.
+const DESCRIBING_HEADERS: [&str; 3] = ["x-repo-commit", "x-linked-etag", "x-linked-size"];
 /// Most redirects that one request follows.
 const MAX_REDIRECTS: usize = 10;
 /// Pause before the first retry. It doubles with each retry, up to [`MAX_PAUSE`].

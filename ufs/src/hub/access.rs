@@ -1,23 +1,34 @@
-//! The questions that a gateway asks the hub about the senders of its requests.
+//! The requests that a gateway makes for its users: about their rights, and with their tokens.
 
 use std::collections::BTreeMap;
+use std::hash::Hash;
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{HeaderMap, HeaderName, Method, StatusCode};
+use tokio::time::timeout;
 
 use super::HUB_URI;
-use super::client::{HubClient, HubRefusal, token_digest};
+use super::client::{HubClient, HubRefusal, HubRequest, token_digest};
 use super::place::HubRevision;
-use super::remembered::Remembered;
+use super::remembered::{RENEWAL_TIMEOUT, Remembered};
 use crate::context::UfsContext;
 use crate::environment::Environment;
 use crate::error::{UfsError, UfsOp};
 use crate::layer::RequestLimiter;
 use crate::options::OptionSet;
+use crate::ufs::ByteStream;
 use crate::uri::Scheme;
 
 /// Mount option: if true, gateways serve everybody what the hub would serve them.
 pub(super) const HUB_RIGHTS: &str = "hub_rights";
+
+/// Longest wait for a verdict before a public repository counts as open. It is longer than the wait
+/// for a renewal, so that an earlier verdict counts first.
+const FIRST_VERDICT_TIMEOUT: Duration = RENEWAL_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// Reports whether a mount with `options` has `hub_rights=true`.
 pub fn admits_by_hub(options: &BTreeMap<String, String>) -> bool {
@@ -25,7 +36,46 @@ pub fn admits_by_hub(options: &BTreeMap<String, String>) -> bool {
     options.is_ok_and(|options| matches!(options.flag(HUB_RIGHTS, false), Ok(true)))
 }
 
-/// Asks the hub of one mount for rights and for the reasons of errors.
+/// A user's request that the hub itself has to answer.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct PassedRequest<'a> {
+    /// Its method.
+    pub method: Method,
+    /// Its path at the hub, with its query. It begins with a slash.
+    pub path: &'a str,
+    /// Its headers, without a token.
+    pub headers: Vec<(HeaderName, String)>,
+    /// Its body.
+    pub body: Bytes,
+}
+
+impl<'a> PassedRequest<'a> {
+    /// Returns the request without headers and body.
+    pub const fn new(method: Method, path: &'a str) -> Self {
+        Self {
+            method,
+            path,
+            headers: Vec::new(),
+            body: Bytes::new(),
+        }
+    }
+}
+
+/// The hub's answer to a [`PassedRequest`], after all redirects.
+#[non_exhaustive]
+pub struct PassedAnswer {
+    /// Its status.
+    pub status: StatusCode,
+    /// Its headers, and those with which redirects have described the file.
+    pub headers: HeaderMap,
+    /// Its body.
+    pub body: ByteStream,
+}
+
+millpond_proto::debug_fields!(PassedAnswer { status });
+
+/// Asks the hub of one mount for rights and for the reasons of errors, and passes requests on.
 #[derive(Debug)]
 pub struct HubAccess {
     client: HubClient,
@@ -47,8 +97,10 @@ impl HubAccess {
         Ok(Self {
             client: HubClient::new(&options, &Environment::of_process(), limiter)?,
             // A rate limit is no outage here: the holder of a token can bring one about.
-            verdicts: Remembered::new(&options, UfsError::is_unanswered)?.short_lived(),
-            public: Remembered::new(&options, |error| error.kind().is_transient())?.short_lived(),
+            verdicts: Remembered::new(&options, UfsError::is_unanswered)?
+                .short_lived(Option::is_some),
+            public: Remembered::new(&options, |error| error.kind().is_transient())?
+                .short_lived(Option::is_some),
         })
     }
 
@@ -62,18 +114,82 @@ impl HubAccess {
         revision: &HubRevision,
         token: Option<&str>,
     ) -> Result<Option<HubRefusal>, UfsError> {
+        let is_public = std::future::ready(false).boxed();
+        self.refusal_or_public(revision, token, is_public).await
+    }
+
+    /// Does the same as [`refusal`](Self::refusal). If the hub does not tell soon and has not told
+    /// before, `was_public` is asked whether the cache knows the repository as open to everybody.
+    ///
+    /// # Errors
+    /// Neither tells.
+    pub async fn refusal_or_public(
+        &self,
+        revision: &HubRevision,
+        token: Option<&str>,
+        was_public: BoxFuture<'_, bool>,
+    ) -> Result<Option<HubRefusal>, UfsError> {
         let url = format!("{}/auth-check", self.client.repository_url(revision));
-        let public = || self.public.get(&url, self.ask(&url, None).boxed());
+        let was_public = async { self.public.serves_outages() && was_public.await };
+        let public = self.verdict(&self.public, url.clone(), &url, None, was_public.boxed());
         if token.is_none() {
-            return public().await;
+            return public.await;
         }
+        let public = public.shared();
+        let is_public = public.clone().map(|verdict| matches!(verdict, Ok(None)));
         let key = (token_digest(token), url.clone());
+        let own = self.verdict(&self.verdicts, key, &url, token, is_public.boxed());
         // The public verdict has to be known before a rate limit begins.
-        let own = self.verdicts.get(&key, self.ask(&url, token).boxed());
-        match futures::join!(own, public()) {
-            (Err(_), Ok(None)) => Ok(None),
-            (verdict, _) => verdict,
+        futures::join!(own, public).0
+    }
+
+    /// Returns the verdict on `token` that `verdicts` has under `key`, or that `url` gives. If there
+    /// is none soon, a repository that `is_public` counts as open.
+    async fn verdict<K: Hash + Eq + Clone + Send + Sync + 'static>(
+        &self,
+        verdicts: &Remembered<K, Option<HubRefusal>>,
+        key: K,
+        url: &str,
+        token: Option<&str>,
+        is_public: BoxFuture<'_, bool>,
+    ) -> Result<Option<HubRefusal>, UfsError> {
+        let mut verdict = verdicts.get(&key, self.ask(url, token).boxed()).boxed();
+        match timeout(FIRST_VERDICT_TIMEOUT, &mut verdict).await {
+            Ok(Ok(verdict)) => Ok(verdict),
+            _ if is_public.await => {
+                // Otherwise each request of the outage would wait for the hub.
+                verdicts.insert(key.clone(), None);
+                Ok(None)
+            }
+            Ok(Err(error)) => Err(error),
+            Err(_) => verdict.await,
         }
+    }
+
+    /// Sends `request` with a user's own `token`, never with that of the mount. Returns the answer,
+    /// or the hub's refusal.
+    ///
+    /// # Errors
+    /// The hub does not answer, or has asked for a pause.
+    pub async fn pass_on(
+        &self,
+        request: PassedRequest<'_>,
+        token: Option<&str>,
+    ) -> Result<Result<PassedAnswer, HubRefusal>, UfsError> {
+        let url = self.client.url_of(request.path);
+        let request = HubRequest {
+            method: request.method,
+            url: &url,
+            token,
+            headers: request.headers,
+            body: request.body,
+        };
+        let answer = self.client.send(UfsOp::Read, request).await?;
+        Ok(answer.map(|response| PassedAnswer {
+            status: response.status(),
+            headers: response.headers().clone(),
+            body: self.client.body(response, &url),
+        }))
     }
 
     /// Returns the hub's own error for a failure of the mount to read `revision`, if it has one.
@@ -90,11 +206,10 @@ impl HubAccess {
     }
 
     async fn ask(&self, url: &str, token: Option<&str>) -> Result<Option<HubRefusal>, UfsError> {
-        let response = self.client.get(UfsOp::Stat, url, token, None).await?;
-        if response.status().is_success() {
+        let request = HubRequest::get(url, token);
+        let Err(refusal) = self.client.ask(UfsOp::Stat, request).await? else {
             return Ok(None);
-        }
-        let refusal = HubRefusal::of(&response, token);
+        };
         match refusal.to_error(UfsOp::Stat, url.to_owned()) {
             error if error.kind().is_transient() => Err(error),
             _ => Ok(Some(refusal)),

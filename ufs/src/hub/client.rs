@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
 use futures::TryStreamExt as _;
 use millpond_proto::ErrorKind;
 use moka::sync::Cache;
@@ -14,6 +15,8 @@ use serde::de::DeserializeOwned;
 
 use super::HUB_URI;
 use super::place::HubRevision;
+use super::record::{HeadVersion, Subject};
+use super::remembered::refusal_lifetime;
 use crate::environment::Environment;
 use crate::error::{UfsError, UfsOp};
 use crate::http::head::HttpHead;
@@ -26,13 +29,23 @@ use crate::uri::{Scheme, UfsUri};
 
 const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
 
+/// The hub's code for a repository whose terms the caller has not accepted.
+const GATED: &str = "GatedRepo";
+
 /// Most bytes of one answer of the API.
 const MAX_JSON: usize = 256 << 20;
 
 /// Longest pause that the hub can ask for. Its windows last five minutes.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
-/// Most pauses, and most redirects, that are kept.
+/// The pause after a status 429 that names none.
+const UNNAMED_PAUSE: Duration = Duration::from_secs(5);
+
+/// The words before the seconds that are left of a pause.
+// A text, because only kind and texts of an error reach a client through a cache node.
+const PAUSED: &str = "the hub's rate limit is reached for ";
+
+/// Most pauses, most refusals and most redirects that are kept.
 const MAX_KEPT: u64 = 4096;
 
 /// Time for which the target of a redirect is used. The hub signs it for an hour.
@@ -45,12 +58,37 @@ const REDIRECT_PATIENCE: Duration = Duration::from_secs(3);
 pub(super) struct HubClient {
     endpoint: String,
     token: Option<String>,
+    /// Stands for the options that decide what the mount may read. It is the same in all processes.
+    rights: String,
     requests: HttpRequests,
     /// The end of the pause for a token's digest, and for downloads (`true`) or the API. The hub
     /// counts each of these apart.
     pauses: Cache<(String, bool), Instant>,
+    /// By a token's digest and a URL.
+    refusals: Cache<(String, String), HubRefusal>,
     /// The URL at another host to which the hub has sent the last download from a URL.
     redirects: Cache<String, String>,
+}
+
+/// A request to the hub.
+pub(super) struct HubRequest<'a> {
+    pub(super) method: Method,
+    pub(super) url: &'a str,
+    pub(super) token: Option<&'a str>,
+    pub(super) headers: Vec<(HeaderName, String)>,
+    pub(super) body: Bytes,
+}
+
+impl<'a> HubRequest<'a> {
+    pub(super) const fn get(url: &'a str, token: Option<&'a str>) -> Self {
+        Self {
+            method: Method::GET,
+            url,
+            token,
+            headers: Vec::new(),
+            body: Bytes::new(),
+        }
+    }
 }
 
 /// An error as the hub has sent it.
@@ -82,6 +120,15 @@ impl HubRefusal {
         }
     }
 
+    /// Returns the refusal that a listing without hashes stands for.
+    pub(super) fn of_hidden_hashes() -> Self {
+        Self {
+            status: 403,
+            code: GATED.to_owned(),
+            message: "it hides the files of this gated repository".to_owned(),
+        }
+    }
+
     /// Converts it to the error of `op` on `uri`.
     pub(super) fn to_error(&self, op: UfsOp, uri: String) -> UfsError {
         let kind = match self.status {
@@ -100,6 +147,9 @@ impl HubRefusal {
         }
         let error = UfsError::new(kind, op, uri, cause);
         match kind {
+            ErrorKind::Denied if self.code == GATED => error.with_hint(
+                "accept its terms at the hub, and give the mount a token as bearer_token",
+            ),
             ErrorKind::Denied => error.with_hint("check the name, and bearer_token or HF_TOKEN"),
             _ => error,
         }
@@ -131,13 +181,20 @@ impl HubClient {
             Some("anonymous") => None,
             _ => return Err(options.invalid("credentials", "expected auto, static or anonymous")),
         };
+        let credentials = options.text("credentials").unwrap_or("auto");
+        let rights = format!("{} {is_public} {credentials}", token_digest(given));
         install_crypto();
         let policy = RetryPolicy::from_options(options)?;
         Ok(Self {
             endpoint,
             token: token.map(|token| token.trim().to_owned()),
+            rights,
             requests: HttpRequests::new(options, policy, HttpAuth::Nobody, limiter)?,
             pauses: Cache::new(MAX_KEPT),
+            refusals: Cache::builder()
+                .max_capacity(MAX_KEPT)
+                .time_to_live(refusal_lifetime(options)?)
+                .build(),
             redirects: Cache::builder()
                 .max_capacity(MAX_KEPT)
                 .time_to_live(REDIRECT_LIFETIME)
@@ -156,6 +213,17 @@ impl HubClient {
             true => format!("{HUB_URI}{path}"),
             false => format!("hf+{}/{path}", self.endpoint),
         }
+    }
+
+    /// Returns the URL of `path` at the hub. It begins with a slash, and may have a query.
+    pub(super) fn url_of(&self, path: &str) -> String {
+        format!("{}{path}", self.endpoint)
+    }
+
+    /// Returns the version of the file in which the record about `subject` of `commit` begins.
+    pub(super) fn head_version(&self, commit: &HubRevision, subject: Subject) -> HeadVersion {
+        let source = format!("{} {}", self.repository_url(commit), self.rights);
+        HeadVersion::new(subject, &commit.revision, &source)
     }
 
     /// Returns the URL of the repository of `revision` in the API.
@@ -186,32 +254,91 @@ impl HubClient {
         )
     }
 
-    /// Sends a GET with `token`, for `range` of a file or to the API. Fails as `Busy` without a
-    /// request during a pause that the hub has asked for.
-    pub(super) async fn get(
+    /// Sends `request`, and returns the answer or the hub's refusal.
+    ///
+    /// The hub allows few requests. So none is sent during a pause that it has asked for, which is
+    /// the error `Busy`, nor for some seconds after it has refused the same one.
+    pub(super) async fn send(
         &self,
         op: UfsOp,
-        url: &str,
-        token: Option<&str>,
-        range: Option<&Range<u64>>,
-    ) -> Result<Response, UfsError> {
-        let key = (token_digest(token), range.is_some());
+        mut request: HubRequest<'_>,
+    ) -> Result<Result<Response, HubRefusal>, UfsError> {
+        let (url, token) = (request.url, request.token);
+        let digest = token_digest(token);
+        if let Some(refusal) = self.refusals.get(&(digest.clone(), url.to_owned())) {
+            return Ok(Err(refusal));
+        }
+        let key = (digest, !url.starts_with(&self.url_of("/api/")));
+        let paused = |left: Duration| {
+            let cause = format!("{PAUSED}{} s", left.as_secs_f64().ceil());
+            UfsError::new(ErrorKind::Busy, op, url, cause)
+        };
         let end = self.pauses.get(&key);
         if let Some(left) = end.and_then(|end| end.checked_duration_since(Instant::now())) {
-            let cause = format!(
-                "the hub's rate limit is reached for {} s",
-                left.as_secs() + 1
-            );
-            return Err(UfsError::new(ErrorKind::Busy, op, url, cause));
+            return Err(paused(left));
         }
-        let token = token.map(|token| (AUTHORIZATION, format!("Bearer {token}")));
-        let headers: Vec<_> = token.into_iter().chain(range.map(range_header)).collect();
-        let response = self.requests.send(op, Method::GET, url, &headers).await?;
-        if let Some(pause) = pause_asked_by(&response) {
-            self.pauses
-                .insert(key, Instant::now() + pause.min(MAX_PAUSE));
+        let authorization = token.map(|token| (AUTHORIZATION, format!("Bearer {token}")));
+        request.headers.extend(authorization);
+        let sent =
+            (self.requests).send_body(op, request.method, url, &request.headers, request.body);
+        let response = sent.await?;
+        match response.status().as_u16() {
+            429 => {
+                let pause = pause_asked_by(&response).map_or(UNNAMED_PAUSE, |it| it.min(MAX_PAUSE));
+                self.pauses.insert(key, Instant::now() + pause);
+                Err(paused(pause))
+            }
+            // The answer about a missing file also names its commit, and clients want that.
+            401 | 403 | 404 if !response.headers().contains_key("x-repo-commit") => {
+                let refusal = HubRefusal::of(&response, token);
+                self.remember_refusal(url, token, refusal.clone());
+                Ok(Err(refusal))
+            }
+            _ => Ok(Ok(response)),
         }
-        Ok(response)
+    }
+
+    /// Has requests for `url` with `token` answered with `refusal` for some seconds.
+    pub(super) fn remember_refusal(&self, url: &str, token: Option<&str>, refusal: HubRefusal) {
+        let key = (token_digest(token), url.to_owned());
+        self.refusals.insert(key, refusal);
+    }
+
+    /// Does the same as [`send`](Self::send), and takes every status but success for a refusal.
+    pub(super) async fn ask(
+        &self,
+        op: UfsOp,
+        request: HubRequest<'_>,
+    ) -> Result<Result<Response, HubRefusal>, UfsError> {
+        let token = request.token;
+        let answer = self.send(op, request).await?;
+        Ok(
+            answer.and_then(|response| match response.status().is_success() {
+                true => Ok(response),
+                false => Err(HubRefusal::of(&response, token)),
+            }),
+        )
+    }
+
+    /// Returns the body of the `response` from `url`.
+    pub(super) fn body(&self, response: Response, url: &str) -> ByteStream {
+        self.requests.body(response, url)
+    }
+
+    /// Asks the hub whose token the mount has. Returns false if there is none, or if the hub is a
+    /// mirror that cannot tell.
+    pub(super) async fn log_in(&self) -> Result<bool, UfsError> {
+        let (op, url) = (UfsOp::Stat, self.url_of("/api/whoami-v2"));
+        let Err(refusal) = self.ask(op, HubRequest::get(&url, self.token())).await? else {
+            return Ok(self.token.is_some());
+        };
+        match refusal.to_error(op, url) {
+            error if error.kind().is_transient() => Err(error),
+            error if refusal.status == 401 && self.token.is_some() => {
+                Err(error.with_hint("check the token in bearer_token, or else in HF_TOKEN"))
+            }
+            _ => Ok(false),
+        }
     }
 
     /// Returns the answer of the API at `url`, and the query of its next page.
@@ -221,19 +348,10 @@ impl HubClient {
         revision: &HubRevision,
         url: &str,
     ) -> Result<(T, Option<String>), UfsError> {
-        let response = self.get(op, url, self.token(), None).await?;
-        if !response.status().is_success() {
-            let uri = self.uri_of(&revision.directory());
-            return Err(HubRefusal::of(&response, self.token()).to_error(op, uri));
-        }
-        // Only the query is taken, so a link cannot lead the token to another host.
-        let next = response.headers().get(LINK).and_then(|links| {
-            let mut links = links.to_str().ok()?.split('<');
-            let (url, _) = links
-                .find(|link| link.contains("rel=\"next\""))?
-                .split_once('>')?;
-            Some(url.split_once('?')?.1.to_owned())
-        });
+        let answer = self.ask(op, HubRequest::get(url, self.token())).await?;
+        let response = answer.map_err(|it| it.to_error(op, self.uri_of(&revision.directory())))?;
+        let links = response.headers().get(LINK);
+        let next = links.and_then(|links| Some(next_page(links.to_str().ok()?)?.to_owned()));
         let (mut body, mut json) = (self.requests.body(response, url), Vec::new());
         while let Some(piece) = body.try_next().await? {
             json.extend_from_slice(&piece);
@@ -250,22 +368,29 @@ impl HubClient {
 
     /// Asks for `range` of the file at `url`, or where the hub has lately redirected that.
     // The hub limits its requests, and a large model has tens of thousands of blocks.
-    async fn get_range(&self, url: &str, range: &Range<u64>) -> Result<Response, UfsError> {
+    async fn get_range(
+        &self,
+        url: &str,
+        range: &Range<u64>,
+    ) -> Result<Result<Response, HubRefusal>, UfsError> {
         let op = UfsOp::Read;
         if let Some(target) = self.redirects.get(url) {
             let headers = [range_header(range)];
             let sent = self.requests.send(op, Method::GET, &target, &headers);
             match tokio::time::timeout(REDIRECT_PATIENCE, sent).await {
-                Ok(Ok(response)) if response.status().is_success() => return Ok(response),
+                Ok(Ok(response)) if response.status().is_success() => return Ok(Ok(response)),
                 _ => self.redirects.invalidate(url),
             }
         }
-        let response = self.get(op, url, self.token(), Some(range)).await?;
-        let target = response.url().as_str();
-        if response.status().is_success() && !target.starts_with(&format!("{}/", self.endpoint)) {
+        let mut request = HubRequest::get(url, self.token());
+        request.headers.push(range_header(range));
+        let answer = self.ask(op, request).await?;
+        if let Ok(target) = answer.as_ref().map(|response| response.url().as_str())
+            && !target.starts_with(&self.url_of("/"))
+        {
             self.redirects.insert(url.to_owned(), target.to_owned());
         }
-        Ok(response)
+        Ok(answer)
     }
 
     /// Returns `range` of the file at `path` in `commit`, which has `size` bytes.
@@ -280,14 +405,14 @@ impl HubClient {
             UfsOp::Read,
             self.uri_of(&format!("{}/{path}", commit.directory())),
         );
-        let url = format!("{}{}", self.endpoint, commit.download_path(path));
-        let response = self.get_range(&url, &range).await?;
+        let url = self.url_of(&commit.download_path(path));
+        let answer = self.get_range(&url, &range).await?;
+        let response = answer.map_err(|refusal| refusal.to_error(op, uri.clone()))?;
         let head = HttpHead::from_response(&response);
         match head.status {
             206 if head.range.as_ref() == Some(&range) && head.total == Some(size) => {}
             200 if range == (0..size) => {}
-            200 | 206 => return Err(self.broken(op, commit, "other bytes than were asked for")),
-            _ => return Err(HubRefusal::of(&response, self.token()).to_error(op, uri)),
+            _ => return Err(self.broken(op, commit, "other bytes than were asked for")),
         }
         let body = self.requests.body(response, &url);
         Ok(check_length(body, range.end - range.start, uri))
@@ -295,6 +420,21 @@ impl HubClient {
 }
 
 millpond_proto::debug_fields!(HubClient { endpoint });
+
+/// Returns the query of the next page that the header `Link` names in `links`.
+// Only the query is taken, so a link cannot lead a token to another host.
+pub fn next_page(links: &str) -> Option<&str> {
+    let next = links
+        .split('<')
+        .find(|link| link.contains("rel=\"next\""))?;
+    Some(next.split_once('>')?.0.split_once('?')?.1)
+}
+
+/// Returns the rest of the hub's pause, if the text of an error, `message`, names one.
+pub fn pause_named_in(message: &str) -> Option<Duration> {
+    let (_, rest) = message.rsplit_once(PAUSED)?;
+    Some(Duration::from_secs(rest.split_once(' ')?.0.parse().ok()?))
+}
 
 fn range_header(range: &Range<u64>) -> (HeaderName, String) {
     (RANGE, format!("bytes={}-{}", range.start, range.end - 1))

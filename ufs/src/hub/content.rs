@@ -33,8 +33,11 @@ impl HubVersion {
     }
 
     /// Returns the version of a file with `content`.
-    pub(super) fn of(content: &[u8], commit: &str) -> Option<Self> {
-        Self::new(&hex::encode(digest(&SHA256, content)), commit)
+    pub(super) fn of(content: &[u8], commit: &str) -> Self {
+        Self {
+            hash: hex::encode(digest(&SHA256, content)),
+            commit: commit.to_owned(),
+        }
     }
 
     /// Returns the parts of `version`, or `None` if it is not one of the hub.

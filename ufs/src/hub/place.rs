@@ -2,8 +2,13 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-/// The kinds of repository, as the URLs of the hub's API name them. Other paths omit the first.
+use super::record::RecordFile;
+
+/// The main kinds of repository. [`is_repository_kind`] knows all.
 pub const REPOSITORY_KINDS: [&str; 3] = ["models", "datasets", "spaces"];
+
+/// The kinds of repository, as the URLs of the hub's API name them. Other paths omit the first.
+const KINDS: [&str; 4] = ["models", "datasets", "spaces", "kernels"];
 
 /// The directory of the repositories that are named without an owner.
 const NO_OWNER: &str = "-";
@@ -34,6 +39,8 @@ pub(crate) enum HubPlace {
     Above,
     /// The description of a revision.
     Info(HubRevision),
+    /// A file that holds the tree or the description of a revision's commit.
+    Record(HubRevision, RecordFile),
     /// A path in a revision.
     Tree(HubRevision, String),
 }
@@ -44,7 +51,7 @@ impl HubRevision {
     pub fn new(kind: &str, names: &[&str], revision: &str) -> Option<Self> {
         let is_revision = !matches!(revision, "" | "." | "..") && !revision.contains(':');
         let is_repository = matches!(names.len(), 1 | 2) && names.iter().all(|name| is_name(name));
-        let kind = REPOSITORY_KINDS.into_iter().find(|known| *known == kind)?;
+        let kind = KINDS.into_iter().find(|known| *known == kind)?;
         (is_revision && is_repository).then(|| Self {
             kind,
             repository: names.join("/"),
@@ -113,7 +120,7 @@ impl HubPlace {
     /// Returns the meaning of `path`, or `None` if the hub can have nothing there.
     pub(crate) fn parse(path: &str) -> Option<Self> {
         let (kind, rest) = match split_first(path) {
-            (kind @ ("datasets" | "spaces"), rest) => (kind, rest),
+            (kind, rest) if KINDS[1..].contains(&kind) => (kind, rest),
             _ => ("models", path),
         };
         let (owner, rest) = split_first(rest);
@@ -127,11 +134,17 @@ impl HubPlace {
         let names = [owner, name];
         let revision = percent_decode_str(revision).decode_utf8().ok()?;
         let revision = HubRevision::new(kind, &names[usize::from(owner == NO_OWNER)..], &revision)?;
-        Some(match described {
-            Some(_) => Self::Info(revision),
-            None => Self::Tree(revision, below.to_owned()),
+        Some(match (described, RecordFile::at(below)) {
+            (Some(_), _) => Self::Info(revision),
+            (None, Some((file, _))) => Self::Record(revision, file),
+            (None, None) => Self::Tree(revision, below.to_owned()),
         })
     }
+}
+
+/// Reports whether the URLs of the hub's API have repositories below `name`.
+pub fn is_repository_kind(name: &str) -> bool {
+    KINDS.contains(&name)
 }
 
 fn split_first(path: &str) -> (&str, &str) {

@@ -17,8 +17,11 @@ use crate::options::OptionSet;
 /// Lifetime of an answer without the option `metadata_ttl`. The hub allows few requests.
 const DEFAULT_TTL: Duration = Duration::from_secs(60);
 
+/// Longest lifetime of a refusal. Somebody who has just accepted the terms of a model tries again.
+const REFUSAL_TTL: Duration = Duration::from_secs(5);
+
 /// Longest wait for a new answer while an old one is usable. The hub's clients give up after 10 s.
-const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Most answers that are kept.
 const MAX_ANSWERS: u64 = 4096;
@@ -31,6 +34,8 @@ pub(super) struct Remembered<K, T> {
     stale_if_error: Duration,
     /// Tells the failures after which an expired answer is used.
     is_outage: fn(&UfsError) -> bool,
+    /// Tells the answers that last no longer than [`REFUSAL_TTL`].
+    is_refusal: fn(&T) -> bool,
 }
 
 struct Answer<T> {
@@ -61,26 +66,49 @@ where
         options: &OptionSet<'_>,
         is_outage: fn(&UfsError) -> bool,
     ) -> Result<Self, UfsError> {
-        let time = |key: &str, default: Duration| match options.text("metadata") {
-            Some("strict") => Ok(Duration::ZERO),
-            _ => options.parsed(key, default, "a duration such as 5m", |text| match text {
-                "0" => Some(Duration::ZERO),
-                text => humantime::parse_duration(text).ok(),
-            }),
-        };
         let answers = Cache::builder().max_capacity(MAX_ANSWERS);
         Ok(Self {
             answers: answers.eviction_policy(EvictionPolicy::lru()).build(),
-            ttl: time("metadata_ttl", DEFAULT_TTL)?,
-            stale_if_error: time("stale_if_error", DEFAULT_STALE_IF_ERROR)?,
+            ttl: lifetime(options, "metadata_ttl", DEFAULT_TTL)?,
+            stale_if_error: lifetime(options, "stale_if_error", DEFAULT_STALE_IF_ERROR)?,
             is_outage,
+            is_refusal: |_| false,
         })
     }
 
-    /// Shortens the lifetime of answers to the default, if it is longer.
-    pub(super) fn short_lived(mut self) -> Self {
+    /// Shortens the lifetime of answers to the default if it is longer, and that of refusals further.
+    pub(super) fn short_lived(mut self, is_refusal: fn(&T) -> bool) -> Self {
         self.ttl = self.ttl.min(DEFAULT_TTL);
+        self.is_refusal = is_refusal;
         self
+    }
+
+    /// Gives answers the default lifetime whatever the options say, and keeps them in any outage.
+    pub(super) const fn lasting(mut self) -> Self {
+        self.ttl = DEFAULT_TTL;
+        self.stale_if_error = Duration::MAX;
+        self
+    }
+
+    /// Reports whether any answer is used after its lifetime, while the hub is down.
+    pub(super) const fn serves_outages(&self) -> bool {
+        !self.stale_if_error.is_zero()
+    }
+
+    /// Returns the answer for `key`, if it has not expired and nobody is renewing it.
+    pub(super) fn recent(&self, key: &K) -> Option<T> {
+        let slot = self.answers.get(key)?;
+        let slot = slot.try_lock().ok()?;
+        let answer = slot.as_ref().filter(|it| self.is_recent(it))?;
+        Some(answer.value.clone())
+    }
+
+    fn is_recent(&self, answer: &Answer<T>) -> bool {
+        let ttl = match (self.is_refusal)(&answer.value) {
+            true => self.ttl.min(REFUSAL_TTL),
+            false => self.ttl,
+        };
+        answer.asked.elapsed() < ttl
     }
 
     pub(super) fn insert(&self, key: K, value: T) {
@@ -99,7 +127,7 @@ where
         let limit = self.ttl.saturating_add(self.stale_if_error);
         let answered = match slot.as_mut().filter(|old| old.received.elapsed() < limit) {
             None => ask.await,
-            Some(old) if old.asked.elapsed() < self.ttl => return Ok(old.value.clone()),
+            Some(old) if self.is_recent(old) => return Ok(old.value.clone()),
             Some(old) => match tokio::time::timeout(RENEWAL_TIMEOUT, ask).await {
                 Ok(answered) if !answered.as_ref().is_err_and(self.is_outage) => answered,
                 _ => {
@@ -114,6 +142,22 @@ where
             self.answers.invalidate(key);
         }
         answered
+    }
+}
+
+/// Returns the time for which a mount with `options` remembers that the hub has refused a request.
+pub(super) fn refusal_lifetime(options: &OptionSet<'_>) -> Result<Duration, UfsError> {
+    Ok(lifetime(options, "metadata_ttl", DEFAULT_TTL)?.min(REFUSAL_TTL))
+}
+
+/// Returns the time in the option `key`, which is zero with `metadata=strict`.
+fn lifetime(options: &OptionSet<'_>, key: &str, default: Duration) -> Result<Duration, UfsError> {
+    match options.text("metadata") {
+        Some("strict") => Ok(Duration::ZERO),
+        _ => options.parsed(key, default, "a duration such as 5m", |text| match text {
+            "0" => Some(Duration::ZERO),
+            text => humantime::parse_duration(text).ok(),
+        }),
     }
 }
 

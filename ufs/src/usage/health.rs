@@ -21,6 +21,8 @@ const MAX_ERRORS: u32 = 100;
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
 /// The same without an answer: an idle store is no alarm.
 const IDLE_TIME: Duration = Duration::from_secs(60);
+/// Time for which a read past the cache is reported, and after which the log has the next one.
+const BYPASS_TIME: Duration = Duration::from_secs(600);
 /// Longest text of an error, in bytes.
 const MAX_ERROR_LEN: usize = 2000;
 
@@ -28,6 +30,7 @@ const MAX_ERROR_LEN: usize = 2000;
 #[derive(Debug, Default)]
 pub(super) struct HealthRecord {
     episodes: BTreeMap<StoreState, Episode>,
+    bypass: Option<Bypass>,
     /// All errors since the start of the process.
     pub(super) totals: StoreErrors,
 }
@@ -46,7 +49,31 @@ struct Episode {
     last_call: Option<UfsError>,
 }
 
+/// Recent reads that went past the cache.
+#[derive(Debug)]
+struct Bypass {
+    began: Instant,
+    last_at: Instant,
+    logged_at: Instant,
+    why: String,
+}
+
 impl HealthRecord {
+    /// Notes `why` a read has gone past the cache. Reports whether the log should say so.
+    pub(super) fn count_bypass(&mut self, why: &str, now: Instant) -> bool {
+        let is_recent = |at: Instant| now.saturating_duration_since(at) < BYPASS_TIME;
+        let earlier = self.bypass.take().filter(|it| is_recent(it.last_at));
+        let logged_at = earlier.as_ref().map(|it| it.logged_at);
+        let logged_at = logged_at.filter(|at| is_recent(*at));
+        self.bypass = Some(Bypass {
+            began: earlier.map_or(now, |it| it.began),
+            last_at: now,
+            logged_at: logged_at.unwrap_or(now),
+            why: why[..why.floor_char_boundary(MAX_ERROR_LEN)].to_owned(),
+        });
+        logged_at.is_none()
+    }
+
     /// Notes that the store has served a call.
     pub(super) fn count_answer(&mut self) {
         self.episodes.retain(|_, episode| {
@@ -79,6 +106,21 @@ impl HealthRecord {
 
     /// Returns the worst trouble at `now`, as a complaint about the store of `mount`.
     pub(super) fn complaint(&self, mount: MountId, now: Instant) -> Option<StoreComplaint> {
+        self.worst_fault(mount, now).or_else(|| {
+            let age = |at| now.saturating_duration_since(at);
+            let bypass = self.bypass.as_ref();
+            let bypass = bypass.filter(|it| age(it.last_at) < BYPASS_TIME)?;
+            Some(StoreComplaint::new(
+                mount,
+                StoreState::Bypassed,
+                age(bypass.began),
+                bypass.why.clone(),
+                age(bypass.last_at),
+            ))
+        })
+    }
+
+    fn worst_fault(&self, mount: MountId, now: Instant) -> Option<StoreComplaint> {
         let mut episodes = self.episodes.iter().rev();
         let (state, episode) = episodes.find(|(_, it)| it.errors >= MIN_ERRORS && it.lasts(now))?;
         let text = episode.last_call.as_ref().map(UfsError::to_string);
@@ -202,6 +244,20 @@ mod tests {
             store.fail(1, &error(ErrorKind::Timeout));
             assert_eq!(store.state(), None, "an old episode counts for a new one");
         }
+    }
+
+    #[test]
+    fn a_bypass_is_logged_once_and_reported_for_a_while_unless_there_is_worse() {
+        let mut store = Store::new();
+        assert!(store.record.count_bypass("why", store.now));
+        store.now += BYPASS_TIME / 2;
+        assert!(!store.record.count_bypass("why", store.now));
+        store.answer(1000);
+        assert_eq!(store.state(), Some(StoreState::Bypassed));
+        store.fail(MIN_ERRORS, &error(ErrorKind::Timeout));
+        assert_eq!(store.state(), Some(StoreState::Failing));
+        store.now += BYPASS_TIME;
+        assert_eq!(store.state(), None);
     }
 
     #[test]

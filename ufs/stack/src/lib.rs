@@ -3,6 +3,8 @@
 //! The layers, from the inside: the driver, its limits, write-back, encryption and compression. A
 //! formatted volume has no write-back, and lies over the others.
 
+mod cluster_files;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -11,6 +13,8 @@ use millpond_proto::{Mount, StoreKind};
 use millpond_ufs::{Ufs, UfsContext, UfsError};
 use millpond_write_back::Cluster;
 use millpond_write_log::WRITE_BACK_OPTION;
+
+pub use self::cluster_files::ClusterFiles;
 
 /// The use for which a store is opened.
 #[derive(Debug, Clone, Copy)]
@@ -36,12 +40,29 @@ pub fn open<'a>(
     context: UfsContext,
     role: Role<'a>,
 ) -> BoxFuture<'a, Result<Arc<dyn Ufs>, UfsError>> {
+    open_in_cluster(uri, options, context, role, None)
+}
+
+/// Does the same as [`open()`]. A mount of the model hub shares its trees through `cache`.
+///
+/// # Errors
+/// The errors of [`open()`].
+pub fn open_in_cluster<'a>(
+    uri: &'a str,
+    options: &'a BTreeMap<String, String>,
+    context: UfsContext,
+    role: Role<'a>,
+    cache: Option<&'a ClusterFiles>,
+) -> BoxFuture<'a, Result<Arc<dyn Ufs>, UfsError>> {
     Box::pin(async move {
         if StoreKind::of(uri) == StoreKind::Volume {
             return millpond_volume::open(uri, &volume_options(options, role), context).await;
         }
         let mut limited = millpond_ufs::open_limited(uri, options, &context).await?;
         if let Role::Serve { mount, .. } = role {
+            if let Some(((mount, _), cache)) = mount.zip(cache) {
+                limited.share_through(cache.of(mount.id));
+            }
             match mount.and_then(|(mount, cluster)| cluster.lay_over(mount, &limited.store)) {
                 Some(overlay) => limited.store = overlay,
                 None => limited.refuse_write_back()?,

@@ -193,6 +193,19 @@ async fn errors_are_those_of_the_hub() {
 }
 
 #[tokio::test]
+async fn a_refusal_is_remembered_unless_the_mount_believes_nothing() {
+    for (options, repetitions) in [(&[][..], 1), (&[("metadata_ttl", "0")], 3)] {
+        let hub = HubFixture::start().await;
+        let gated = format!("org/gated@{}", hub.commit("org/gated", &[("w", WEIGHTS)]));
+        let ufs = mount(&hub, "hf://", options).await;
+        for path in ["org/typo", &gated].repeat(3) {
+            assert_eq!(ufs.stat(path).await.unwrap_err().kind(), ErrorKind::Denied);
+        }
+        assert_eq!(hub.state().requests, 2 * repetitions);
+    }
+}
+
+#[tokio::test]
 async fn a_file_with_a_wrong_hash_is_an_error() {
     let hub = HubFixture::start().await;
     hub.commit("org/m", &FILES);

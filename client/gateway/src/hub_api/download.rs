@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use s3s::dto::Range;
 use s3s::{Body, HttpResponse, S3Result};
 
-use super::version_of;
+use super::listings::version_of;
 use crate::error::{other_error, read_error};
 use crate::objects::body::ObjectBody;
 use crate::objects::headers::{header_text, set_header};

@@ -8,7 +8,7 @@ use std::time::Instant;
 use futures::FutureExt as _;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST};
-use hyper::{Method, Request};
+use hyper::{HeaderMap, Method, Request};
 use millpond_process::SharedRegistry;
 use s3s::{Body, HttpResponse, S3Result};
 use tonic::service::Routes;
@@ -21,7 +21,7 @@ use super::request_body::{RequestBody, RequestProgress};
 use super::web::WebOptions;
 use crate::access::login;
 use crate::hub_api::{self, HubApi};
-use crate::objects::headers::set_header;
+use crate::objects::headers::{header_text, set_header};
 use crate::s3::service::S3Api;
 use crate::s3::{corrections, plain_reads};
 use crate::served::ServedFiles;
@@ -35,6 +35,7 @@ pub(crate) struct ApiRouter {
     s3: S3Api,
     grpc: Routes,
     hub: HubApi,
+    has_tls: bool,
     metrics: RequestMetrics,
     registry: SharedRegistry,
 }
@@ -51,12 +52,14 @@ impl ApiRouter {
         served: Arc<ServedFiles>,
         web: WebOptions,
         registry: SharedRegistry,
+        has_tls: bool,
     ) -> Self {
         let metrics = RequestMetrics::new(&mut registry.lock());
         Self {
             s3: S3Api::new(&served, &web),
             grpc: grpc_api::routes(Arc::clone(&served)).await,
             hub: HubApi::default(),
+            has_tls,
             served,
             web,
             metrics,
@@ -84,8 +87,14 @@ impl ApiRouter {
             operation: "Unknown",
             progress: None,
         };
+        let stray = (hub_api::may_be_of_hub(&request) && !self.is_for(hub_api::PREFIX, &request))
+            .then(|| Box::new(head_of(&request)));
         let answered = self.dispatch(request, is_private, &mut route).await;
         let mut response = answered.unwrap_or_else(corrections::error_response);
+        if let Some(stray) = stray.filter(|_| response.status().is_client_error()) {
+            let origin = self.origin(stray.headers());
+            response = hub_api::wrong_endpoint(&self.served, &stray, &origin).unwrap_or(response);
+        }
         // hyper drops the body of such a response only in HTTP/1.
         if is_head {
             *response.body_mut() = Body::empty();
@@ -125,9 +134,10 @@ impl ApiRouter {
         }
         if self.is_for(hub_api::PREFIX, &request) {
             route.operation = "Hub";
+            let origin = self.origin(request.headers());
             let (request, progress) = RequestBody::wrap(request, &served.memory.bodies);
             route.progress = Some(progress);
-            return Ok(self.hub.answer(served, request).boxed().await);
+            return Ok(self.hub.answer(served, request, &origin).boxed().await);
         }
         if self.is_for(files_api::PREFIX, &request) {
             route.operation = "Files";
@@ -180,6 +190,22 @@ impl ApiRouter {
         Ok(response)
     }
 
+    /// Returns the scheme and the host by which the sender of `headers` has reached the gateway.
+    fn origin(&self, headers: &HeaderMap) -> String {
+        let is_behind_tls = headers
+            .get("x-forwarded-proto")
+            .is_some_and(|it| it == "https");
+        let scheme = if self.has_tls || is_behind_tls {
+            "https"
+        } else {
+            "http"
+        };
+        format!(
+            "{scheme}://{}",
+            header_text(headers, HOST).unwrap_or("HOST")
+        )
+    }
+
     /// Reports whether `request` is for the API at `prefix`, and not for an object with such a key.
     fn is_for(&self, prefix: &str, request: &Request<Incoming>) -> bool {
         let rest = request.uri().path().strip_prefix(prefix);
@@ -191,6 +217,14 @@ impl ApiRouter {
                 .directory(&self.served.fs.view().mounts, "v1")
                 .is_err()
     }
+}
+
+/// Returns a copy of the URI and the headers of `request`.
+fn head_of(request: &Request<Incoming>) -> Request<()> {
+    let mut head = Request::new(());
+    *head.uri_mut() = request.uri().clone();
+    *head.headers_mut() = request.headers().clone();
+    head
 }
 
 /// Reports whether `request` is a POST whose `Content-Type` begins with `kind`.

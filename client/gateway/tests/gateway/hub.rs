@@ -1,5 +1,7 @@
 //! `/v1/hub` of a cluster, in front of a hub on the loopback device.
 
+mod users;
+
 use futures::future::join_all;
 use millpond_gateway::GatewayServer;
 use millpond_proto::MountPath;
@@ -214,7 +216,7 @@ async fn the_calls_of_the_hubs_library_are_answered() {
         ("org/m/resolve/typo/config", 404, "RevisionNotFound"),
         ("org/typo/resolve/main/config", 401, "RepoNotFound"),
         ("org/gated/resolve/main/config", 401, "GatedRepo"),
-        ("api/whoami-v2", 501, ""),
+        ("org/m", 501, ""),
     ] {
         assert_eq!(
             tier.refusal(url, "").await,

@@ -215,6 +215,9 @@ impl<'a> Race<'a> {
                         if let Some(bypass) = &self.bypass && self.owner != OwnerState::Idle {
                             bypass.node_overtaken(self.owner == OwnerState::Holds);
                         }
+                        if let Some(error @ ClientError::Net(_)) = &self.verdict {
+                            self.service.cluster.note_read_past_node(self.file.mount, error);
+                        }
                         let is_bypass = matches!(self.choice(), FirstSource::Bypass { .. });
                         let node_is_late = is_bypass || self.owner != OwnerState::Idle;
                         self.timing.store_won(&self.service.cluster.hops, &self.file.account, node_is_late);

@@ -3,10 +3,13 @@
 //! A hash covers a whole file, and nodes see only blocks. So a client hashes the bytes that its
 //! readers get, and the read that completes the file waits for the result. A wrong file is dropped
 //! from all caches. The owners of an intact one remember that, which spares other clients the work.
+//!
+//! A file that was once found wrong is hashed as a whole before any read of it returns.
 
 mod owners;
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -41,6 +44,9 @@ pub(crate) struct HashChecks(Mutex<LruCache<FileId, Arc<HashCheck>>>);
 pub(super) struct HandleCheck {
     /// True if the disk tier had bytes of the file when it was opened.
     was_on_disk: bool,
+    /// True once the owners were asked what they know. Other clients may have found the file
+    /// wrong since the check began.
+    has_asked: AtomicBool,
     /// Chosen by the first read.
     check: OnceLock<Arc<HashCheck>>,
 }
@@ -67,6 +73,8 @@ struct Progress {
     needs_hash: bool,
     /// True if bytes were hashed that came from the caches again, and not from a reader.
     has_read_again: bool,
+    /// True if no read returns before the whole file is hashed.
+    withholds: bool,
     /// The bytes that readers have asked for.
     read: RangeSet<u64>,
     /// End of the bytes that need no more work. It reaches the file's end only with an outcome.
@@ -93,6 +101,7 @@ impl HashChecks {
         }
         Some(HandleCheck {
             was_on_disk: disk.is_some(),
+            has_asked: AtomicBool::new(false),
             check: OnceLock::new(),
         })
     }
@@ -100,6 +109,13 @@ impl HashChecks {
     /// Returns the check for a handle whose first read is at `offset`.
     fn join(&self, file: &OpenFile, offset: u64, was_on_disk: bool) -> Option<Arc<HashCheck>> {
         let mut checks = self.0.lock();
+        let is_wrong = |last: &Arc<HashCheck>| {
+            last.outcome.get().map_or_else(
+                || last.progress.lock().withholds,
+                |it| *it == Outcome::Wrong,
+            )
+        };
+        let withholds = checks.get(&file.id).is_some_and(is_wrong);
         // The owners know nothing about unverified bytes that this client has kept.
         let needs_hash = match checks.get(&file.id) {
             None => was_on_disk,
@@ -113,6 +129,7 @@ impl HashChecks {
             outcome: OnceLock::new(),
             progress: Mutex::new(Progress {
                 needs_hash,
+                withholds,
                 ..Progress::default()
             }),
             hasher: ContentHasher::of(&file.version, file.size)?.into(),
@@ -179,7 +196,8 @@ impl FileHandle {
         progress
             .read
             .insert(range.start / READ_UNIT * READ_UNIT..end);
-        (!progress.needs_hash || progress.done < progress.read_without_gap()).then_some(check)
+        let has_work = progress.withholds || progress.done < progress.read_without_gap();
+        (has_work || !own.has_asked.load(Relaxed)).then_some(check)
     }
 
     /// Lets the check see `bytes`, which were read at `offset`.
@@ -221,13 +239,23 @@ impl FileHandle {
         offset: u64,
         at_hand: &[u8],
     ) -> Result<Option<Outcome>, ClientError> {
-        if !check.progress.lock().needs_hash && self.ask_owners().await.is_intact {
-            return Ok(Some(Outcome::Intact));
-        }
-        let end = {
+        if let Some(own) = self
+            .check
+            .as_ref()
+            .filter(|own| !own.has_asked.load(Relaxed))
+        {
+            let known = self.ask_owners().await;
             let mut progress = check.progress.lock();
+            if known.is_intact && !progress.needs_hash {
+                return Ok(Some(Outcome::Intact));
+            }
             progress.needs_hash = true;
-            progress.read_without_gap()
+            progress.withholds |= known.wrong_ago.is_some();
+            own.has_asked.store(true, Relaxed);
+        }
+        let (end, withholds) = match &*check.progress.lock() {
+            progress if progress.withholds => (self.file.size, true),
+            progress => (progress.read_without_gap(), false),
         };
         let known = hasher.position().checked_sub(offset);
         let next = known.and_then(|known| at_hand.get(known as usize..));
@@ -242,7 +270,7 @@ impl FileHandle {
         let (from, file) = (hasher.position(), &self.file);
         let len = end.saturating_sub(from);
         let spans = self.service.data.layout.plan(file.id, file.size, from, len);
-        let fetches = stream::iter(spans).map(|span| self.read_again(span));
+        let fetches = stream::iter(spans).map(|span| self.read_again(span, withholds));
         let mut pieces = fetches.buffered(PARALLEL_PIECES).boxed();
         while let Some(Some(bytes)) = pieces.try_next().await? {
             hasher.update(&bytes);
@@ -285,13 +313,17 @@ impl FileHandle {
     }
 
     /// Returns `span` without counting it as read. Returns `None` if that would take a second
-    /// download: the check then waits for a read that has these bytes.
-    async fn read_again(&self, span: PieceSpan) -> Result<Option<Bytes>, ClientError> {
+    /// download, unless it `is_needed` now: the check then waits for a read that has these bytes.
+    async fn read_again(
+        &self,
+        span: PieceSpan,
+        is_needed: bool,
+    ) -> Result<Option<Bytes>, ClientError> {
         let (data, mut uncounted) = (&self.service.data, OriginBytes::default());
         if let Some(piece) = self.in_memory(span) {
             return Ok(Some(piece.hand_out(&mut uncounted)));
         }
-        if data.reads_directly() && data.disk.is_none() {
+        if !is_needed && data.reads_directly() && data.disk.is_none() {
             return Ok(None);
         }
         let mode = FetchMode {
