@@ -1,4 +1,4 @@
-"""Adds the programs that `.ci/package` has staged to the wheel of the Python package.
+"""Adds the programs and licence notices that `.ci/package` has staged to the wheel of the Python package.
 
 The programs are the wheel's scripts, so pip puts them on PATH and no interpreter runs in between. The format is
 described at https://packaging.python.org/en/latest/specifications/binary-distribution-format/.
@@ -21,6 +21,8 @@ SYSTEM_LIBRARY = re.compile(r"(libc|libm|libdl|librt|libpthread|libgcc_s|ld-linu
 
 # A wheel cannot hold a link. pipx links to scripts from another directory, hence `readlink`.
 ALIAS = '#!/bin/sh\nexec "$(dirname "$(readlink -f "$0")")/{program}" "$@"\n'
+
+NOTICES = "THIRD-PARTY-NOTICES"
 
 # 1980-01-01, the earliest time that a zip file can hold.
 ZIP_EPOCH = 315532800
@@ -52,6 +54,10 @@ def write_wheel(tree: Path, module: Path, version: str, level: int, out: Path) -
         files = {name: wheel.read(name) for name in sorted(wheel.namelist())}
     if files.pop(f"{info}/RECORD", None) is None:
         raise SystemExit(f"{module} is no wheel of version {version}, which the programs have")
+
+    files[f"{info}/licenses/{NOTICES}"] = (tree / "share/doc/millpond" / NOTICES).read_bytes()
+    headers, description = files[f"{info}/METADATA"].split(b"\n\n", 1)
+    files[f"{info}/METADATA"] = headers + f"\nLicense-File: {NOTICES}\n\n".encode() + description
 
     commands = sorted((tree / "bin").iterdir())
     for command in commands:

@@ -24,6 +24,14 @@ def check_commands(machine: Machine, directory: str) -> None:
     assert len(versions) == 1, versions
 
 
+def check_notices(text: str) -> None:
+    """The notices cover linked crates, their C code and Rust's library, and nothing that only builds or tests."""
+    for expected in ("\ntokio ", "Tokio Contributors", ": aws-lc/LICENSE", ": NOTICE", "The Rust Project Developers"):
+        assert expected in text
+    for crate in ("proptest", "serde_derive", "hdrhistogram"):
+        assert f"\n{crate} " not in text
+
+
 def check_dev(machine: Machine, millpond: str, flags: str) -> None:
     """Runs `millpond dev --once`, which must read every byte correctly, through a mount if there can be one."""
     report = json.loads(machine.run(f"{millpond} dev --once --json {flags}"))

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from testkit.processes import run
 
-from checks import check_commands, check_dev
+from checks import check_commands, check_dev, check_notices
 from machine import REPOSITORY, Machine
 
 
@@ -18,6 +18,7 @@ def test_the_archive_runs_where_it_is_unpacked_and_can_be_removed(bare: Machine,
     bare.run("cd /packages; grep tar.gz SHA256SUMS | sha256sum -c")
     bare.run("tar -C /usr/local --strip-components=1 -xvzf /packages/*.tar.gz >/tmp/unpacked")
     check_commands(bare, "/usr/local/bin")
+    check_notices(bare.run("cat /usr/local/share/doc/millpond/THIRD-PARTY-NOTICES"))
     check_dev(bare, "millpond", dev_flags)
     bare.run("grep -h ^ExecStart= /usr/local/lib/systemd/system/*.service | tr = ' ' | cut -d' ' -f2 | xargs ls")
     bare.run("sed -n 's#^[^/]*\\(/.*[^/]\\)$#/usr/local\\1#p' /tmp/unpacked | xargs rm")
@@ -31,6 +32,9 @@ def test_the_wheel_is_installed_replaced_and_removed(cleanup: ExitStack, package
     install = f"{pip} install --no-index --find-links /packages millpond"
     machine.run(f"python3 -m venv --without-pip /opt/env; {install}")
     check_commands(machine, "/opt/env/bin")
+    info = "/opt/env/lib/*/site-packages/millpond-*.dist-info"
+    check_notices(machine.run(f"cat {info}/licenses/THIRD-PARTY-NOTICES"))
+    machine.run(f"grep -x 'License-File: THIRD-PARTY-NOTICES' {info}/METADATA")
     check_dev(machine, "/opt/env/bin/millpond", dev_flags)
     read = "import millpond; print(millpond.read('millpond+file:///usr/share/common-licenses/GPL-3').split()[0])"
     assert machine.run(f'/opt/env/bin/python -c "{read}"').strip() == "b'GNU'"

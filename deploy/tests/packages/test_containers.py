@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from testkit.processes import require
 
-from checks import check_dev, finish_reader, start_reader
+from checks import check_dev, check_notices, finish_reader, start_reader
 from machine import REPOSITORY, Machine
 
 pytestmark = pytest.mark.long
@@ -34,9 +34,10 @@ mkdir /programs
 tar -C /programs --strip-components=2 --wildcards -xzf /packages/*.tar.gz '*/bin/millpond*'
 mv /programs/{millpond-,}coordinator
 mv /programs/{millpond-,}cache-node
+tar -C /programs --strip-components=4 --wildcards -xzf /packages/*.tar.gz '*/THIRD-PARTY-NOTICES'
 cd /src
 podman build --network none -f deploy/Containerfile -t millpond:0.6.0 \
-    --build-arg BASE_IMAGE=localhost/base --build-context programs=/programs .
+    --build-arg BASE_IMAGE=localhost/base --build-context programs=/programs --build-context notices=/programs .
 """
 
 STAND_IN = """
@@ -84,6 +85,7 @@ def test_the_files_name_the_present_versions() -> None:
         return str(re.findall(pattern, (REPOSITORY / file).read_text())[0])
 
     assert first(r"=rust:([\d.]+)", "deploy/Containerfile") == first('channel = "(.*)"', "rust-toolchain.toml")
+    assert first(r"rust:([\d.]+)", ".github/workflows/ci.yml") == first('channel = "(.*)"', "rust-toolchain.toml")
     assert first(r":-millpond:(.*)}", "deploy/compose.yaml") == first('\nversion = "(.*)"', "Cargo.toml")
 
 
@@ -91,6 +93,7 @@ def test_the_image_runs_as_an_ordinary_user_and_has_certificates(host: Machine) 
     run = "podman run --rm --network none --cap-drop ALL millpond:0.6.0"
     assert host.run(f"{run} id") == "uid=10001(millpond) gid=10001(millpond) groups=10001(millpond)"
     host.run(f"{run} grep -q CERTIFICATE /etc/ssl/certs/ca-certificates.crt")
+    check_notices(host.run(f"{run} cat /usr/local/share/doc/millpond/THIRD-PARTY-NOTICES"))
     assert 'data_dir = "/var/lib/millpond/coordinator"' in host.run(f"{run} coordinator --print-config")
     # Without the right to mount, it reads through the library.
     few_files = "--ufs file:///usr/share/common-licenses"

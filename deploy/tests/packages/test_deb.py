@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from checks import INSTALL_DEB, NEXT_DEB, check_commands, check_dev, finish_reader, start_reader
+from checks import INSTALL_DEB, NEXT_DEB, check_commands, check_dev, check_notices, finish_reader, start_reader
 from machine import Machine
 
 needs_fuse = pytest.mark.skipif(not Path("/dev/fuse").exists(), reason="there is no /dev/fuse")
@@ -18,6 +18,7 @@ def test_it_runs_on_a_bare_system_and_a_purge_leaves_nothing(bare: Machine, dev_
     assert bare.run("dpkg --verify millpond") == ""
     assert 0 < int(bare.run("id -u millpond")) < 1000
     check_commands(bare, "/usr/bin")
+    check_notices(bare.run("cat /usr/share/doc/millpond/THIRD-PARTY-NOTICES"))
     check_dev(bare, "millpond", dev_flags)
 
     # The settings work as they are. The state of running servers outlasts a purge.
