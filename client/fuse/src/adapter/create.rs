@@ -35,7 +35,7 @@ pub(super) fn create(
     let (task, attempt) = (Arc::clone(mount), Attempt::opening(mount));
     let (pid, flags) = (caller::current(), OpenFlags(how.0));
     let request = async move {
-        match create_file(&task, (parent, name), attributes, how, (attempt, pid)).await {
+        match create_file(&task, (parent, name), attributes, how, attempt).await {
             Ok((entry, valid, mut opened)) => {
                 open::note_opener(&task, &mut opened, (flags, pid));
                 timer.finish(FuseOutcome::Miss);
@@ -54,17 +54,17 @@ pub(super) fn create(
 /// attributes.
 ///
 /// With `clears_setid_bits`, an existing file loses its set-user-ID and set-group-ID bits when it
-/// is truncated. `pid` is the calling thread.
+/// is truncated.
 async fn create_file(
     mount: &Arc<MountState>,
     (parent, name): (INodeNo, String),
     attributes: Attributes,
     (flags, clears_setid_bits): (i32, bool),
-    (attempt, pid): (Attempt, u32),
+    attempt: Attempt,
 ) -> Result<(KernelEntry, Duration, FuseFile), Errno> {
     if let Some(dir) = volume::parent_of(mount, parent.0, &name) {
         let (new, how) = ((parent.0, &dir, &*name), (flags, clears_setid_bits));
-        return Box::pin(volume::create(mount, new, attributes, how, (attempt, pid))).await;
+        return Box::pin(volume::create(mount, new, attributes, how, attempt)).await;
     }
     let path = mount.inodes.lock().child_path(parent.0, &name);
     let path = path.ok_or(Errno::ESTALE)?;

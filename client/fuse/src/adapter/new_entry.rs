@@ -115,15 +115,13 @@ pub(super) fn make_entry(
             };
             match (&target.dir, wanted, linked) {
                 (Some(dir), Wanted::New(entry, attributes), _) => {
-                    let made = Box::pin(volume::make(
+                    Box::pin(volume::make(
                         &task,
                         (&target, dir),
                         (entry, attributes),
                         attempt,
                     ))
-                    .await;
-                    task.volumes.note_making(tid, target.parent, made.is_ok());
-                    made
+                    .await
                 }
                 (Some(dir), _, Some(file)) => {
                     Box::pin(volume::link(&task, (&target, dir), &file, attempt)).await

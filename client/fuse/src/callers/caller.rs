@@ -7,10 +7,9 @@
 //! not even when it is killed (Linux, fs/fuse/dev.c: `request_wait_answer`).
 
 use std::cell::Cell;
-use std::os::unix::fs::FileExt as _;
 use std::pin::pin;
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millpond_proto::LockFamily;
 
@@ -305,52 +304,6 @@ pub(crate) async fn lock_family(tid: u32) -> Option<LockFamily> {
     None
 }
 
-/// Returns the path that the waiting thread `tid` is about to make by `mkdir` or `O_CREAT`. `None`
-/// for other calls, and where [`lock_family`] sees nothing either. Blocks, since the thread's memory
-/// may have to be read from a file.
-pub(crate) fn path_to_make(tid: u32) -> Option<Vec<u8>> {
-    if tid == 0 || !proc_shows_our_pids() {
-        return None;
-    }
-    let (call, begun) = (format!("/proc/{tid}/syscall"), Instant::now());
-    let mut text = std::fs::read_to_string(&call).ok()?;
-    // The thread has sent the request, and could not go on before it has slept anyway.
-    while text.starts_with("running") && begun.elapsed() < SLEEP_TIMEOUT {
-        std::thread::yield_now();
-        text = std::fs::read_to_string(&call).ok()?;
-    }
-    let address = address_of_new_path(&text)?;
-    let (memory, mut path) = (
-        std::fs::File::open(format!("/proc/{tid}/mem")).ok()?,
-        [0; 512],
-    );
-    let len = memory.read_at(&mut path, address).ok()?;
-    let path = std::ffi::CStr::from_bytes_until_nul(&path[..len]).ok()?;
-    Some(path.to_bytes().to_vec())
-}
-
-/// Longest wait of [`path_to_make`] for a thread to go to sleep.
-const SLEEP_TIMEOUT: Duration = Duration::from_millis(100);
-
-/// Returns the address of the path that the call in `text`, from `/proc/TID/syscall`, makes.
-fn address_of_new_path(text: &str) -> Option<u64> {
-    let (number, arguments) = text.split_once(' ')?;
-    let argument = |at: usize| {
-        let digits = arguments.split(' ').nth(at)?.strip_prefix("0x")?;
-        u64::from_str_radix(digits, 16).ok()
-    };
-    let creates = |at| argument(at).is_some_and(|flags| flags & libc::O_CREAT as u64 != 0);
-    match number.parse::<libc::c_long>().ok()? {
-        libc::SYS_openat if creates(2) => argument(1),
-        libc::SYS_mkdirat => argument(1),
-        #[cfg(target_arch = "x86_64")]
-        libc::SYS_open if creates(1) => argument(0),
-        #[cfg(target_arch = "x86_64")]
-        libc::SYS_mkdir => argument(0),
-        _ => None,
-    }
-}
-
 /// Reports whether `/proc` uses the same process numbers as the kernel's requests. In a container
 /// it may be the host's `/proc`, where the same number belongs to another process.
 fn proc_shows_our_pids() -> bool {
@@ -390,6 +343,7 @@ fn has_signal(tid: u32, status: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use std::process::{Command, Stdio};
+    use std::time::Instant;
 
     use super::*;
 

@@ -8,7 +8,7 @@ use millpond_client::{Attr, FileRef, LookupAnswer};
 use millpond_proto::ErrorKind;
 
 use super::attributes::{current_attributes, entry_validity};
-use super::{is_in_cluster, stale_names};
+use super::stale_names;
 use crate::adapter::entry::{self, EntryReply, KernelEntry};
 use crate::adapter::store_outage;
 use crate::attr::file_type;
@@ -64,9 +64,6 @@ async fn look_up(
     name: &str,
     tid: u32,
 ) -> Result<Option<(KernelEntry, Duration)>, Errno> {
-    if is_about_to_make(mount, parent, name, tid).await {
-        return Ok(None);
-    }
     let shared = mount.volumes.names.read().await;
     let (LookupAnswer { attr, valid }, stale) = find(mount, (parent, dir), name).await?;
     let is_known = mount.inodes.lock().child(parent, name).is_some();
@@ -102,27 +99,6 @@ async fn look_up(
         }
     };
     Ok(Some(kernel_entry(mount, ino, &attr, valid).await))
-}
-
-/// Reports whether the thread `tid` looks up `name` only to make it, as one of many in `parent`. It
-/// then counts as absent without a query, because the commit finds out whether it is.
-async fn is_about_to_make(mount: &MountState, parent: u64, name: &str, tid: u32) -> bool {
-    // The caches of a cluster know absent names.
-    if is_in_cluster(mount)
-        || !mount.volumes.is_in_burst(tid, parent)
-        || mount.inodes.lock().child(parent, name).is_some()
-    {
-        return false;
-    }
-    let Ok(Some(path)) = mount
-        .spawn_blocking(move || caller::path_to_make(tid))
-        .await
-    else {
-        return false;
-    };
-    let dir = path.strip_suffix(name.as_bytes());
-    let dir = dir.filter(|dir| dir.is_empty() || dir.ends_with(b"/"));
-    dir.is_some_and(|dir| mount.volumes.continues_burst(tid, dir))
 }
 
 /// Looks up `name`. Also returns a directory at or above `parent` that has lost the name under which

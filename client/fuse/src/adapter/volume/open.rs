@@ -68,13 +68,13 @@ async fn open_version(
 }
 
 /// Makes the file `name` in `parent`, which is `dir`, or finds the one that another host has just
-/// made. Opens it for writing by the thread `tid`, with `flags`.
+/// made. Opens it for writing, with `flags`.
 pub(in crate::adapter) async fn create(
     mount: &Arc<MountState>,
     (parent, dir, name): (u64, &FileRef, &str),
     attributes: Attributes,
     (flags, clears_setid_bits): (i32, bool),
-    (attempt, tid): (Attempt, u32),
+    attempt: Attempt,
 ) -> Result<(KernelEntry, Duration, FuseFile), Errno> {
     let failed = |error| log_failure("create", &error);
     let mark = mount.fs.change_mark();
@@ -85,9 +85,7 @@ pub(in crate::adapter) async fn create(
     let shared = mount.volumes.names.read().await;
     let mut found = None;
     for _ in 0..MAX_CREATE_ATTEMPTS {
-        let made = dir.make(name, &NewEntry::File, &attributes).await;
-        mount.volumes.note_making(tid, parent, made.is_ok());
-        found = match made {
+        found = match dir.make(name, &NewEntry::File, &attributes).await {
             Ok(attr) => Some((attr, true)),
             Err(error) if is_exclusive || error.refusal() != Some(Refusal::Exists) => {
                 return Err(failed(error));
