@@ -68,11 +68,13 @@ impl BlockBuffer {
             .map(|sum| sum.load(Ordering::Relaxed))
     }
 
-    /// Returns the bytes of `range`, which must have been written.
-    fn bytes(&self, range: &Range<u32>) -> &[u8] {
+    /// Returns the bytes of `range`.
+    ///
+    /// # Safety
+    /// The writer must have written all of `range`.
+    unsafe fn bytes(&self, range: &Range<u32>) -> &[u8] {
         debug_assert!(range.start <= range.end && range.end <= self.len);
-        // SAFETY: callers ask for ranges within the allocation that are published (or, for
-        // the writer, were written by itself): initialised, and never written again.
+        // SAFETY: written bytes lie within the allocation, and are never written again.
         unsafe {
             std::slice::from_raw_parts(
                 self.memory.as_ptr().add(range.start as usize),
@@ -101,7 +103,8 @@ struct BlockPart {
 
 impl AsRef<[u8]> for BlockPart {
     fn as_ref(&self) -> &[u8] {
-        self.buffer.bytes(&self.range)
+        // SAFETY: `BlockBuffer::slice` makes a part only of published bytes.
+        unsafe { self.buffer.bytes(&self.range) }
     }
 }
 
@@ -169,7 +172,8 @@ impl BlockWriter {
             }
             self.written += now.len() as u32;
             if self.written == page_end {
-                let sum = crc32c(self.buffer.bytes(&(page_start..page_end)));
+                // SAFETY: this writer has just completed the page.
+                let sum = crc32c(unsafe { self.buffer.bytes(&(page_start..page_end)) });
                 self.buffer.checksums[page as usize].store(sum, Ordering::Relaxed);
             }
             // Stored last: whoever sees the new value also sees the bytes and the checksum.

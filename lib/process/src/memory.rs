@@ -4,7 +4,8 @@
 //! |---|---|
 //! | [`allocator`] | settings and statistics of glibc's `malloc` |
 //! | [`system`] | memory limits of the host and of control groups |
-//! | `recycler` | the global allocator: the system's, with a few large buffers kept for reuse |
+//! | `recycler` | the global allocator: the C library's, with a few large buffers kept for reuse |
+//! | `c_heap` | its calls of `malloc` and `free` |
 //! | `huge_pages`, `slot_map` | its buffers for pieces, blocks and parts, in huge pages |
 //! | `holes` | decides when the heap is trimmed for such buffers |
 //! | `metrics` | metrics of the process's memory |
@@ -12,6 +13,7 @@
 //! | [`watch()`] | the task that shrinks a cache when memory is short |
 
 pub mod allocator;
+mod c_heap;
 mod holes;
 mod huge_pages;
 pub(crate) mod metrics;

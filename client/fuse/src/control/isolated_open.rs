@@ -26,10 +26,15 @@ use crate::mounting::descriptors::close_other_descriptors;
 ///
 /// # Errors
 /// The errors of opening, and `Unsupported` before Linux 5.9.
+#[allow(
+    unsafe_code,
+    reason = "the thread gives up the descriptors of its process"
+)]
 pub(super) fn open_isolated(tree: &OwnedFd, path: &str, flags: OFlags) -> io::Result<OwnedFd> {
     let (here, there) = UnixStream::pair()?;
     let open = || {
-        close_other_descriptors(tree.as_raw_fd(), there.as_raw_fd())?;
+        // SAFETY: this new thread uses only these two descriptors, and the one that it opens.
+        unsafe { close_other_descriptors(tree.as_raw_fd(), there.as_raw_fd()) }?;
         let file = openat(tree, path, flags | OFlags::CLOEXEC, Mode::empty())?;
         // The descriptor is only valid in this thread's table. The socket carries it over to that
         // of the process.

@@ -5,6 +5,7 @@
 //! process has answered those requests. Meanwhile it must not keep the files of its process open:
 //! the next one needs their locks and ports before it answers anything. So the thread has a
 //! descriptor table of its own.
+#![allow(unsafe_code, reason = "fuser lends only the number of its descriptor")]
 
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd, RawFd};
@@ -48,7 +49,9 @@ impl KernelNotifier {
 
     /// Has the kernel forget the ones of `inodes` that nobody uses. Fails before Linux 6.18.
     pub(crate) fn prune(&self, inodes: &[u64]) -> io::Result<()> {
-        let write = |some: &[u64]| descriptors::write(self.descriptor, &prune_message(some));
+        // SAFETY: `notifier` shares the ownership of the descriptor.
+        let write =
+            |some: &[u64]| unsafe { descriptors::write(self.descriptor, &prune_message(some)) };
         self.send(|_| inodes.chunks(MAX_PRUNED).try_for_each(write))
     }
 
@@ -62,10 +65,14 @@ impl KernelNotifier {
         };
         let isolated = || {
             // Where this fails, a takeover may have to wait until the supervisor gives up.
-            if descriptors::close_other_descriptors(self.descriptor, kept.as_raw_fd()).is_ok() {
+            // SAFETY: this new thread runs only `notify`, which writes to the first of the two.
+            if unsafe { descriptors::close_other_descriptors(self.descriptor, kept.as_raw_fd()) }
+                .is_ok()
+            {
                 // A kernel that cannot repeat requests ends them when the session's own file is
                 // closed. So this thread must not hold that one either.
-                descriptors::replace(self.descriptor, kept.as_fd())?;
+                // SAFETY: `notifier` keeps the number open, and both files are the same connection.
+                unsafe { descriptors::replace(self.descriptor, kept.as_fd()) }?;
             }
             notify(&self.notifier)
         };

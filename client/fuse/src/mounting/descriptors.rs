@@ -21,16 +21,24 @@ pub(crate) fn closes_copies(tid: u32) -> bool {
 ///
 /// # Errors
 /// `Unsupported` before Linux 5.9.
-pub(crate) fn close_other_descriptors(one: RawFd, two: RawFd) -> io::Result<()> {
+///
+/// # Safety
+/// From now on, this thread must neither use nor drop anything that owns or borrows another
+/// descriptor that is open now. Those numbers mean nothing, or other files, in its table.
+pub(crate) unsafe fn close_other_descriptors(one: RawFd, two: RawFd) -> io::Result<()> {
     let own = nix::unistd::gettid().as_raw().cast_unsigned();
     ISOLATING.lock().push(own);
-    let closed = close_around(one.min(two), one.max(two));
+    // SAFETY: the caller makes the same promise.
+    let closed = unsafe { close_around(one.min(two), one.max(two)) };
     ISOLATING.lock().retain(|tid| *tid != own);
     closed
 }
 
 /// Closes all descriptors but `low` and `high`, for this thread only.
-fn close_around(low: RawFd, high: RawFd) -> io::Result<()> {
+///
+/// # Safety
+/// As for [`close_other_descriptors`].
+unsafe fn close_around(low: RawFd, high: RawFd) -> io::Result<()> {
     // The highest first: the kernel then copies only the descriptors below them.
     for (first, last) in [(high + 1, RawFd::MAX), (low + 1, high - 1), (0, low - 1)] {
         if first > last {
@@ -53,9 +61,11 @@ fn close_around(low: RawFd, high: RawFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the number `descriptor` stand for the file of `by`. The caller must keep the owner of
-/// `descriptor` alive, and no thread may be reading from it.
-pub(crate) fn replace(descriptor: RawFd, by: BorrowedFd<'_>) -> io::Result<()> {
+/// Makes the number `descriptor` stand for the file of `by`.
+///
+/// # Safety
+/// `descriptor` must be open during the call, and its owner must be prepared for another file.
+pub(crate) unsafe fn replace(descriptor: RawFd, by: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: the number stays open and stays its owner's.
     match unsafe { libc::dup3(by.as_raw_fd(), descriptor, libc::O_CLOEXEC) } {
         -1 => Err(io::Error::last_os_error()),
@@ -63,8 +73,11 @@ pub(crate) fn replace(descriptor: RawFd, by: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
-/// Writes `message` to `descriptor` in one call. The caller must keep the owner of `descriptor` alive.
-pub(crate) fn write(descriptor: RawFd, message: &[u8]) -> io::Result<()> {
+/// Writes `message` to `descriptor` in one call.
+///
+/// # Safety
+/// `descriptor` must be open during the call.
+pub(crate) unsafe fn write(descriptor: RawFd, message: &[u8]) -> io::Result<()> {
     // SAFETY: the number stays open during the call.
     rustix::io::write(unsafe { BorrowedFd::borrow_raw(descriptor) }, message)?;
     Ok(())
@@ -85,7 +98,8 @@ mod tests {
         let (here, _there) = UnixStream::pair().unwrap();
         let (one, two) = (dir.as_raw_fd(), here.as_raw_fd());
         let left = std::thread::spawn(move || {
-            close_other_descriptors(one, two).unwrap();
+            // SAFETY: this thread owns no descriptor.
+            unsafe { close_other_descriptors(one, two) }.unwrap();
             let mut left: Vec<RawFd> = (0..1024)
                 .filter(|fd| {
                     // SAFETY: asks for a flag of a descriptor, which need not be open.

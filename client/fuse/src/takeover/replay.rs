@@ -104,6 +104,7 @@ impl StandIn {
 
     /// Has the running session read `connection` from now on. `gate` must have been closed before
     /// the session began to run; its threads wait there when this returns.
+    #[allow(unsafe_code, reason = "fuser cannot change the file of a session")]
     pub(super) fn connect(self, gate: &SessionGate, connection: BorrowedFd<'_>) -> io::Result<()> {
         // Each thread takes one request without effect. So none is reading the socket when it is
         // replaced, and each has its buffer resident before the first real request.
@@ -113,7 +114,9 @@ impl StandIn {
         if !gate.wait_for(self.threads, START_LIMIT) {
             return Err(io::Error::other("the threads of the session did not start"));
         }
-        descriptors::replace(self.session, connection)
+        // SAFETY: the threads of the session keep its descriptor open while they wait at the gate,
+        // and none of them is reading it.
+        unsafe { descriptors::replace(self.session, connection) }
     }
 }
 

@@ -289,10 +289,6 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
     }
 
     /// Opens the next record, which has `len` bytes: to `into` if the key can, or else where it is.
-    #[allow(
-        unsafe_code,
-        reason = "zeroing the destination first would cost 4 % of a read"
-    )]
     fn open(&mut self, len: usize, into: Option<&mut ReadBuf<'_>>) -> io::Result<()> {
         let start = self.sealed.start;
         self.sealed.start += len;
@@ -304,15 +300,9 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
                 // The content type lands behind the data, where the next record overwrites it.
                 let (text, tag) = body.split_at(body.len() - TAG_LEN);
                 let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), Aad::from(header));
-                // SAFETY: the cipher hands `out` to C, which only writes it: all of it, if it
-                // succeeds. Nothing reads it before.
-                let len = unsafe {
-                    let out = into.unfilled_mut()[..text.len()].assume_init_mut();
-                    (key.open_separate_gather(nonce, aad, text, tag, out)).map_err(|_| forged())?;
-                    let len = data_len(out)?;
-                    into.assume_init(len);
-                    len
-                };
+                let out = into.initialize_unfilled_to(text.len());
+                (key.open_separate_gather(nonce, aad, text, tag, out)).map_err(|_| forged())?;
+                let len = data_len(out)?;
                 into.advance(len);
             }
             (_, key) => {

@@ -5,12 +5,12 @@
     reason = "an allocator is implemented, and its callers keep its rules"
 )]
 
-use std::alloc::{GlobalAlloc, Layout, System};
+use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 
 use super::holes::HeapHoles;
-use super::{allocator, huge_pages};
+use super::{allocator, c_heap, huge_pages};
 
 /// Allocations of at least this many bytes are aligned to [`ALIGNMENT`].
 // glibc may give them a mapping of their own, and place them 16 bytes behind its first page. AMD's processors copy from
@@ -65,17 +65,14 @@ impl Recycler {
         }
         // The last pieces of files have any length.
         let other = self.take(|free| free > 0)?;
-        // SAFETY: the system allocated the buffer, nobody uses it, and the system does not need its layout. After a
+        // SAFETY: the buffer is of the C heap, and nobody uses it. After a
         // failure the old buffer is still there, and otherwise only the new one.
         unsafe {
-            let resized = System.realloc(other, Layout::new::<u8>(), steps * STEP);
+            let resized = c_heap::resize(other, steps * STEP);
             if !resized.is_null() && resized.addr().is_multiple_of(ALIGNMENT) {
                 return Some(resized);
             }
-            System.dealloc(
-                if resized.is_null() { other } else { resized },
-                Layout::new::<u8>(),
-            );
+            c_heap::free(if resized.is_null() { other } else { resized });
         }
         None
     }
@@ -185,9 +182,7 @@ unsafe impl GlobalAlloc for Recycler {
         {
             return buffer;
         }
-        // SAFETY: the caller's promises are those that it asks for. The system frees and resizes memory without regard to
-        // its alignment and size.
-        unsafe { System.alloc(system_layout(layout)) }
+        c_heap::allocate(system_layout(layout))
     }
 
     /// Keeps the buffer for reuse if buffers of its size are kept. Otherwise frees it.
@@ -202,16 +197,17 @@ unsafe impl GlobalAlloc for Recycler {
             None => buffer,
         };
         if !unneeded.is_null() {
-            // SAFETY: as above.
-            unsafe { System.dealloc(unneeded, layout) }
+            // SAFETY: it is of the C heap, and its last user has given it up.
+            unsafe { c_heap::free(unneeded) }
         }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if !(LARGE..=MAX_ALIGNED_ZEROS).contains(&layout.size()) {
+        if !(LARGE..=MAX_ALIGNED_ZEROS).contains(&layout.size())
+            && c_heap::is_aligned_anyway(layout.size(), layout.align())
+        {
             count_new(layout.size());
-            // SAFETY: as above.
-            return unsafe { System.alloc_zeroed(layout) };
+            return c_heap::allocate_zeros(layout.size());
         }
         // SAFETY: the memory has the size of `layout` unless it is null.
         unsafe {
@@ -225,11 +221,14 @@ unsafe impl GlobalAlloc for Recycler {
 
     unsafe fn realloc(&self, buffer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // The system keeps the place in its page of a buffer with a mapping of its own, and gives any place to others.
-        if (size < LARGE || layout.size() >= MAPPED) && huge_pages::owner_of(buffer).is_none() {
+        if (size < LARGE || layout.size() >= MAPPED)
+            && c_heap::is_aligned_anyway(size, layout.align())
+            && huge_pages::owner_of(buffer).is_none()
+        {
             HOLES.count_freed(layout.size());
             count_new(size);
-            // SAFETY: as above.
-            return unsafe { System.realloc(buffer, layout, room(size)) };
+            // SAFETY: the buffer is of the C heap, and the caller makes the other promises.
+            return unsafe { c_heap::resize(buffer, room(size)) };
         }
         // SAFETY: the caller promises that `size` makes a valid layout. Both buffers have the bytes that are copied, and
         // the old one is not used any more.
@@ -255,8 +254,8 @@ pub(super) fn release() {
     for slot in &ALLOCATOR.freed {
         let buffer = address_of(slot.swap(null_mut(), Ordering::Acquire));
         if !buffer.is_null() {
-            // SAFETY: the system allocated it, and nobody uses it. The system does not need its layout.
-            unsafe { System.dealloc(buffer, Layout::new::<u8>()) };
+            // SAFETY: it is of the C heap, and nobody uses it.
+            unsafe { c_heap::free(buffer) };
         }
     }
 }
@@ -299,6 +298,20 @@ mod tests {
             for buffer in [new, grown, vec![0; size]] {
                 assert_eq!(buffer.as_ptr().align_offset(ALIGNMENT), 0, "{size}");
             }
+        }
+    }
+
+    #[test]
+    fn an_alignment_beyond_that_of_malloc_outlasts_changes_of_size() {
+        #[derive(Clone, Copy)]
+        #[repr(align(4096))]
+        struct Page(u8);
+
+        let mut pages = vec![Page(7)];
+        for len in [3, 64, 100, 600, 2, 70] {
+            pages.resize(len, Page(7));
+            pages.shrink_to_fit();
+            assert!(pages.as_ptr().is_aligned() && pages.iter().all(|page| page.0 == 7));
         }
     }
 
