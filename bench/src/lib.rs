@@ -1,4 +1,5 @@
 //! Measures Millpond, and runs clusters of real processes for tests.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! A *figure* is a measured value. Its *limit* is the best that this machine can do, or another reference, and is
 //! measured in turn with it. Scenarios return one [`Row`](record::Row) for each figure, with its limit and their ratio.

@@ -1,5 +1,6 @@
 //! A cache node. It caches blocks in memory and on disk, reads missing blocks from the UFS exactly once, and serves
 //! clients and other nodes over QUIC, TCP and a Unix socket.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! | module | content |
 //! |---|---|

@@ -1,4 +1,5 @@
 //! The `millpond` program: its commands and their output.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! | module | holds |
 //! |---|---|

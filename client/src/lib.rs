@@ -1,5 +1,6 @@
 //! The Millpond client: a filesystem API over a mount table, a tier of cache nodes
 //! and the stores behind them. There is no FUSE in it.
+//! This package is meant for other programs: `examples/read.rs` is one.
 //!
 //! - [`FileSystem`] resolves paths, answers `stat` and `list`, and opens files.
 //! - [`FileHandle`] reads one version of one file: local memory, local disk, the nodes that

@@ -1,4 +1,5 @@
 //! The control plane of a Millpond cluster: its members, mount table, certificates and file locks.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! | module | holds |
 //! |---|---|

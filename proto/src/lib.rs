@@ -1,4 +1,5 @@
 //! The types that Millpond's processes share: ids, blocks, placement, mounts, locks and errors.
+//! Other programs need only the items that the calls of `millpond-client` take and return.
 //!
 //! Everything here is pure (no clock, no I/O, no runtime) except [`text::read`], which reads a file, and [`wire`],
 //! which holds the protobuf service and the codec of QUIC frames behind the feature of the same name.

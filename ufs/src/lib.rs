@@ -1,4 +1,5 @@
 //! Access to the stores that hold the users' files.
+//! Other programs need only the items that the calls of `millpond-client` take and return.
 //!
 //! [`open()`] turns a URI and its options into an `Arc<dyn `[`Ufs`]`>`: one trait for S3 and the
 //! stores that speak its protocol, Google Cloud Storage, Azure Blob Storage, local directories,

@@ -1,4 +1,5 @@
 //! The block cache of a process: a memory tier, a disk tier, and both behind one [`BlockStore`].
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! Blocks are immutable: an id never stands for two contents. So no block is ever invalidated, and a lost block costs
 //! only another fill. Every tier has a limit in bytes that it never exceeds.

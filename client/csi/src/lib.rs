@@ -1,4 +1,5 @@
 //! The CSI driver: gives containers Millpond mounts as volumes.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! A volume has one mount on each host, at its staging path, and each pod gets a bind mount of it. The mount is an
 //! ordinary `millpond mount --background`, so it does not depend on the driver's process.

@@ -1,5 +1,6 @@
 //! The FUSE adapter: translates the kernel's requests into calls of
 //! [`millpond_client::FileSystem`], and the results into replies and errnos.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! Blocks, caches, peers and stores are behind that type. This package keeps only what the kernel
 //! requires of a file system: inode numbers with their lookup counts, open handles, directory

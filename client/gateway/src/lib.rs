@@ -1,4 +1,5 @@
 //! An endpoint for the files of a Millpond namespace that speaks S3, gRPC and plain HTTP.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! Programs that speak S3 read through the cache by changing their endpoint. [`GatewayServer`] answers their requests
 //! through the client library, so a gateway shares its planning, caches, invalidation and limits.

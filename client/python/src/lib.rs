@@ -1,4 +1,5 @@
 //! The native part of the Python package `millpond`: the client library behind the module `millpond._native`.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! Every operation returns a `Call`, which Python waits for, starts in the background, or awaits. The
 //! client's threads never take the GIL. So they cannot deadlock with a fork, and outlive the interpreter without harm.

@@ -1,4 +1,5 @@
 //! Cache directories on the local disk: a node's blocks and a mount's files. Everything in them can be fetched again.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! ```text
 //! <dir>/millpond-….json     format and cluster of the directory

@@ -1,4 +1,5 @@
 //! Communication between Millpond's processes.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! Blocks travel over QUIC, TCP, or a Unix socket on the same host; calls to the coordinators use gRPC. All processes
 //! identify themselves with certificates of the cluster's own authority.

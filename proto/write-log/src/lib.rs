@@ -1,4 +1,5 @@
 //! The log of a write-back mount: the acknowledged changes that its store may not have yet.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! The package is pure. Coordinators keep each [`WriteLog`] in their Raft state and change it with
 //! [`WriteLog::apply`]; nodes and clients keep copies, which follow by [`LogDelta`]s.

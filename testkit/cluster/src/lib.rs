@@ -1,4 +1,5 @@
 //! Starts Millpond's programs for tests and benchmarks, waits for conditions, and cleans up.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! It runs programs by their paths and links no server, so the tests of every package can use it.
 //! A [`Cluster`] consists of a [`CoordinatorGroup`], nodes and [mounts](MountProcess). Each is a

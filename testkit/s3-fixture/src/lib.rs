@@ -1,5 +1,6 @@
 //! An S3 server for tests: real HTTP, real SigV4, real XML, started in milliseconds in the
 //! test's own process.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! The objects live in memory in a backend of our own ([`Backend`]); a large object may be
 //! sparse or generated ([`Content`]), so that a test can serve many GiB without holding

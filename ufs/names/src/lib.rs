@@ -1,5 +1,6 @@
 //! The cache of names that nodes and clients share: listings in compact pages, and the answers to
 //! single look-ups.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! | module | holds |
 //! |---|---|

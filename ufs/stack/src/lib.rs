@@ -1,4 +1,5 @@
 //! The one way to open a store of any kind.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! The layers, from the inside: the driver, its limits, write-back, encryption and compression. A
 //! formatted volume has no write-back, and lies over the others.

@@ -1,4 +1,5 @@
 //! Formatted volumes: POSIX file systems with their names in a database and their bytes in a store.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! A file is cut into *chunks* of 64 MiB. Bytes that are written to one chunk together are a
 //! *slice*, which is stored as immutable *blocks* of up to 4 MiB. An *extent* says which part of a

@@ -1,5 +1,6 @@
 //! Replicated write-back: a change is acknowledged when cache nodes have its data on disk and the
 //! coordinators have its record, and is shipped to the store afterwards.
+//! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! The package `millpond-write-log` has the rules of the log. This one does the work around it.
 //!
