@@ -51,7 +51,7 @@ millpond_process::settings! {
     passthrough: Option<String> => String = "auto".into(),
     /// Use of the kernel's page cache: auto, always or never [default: auto]
     ///
-    /// With auto, files use it. Only a program that has read 512MiB sequentially bypasses it, for files of 1MiB or more.
+    /// With auto, files use it. Only a program that has read 128MiB sequentially bypasses it, for files of 1MiB or more.
     /// Use always for a data set that fits and is read many times.
     #[arg(long, value_name = "auto|always|never")]
     page_cache: Option<String> => String = "auto".into(),
