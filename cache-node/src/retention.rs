@@ -11,9 +11,9 @@ use millpond_proto::clock::unix_ms;
 use millpond_proto::profile::cache_idle;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::wire::manage::BlockChange;
-use millpond_proto::{BlockId, BlockSize, FileId, MountId, MountPath, MountTable};
+use millpond_proto::{BlockId, BlockSize, FileId, FileVersion, MountId, MountPath, MountTable};
 use millpond_store::{BlockStore, Policy, Quota};
-use millpond_ufs::hub::HubMount;
+use millpond_ufs::hub::{HubMount, HubVersion};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -188,7 +188,14 @@ impl NodeService {
         let found = spawn_blocking(move || {
             let mut commits = BTreeSet::new();
             for (file, entry) in quotas.catalog.files_at(mount, &dir, Depth::Tree) {
-                let version = entry.version.as_ref().filter(|_| !entry.is_gone);
+                // A tree alone counts only if it is pinned. All its files may be those of another commit.
+                let counts = |it: &&FileVersion| {
+                    entry.rule == Some(Policy::Pin) || HubVersion::parse(it).is_some()
+                };
+                let version = entry
+                    .version
+                    .as_ref()
+                    .filter(|it| !entry.is_gone && counts(it));
                 if let Some(commit) = version.and_then(|it| hub.commit_directory(&entry.below, it))
                     && !commits.contains(&commit)
                     && cached_blocks(&store, file, entry.size, block_size)

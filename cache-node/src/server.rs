@@ -435,6 +435,8 @@ impl NodeService {
                 self.suspect_other_versions(derived, entry.mount, &entry.below);
             }
             self.quotas.catalog.record(derived, || entry);
+        } else if is_hub(&mount) {
+            self.revive_at_commit(derived, &mount, source);
         }
         Ok(BlockOrigin { mount, ufs, source })
     }

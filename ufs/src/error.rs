@@ -31,6 +31,8 @@ struct ErrorDetail {
     is_unsent: bool,
     /// True if no call to this store can succeed, whatever its path.
     concerns_whole_store: bool,
+    /// True if the store has refused only this path, and is not meant to serve every one.
+    concerns_one_path: bool,
     hint: Option<String>,
     source: Option<CauseLink>,
 }
@@ -119,6 +121,7 @@ impl UfsError {
             tried: None,
             is_unsent: false,
             concerns_whole_store: false,
+            concerns_one_path: false,
             hint: None,
             source: None,
         }))
@@ -187,6 +190,16 @@ impl UfsError {
     /// Marks the error as one that every call to the store gets, as when its bucket is gone.
     pub(crate) fn of_whole_store(self) -> Self {
         self.edit(|detail| detail.concerns_whole_store = true)
+    }
+
+    /// Marks the error as the refusal of a path that says nothing against the store or the mount.
+    pub(crate) fn of_one_path(self) -> Self {
+        self.edit(|detail| detail.concerns_one_path = true)
+    }
+
+    /// Reports whether the error was [marked so](Self::of_one_path).
+    pub(crate) fn concerns_one_path(&self) -> bool {
+        self.0.concerns_one_path
     }
 
     /// Reports whether the store cannot be used at all: it does not open, its bucket is gone, or it

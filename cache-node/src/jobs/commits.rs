@@ -8,7 +8,7 @@ use millpond_proto::wire::frame::{BlockSource, Tier};
 use millpond_proto::wire::manage::CacheCall;
 use millpond_proto::{BlockId, ClusterView, FileId, Mount, MountId};
 use millpond_ufs::error::if_found;
-use millpond_ufs::hub::HubMount;
+use millpond_ufs::hub::{HubMount, outwait_pauses};
 
 use super::run::JobRun;
 use crate::catalog::blocks_of;
@@ -48,7 +48,8 @@ impl JobRun {
         for files in HubMount::record_paths(dir) {
             let mut head = None;
             for path in files {
-                let found = if_found(ufs.stat(&path).await).map_err(|error| error_chain(&error))?;
+                let found = if_found(outwait_pauses(|| ufs.stat(&path)).await)
+                    .map_err(|error| error_chain(&error))?;
                 if let Some((version, size)) = found.and_then(|it| Some((it.version?, it.size))) {
                     let file = ufs.file_id(&ufs.object_uri(&path), &version, size);
                     let source = BlockSource {

@@ -11,6 +11,7 @@ use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::wire::manage::CacheCall;
 use millpond_proto::{ErrorKind, NodeId};
+use millpond_ufs::hub::outwait_pauses;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
@@ -66,7 +67,7 @@ impl JobNodes {
         call: &CacheCall,
     ) -> Result<Option<T>, NetError> {
         loop {
-            let error = match self.call_once(node, call, CALL_PATIENCE).await {
+            let error = match outwait_pauses(|| self.call_once(node, call, CALL_PATIENCE)).await {
                 Err(error) if is_node_fault(&error) => error,
                 answered => {
                     self.failing_since.lock().remove(&node);

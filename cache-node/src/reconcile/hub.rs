@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::{FileId, FileVersion, Mount};
 use millpond_store::{Policy, Quota};
 use millpond_ufs::hub::HubMount;
@@ -22,6 +23,22 @@ const SECOND_SEARCH_DELAY: Duration = Duration::from_secs(65);
 const UNKNOWN_PINS_DELAY: Duration = Duration::from_secs(1);
 
 impl NodeService {
+    /// Takes `file` back if its branch has left it behind, and `source` reads it in a commit.
+    pub(crate) fn revive_at_commit(&self, file: FileId, mount: &Mount, source: &BlockSource) {
+        let Some(gone) = self.quotas.catalog.get(file).filter(|entry| entry.is_gone) else {
+            return;
+        };
+        let place = HubMount::of(&mount.ufs).and_then(|hub| hub.in_revision(&source.path));
+        if place.is_some_and(|place| place.always_has(&source.version)) {
+            let rule = Some(self.pins.policy(mount, &source.path));
+            let entry = CatalogEntry {
+                version: Some(source.version.clone()),
+                ..CatalogEntry::new(mount.id, &source.path, gone.size, rule)
+            };
+            self.quotas.catalog.replace(file, entry);
+        }
+    }
+
     /// Returns `entry` of the new `file` in `mount`, with a pinned path if the file has one.
     pub(crate) async fn at_pinned_path(
         &self,

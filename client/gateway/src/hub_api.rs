@@ -24,7 +24,7 @@ use hyper::{Method, Request, StatusCode};
 use millpond_client::Attr;
 use millpond_proto::path::join;
 use millpond_proto::{Mount, MountId};
-use millpond_ufs::hub::{HUB_URI, HubAccess, HubRevision, admits_by_hub};
+use millpond_ufs::hub::{HUB_URI, HubAccess, HubRefusal, HubRevision, WRONG_TOKEN, admits_by_hub};
 use parking_lot::Mutex;
 use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Result};
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ use url::form_urlencoded;
 pub(crate) use self::errors::{may_be_of_hub, wrong_endpoint};
 
 use self::download::DamagedFiles;
-use self::errors::{WRONG_TOKEN, error_response, paused, refused, unanswered};
+use self::errors::{error_response, paused, refused, unanswered};
 use self::listings::{description, json_response, path_in, paths_info, tree, version_of};
 use self::passing::pass_on;
 use self::route::{HubCall, HubRoute};
@@ -131,16 +131,25 @@ impl HubApi {
         call: &HubCall,
         commit: &mut Option<String>,
     ) -> S3Result<HttpResponse> {
-        let mount = self.admit(request, revision).await?;
+        let (mount, has_rights) = request.find_mount(Some(revision))?;
         let hub = self.access(&mount)?;
+        if !has_rights && let Some(refusal) = verdict(&hub, request, &mount, revision).await? {
+            // The hub describes a gated repository to those who may not download it, too.
+            let is_description = matches!(call, HubCall::Info | HubCall::Tree(_));
+            return match is_description && refusal.is_gated() {
+                true => pass_on_if_served(&hub, request)
+                    .await
+                    .ok_or_else(|| refused(&refusal)),
+                false => Err(refused(&refusal)),
+            };
+        }
         if *call == HubCall::Info && request.is_set("blobs") {
             return pass_on(&hub, request).await;
         }
         // Only the hub knows the last commit of each file. Many clients ask without needing it.
         if matches!(call, HubCall::Tree(_) | HubCall::PathsInfo)
             && request.is_set("expand")
-            && let Ok(Ok(answer)) = timeout(MAX_HIDDEN_WAIT, pass_on(&hub, request)).await
-            && answer.status().is_success()
+            && let Some(answer) = pass_on_if_served(&hub, request).await
         {
             return Ok(answer);
         }
@@ -217,23 +226,6 @@ impl HubApi {
             }
             _ => error,
         })
-    }
-
-    /// Returns the mount through which the sender of `request` may read `revision`.
-    async fn admit(&self, request: &HubRequest<'_>, revision: &HubRevision) -> S3Result<Mount> {
-        let (mount, has_rights) = request.find_mount(Some(revision))?;
-        if has_rights {
-            return Ok(mount);
-        }
-        let hub = self.access(&mount)?;
-        let was_public = was_public(request, mount.path.as_str(), revision).boxed();
-        let verdict = hub
-            .refusal_or_public(revision, request.token, was_public)
-            .await;
-        match verdict.map_err(unanswered)? {
-            Some(refusal) => Err(refused(&refusal)),
-            None => Ok(mount),
-        }
     }
 
     fn access(&self, mount: &Mount) -> S3Result<Arc<HubAccess>> {
@@ -351,6 +343,24 @@ impl<'a> HubRequest<'a> {
             left = pause => Err(paused(left)),
         }
     }
+}
+
+/// Returns the hub's answer to `request`, if it comes soon and is no error.
+async fn pass_on_if_served(hub: &HubAccess, request: &HubRequest<'_>) -> Option<HttpResponse> {
+    let answer = timeout(MAX_HIDDEN_WAIT, pass_on(hub, request)).await;
+    answer.ok()?.ok().filter(|it| it.status().is_success())
+}
+
+/// Returns the hub's refusal to let the sender of `request` read `revision`; `None` if it may.
+async fn verdict(
+    hub: &HubAccess,
+    request: &HubRequest<'_>,
+    mount: &Mount,
+    revision: &HubRevision,
+) -> S3Result<Option<HubRefusal>> {
+    let was_public = was_public(request, mount.path.as_str(), revision).boxed();
+    let verdict = hub.refusal_or_public(revision, request.token, was_public);
+    verdict.await.map_err(unanswered)
 }
 
 /// Reports whether `error` says that the mount cannot read a revision at all.

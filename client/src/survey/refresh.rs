@@ -7,6 +7,7 @@ use std::time::Instant;
 use futures::future::join_all;
 use millpond_net::clock;
 use millpond_proto::change::{is_below, parent};
+use millpond_ufs::hub::outwait_pauses;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -78,13 +79,17 @@ impl Refresher {
     async fn refresh(&self, tree: &str) -> Result<(), ClientError> {
         let mut renewal = None;
         if let Ok(Some(target)) = self.cluster.find_target(tree).await {
-            match timeout(self.cluster.config.deadline, target.ufs.stat(&target.below)).await {
-                Ok(Err(error)) if error.kind().is_transient() => return Err(error.into()),
-                Ok(Ok(found)) if found.is_directory() => {
+            let look_up = || async {
+                let found = timeout(self.cluster.config.deadline, target.ufs.stat(&target.below));
+                let late = |_| self.cluster.timeout_error("looking up", tree);
+                Ok::<_, ClientError>(found.await.map_err(late)??)
+            };
+            match outwait_pauses(look_up).await {
+                Err(error) if error.kind().is_transient() => return Err(error),
+                Ok(found) if found.is_directory() => {
                     renewal = Some(self.metadata.renew_flat_listing(tree).await);
                 }
-                Ok(_) => {}
-                Err(_) => return Err(self.cluster.timeout_error("looking up", tree)),
+                Ok(_) | Err(_) => {}
             }
         }
         let refreshed = match renewal {

@@ -42,6 +42,8 @@ pub struct HubState {
     pub damages: bool,
     /// True if the next request gets no answer.
     pub hangs_once: bool,
+    /// True if the next request is asked to pause for a second.
+    pub limits_once: bool,
     /// The number of requests.
     pub requests: usize,
     /// The number of listings that were begun.
@@ -151,6 +153,9 @@ impl HubState {
         self.requests += 1;
         self.tokens
             .extend(token.map(|token| (token.to_owned(), redirect.is_none())));
+        if std::mem::take(&mut self.limits_once) {
+            return reply(429, &[("retry-after", "1")], Bytes::new());
+        }
         if let Some(status) = self.failure {
             return reply(status, &[("ratelimit", "\"api\";r=0;t=60")], Bytes::new());
         }

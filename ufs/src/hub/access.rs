@@ -1,20 +1,20 @@
 //! The requests that a gateway makes for its users: about their rights, and with their tokens.
 
 use std::collections::BTreeMap;
-use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
 use http::{HeaderMap, HeaderName, Method, StatusCode};
+use moka::sync::Cache;
 use tokio::time::timeout;
 
 use super::HUB_URI;
 use super::client::{HubClient, HubRefusal, HubRequest, token_digest};
 use super::place::HubRevision;
-use super::remembered::{RENEWAL_TIMEOUT, Remembered};
+use super::remembered::{DEFAULT_TTL, MAX_ANSWERS, RENEWAL_TIMEOUT, Remembered};
 use crate::context::UfsContext;
 use crate::environment::Environment;
 use crate::error::{UfsError, UfsOp};
@@ -29,6 +29,9 @@ pub(super) const HUB_RIGHTS: &str = "hub_rights";
 /// Longest wait for a verdict before a public repository counts as open. It is longer than the wait
 /// for a renewal, so that an earlier verdict counts first.
 const FIRST_VERDICT_TIMEOUT: Duration = RENEWAL_TIMEOUT.saturating_add(Duration::from_secs(1));
+
+/// The refusal of the hub to let somebody read a repository, or `None` if they may.
+type Verdict = Result<Option<HubRefusal>, UfsError>;
 
 /// Reports whether a mount with `options` has `hub_rights=true`.
 pub fn admits_by_hub(options: &BTreeMap<String, String>) -> bool {
@@ -83,6 +86,8 @@ pub struct HubAccess {
     verdicts: Remembered<(String, String), Option<HubRefusal>>,
     /// For requests without a token, by that URL.
     public: Remembered<String, Option<HubRefusal>>,
+    /// The commits that count as public without a verdict. That says nothing about other revisions.
+    public_commits: Cache<HubRevision, ()>,
 }
 
 impl HubAccess {
@@ -101,6 +106,10 @@ impl HubAccess {
                 .short_lived(Option::is_some),
             public: Remembered::new(&options, |error| error.kind().is_transient())?
                 .short_lived(Option::is_some),
+            public_commits: Cache::builder()
+                .max_capacity(MAX_ANSWERS)
+                .time_to_live(DEFAULT_TTL)
+                .build(),
         })
     }
 
@@ -119,7 +128,7 @@ impl HubAccess {
     }
 
     /// Does the same as [`refusal`](Self::refusal). If the hub does not tell soon and has not told
-    /// before, `was_public` is asked whether the cache knows the repository as open to everybody.
+    /// before, `was_public` is asked whether the cache knows this very commit as open to everybody.
     ///
     /// # Errors
     /// Neither tells.
@@ -129,41 +138,38 @@ impl HubAccess {
         token: Option<&str>,
         was_public: BoxFuture<'_, bool>,
     ) -> Result<Option<HubRefusal>, UfsError> {
-        let url = format!("{}/auth-check", self.client.repository_url(revision));
-        let was_public = async { self.public.serves_outages() && was_public.await };
-        let public = self.verdict(&self.public, url.clone(), &url, None, was_public.boxed());
-        if token.is_none() {
-            return public.await;
+        if self.public_commits.contains_key(revision) {
+            return Ok(None);
         }
-        let public = public.shared();
-        let is_public = public.clone().map(|verdict| matches!(verdict, Ok(None)));
-        let key = (token_digest(token), url.clone());
-        let own = self.verdict(&self.verdicts, key, &url, token, is_public.boxed());
+        let url = format!("{}/auth-check", self.client.repository_url(revision));
+        let public = self.public.get(&url, self.ask(&url, None).boxed());
+        let public = public.boxed().shared();
+        let own = async {
+            match token {
+                Some(token) => self.verdict_on(&url, token, public.clone()).await,
+                None => public.clone().await,
+            }
+        };
         // The public verdict has to be known before a rate limit begins.
-        futures::join!(own, public).0
+        let verdict = join(own, public.clone()).map(|(own, _)| own).boxed();
+        let is_unknown = || self.public.serves_outages() && !matches!(public.peek(), Some(Ok(_)));
+        let is_open = async { is_unknown() && was_public.await };
+        let remember = || self.public_commits.insert(revision.clone(), ());
+        unless_open(verdict, is_open, remember).await
     }
 
-    /// Returns the verdict on `token` that `verdicts` has under `key`, or that `url` gives. If there
-    /// is none soon, a repository that `is_public` counts as open.
-    async fn verdict<K: Hash + Eq + Clone + Send + Sync + 'static>(
+    /// Returns the verdict on `token`. If there is none soon, an open `public` one counts.
+    async fn verdict_on(
         &self,
-        verdicts: &Remembered<K, Option<HubRefusal>>,
-        key: K,
         url: &str,
-        token: Option<&str>,
-        is_public: BoxFuture<'_, bool>,
-    ) -> Result<Option<HubRefusal>, UfsError> {
-        let mut verdict = verdicts.get(&key, self.ask(url, token).boxed()).boxed();
-        match timeout(FIRST_VERDICT_TIMEOUT, &mut verdict).await {
-            Ok(Ok(verdict)) => Ok(verdict),
-            _ if is_public.await => {
-                // Otherwise each request of the outage would wait for the hub.
-                verdicts.insert(key.clone(), None);
-                Ok(None)
-            }
-            Ok(Err(error)) => Err(error),
-            Err(_) => verdict.await,
-        }
+        token: &str,
+        public: impl Future<Output = Verdict>,
+    ) -> Verdict {
+        let key = (token_digest(Some(token)), url.to_owned());
+        let verdict = self.verdicts.get(&key, self.ask(url, Some(token)).boxed());
+        let is_open = public.map(|verdict| matches!(verdict, Ok(None)));
+        let remember = || self.verdicts.insert(key.clone(), None);
+        unless_open(verdict.boxed(), is_open, remember).await
     }
 
     /// Sends `request` with a user's own `token`, never with that of the mount. Returns the answer,
@@ -214,5 +220,23 @@ impl HubAccess {
             error if error.kind().is_transient() => Err(error),
             _ => Ok(Some(refusal)),
         }
+    }
+}
+
+/// Returns `verdict`, or permission if that is late or fails and the caller `is_open` without it.
+/// `remember` is called then, since otherwise each request of an outage would wait for the hub.
+async fn unless_open(
+    mut verdict: BoxFuture<'_, Verdict>,
+    is_open: impl Future<Output = bool>,
+    remember: impl FnOnce(),
+) -> Verdict {
+    match timeout(FIRST_VERDICT_TIMEOUT, &mut verdict).await {
+        Ok(Ok(verdict)) => Ok(verdict),
+        _ if is_open.await => {
+            remember();
+            Ok(None)
+        }
+        Ok(Err(error)) => Err(error),
+        Err(_) => verdict.await,
     }
 }

@@ -8,6 +8,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use millpond_proto::ErrorKind;
+use millpond_proto::error::error_chain;
 use moka::sync::Cache;
 use reqwest::header::{AUTHORIZATION, HeaderName, LINK, RANGE};
 use reqwest::{Method, Response};
@@ -31,6 +32,9 @@ const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
 
 /// The hub's code for a repository whose terms the caller has not accepted.
 const GATED: &str = "GatedRepo";
+
+/// The hub's message for a wrong token. Its clients take any other 401 for a wrong name.
+pub const WRONG_TOKEN: &str = "Invalid credentials in Authorization header";
 
 /// Most bytes of one answer of the API.
 const MAX_JSON: usize = 256 << 20;
@@ -120,6 +124,11 @@ impl HubRefusal {
         }
     }
 
+    /// Reports whether the caller has yet to accept the terms of the repository, or to be approved.
+    pub fn is_gated(&self) -> bool {
+        self.code == GATED
+    }
+
     /// Returns the refusal that a listing without hashes stands for.
     pub(super) fn of_hidden_hashes() -> Self {
         Self {
@@ -145,9 +154,13 @@ impl HubRefusal {
                 cause = format!("{cause}: {}", text.trim_end_matches('.'));
             }
         }
-        let error = UfsError::new(kind, op, uri, cause);
+        let mut error = UfsError::new(kind, op, uri, cause);
+        // To a caller without a token, even a misspelt name is refused.
+        if kind == ErrorKind::Denied && self.message != WRONG_TOKEN {
+            error = error.of_one_path();
+        }
         match kind {
-            ErrorKind::Denied if self.code == GATED => error.with_hint(
+            ErrorKind::Denied if self.is_gated() => error.with_hint(
                 "accept its terms at the hub, and give the mount a token as bearer_token",
             ),
             ErrorKind::Denied => error.with_hint("check the name, and bearer_token or HF_TOKEN"),
@@ -434,6 +447,27 @@ pub fn next_page(links: &str) -> Option<&str> {
 pub fn pause_named_in(message: &str) -> Option<Duration> {
     let (_, rest) = message.rsplit_once(PAUSED)?;
     Some(Duration::from_secs(rest.split_once(' ')?.0.parse().ok()?))
+}
+
+/// Repeats `call` after each pause that the hub asks for, for work that nobody waits for in person.
+///
+/// # Errors
+/// Any other error of `call`, and that of a pause after the longest one has passed.
+pub async fn outwait_pauses<T, E: std::error::Error + 'static, F: Future<Output = Result<T, E>>>(
+    mut call: impl FnMut() -> F,
+) -> Result<T, E> {
+    let mut waited = Duration::ZERO;
+    loop {
+        let pause = match call().await {
+            Err(error) if waited < MAX_PAUSE => {
+                pause_named_in(&error_chain(&error)).ok_or(error)?
+            }
+            ended => return ended,
+        };
+        let pause = pause.max(Duration::from_secs(1));
+        tokio::time::sleep(pause).await;
+        waited += pause;
+    }
 }
 
 fn range_header(range: &Range<u64>) -> (HeaderName, String) {

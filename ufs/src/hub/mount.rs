@@ -59,10 +59,13 @@ impl HubMount {
     }
 
     /// Returns the directory of the commit in which `version` of the file at `path` was found. In
-    /// a mount of one revision, that is the root. Returns `None` for the files of records.
+    /// a mount of one revision, that is the root.
     pub fn commit_directory(&self, path: &str, version: &FileVersion) -> Option<String> {
-        let commit = HubVersion::parse(version)?.commit;
-        Some(self.directory_of(&self.in_revision(path)?.revision.at(&commit)))
+        let of_file = HubVersion::parse(version).map(|it| it.commit);
+        let commit = of_file
+            .as_deref()
+            .or_else(|| HeadVersion::commit_in(version))?;
+        Some(self.directory_of(&self.in_revision(path)?.revision.at(commit)))
     }
 
     /// Returns the paths of the files that hold the tree and the description of the commit at `dir`:

@@ -15,7 +15,7 @@ use crate::error::UfsError;
 use crate::options::OptionSet;
 
 /// Lifetime of an answer without the option `metadata_ttl`. The hub allows few requests.
-const DEFAULT_TTL: Duration = Duration::from_secs(60);
+pub(super) const DEFAULT_TTL: Duration = Duration::from_secs(60);
 
 /// Longest lifetime of a refusal. Somebody who has just accepted the terms of a model tries again.
 const REFUSAL_TTL: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ const REFUSAL_TTL: Duration = Duration::from_secs(5);
 pub(super) const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Most answers that are kept.
-const MAX_ANSWERS: u64 = 4096;
+pub(super) const MAX_ANSWERS: u64 = 4096;
 
 /// The last answer to each question. Callers with the same question share one request.
 #[derive(Clone)]

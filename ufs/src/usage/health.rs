@@ -171,6 +171,7 @@ impl Episode {
 fn state_shown_by(error: &UfsError) -> StoreState {
     match (error.refusal(), error.kind()) {
         _ if error.is_unsent() => StoreState::Idle,
+        _ if error.concerns_one_path() => StoreState::Ok,
         (_, kind) if error.concerns_whole_store() && kind != ErrorKind::Denied => {
             StoreState::Failing
         }

@@ -63,6 +63,8 @@ fn a_file_is_pinned_while_a_pin_covers_it_in_any_revision() {
     for commit in [FIRST, &second] {
         tier.lake.run(&["load", commit, "--pin", "--wait"]);
     }
+    let listed = tier.lake.json(&["du", "--cached", "hf://"]);
+    assert_eq!(listed.as_array().unwrap().len(), 1 + 2, "{listed}");
     let error = tier.lake.json(&["free", WEIGHTS, "--wait"]).to_string();
     assert!(error.contains("is pinned as a part of"), "{error}");
 
@@ -88,6 +90,22 @@ fn a_pin_of_a_branch_covers_reads_of_its_commit_until_it_moves() {
     tier.lake.run(&["load", "hf://org/m", "--wait"]);
     tier.lake.wait_for_cached(FIRST, "pinned_bytes", 0);
     assert_eq!(tier.lake.cached(WEIGHTS)["pinned_bytes"], newer.len());
+
+    // Somebody goes back to the first commit, after its blocks were dropped.
+    tier.lake.run(&["free", FIRST, "--wait"]);
+    tier.lake.read(&format!("{FIRST}/weights"));
+    assert_eq!(
+        tier.lake.json(&["du", "--cached", "hf://"])[1]["path"],
+        FIRST
+    );
+}
+
+#[test]
+fn a_load_waits_for_the_end_of_a_rate_limit() {
+    let tier = start();
+    tier.hub.state().limits_once = true;
+    tier.lake.run(&["load", FIRST, "--wait"]);
+    assert_eq!(tier.lake.cached(FIRST)["cached_bytes"], tier.weights.len());
 }
 
 #[test]

@@ -266,7 +266,12 @@ async fn cached_files_go_only_to_those_whom_the_hub_allows_also_while_it_is_down
                 format!("api/models/org/{name}/revision/main"),
                 format!("api/models/org/{name}/tree/main"),
             ] {
-                let expected = (status, code.to_owned());
+                let is_described =
+                    code == "GatedRepo" && url.starts_with("api") && failure.is_none();
+                let expected = match is_described {
+                    true => (200, String::new()),
+                    false => (status, code.to_owned()),
+                };
                 assert_eq!(
                     tier.refusal(&url, token).await,
                     expected,

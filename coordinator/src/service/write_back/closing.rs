@@ -6,16 +6,19 @@ use std::time::Duration;
 use millpond_proto::MountId;
 use millpond_write_log::{LogOp, LogPosition, WriteLog};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::engine::write_back::LogChange;
 use crate::service::CoordinatorContext;
 
-/// Longest wait for the records that were there, while writers go on.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Longest time for which new commits wait. Their calls time out after five seconds.
+/// Longest time for which new commits wait at a stretch. Their calls time out after five seconds.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Most times that commits are held. Each writer adds only one in between, so shipping catches up.
+const MAX_HOLDS: usize = 5;
+
+/// Time between two holds, in which the waiting commits enter the log.
+const RELEASE_TIME: Duration = Duration::from_millis(20);
 
 /// The mounts whose new commits have to wait.
 #[derive(Debug, Default)]
@@ -50,14 +53,20 @@ impl CoordinatorContext {
     /// Has the backlog of `mount` shipped, and keeps its log empty until the result is dropped.
     /// Returns `None` if shipping is blocked or far behind.
     pub(in crate::service) async fn empty_log(&self, mount: MountId) -> Option<CommitHold<'_>> {
-        self.ship_backlog(mount, CATCH_UP_TIMEOUT).await?;
-        let hold = self.log_queue.held_commits.hold(mount);
-        self.ship_backlog(mount, HOLD_TIMEOUT).await?;
-        Some(hold)
+        for _ in 0..MAX_HOLDS {
+            let hold = self.log_queue.held_commits.hold(mount);
+            if let Ok(shipped) = timeout(HOLD_TIMEOUT, self.ship_backlog(mount)).await {
+                return shipped.map(|()| hold);
+            }
+            drop(hold);
+            sleep(RELEASE_TIME).await;
+        }
+        None
     }
 
-    /// Waits until the store has all commits that were queued before the call, at most for `limit`.
-    async fn ship_backlog(&self, mount: MountId, limit: Duration) -> Option<()> {
+    /// Waits until the store has all commits that were queued before the call. Returns `None` if
+    /// shipping is blocked.
+    async fn ship_backlog(&self, mount: MountId) -> Option<()> {
         let hurry = LogChange {
             mount,
             known: LogPosition::default(),
@@ -68,7 +77,7 @@ impl CoordinatorContext {
         let head = logs.borrow().get(&mount)?.header().head;
         let is_over = |log: &WriteLog| log.has_shipped(head) || log.header().blocked.is_some();
         let over = logs.wait_for(|logs| logs.get(&mount).is_none_or(is_over));
-        let logs = timeout(limit, over).await.ok()?.ok()?;
+        let logs = over.await.ok()?;
         logs.get(&mount)?.has_shipped(head).then_some(())
     }
 }

@@ -40,10 +40,7 @@ async fn an_own_token_gets_what_the_mount_cannot_read_and_nobody_else_gains() {
     let next = format!("<http://{gateway}/v1/hub/api/models/org/private/tree/main?cursor=2>");
     assert!(first.header("link").unwrap().starts_with(&next));
     let store = &tier.cluster.fs.stores_in_trouble()[0];
-    assert!(matches!(
-        store.state,
-        StoreState::Bypassed | StoreState::Refusing
-    ));
+    assert_eq!(store.state, StoreState::Bypassed);
     assert!(store.last_error.as_ref().unwrap().contains("bearer_token"));
     tier.cluster.end().await;
 }
@@ -150,7 +147,23 @@ async fn a_new_gateway_serves_only_public_commits_while_the_hub_is_down() {
             );
         }
     }
+    // The repository may have become private since that commit.
+    let branch = tier.get("org/m/resolve/main/config", "").await;
+    assert_eq!(branch.status, 503);
     tier.cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_misspelt_name_is_no_trouble_of_the_store_and_a_wrong_token_is() {
+    for (token, troubles) in [("", 0), ("hf_wrong", 1)] {
+        let tier = Tier::start(&[("bearer_token", token)]).await;
+        for _ in 0..5 {
+            let reply = tier.get("org/typo/resolve/main/config", KEY).await;
+            assert_eq!(reply.status, 401);
+        }
+        assert_eq!(tier.cluster.fs.stores_in_trouble().len(), troubles);
+        tier.cluster.end().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
