@@ -15,6 +15,7 @@ use millpond_proto::clock::unix_ms;
 use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::{BlockId, BlockSize, FileId, FileVersion, MountId};
 use millpond_store::Policy;
+use millpond_ufs::hub::HubVersion;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -69,6 +70,15 @@ pub struct CatalogEntry {
     /// True if the store was found not to have this version any more.
     #[serde(skip)]
     pub is_gone: bool,
+}
+
+/// The catalog's knowledge of the path of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FilePath {
+    Unknown,
+    Known,
+    /// A branch of the model hub has moved on from it. A reader may name it in a commit.
+    LeftBehind,
 }
 
 impl Default for FileCatalog {
@@ -136,14 +146,25 @@ impl FileCatalog {
 
     /// Records a read of `file`. Returns false if its path or version is not known.
     pub fn touch(&self, file: FileId) -> bool {
+        self.record_read(file) != FilePath::Unknown
+    }
+
+    /// Records a read of `file`, and returns what is known of its path.
+    pub(crate) fn record_read(&self, file: FileId) -> FilePath {
         let now_ms = unix_ms(SystemTime::now());
         let shard = &mut *self.shard(file).lock();
         let Some(entry) = shard.files.get_mut(&file) else {
-            return false;
+            return FilePath::Unknown;
         };
         entry.read_ms = now_ms;
         shard.changed = true;
-        entry.version.is_some()
+        match &entry.version {
+            None => FilePath::Unknown,
+            Some(version) if entry.is_gone && HubVersion::parse(version).is_some() => {
+                FilePath::LeftBehind
+            }
+            Some(_) => FilePath::Known,
+        }
     }
 
     /// Returns the mount and the length of `block`, or `None` if its file is not known.

@@ -41,7 +41,7 @@ use millpond_store::{BlockStore, Demand, Policy, Quota};
 use millpond_ufs::Ufs;
 use millpond_ufs::remote::CallServer;
 
-use crate::catalog::CatalogEntry;
+use crate::catalog::{CatalogEntry, FilePath};
 use crate::fill::{FillJob, FillReader, Fills, JoinedFill};
 use crate::hub_pins::is_hub;
 use crate::jobs::ListStore;
@@ -232,7 +232,7 @@ impl NodeService {
         cached: CachedRange,
         reply: Reply,
     ) -> Result<(), NetError> {
-        let is_known = self.quotas.catalog.touch(request.block.file);
+        let is_known = self.quotas.catalog.record_read(request.block.file) == FilePath::Known;
         self.send_cached(cached, reply).await?;
         if !is_known && request.source.is_some() {
             // A draining node has handed the block over without its path. A wrong source is simply not recorded.

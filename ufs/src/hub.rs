@@ -40,7 +40,7 @@ use millpond_proto::path::join;
 use millpond_proto::{ErrorKind, FileVersion};
 
 pub use self::access::{HubAccess, PassedAnswer, PassedRequest, admits_by_hub};
-pub use self::client::{HubRefusal, WRONG_TOKEN, next_page, outwait_pauses, pause_named_in};
+pub use self::client::{HubRefusal, next_page, outwait_pauses, pause_named_in};
 pub use self::content::{ContentHasher, HubVersion};
 pub(crate) use self::mount::file_id;
 pub use self::mount::{HubMount, RevisionPath};

@@ -6,7 +6,7 @@ use millpond_s3_fixture::PostgresFixture;
 use super::support::program::bench;
 
 #[test]
-fn a_small_new_file_takes_two_round_trips_through_a_mount() {
+fn a_small_new_file_takes_three_round_trips_through_a_mount() {
     if fuse_or_skip() && PostgresFixture::shared().is_some() {
         let output = bench("check", &["volume.round_trips", "--quick"]);
         assert!(output.status.success(), "{output:?}");

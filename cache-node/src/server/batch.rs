@@ -11,6 +11,7 @@ use millpond_proto::wire::frame::{NodeRequest, Tier};
 use millpond_proto::wire::query::PathQuery;
 
 use super::{BlockRange, NodeService, RequestRefusal, send_answer};
+use crate::catalog::FilePath;
 
 impl NodeService {
     /// Answers a batch.
@@ -54,7 +55,7 @@ impl NodeService {
         }
         self.authorize(caller, &read).await.ok()?;
         let range = BlockRange::from_request(&read, self.view.load().view().block_size).ok()?;
-        if !self.quotas.catalog.touch(block.file) {
+        if self.quotas.catalog.record_read(block.file) != FilePath::Known {
             self.verified_origin(&read).await.ok()?;
         }
         let hit = self.store.read(&block, 0, read.len).await?;

@@ -6,6 +6,7 @@ use millpond_proto::wire::local::LocalRequest;
 use millpond_store::{Hit, Quota};
 
 use super::NodeService;
+use crate::catalog::FilePath;
 
 impl NodeService {
     /// Returns the block's open file if the block is on disk, otherwise the requested range from memory. Returns `None`
@@ -18,7 +19,10 @@ impl NodeService {
         if self.fills.is_unread(&request.block) {
             return None;
         }
-        self.quotas.catalog.touch(request.block.file);
+        // Only a request over the network names the path at which its reader has found the file.
+        if self.quotas.catalog.record_read(request.block.file) == FilePath::LeftBehind {
+            return None;
+        }
         self.quotas.update(&[request.block], Quota::touch);
         // The file is preferred even if the block is in memory. The client reads its pages from the kernel's page
         // cache, which costs less than sending them, and need not ask again for the same block.

@@ -24,7 +24,7 @@ use hyper::{Method, Request, StatusCode};
 use millpond_client::Attr;
 use millpond_proto::path::join;
 use millpond_proto::{Mount, MountId};
-use millpond_ufs::hub::{HUB_URI, HubAccess, HubRefusal, HubRevision, WRONG_TOKEN, admits_by_hub};
+use millpond_ufs::hub::{HUB_URI, HubAccess, HubRefusal, HubRevision, admits_by_hub};
 use parking_lot::Mutex;
 use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Result};
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ use url::form_urlencoded;
 pub(crate) use self::errors::{may_be_of_hub, wrong_endpoint};
 
 use self::download::DamagedFiles;
-use self::errors::{error_response, paused, refused, unanswered};
+use self::errors::{WRONG_TOKEN, error_response, paused, refused, unanswered};
 use self::listings::{description, json_response, path_in, paths_info, tree, version_of};
 use self::passing::pass_on;
 use self::route::{HubCall, HubRoute};

@@ -33,9 +33,6 @@ const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
 /// The hub's code for a repository whose terms the caller has not accepted.
 const GATED: &str = "GatedRepo";
 
-/// The hub's message for a wrong token. Its clients take any other 401 for a wrong name.
-pub const WRONG_TOKEN: &str = "Invalid credentials in Authorization header";
-
 /// Most bytes of one answer of the API.
 const MAX_JSON: usize = 256 << 20;
 
@@ -154,11 +151,7 @@ impl HubRefusal {
                 cause = format!("{cause}: {}", text.trim_end_matches('.'));
             }
         }
-        let mut error = UfsError::new(kind, op, uri, cause);
-        // To a caller without a token, even a misspelt name is refused.
-        if kind == ErrorKind::Denied && self.message != WRONG_TOKEN {
-            error = error.of_one_path();
-        }
+        let error = UfsError::new(kind, op, uri, cause);
         match kind {
             ErrorKind::Denied if self.is_gated() => error.with_hint(
                 "accept its terms at the hub, and give the mount a token as bearer_token",
@@ -254,6 +247,16 @@ impl HubClient {
             self.repository_url(revision),
             revision.revision
         )
+    }
+
+    /// Returns the error for a `refusal` of the mount's own request. One of a repository is no
+    /// trouble of the mount: without a token, even a misspelt name is refused.
+    pub(super) fn error_of(&self, refusal: &HubRefusal, op: UfsOp, uri: String) -> UfsError {
+        let is_of_token = refusal.status == 401 && self.token.is_some();
+        match refusal.to_error(op, uri) {
+            error if error.kind() == ErrorKind::Denied && !is_of_token => error.of_one_path(),
+            error => error,
+        }
     }
 
     /// Creates the error of a successful answer that has `fault`.
@@ -362,7 +365,8 @@ impl HubClient {
         url: &str,
     ) -> Result<(T, Option<String>), UfsError> {
         let answer = self.ask(op, HubRequest::get(url, self.token())).await?;
-        let response = answer.map_err(|it| it.to_error(op, self.uri_of(&revision.directory())))?;
+        let response =
+            answer.map_err(|it| self.error_of(&it, op, self.uri_of(&revision.directory())))?;
         let links = response.headers().get(LINK);
         let next = links.and_then(|links| Some(next_page(links.to_str().ok()?)?.to_owned()));
         let (mut body, mut json) = (self.requests.body(response, url), Vec::new());
@@ -420,7 +424,7 @@ impl HubClient {
         );
         let url = self.url_of(&commit.download_path(path));
         let answer = self.get_range(&url, &range).await?;
-        let response = answer.map_err(|refusal| refusal.to_error(op, uri.clone()))?;
+        let response = answer.map_err(|refusal| self.error_of(&refusal, op, uri.clone()))?;
         let head = HttpHead::from_response(&response);
         match head.status {
             206 if head.range.as_ref() == Some(&range) && head.total == Some(size) => {}

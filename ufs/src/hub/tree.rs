@@ -147,7 +147,7 @@ impl Listing {
             if HubVersion::new(hash, &commit.revision).is_none() {
                 let refusal = HubRefusal::of_hidden_hashes();
                 client.remember_refusal(&url, client.token(), refusal.clone());
-                return Err(refusal.to_error(op, client.uri_of(&commit.directory())));
+                return Err(client.error_of(&refusal, op, client.uri_of(&commit.directory())));
             }
             if can_be_shown(&entry.path) {
                 lines.push(format!("{hash} {} {}\0", entry.size, entry.path));

@@ -91,8 +91,7 @@ fn a_pin_of_a_branch_covers_reads_of_its_commit_until_it_moves() {
     tier.lake.wait_for_cached(FIRST, "pinned_bytes", 0);
     assert_eq!(tier.lake.cached(WEIGHTS)["pinned_bytes"], newer.len());
 
-    // Somebody goes back to the first commit, after its blocks were dropped.
-    tier.lake.run(&["free", FIRST, "--wait"]);
+    // Somebody goes back to the first commit, before its blocks are dropped.
     tier.lake.read(&format!("{FIRST}/weights"));
     assert_eq!(
         tier.lake.json(&["du", "--cached", "hf://"])[1]["path"],

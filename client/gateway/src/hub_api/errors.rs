@@ -6,7 +6,7 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use millpond_proto::StoreKind;
 use millpond_ufs::UfsError;
-use millpond_ufs::hub::{HubRefusal, WRONG_TOKEN, is_repository_kind, pause_named_in};
+use millpond_ufs::hub::{HubRefusal, is_repository_kind, pause_named_in};
 use s3s::{HttpResponse, S3Error, S3ErrorCode};
 use serde_json::json;
 
@@ -14,6 +14,9 @@ use super::PREFIX;
 use crate::error::{other_error, s3_error};
 use crate::objects::headers::{header_text, set_header};
 use crate::served::ServedFiles;
+
+/// The hub's message for a wrong token. Its clients take any other 401 for a wrong name.
+pub(super) const WRONG_TOKEN: &str = "Invalid credentials in Authorization header";
 
 /// Returns the answer during a pause of the hub of which `left` remains. The hub's clients sleep
 /// for that time, and go on.

@@ -51,12 +51,20 @@ impl Drop for CommitHold<'_> {
 
 impl CoordinatorContext {
     /// Has the backlog of `mount` shipped, and keeps its log empty until the result is dropped.
-    /// Returns `None` if shipping is blocked or far behind.
+    /// Returns `None` if shipping is blocked, stands still or is far behind.
     pub(in crate::service) async fn empty_log(&self, mount: MountId) -> Option<CommitHold<'_>> {
+        let logs = self.consensus.write_logs();
         for _ in 0..MAX_HOLDS {
             let hold = self.log_queue.held_commits.hold(mount);
+            let backlog = logs.borrow().get(&mount).map(WriteLog::backlog);
             if let Ok(shipped) = timeout(HOLD_TIMEOUT, self.ship_backlog(mount)).await {
                 return shipped.map(|()| hold);
+            }
+            let is_shipped = |log: &WriteLog| {
+                Some(log.backlog()) != backlog || log.pending().any(|it| it.claim().is_some())
+            };
+            if !logs.borrow().get(&mount).is_some_and(is_shipped) {
+                break;
             }
             drop(hold);
             sleep(RELEASE_TIME).await;
