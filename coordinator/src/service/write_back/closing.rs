@@ -60,10 +60,10 @@ impl CoordinatorContext {
             if let Ok(shipped) = timeout(HOLD_TIMEOUT, self.ship_backlog(mount)).await {
                 return shipped.map(|()| hold);
             }
-            let is_shipped = |log: &WriteLog| {
+            let is_shipping = |log: &WriteLog| {
                 Some(log.backlog()) != backlog || log.pending().any(|it| it.claim().is_some())
             };
-            if !logs.borrow().get(&mount).is_some_and(is_shipped) {
+            if !logs.borrow().get(&mount).is_some_and(is_shipping) {
                 break;
             }
             drop(hold);

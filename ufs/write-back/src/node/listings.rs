@@ -2,7 +2,7 @@
 //!
 //! A node lists the first directories of a mount at its start, and later those that get records. It
 //! keeps them up to date from the shipped records, and on its disk for a restart during an outage.
-//! When the store has shown anybody something else, all nodes list that directory again.
+//! All nodes list a directory again once the store has shown anybody something else.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;

@@ -1,4 +1,4 @@
-//! What users of a gateway meet at the hub itself: their own tokens, its limits, and its outages.
+//! Tests of a gateway with its users' own tokens, and during the hub's rate limits and outages.
 
 use std::collections::BTreeSet;
 
