@@ -56,68 +56,89 @@ impl WriteBackUfs {
         all
     }
 
-    async fn origin(&self, path: &str, record: Option<&Record>) -> Result<Origin> {
-        let record = match record {
-            None if !self.log.read(|log| covers(log, split(path).0)) => {
-                return Ok(Origin::Store(path.to_owned()));
+    /// Returns the answer of `ask`, which gets the record of `path` and the origin of its properties.
+    ///
+    /// A shipper may move the source of a pending rename at any time, and give its name to another
+    /// file. So an answer about a source counts only if the source has stayed where it was.
+    async fn ask_origin<T, F>(
+        &self,
+        path: &str,
+        ask: impl Fn(Option<Arc<Record>>, Origin) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        loop {
+            let record = match self.answering_record(path) {
+                None if !self.log.read(|log| covers(log, split(path).0)) => {
+                    return ask(None, Origin::Store(path.to_owned())).await;
+                }
+                Some(record) if !record.change.is_removal() => record,
+                _ => return Err(Failure::not_found()),
+            };
+            let details = Details::of(&record)?;
+            let content = record.content().filter(|_| details.attributes.is_none());
+            let Some(id) = content.map(|content| content.id) else {
+                return ask(Some(record), Origin::Log(Box::new(details))).await;
+            };
+            let records = self.records_with(id);
+            // A source is only removed after its copy is made.
+            let source = self.find_object(&records).await?;
+            let place = source.as_ref().map_or(path, |(place, _)| place);
+            let answer = ask(Some(record), Origin::Store(place.to_owned())).await;
+            let has_stayed = self.find_object(&records).await? == source;
+            self.log.refresh().await?;
+            if has_stayed && count_pending(&self.records_with(id)) == count_pending(&records) {
+                return answer;
             }
-            Some(record) if !record.change.is_removal() => record,
-            _ => return Err(Failure::not_found()),
-        };
-        let details = Details::of(record)?;
-        let Some(content) = record.content().filter(|_| details.attributes.is_none()) else {
-            return Ok(Origin::Log(Box::new(details)));
-        };
-        let records: Vec<_> = self
-            .log
-            .read(|log| log.with_content(content.id).cloned().collect());
-        // A source is only removed after its copy is made.
-        Ok(Origin::Store(
-            self.find_object(&records)
-                .await?
-                .map_or_else(|| path.to_owned(), |(source, _)| source),
-        ))
-    }
-
-    pub(super) async fn link_target(&self, path: &str) -> Result<String> {
-        match self
-            .origin(path, self.answering_record(path).as_deref())
-            .await?
-        {
-            Origin::Log(_) if !self.store.abilities().symlinks => Err(Failure::new(
-                ErrorKind::Unsupported,
-                "this mount has no symbolic links: see the option posix_attributes",
-            )),
-            Origin::Log(details) => details
-                .target
-                .ok_or_else(|| Failure::new(ErrorKind::Invalid, "it is not a symbolic link")),
-            Origin::Store(path) => Ok(self.store.read_link(&path).await?),
         }
     }
 
-    pub(super) async fn attributes_of(&self, path: &str) -> Result<Attributes> {
-        let (logged, record) = (self.logged(path), self.answering_record(path));
-        let origin = if_found(self.origin(path, record.as_deref()).await)?;
-        let amendments = origin.as_ref().map(|it| self.amendments(&logged, it));
-        let attributes = match origin {
-            Some(Origin::Log(details)) => details.attributes,
-            Some(Origin::Store(path)) => {
-                let stored = self.ask_if_up(self.store.attributes(&path)).await;
-                stored.map_or(Ok(None), if_found)?
+    pub(super) async fn link_target(&self, path: &str) -> Result<String> {
+        let read_link = |_, origin| async move {
+            match origin {
+                Origin::Log(_) if !self.store.abilities().symlinks => Err(Failure::new(
+                    ErrorKind::Unsupported,
+                    "this mount has no symbolic links: see the option posix_attributes",
+                )),
+                Origin::Log(details) => details
+                    .target
+                    .ok_or_else(|| Failure::new(ErrorKind::Invalid, "it is not a symbolic link")),
+                Origin::Store(path) => Ok(self.store.read_link(&path).await?),
             }
-            None => None,
         };
-        let Some(mut attributes) = attributes else {
+        self.ask_origin(path, read_link).await
+    }
+
+    pub(super) async fn attributes_of(&self, path: &str) -> Result<Attributes> {
+        let amended = self.ask_origin(path, |_, origin| self.amended_attributes(path, origin));
+        let Some(mut attributes) = if_found(amended.await)?.flatten() else {
             return Ok(Attributes {
                 atime: None,
                 ..Attributes::of(self.find(path).await?.existing()?)
             });
         };
-        for amendment in amendments.iter().flatten() {
-            attributes.apply(&amendment.change);
-        }
         let xattrs = &mut attributes.xattrs;
         xattrs.retain(|name, _| name != WRITE_ID_XATTR && !name.starts_with(MARK_XATTR));
+        Ok(attributes)
+    }
+
+    /// Returns the attributes that `origin` has for `path`, with the log's changes. `None` if it
+    /// keeps none, or the store is down.
+    async fn amended_attributes(&self, path: &str, origin: Origin) -> Result<Option<Attributes>> {
+        let amendments = self.amendments(&self.logged(path), &origin);
+        let mut attributes = match origin {
+            Origin::Log(details) => details.attributes,
+            Origin::Store(path) => {
+                let stored = self.ask_if_up(self.store.attributes(&path)).await;
+                stored.transpose()?
+            }
+        };
+        if let Some(attributes) = &mut attributes {
+            for amendment in &amendments {
+                attributes.apply(&amendment.change);
+            }
+        }
         Ok(attributes)
     }
 
@@ -236,7 +257,8 @@ impl WriteBackUfs {
     pub(super) async fn call_object(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer> {
         match call {
             ObjectCall::Describe(None) | ObjectCall::DescribeMarker | ObjectCall::Tags(None) => {
-                return self.describe(path, call).await;
+                let describe = |record, origin| self.describe(path, call, record, origin);
+                return self.ask_origin(path, describe).await;
             }
             ObjectCall::SetTags(None, tags) => {
                 let amendment = Amendment::new(AttributeChange::default(), Some(tags.clone()));
@@ -329,8 +351,14 @@ impl WriteBackUfs {
         Ok(None)
     }
 
-    async fn describe(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer> {
-        let (logged, record) = (self.logged(path), self.answering_record(path));
+    async fn describe(
+        &self,
+        path: &str,
+        call: &ObjectCall,
+        record: Option<Arc<Record>>,
+        origin: Origin,
+    ) -> Result<ObjectAnswer> {
+        let logged = self.logged(path);
         let wants_marker = *call == ObjectCall::DescribeMarker;
         if record
             .as_ref()
@@ -338,7 +366,6 @@ impl WriteBackUfs {
         {
             return Err(Failure::not_found());
         }
-        let origin = self.origin(path, record.as_deref()).await?;
         let amendments = self.amendments(&logged, &origin);
         let mut answer = match origin {
             Origin::Store(path) => {
@@ -381,6 +408,10 @@ impl WriteBackUfs {
         }
         Ok(answer)
     }
+}
+
+fn count_pending(records: &[Arc<Record>]) -> usize {
+    records.iter().filter(|it| it.is_pending()).count()
 }
 
 /// Makes `answer` tell of `tags`.

@@ -99,7 +99,7 @@ impl WriteBackUfs {
 
     /// Reads from the shards, or else from an object that the records name.
     async fn open_logged(&self, path: &str, id: WriteId, range: Range<u64>) -> Result<Pieces> {
-        let records: Vec<_> = self.log.read(|log| log.with_content(id).cloned().collect());
+        let records = self.records_with(id);
         let latest = records.first().ok_or_else(replaced)?;
         if latest
             .content()
@@ -129,6 +129,11 @@ impl WriteBackUfs {
                 .boxed()),
             _ => Err(failure),
         }
+    }
+
+    /// Returns the records that put the content `id`, the latest first.
+    pub(super) fn records_with(&self, id: WriteId) -> Vec<Arc<Record>> {
+        self.log.read(|log| log.with_content(id).cloned().collect())
     }
 
     /// Returns the path and version of an object with the content that `records` put.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use millpond_proto::path::join;
 use millpond_proto::{ErrorKind, NodeId};
 use millpond_ufs::{AttributeChange, Attributes, Condition, RenameMode, Ufs, UfsError};
@@ -241,6 +242,35 @@ async fn play(seed: u64, kind: StoreKind) {
     let stored = world.store.states.lock().await.clone();
     check_order(&stored, &model, kind == StoreKind::SharedDirectory);
     world.assert_cleans_up().await;
+}
+
+#[test]
+fn a_stored_link_keeps_its_target_while_its_renames_are_shipped() {
+    for_seeds(6, async |seed| {
+        let world = World::start(seed, StoreKind::SharedDirectory).await;
+        let host = world.host();
+        for name in ["a", "other"] {
+            let link = host.symlink(name, name, &Attributes::default()).await;
+            link.unwrap();
+        }
+        world.flush().await;
+        world.release_shipped();
+        sleep(Duration::from_secs(2)).await;
+        world.release_shipped();
+
+        // Behind a backlog, renames go through the log.
+        let backlog = Step::Write("file".to_owned());
+        backlog.make(&*host, &Tree::new(), 1).await.unwrap();
+        for (from, to) in [("a", "b"), ("other", "a"), ("b", "c")] {
+            host.rename(from, to, RenameMode::Replace).await.unwrap();
+        }
+        while world.log.borrow().backlog() > 0 {
+            let reads = (0..8).map(|_| host.read_link("c"));
+            for target in join_all(reads).await {
+                assert_eq!(target.unwrap(), "a");
+            }
+        }
+    });
 }
 
 #[test]
