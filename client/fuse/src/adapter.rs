@@ -1,5 +1,15 @@
 //! Answers the kernel's requests: from memory on the thread that received them, or by a task that owns
 //! the reply. Each longer call, or small family of calls, has its own file.
+//!
+//! A handler asks `resolve` what its inode is, and matches on the answer:
+//!
+//! | inode | served by | reached by |
+//! |---|---|---|
+//! | a control file | [`control`] | its fixed number, or that of a snapshot |
+//! | an object | `objects` | its path |
+//! | a file of a formatted volume | `volume` | its inode in the volume |
+//!
+//! The other files hold the handlers, and what objects and volumes share, such as open handles.
 
 mod attempt;
 mod changes;
@@ -11,25 +21,23 @@ mod fallocate;
 mod fsync;
 mod getattr;
 mod getlk;
-mod hard_links;
 mod kept_locks;
-mod link;
 mod lock_request;
 mod logged;
 mod lookup;
 mod lookup_by_inode;
 mod lseek;
 mod new_entry;
+mod objects;
 mod open;
-mod open_readers;
 mod opendir;
 mod read;
 mod read_direct;
 mod read_only;
-mod read_unopened;
 mod readdir;
 mod readlink;
 mod rename;
+mod resolve;
 mod setattr;
 mod setid_bits;
 mod setlk;
@@ -37,14 +45,12 @@ mod statfs;
 mod store_outage;
 mod target_entry;
 mod unlink;
-mod unlock_on_close;
-mod version_switch;
 mod volume;
 mod write;
 mod xattr;
 
 pub(crate) use kept_locks::resume_locks;
-pub(crate) use version_switch::resume_switch;
+pub(crate) use objects::resume_switch;
 pub(crate) use volume::follow_open_files;
 pub(crate) use xattr::LOCATION;
 
@@ -55,12 +61,11 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
-    INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenAccMode, OpenFlags, Owner, PollEvents,
-    PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow,
-    WriteFlags,
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo,
+    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier,
+    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx,
+    ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow, WriteFlags,
 };
 use millpond_client::{AttributeChange, NewEntry};
 
@@ -75,6 +80,7 @@ use crate::takeover::KernelOffer;
 use lock_request::LockRequest;
 use logged::Subject;
 use new_entry::{Wanted, make_entry, new_attributes};
+use objects::unlock_on_close;
 use setattr::{SetattrRequest, requested_time};
 use xattr::XattrMode;
 
@@ -124,14 +130,6 @@ impl Filesystem for Adapter {
     /// Finds the inode of `name`, or of `parent` itself and its parent for the names `.` and `..`.
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (mount, reply) = self.begin(req, "lookup", Subject::Name((parent, name)), reply);
-        if let Some(name) = name.to_str()
-            && control::handles_lookup(parent, name)
-        {
-            return control::lookup(&mount, parent, name, reply);
-        }
-        if let Some(name) = name.to_str().filter(|name| lookup_by_inode::is_dots(name)) {
-            return lookup_by_inode::lookup(&mount, parent, name, reply);
-        }
         lookup::lookup(&mount, parent, name, reply);
     }
 
@@ -139,7 +137,7 @@ impl Filesystem for Adapter {
     /// inode.
     fn forget(&self, req: &Request, ino: INodeNo, nlookup: u64) {
         let mount = self.enter(req);
-        if control::is_control(ino) {
+        if resolve::is_control(ino) {
             return control::forget(&mount, ino);
         }
         let timer = mount.metrics.start(FuseOp::Forget);
@@ -158,9 +156,6 @@ impl Filesystem for Adapter {
     /// Answers with the attributes of `ino`.
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let (mount, reply) = self.begin(req, "getattr", Subject::Inode(ino), reply);
-        if control::is_control(ino) {
-            return control::getattr(&mount, ino, reply);
-        }
         getattr::getattr(&mount, ino, reply);
     }
 
@@ -180,9 +175,6 @@ impl Filesystem for Adapter {
         reply: ReplyOpen,
     ) {
         let (mount, reply) = self.begin(req, "open", Subject::Inode(ino), reply);
-        if control::is_control(ino) && flags.acc_mode() == OpenAccMode::O_RDONLY {
-            return control::open(reply);
-        }
         open::open(&mount, ino, flags, caller::current(), reply);
     }
 
@@ -203,7 +195,7 @@ impl Filesystem for Adapter {
         let subject = Subject::Range(ino, offset, size.into());
         let (mount, reply) = self.begin(req, "read", subject, reply);
         let tid = caller::current();
-        if control::is_control(ino) {
+        if resolve::is_control(ino) {
             return control::read(&mount, ino, offset, size, reply);
         }
         mount
@@ -266,7 +258,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let (mount, reply) = self.begin(req, "release", Subject::Inode(ino), reply);
-        if control::is_control(ino) {
+        if resolve::is_control(ino) {
             return reply.ok();
         }
         if mount.kernel.page_cache.note_release(ino.0) {
@@ -292,9 +284,6 @@ impl Filesystem for Adapter {
     /// Opens a directory.
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
         let (mount, reply) = self.begin(req, "opendir", Subject::Inode(ino), reply);
-        if control::is_control(ino) {
-            return reply.opened(FileHandle(0), FopenFlags::empty());
-        }
         opendir::opendir(&mount, ino, reply);
     }
 
@@ -308,7 +297,7 @@ impl Filesystem for Adapter {
         reply: ReplyDirectory,
     ) {
         let (mount, reply) = self.begin(req, "readdir", Subject::Inode(ino), reply);
-        if control::is_control(ino) {
+        if resolve::is_control(ino) {
             return control::readdir(&mount, ino, offset, reply);
         }
         readdir::readdir(&mount, ino, fh, offset, reply, FuseOp::Readdir);
@@ -324,7 +313,7 @@ impl Filesystem for Adapter {
         reply: ReplyDirectoryPlus,
     ) {
         let (mount, reply) = self.begin(req, "readdirplus", Subject::Inode(ino), reply);
-        if control::is_control(ino) {
+        if resolve::is_control(ino) {
             return control::readdirplus(&mount, ino, offset, reply);
         }
         readdir::readdir(&mount, ino, fh, offset, reply, FuseOp::Readdirplus);
@@ -364,7 +353,7 @@ impl Filesystem for Adapter {
     /// Answers with the value of an extended attribute.
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let (mount, reply) = self.begin(req, "getxattr", Subject::Inode(ino), reply);
-        if control::is_control(ino) {
+        if resolve::is_control(ino) {
             return reply.error(Errno::NO_XATTR);
         }
         if !mount.has_xattr {
@@ -376,12 +365,6 @@ impl Filesystem for Adapter {
     /// Answers with the names of the extended attributes.
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let (mount, reply) = self.begin(req, "listxattr", Subject::Inode(ino), reply);
-        if control::is_control(ino) {
-            return reply.error(Errno::EOPNOTSUPP);
-        }
-        if !mount.has_xattr {
-            return reply.error(Errno::ENOSYS);
-        }
         xattr::listxattr(&mount, ino, size, reply);
     }
 
@@ -653,9 +636,6 @@ impl Filesystem for Adapter {
         let Some(name) = name.to_str() else {
             return reply.error(Errno::EILSEQ);
         };
-        if control::handles_lookup(parent, name) {
-            return reply.error(Errno::EACCES);
-        }
         let (attributes, how) = (new_attributes(owner, mode), (flags, kill_suid_gid));
         create::create(&mount, (parent, name.to_owned()), attributes, how, reply);
     }

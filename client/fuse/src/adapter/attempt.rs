@@ -3,16 +3,16 @@
 //!
 //! The kernel has checked that each change was possible, and has held the directory's lock ever
 //! since. So if the change is found to be made, the first attempt has made it, or another host has.
-//! Only the calls on volumes ask themselves whether a request is repeated.
+//! The calls on volumes ask themselves whether a request is repeated; those on objects have further
+//! methods in `objects::attempt`.
 
 use std::sync::atomic::Ordering;
 
 use fuser::Errno;
-use millpond_client::{Attr, ClientError, RenameMode, Writer};
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_client::{ClientError, RenameMode, Writer};
+use millpond_proto::ErrorKind;
 
 use super::close;
-use super::target_entry::TargetEntry;
 use super::xattr::XattrMode;
 use crate::callers::caller::{self, RequestNumber};
 use crate::mount_state::MountState;
@@ -49,12 +49,6 @@ impl Attempt {
 
     pub(super) const fn is_repeated(self) -> bool {
         self.0.is_resent()
-    }
-
-    /// Reports whether `create` with `flags` must make sure that there is no file at `path`. The
-    /// draft of the attempt before is exclusive already.
-    pub(super) fn is_exclusive(self, mount: &MountState, path: &str, flags: i32) -> bool {
-        flags & libc::O_EXCL != 0 && !(self.is_repeated() && mount.fs.draft(path).is_some())
     }
 
     /// Prepares a write of `len` bytes at `offset`. Reports whether it goes to the end of the file,
@@ -96,23 +90,6 @@ impl Attempt {
         }
     }
 
-    /// Returns the result of making the entry `path`. For a repeated attempt, an entry that exists
-    /// counts as made.
-    pub(super) async fn made(
-        self,
-        mount: &MountState,
-        path: &str,
-        made: Result<Attr, ClientError>,
-    ) -> Result<Attr, ClientError> {
-        match made {
-            Err(error) if self.is_repeated() && error.refusal() == Some(Refusal::Exists) => {
-                announce(mount, path).await;
-                mount.fs.stat(path).await
-            }
-            made => made,
-        }
-    }
-
     /// Returns the result of removing the entry `path`. For a repeated attempt, an entry that is
     /// gone counts as removed.
     pub(super) async fn removed(
@@ -128,43 +105,6 @@ impl Attempt {
             }
             removed => removed,
         }
-    }
-
-    /// Reports whether the attempt before has made a rename in the store, and does the rest of it.
-    pub(super) async fn has_renamed(
-        self,
-        mount: &MountState,
-        from: &TargetEntry,
-        to: &TargetEntry,
-    ) -> Result<bool, ClientError> {
-        if !self.is_repeated() {
-            return Ok(false);
-        }
-        let ino = from.ino(mount);
-        let (is_known, draft) = {
-            let inodes = mount.inodes.lock();
-            (inodes.parent(ino).is_some(), inodes.draft(ino))
-        };
-        // The table is changed last.
-        if !is_known {
-            return Ok(true);
-        }
-        announce(mount, &from.path).await;
-        if mount.fs.look_up(&from.path).await?.attr.is_some() {
-            return Ok(false);
-        }
-        announce(mount, &to.path).await;
-        if mount.fs.look_up(&to.path).await?.attr.is_none() {
-            return Ok(false);
-        }
-        let moved = draft.as_ref();
-        mount
-            .fs
-            .complete_rename(&from.path, &to.path, moved)
-            .await?;
-        let mut inodes = mount.inodes.lock();
-        inodes.rename(from.parent, &from.name, to.parent, &to.name);
-        Ok(true)
     }
 }
 

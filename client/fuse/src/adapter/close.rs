@@ -7,7 +7,8 @@ use fuser::{Errno, FileHandle};
 use millpond_client::{ClientError, Draft};
 
 use super::changes::run_change;
-use super::{hard_links, volume};
+use super::resolve::{self, Stored};
+use super::{objects, volume};
 use crate::kernel_cache::invalidation;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
@@ -90,8 +91,11 @@ pub(super) async fn update_inode(
         volume::show_version(mount, ino, draft, 0).await;
     }
     if !detach_if_given_up(mount, ino, draft).await && had_changes && result.is_ok() {
-        // An upload replaces the file under one name only.
-        hard_links::link_again(mount, ino).await;
+        match resolve::stored(mount, ino) {
+            Stored::Object(object) => objects::link_after_upload(mount, object).await,
+            // Its names stay one file.
+            Stored::Volume(_) => {}
+        }
         if draft.size() == 0 {
             // The store has given the file another time. After a write, the kernel requests it.
             invalidation::drop_attributes(mount, ino);

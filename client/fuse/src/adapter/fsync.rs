@@ -6,8 +6,8 @@ use fuser::{Errno, FileHandle, INodeNo};
 use millpond_client::ClientError;
 
 use super::changes::run_change;
-use super::{close, volume};
-use crate::control;
+use super::resolve::{self, Stored};
+use super::{close, objects};
 use crate::mount_state::MountState;
 use crate::open_files::FuseFile;
 use crate::reply::ReplyEmpty;
@@ -20,7 +20,7 @@ pub(super) fn fsync(
     fh: Option<FileHandle>,
     reply: ReplyEmpty,
 ) {
-    if mount.read_only || control::is_control(ino) {
+    if mount.read_only || resolve::is_control(ino) {
         return reply.ok();
     }
     if fh.is_some_and(|fh| mount.is_lost(fh)) {
@@ -40,22 +40,20 @@ pub(super) async fn make_durable(
     ino: u64,
     open: Option<&FuseFile>,
 ) -> Result<(), ClientError> {
-    let current_path = || mount.inodes.lock().current_path(ino);
-    let file = volume::file_of(mount, ino);
+    let file = resolve::stored(mount, ino);
     // The upload comes first, because a store can only make durable what it has received.
     let draft = match open.and_then(|open| open.writer.as_ref()) {
         Some(writer) => Some(Arc::clone(writer.draft())),
         None => match &file {
-            Some(file) => file.draft(),
-            None => current_path().and_then(|path| mount.fs.draft(&path)),
+            Stored::Object(object) => objects::draft(mount, *object),
+            Stored::Volume(file) => file.draft(),
         },
     };
     if let Some(draft) = draft {
         close::update_inode(mount, ino, &draft, draft.flush()).await?;
     }
-    match (file, current_path()) {
-        (Some(file), _) => file.sync().await,
-        (None, Some(path)) => mount.fs.sync(&path).await,
-        (None, None) => Ok(()),
+    match file {
+        Stored::Object(object) => objects::sync(mount, object).await,
+        Stored::Volume(file) => file.sync().await,
     }
 }

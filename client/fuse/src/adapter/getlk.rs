@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use fuser::{Errno, ReplyLock};
-use millpond_proto::{Lock, LockFamily, LockKind};
+use fuser::ReplyLock;
+use millpond_proto::LockKind;
 use tracing::Instrument;
 
 use super::kept_locks;
-use super::lock_request::{LockRequest, lock_path, locked_file};
-use crate::errno::errno_of_lock;
+use super::lock_request::LockRequest;
+use super::objects::cluster_locks;
 use crate::metrics::FuseOp;
 use crate::mount_state::MountState;
 
@@ -17,7 +17,11 @@ pub(super) fn getlk(mount: &Arc<MountState>, wanted: LockRequest, reply: ReplyLo
     let timer = mount.metrics.start(FuseOp::Other);
     let task = Arc::clone(mount);
     let request = async move {
-        match timer.count(conflicting_lock(&task, wanted).await) {
+        let found = match kept_locks::keeps(&task, wanted.ino) {
+            true => kept_locks::conflicting_lock(&task, wanted).await,
+            false => cluster_locks::conflicting_lock(&task, wanted).await,
+        };
+        match timer.count(found) {
             Ok(Some((lock, same_mount))) => {
                 let kind = match lock.kind {
                     LockKind::Shared => libc::F_RDLCK,
@@ -32,21 +36,4 @@ pub(super) fn getlk(mount: &Arc<MountState>, wanted: LockRequest, reply: ReplyLo
         }
     };
     mount.spawn(request.instrument(tracing::debug_span!("test lock", ino = wanted.ino.0)));
-}
-
-/// Returns a conflicting lock, and whether a program on this mount holds it.
-async fn conflicting_lock(
-    mount: &MountState,
-    wanted: LockRequest,
-) -> Result<Option<(Lock, bool)>, Errno> {
-    if kept_locks::keeps(mount, wanted.ino) {
-        return kept_locks::conflicting_lock(mount, wanted).await;
-    }
-    let (locks, _open) = locked_file(mount, wanted)?;
-    let kind = wanted.kind()?.ok_or(Errno::EINVAL)?;
-    let path = lock_path(mount, locks, wanted.ino);
-    // `flock` has no such query.
-    let lock = wanted.lock(path, LockFamily::Fcntl, kind)?;
-    let found = locks.cluster.test(lock).await;
-    found.map_err(|error| errno_of_lock(&error))
 }

@@ -15,6 +15,7 @@ use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::lock_request::LockRequest;
+use super::resolve::{self, Resolved, Stored};
 use super::setlk::CLOSE_GRACE;
 use super::{close, volume};
 use crate::callers::caller;
@@ -46,7 +47,13 @@ const LEASE_MARGIN: u32 = 10;
 
 /// Reports whether the locks of `ino` are kept here, and not by the coordinators.
 pub(super) fn keeps(mount: &MountState, ino: INodeNo) -> bool {
-    mount.open.locks.is_none() || mount.inodes.lock().is_numbered(ino.0)
+    if mount.open.locks.is_none() {
+        return true;
+    }
+    match resolve::inode(mount, ino) {
+        Resolved::Control | Resolved::Object(_) => false,
+        Resolved::Volume(_) => true,
+    }
 }
 
 /// Returns a lock that conflicts with the wanted one, and whether a program on this mount holds it.
@@ -371,15 +378,17 @@ async fn unlock(
 /// Makes `held` the locks of their file, in its volume too. Returns `false` if another mount is in
 /// the way. The caller has the `lock_turn`.
 async fn store(mount: &MountState, held: HeldLocks, was_locked: bool) -> Result<bool, Errno> {
-    let mut end = None;
-    if let Some(file) = volume::file_of(mount, held.ino) {
-        let sent = LockLease::now();
-        match file.set_locks(held.client, &held.locks).await {
-            Ok(Ok(length)) => end = Some(sent + length - length / LEASE_MARGIN),
-            Ok(Err(_)) => return Ok(false),
-            Err(error) => return Err(no_locks(&error)),
+    let end = match resolve::stored(mount, held.ino) {
+        Stored::Object(_) => None,
+        Stored::Volume(file) => {
+            let sent = LockLease::now();
+            match file.set_locks(held.client, &held.locks).await {
+                Ok(Ok(length)) => Some(sent + length - length / LEASE_MARGIN),
+                Ok(Err(_)) => return Ok(false),
+                Err(error) => return Err(no_locks(&error)),
+            }
         }
-    }
+    };
     match mount.open.kept_locks.replace(held, was_locked, end) {
         true => Ok(true),
         false => Err(Errno::ENOLCK),
@@ -388,12 +397,12 @@ async fn store(mount: &MountState, held: HeldLocks, was_locked: bool) -> Result<
 
 /// Returns a lock of another mount that is in the way of `locks`.
 async fn test(mount: &MountState, held: &HeldLocks, locks: &[Lock]) -> Result<Option<Lock>, Errno> {
-    match volume::file_of(mount, held.ino) {
-        Some(file) => file
+    match resolve::inode(mount, INodeNo(held.ino)) {
+        Resolved::Control | Resolved::Object(_) => Ok(None),
+        Resolved::Volume(file) => file
             .test_locks(held.client, locks)
             .await
             .map_err(|error| no_locks(&error)),
-        None => Ok(None),
     }
 }
 
@@ -406,8 +415,9 @@ fn no_locks(error: &millpond_client::ClientError) -> Errno {
 /// database has.
 async fn show_stored_version(mount: &Arc<MountState>, open: &FuseFile) -> Result<(), Errno> {
     let failed = |error| log_failure("lock", &error);
-    let Some(file) = volume::file_of(mount, open.ino) else {
-        return Ok(());
+    let file = match resolve::stored(mount, open.ino) {
+        Stored::Object(_) => return Ok(()),
+        Stored::Volume(file) => file,
     };
     volume::catch_up_all(mount, open.ino)
         .await

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{Errno, INodeNo};
-use millpond_proto::ErrorKind;
 
-use super::entry::{self, EntryReply, KernelEntry};
-use super::volume;
+use super::entry::{EntryReply, KernelEntry};
+use super::resolve::{self, Stored};
+use super::{objects, volume};
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{MountState, log_failure};
+use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
 
 /// Reports whether `name` marks such a look-up.
@@ -37,24 +37,15 @@ async fn find_inode(
     ino: u64,
     wants_parent: bool,
 ) -> Result<(KernelEntry, Duration), Errno> {
-    let recalled = RecalledInode::new(mount, ino)?;
+    let _recalled = RecalledInode::new(mount, ino)?;
     let wanted = match wants_parent {
         true => mount.inodes.lock().parent(ino).ok_or(Errno::ESTALE)?,
         false => ino,
     };
-    if let Some(file) = volume::file_of(mount, wanted) {
-        return volume::look_up_inode(mount, wanted, &file).await;
+    match resolve::stored(mount, wanted) {
+        Stored::Object(object) => objects::look_up_inode(mount, object).await,
+        Stored::Volume(file) => volume::look_up_inode(mount, wanted, &file).await,
     }
-    let path = mount.inodes.lock().current_path(wanted);
-    let path = path.ok_or(Errno::ESTALE)?;
-    let found = match mount.fs.look_up(&path).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Err(Errno::ESTALE),
-        found => found.map_err(|error| log_failure("lookup", &error))?,
-    };
-    let attr = found.attr.ok_or(Errno::ESTALE)?;
-    let entry = entry::register_inode_lookup(mount, wanted, &attr)?;
-    drop(recalled);
-    Ok((entry, found.valid))
 }
 
 /// Keeps an inode in the table while it exists, even if the kernel forgets it.

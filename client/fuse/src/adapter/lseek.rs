@@ -5,8 +5,9 @@ use std::sync::Arc;
 use fuser::{Errno, FileHandle};
 use millpond_client::{ClientError, FileRef};
 
-use super::volume;
+use super::resolve::{self, Stored};
 use crate::mount_state::{MountState, log_failure};
+use crate::open_files::FuseFile;
 use crate::reply::ReplyLseek;
 
 /// Answers with the next data or hole at or after `offset`.
@@ -23,26 +24,30 @@ pub(super) fn lseek(
     let Ok(offset) = u64::try_from(offset) else {
         return reply.error(Errno::ENXIO);
     };
-    if let Some(file) = volume::file_of(mount, open.ino)
-        && matches!(whence, libc::SEEK_DATA | libc::SEEK_HOLE)
-    {
-        return mount.run(async move {
-            match seek_in_volume(&file, offset, whence == libc::SEEK_HOLE).await {
+    let to_hole = match whence {
+        libc::SEEK_DATA => false,
+        libc::SEEK_HOLE => true,
+        _ => return reply.error(Errno::EINVAL),
+    };
+    match resolve::stored(mount, open.ino) {
+        Stored::Object(_) => send(seek_in_object(&open, offset, to_hole), reply),
+        Stored::Volume(file) => mount.run(async move {
+            match seek_in_volume(&file, offset, to_hole).await {
                 Ok(found) => send(found, reply),
                 Err(error) => reply.error(log_failure("lseek", &error)),
             }
-        });
+        }),
     }
-    // A stored object has no holes, except the one that begins at its end.
+}
+
+/// Asks the draft of `open`. A stored object has no holes, except the one that begins at its end.
+fn seek_in_object(open: &FuseFile, offset: u64, to_hole: bool) -> Option<u64> {
     let size = open.file.as_ref().map_or(0, |file| file.attr().size);
-    let found = match (whence, open.draft()) {
-        (libc::SEEK_DATA, Some(draft)) => draft.seek_data(offset),
-        (libc::SEEK_HOLE, Some(draft)) => draft.seek_hole(offset),
-        (libc::SEEK_DATA, None) => (offset < size).then_some(offset),
-        (libc::SEEK_HOLE, None) => (offset < size).then_some(size),
-        _ => return reply.error(Errno::EINVAL),
-    };
-    send(found, reply);
+    match open.draft() {
+        Some(draft) if to_hole => draft.seek_hole(offset),
+        Some(draft) => draft.seek_data(offset),
+        None => (offset < size).then_some(if to_hole { size } else { offset }),
+    }
 }
 
 /// Asks the volume, which knows the holes of `file` once it has all that was written.

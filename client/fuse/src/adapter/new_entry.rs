@@ -15,11 +15,12 @@ use tracing::Instrument;
 
 use super::attempt::Attempt;
 use super::entry::{EntryReply, KernelEntry};
+use super::resolve::{self, Resolved, Stored};
 use super::target_entry::TargetEntry;
-use super::{entry, link, read_only, volume};
+use super::{objects, read_only, volume};
 use crate::callers::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{MountState, log_failure};
+use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
 
 /// Returns the attributes of a new file or directory. The kernel has already applied the umask.
@@ -108,27 +109,7 @@ pub(super) fn make_entry(
     let (task, tid) = (Arc::clone(mount), caller::current());
     let attempt = Attempt::current();
     let request = async move {
-        let work = async {
-            let linked = match wanted {
-                Wanted::Link(ino) => volume::file_of(&task, ino.0),
-                Wanted::New(..) => None,
-            };
-            match (&target.dir, wanted, linked) {
-                (Some(dir), Wanted::New(entry, attributes), _) => {
-                    Box::pin(volume::make(
-                        &task,
-                        (&target, dir),
-                        (entry, attributes),
-                        attempt,
-                    ))
-                    .await
-                }
-                (Some(dir), _, Some(file)) => {
-                    Box::pin(volume::link(&task, (&target, dir), &file, attempt)).await
-                }
-                (_, wanted, _) => Box::pin(make_by_path(&task, op, &target, wanted, attempt)).await,
-            }
-        };
+        let work = make(&task, op, &target, wanted, attempt);
         let answer = |made: Option<_>| {
             reply.send(&task, made.unwrap_or(Err(Errno::EINTR)), FuseOutcome::Miss)
         };
@@ -137,35 +118,34 @@ pub(super) fn make_entry(
     mount.run_to_end(request.instrument(tracing::debug_span!("make", op)));
 }
 
-/// Makes `target` outside of volumes. Counts a look-up of it, and returns the reply with its
-/// validity.
-async fn make_by_path(
+/// Makes `target`. Counts a look-up of it, and returns the reply with its validity.
+async fn make(
     mount: &Arc<MountState>,
     op: &'static str,
     target: &TargetEntry,
     wanted: Wanted,
     attempt: Attempt,
 ) -> Result<(KernelEntry, Duration), Errno> {
-    let (fs, path) = (&mount.fs, &target.path);
-    let made = match &wanted {
-        Wanted::New(NewEntry::Directory, attributes) => fs.mkdir(path, attributes).await,
-        Wanted::New(NewEntry::Symlink(to), attributes) => fs.symlink(path, to, attributes).await,
-        Wanted::New(NewEntry::Special(kind), attributes) => {
-            fs.make_special(path, *kind, attributes).await
+    let by_path = |wanted| Box::pin(objects::make(mount, op, target, wanted, attempt));
+    match (&target.dir, wanted) {
+        (Stored::Object(_), wanted) => by_path(wanted).await,
+        (Stored::Volume(dir), Wanted::New(entry, attributes)) => {
+            Box::pin(volume::make(
+                mount,
+                (target, dir),
+                (entry, attributes),
+                attempt,
+            ))
+            .await
         }
-        Wanted::New(_, attributes) => fs.make_file(path, attributes).await,
-        Wanted::Link(ino) => link::link_by_path(mount, *ino, target, attempt).await,
-    };
-    let attr = attempt.made(mount, path, made).await;
-    let attr = attr.map_err(|error| log_failure(op, &error))?;
-    mount.note_entry_change(target.parent);
-    let valid = fs.look_up_cached(path).map(|found| found.valid);
-    let creator = match wanted {
-        Wanted::New(_, attributes) => attributes.uid,
-        Wanted::Link(_) => None,
-    };
-    let entry = entry::register_created(mount, (target.parent, &target.name), &attr, creator)?;
-    Ok((entry, valid.unwrap_or_default()))
+        (Stored::Volume(dir), Wanted::Link(ino)) => match resolve::inode(mount, ino) {
+            Resolved::Volume(file) => {
+                Box::pin(volume::link(mount, (target, dir), &file, attempt)).await
+            }
+            // The client refuses a link between two stores.
+            Resolved::Control | Resolved::Object(_) => by_path(Wanted::Link(ino)).await,
+        },
+    }
 }
 
 /// The bits of a mode that are not the file type.

@@ -4,18 +4,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fuser::{Errno, FileAttr, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
-use millpond_client::{ClientError, Draft, FileHandle, Writer};
+use millpond_client::{Draft, FileHandle, Writer};
 use tracing::Instrument;
 
 use super::attempt::Attempt;
-use super::{read_only, read_unopened, version_switch, volume};
+use super::objects::{self, read_unopened};
+use super::resolve::{self, Stored};
+use super::{read_only, volume};
 use crate::callers::caller::RequestNumber;
 use crate::callers::writer_processes::WriterProcesses;
+use crate::control;
 use crate::inode::{CacheAdvice, Replaced};
 use crate::kernel_cache::invalidation;
 use crate::kernel_cache::page_cache::{OpenedVersion, is_usually_mapped};
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{MountState, log_failure};
+use crate::mount_state::MountState;
 use crate::mounting::session;
 use crate::open_files::FuseFile;
 use crate::reply::ReplyOpen;
@@ -37,17 +40,27 @@ pub(super) fn open(
     if writes && mount.read_only {
         return read_only::refuse(mount, reply);
     }
-    if mount.kernel_opens {
+    if mount.kernel_opens && !resolve::is_control(ino) {
         return open_without_handle(mount, ino.0, (flags, pid), reply);
     }
+    let Some(file) = resolve::inode(mount, ino).into_stored() else {
+        return match writes {
+            true => mount.metrics.start(FuseOp::Open).fail(reply, Errno::ESTALE),
+            false => control::open(reply),
+        };
+    };
     let timer = mount.metrics.start(FuseOp::Open);
     let (task, Attempt(number)) = (Arc::clone(mount), Attempt::opening(mount));
     let began = mount.fs.change_mark();
     let request = async move {
-        let opened = match (volume::file_of(&task, ino.0), writes) {
-            (Some(file), _) => Box::pin(volume::open(&task, (ino.0, &file), writes, pid)).await,
-            (None, true) => Box::pin(open_for_writing(&task, ino)).await,
-            (None, false) => open_for_reading(&task, ino).await,
+        let opened = match file {
+            Stored::Object(object) if writes => {
+                Box::pin(objects::open_for_writing(&task, object)).await
+            }
+            Stored::Object(object) => objects::open_for_reading(&task, object).await,
+            Stored::Volume(file) => {
+                Box::pin(volume::open(&task, (ino.0, &file), writes, pid)).await
+            }
         };
         match opened {
             Ok(mut opened) => {
@@ -192,67 +205,6 @@ fn reply_opened(
     }
 }
 
-/// Runs `open`, which looks `path` up, and once more if a change of the path has overtaken it. That
-/// change has found the file unused, so its writer has not waited for the name to expire, and `stat`
-/// would show the opened version again.
-async fn open_latest<T, F>(
-    mount: &MountState,
-    path: &str,
-    open: impl Fn() -> F,
-) -> Result<T, ClientError>
-where
-    F: Future<Output = Result<T, ClientError>>,
-{
-    let mark = mount.fs.change_mark();
-    let opened = open().await?;
-    if !mount.fs.has_changed_since(mark, || Some(path.to_owned())) {
-        return Ok(opened);
-    }
-    drop(opened);
-    open().await
-}
-
-/// Opens the stored version of the file, or its draft.
-async fn open_for_reading(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseFile, Errno> {
-    let (path, written) = {
-        let inodes = mount.inodes.lock();
-        (
-            inodes.path(ino.0).ok_or(Errno::ESTALE)?,
-            inodes.draft(ino.0),
-        )
-    };
-    let written = written.filter(|draft| draft.is_changed());
-    let written = written.or_else(|| mount.fs.draft(&path));
-    if let Some(draft) = written {
-        return open_draft(mount, ino, draft, None);
-    }
-    let failed = |error| log_failure("open", &error);
-    let opened = open_latest(mount, &path, || mount.fs.open(&path)).await;
-    let mut file = opened.map_err(failed)?;
-    for _ in 0..version_switch::ATTEMPTS {
-        if !mount.inodes.lock().has_other_version(ino.0, file.file_id()) {
-            break;
-        }
-        Box::pin(version_switch::switch_or_detach(
-            mount,
-            ino.0,
-            file.file_id(),
-        ))
-        .await;
-        let is_outdated = {
-            let inodes = mount.inodes.lock();
-            // An inode that was detached keeps its version, and cannot be opened any more.
-            inodes.has_other_version(ino.0, file.file_id()) && inodes.current_path(ino.0).is_some()
-        };
-        if !is_outdated {
-            break;
-        }
-        // The inode has switched to a version that is newer than `file`.
-        file = Box::pin(mount.fs.open(&path)).await.map_err(failed)?;
-    }
-    open_stored(mount, ino, file)
-}
-
 /// Opens `file`, a stored version of `ino`. Fails with ESTALE if another version is open.
 pub(super) fn open_stored(
     mount: &MountState,
@@ -281,38 +233,6 @@ pub(super) fn open_stored(
         pages_unconfirmed: AtomicBool::new(!opened.keep_pages),
         record: HandleRecord::default(),
     })
-}
-
-/// Opens an existing file for writing. The kernel truncates it with its next request if that is
-/// wanted.
-async fn open_for_writing(mount: &Arc<MountState>, ino: INodeNo) -> Result<FuseFile, Errno> {
-    // Another host has removed the file. After ESTALE the kernel looks the name up again, and
-    // creates the file if the program has asked for that.
-    let stale_if_gone = |errno| match errno {
-        Errno::ENOENT => Errno::ESTALE,
-        other => other,
-    };
-    let writer = open_writer(mount, ino).await.map_err(stale_if_gone)?;
-    let draft = Arc::clone(writer.draft());
-    if let Some(version) = draft.version() {
-        version_switch::switch_or_detach(mount, ino.0, version).await;
-    }
-    open_draft(mount, ino, draft, Some(writer))
-}
-
-/// Returns a writer for the draft that is open on `ino`, or else for the file that its name holds.
-pub(super) async fn open_writer(mount: &Arc<MountState>, ino: INodeNo) -> Result<Writer, Errno> {
-    let (path, open) = {
-        let inodes = mount.inodes.lock();
-        (inodes.path(ino.0), inodes.draft(ino.0))
-    };
-    // A file that was removed or replaced while it is open can still be written.
-    if let Some(draft) = open.filter(|draft| draft.is_changed() || draft.path().is_none()) {
-        return Ok(Writer::reopen(&draft));
-    }
-    let path = path.ok_or(Errno::ESTALE)?;
-    let opened = open_latest(mount, &path, || mount.fs.open_for_writing(&path, false)).await;
-    opened.map_err(|error| log_failure("open", &error))
 }
 
 /// Opens the draft of `ino`: for writing with `writer`, else for reading.

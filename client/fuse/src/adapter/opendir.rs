@@ -2,69 +2,46 @@
 
 use std::sync::Arc;
 
-use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
+use fuser::{FileHandle, FopenFlags, INodeNo};
 
-use super::volume;
+use super::objects;
+use super::resolve::{self, Resolved};
 use crate::kernel_cache::kernel_listings::ListingCaching;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
 use crate::mounting::session;
 use crate::open_files::FuseDir;
 use crate::open_files::dir_cursor::DirCursor;
-use crate::open_files::in_memory_dir::InMemoryDir;
 use crate::reply::{ReplyEmpty, ReplyOpen};
 
 /// Opens a directory.
 pub(super) fn opendir(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyOpen) {
-    let timer = mount.metrics.start(FuseOp::Opendir);
-    let path = match mount.path(ino) {
-        Ok(path) => path,
-        Err(errno) => return timer.fail(reply, errno),
-    };
-    if !mount.fs.is_presumed(&path) {
-        let (fh, flags) = open_known(mount, ino, path);
-        timer.finish(FuseOutcome::Hit);
-        return reply.opened(fh, flags);
-    }
-    // Programs take a missing directory for an empty one once it is open.
-    let task = Arc::clone(mount);
-    mount.run(async move {
-        match task.fs.look_up(&path).await.map(|found| found.attr) {
-            Ok(None) => timer.fail(reply, Errno::ENOENT),
-            // The kernel then looks the name up again, and opens the file that has taken it.
-            Ok(Some(attr)) if !attr.is_dir() => timer.fail(reply, Errno::ESTALE),
-            // If the store fails, the listing reports that.
-            Ok(Some(_)) | Err(_) => {
-                let (fh, flags) = open_known(&task, ino, path);
-                timer.finish(FuseOutcome::Miss);
-                reply.opened(fh, flags);
-            }
+    match resolve::directory(mount, ino) {
+        Resolved::Control => reply.opened(FileHandle(0), FopenFlags::empty()),
+        Resolved::Object(dir) => objects::opendir(mount, dir, reply),
+        Resolved::Volume(dir) => {
+            let timer = mount.metrics.start(FuseOp::Opendir);
+            // Each `readdir` tells the cursor to list by inode.
+            let dir = stream(mount, dir.path().to_owned());
+            let (fh, flags) = add_handle(mount, dir, ListingCaching::No);
+            timer.finish(FuseOutcome::Hit);
+            reply.opened(fh, flags);
         }
-    });
+    }
 }
 
-/// Returns a handle of the directory `ino` at `path`. If its whole listing is in memory, the handle
-/// reads that and the kernel may cache it. Otherwise the listing streams from the store.
-fn open_known(mount: &MountState, ino: INodeNo, path: String) -> (FileHandle, FopenFlags) {
-    let mark = mount.fs.change_mark();
-    let is_plain = volume::directory(mount, ino.0).is_none();
-    let whole = is_plain.then(|| mount.fs.list_cached(&path)).flatten();
-    let (dir, caching) = match whole {
-        Some(listing) => {
-            // On a writable mount new files must show at the next rewind, and with cluster
-            // locks also those of others. So the kernel caches no listing.
-            let may_cache = mount.read_only && mount.open.locks.is_none();
-            let listings = &mount.kernel.listings;
-            let (whole, caching) =
-                InMemoryDir::open(listings, ino.0, listing, (path, mark), may_cache);
-            (FuseDir::InMemory(whole), caching)
-        }
-        None => {
-            let cursor = DirCursor::new(mount.fs.clone(), mount.attr_defaults.clone(), path);
-            let cursor = Box::new(tokio::sync::Mutex::new(cursor));
-            (FuseDir::Stream(cursor), ListingCaching::No)
-        }
-    };
+/// Returns an open directory whose listing streams from the store.
+pub(super) fn stream(mount: &MountState, path: String) -> FuseDir {
+    let cursor = DirCursor::new(mount.fs.clone(), mount.attr_defaults.clone(), path);
+    FuseDir::Stream(Box::new(tokio::sync::Mutex::new(cursor)))
+}
+
+/// Registers `dir`, and returns the handle and the flags for the kernel.
+pub(super) fn add_handle(
+    mount: &MountState,
+    dir: FuseDir,
+    caching: ListingCaching,
+) -> (FileHandle, FopenFlags) {
     let fh = mount.open.dirs.insert(dir);
     (FileHandle(fh), session::open_dir_flags(caching))
 }

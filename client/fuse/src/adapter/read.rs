@@ -8,8 +8,8 @@ use fuser::{Errno, FileHandle, INodeNo};
 use millpond_client::{ClientError, Draft};
 use tracing::Instrument;
 
+use super::objects::{check_compared, read_unopened};
 use super::open::confirm_open;
-use super::{read_unopened, version_switch};
 use crate::callers::caller;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
@@ -50,9 +50,7 @@ pub(super) fn read(
         tid: caller::current(),
     };
     if let Some(draft) = open.draft() {
-        if let Err(errno) =
-            version_switch::check_compared(mount, ino.0, offset, size, open.opened_size)
-        {
+        if let Err(errno) = check_compared(mount, ino.0, offset, size, open.opened_size) {
             return timer.fail(reply.reply, errno);
         }
         return read_draft(mount, open, draft, offset, timer, reply);
@@ -74,14 +72,7 @@ pub(super) fn read(
         // the draft is read instead.
         let read = match (read, open.group.draft()) {
             (Err(_), Some(draft))
-                if version_switch::check_compared(
-                    &task,
-                    open.ino,
-                    offset,
-                    size,
-                    open.opened_size,
-                )
-                .is_ok() =>
+                if check_compared(&task, open.ino, offset, size, open.opened_size).is_ok() =>
             {
                 let read = Box::pin(draft.read(offset, size)).await;
                 read.inspect(|data| task.sum_read(open.ino, offset, data))

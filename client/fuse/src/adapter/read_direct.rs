@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use fuser::{FileHandle, INodeNo};
 
-use super::getattr::{open_attributes, refreshed_attributes};
-use super::read;
+use super::getattr::open_attributes;
+use super::resolve::{self, Stored};
+use super::{objects, read, volume};
 use crate::kernel_cache::invalidation;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome};
@@ -37,15 +38,11 @@ pub(super) fn read(
     }
     let (task, timer) = (Arc::clone(mount), mount.metrics.start(FuseOp::Getattr));
     mount.run(async move {
-        let path = task.inodes.lock().current_path(ino.0);
-        let end = match path {
-            Some(path) => {
-                refreshed_attributes(&task, ino.0, &path, known)
-                    .await
-                    .0
-                    .size
+        let end = match resolve::stored(&task, ino.0) {
+            Stored::Object(object) => objects::refreshed_size(&task, object, known).await,
+            Stored::Volume(file) => {
+                Box::pin(volume::refreshed_size(&task, ino.0, &file, known)).await
             }
-            None => known.size,
         };
         timer.finish(FuseOutcome::Hit);
         if end <= offset {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use fuser::{Errno, FileAttr, FileHandle, FileType, Generation, INodeNo};
 use millpond_client::{ClientError, Directory};
 
+use super::resolve::{self, Resolved};
 use super::{entry, opendir, volume};
 use crate::attr::placeholder_attr;
 use crate::control;
@@ -84,8 +85,9 @@ async fn read_stream<L: DirReply>(
     reply: L,
 ) -> Filled<L> {
     let mut cursor = cursor.lock().await;
-    if let Some(dir) = volume::directory(mount, dir.0) {
-        cursor.set_volume_dir(dir, mount.volumes.numbers);
+    match resolve::directory(mount, INodeNo(dir.0)) {
+        Resolved::Volume(dir) => cursor.set_volume_dir(dir, mount.volumes.numbers),
+        Resolved::Control | Resolved::Object(_) => {}
     }
     // After `rewinddir` a program expects the current entries. The first read begins at 0 too, but
     // has nothing to drop.

@@ -3,18 +3,29 @@
 use std::sync::Arc;
 
 use fuser::{Errno, INodeNo};
+use millpond_client::{Attr, ClientError};
 
-use super::volume;
+use super::objects;
+use super::resolve::{self, Resolved};
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyData;
+
+/// The target of a symbolic link, and whether it was cached.
+pub(super) type LinkTarget = (Arc<str>, FuseOutcome);
 
 /// Answers with the target of the symbolic link `ino`.
 pub(super) fn readlink(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyData) {
     let timer = mount.metrics.start(FuseOp::Readlink);
     let task = Arc::clone(mount);
     mount.run(async move {
-        match target_of(&task, ino).await {
+        let found = match resolve::inode(&task, ino) {
+            // The control directory has no links.
+            Resolved::Control => Err(Errno::ESTALE),
+            Resolved::Object(object) => objects::link_target(&task, object).await,
+            Resolved::Volume(file) => cached_or_read(&task, ino.0, None, || file.read_link()).await,
+        };
+        match found {
             Ok((target, outcome)) => {
                 timer.finish(outcome);
                 reply.data(target.as_bytes());
@@ -24,26 +35,25 @@ pub(super) fn readlink(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyData) 
     });
 }
 
-/// Returns the target of the link `ino`, and whether it was cached.
-async fn target_of(mount: &MountState, ino: INodeNo) -> Result<(Arc<str>, FuseOutcome), Errno> {
-    let failed = |error| log_failure("readlink", &error);
-    let file = volume::file_of(mount, ino.0);
-    let (path, mut attr) = (mount.path(ino)?, None);
-    if file.is_none() {
-        let found = mount.fs.look_up(&path).await.map_err(failed)?;
-        attr = Some(found.attr.ok_or(Errno::ENOENT)?);
-    }
-    if let Some(target) = mount.kernel.link_targets.get(ino.0, attr.as_ref()) {
+/// Returns the cached target of the link `ino`, or calls `read` and caches its answer. `attr` tells
+/// the version of an object; a link in a volume never changes.
+pub(super) async fn cached_or_read<F>(
+    mount: &MountState,
+    ino: u64,
+    attr: Option<Arc<Attr>>,
+    read: impl FnOnce() -> F,
+) -> Result<LinkTarget, Errno>
+where
+    F: Future<Output = Result<String, ClientError>>,
+{
+    let targets = &mount.kernel.link_targets;
+    if let Some(target) = targets.get(ino, attr.as_ref()) {
         return Ok((target, FuseOutcome::Hit));
     }
-    let read = match &file {
-        Some(file) => file.read_link(),
-        None => mount.fs.read_link(&path),
-    };
-    let target: Arc<str> = read.await.map_err(failed)?.into();
-    mount
-        .kernel
-        .link_targets
-        .insert(ino.0, attr, Arc::clone(&target));
+    let read = read().await;
+    let target: Arc<str> = read
+        .map_err(|error| log_failure("readlink", &error))?
+        .into();
+    targets.insert(ino, attr, Arc::clone(&target));
     Ok((target, FuseOutcome::Miss))
 }

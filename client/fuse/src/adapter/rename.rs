@@ -8,8 +8,9 @@ use millpond_client::RenameMode;
 
 use super::attempt::Attempt;
 use super::changes::change_names;
+use super::resolve::Stored;
 use super::target_entry::TargetEntry;
-use super::{open_readers, volume};
+use super::{objects, volume};
 use crate::mount_state::MountState;
 use crate::reply::ReplyEmpty;
 
@@ -46,55 +47,18 @@ pub(super) fn rename(
         "rename",
         names,
         move |mount, (from, to, (wanted, mode))| async move {
-            if let (Some(dir), Some(new_dir)) = (&from.dir, &to.dir) {
-                // A volume renames in one step, so no attempt leaves a copy.
-                return Box::pin(volume::rename(
-                    &mount,
-                    (&from, dir),
-                    (&to, new_dir),
-                    wanted,
-                    attempt,
-                ))
-                .await;
-            }
-            if attempt.has_renamed(&mount, &from, &to).await? {
-                return Ok(());
-            }
-            open_readers::attach_drafts_below(&mount, from.ino(&mount)).await;
-            match mode {
-                RenameMode::Exchange => {
-                    open_readers::attach_drafts_below(&mount, to.ino(&mount)).await
+            match (&from.dir, &to.dir) {
+                (Stored::Volume(dir), Stored::Volume(new_dir)) => {
+                    // A volume renames in one step, so no attempt leaves a copy.
+                    let renaming =
+                        volume::rename(&mount, (&from, dir), (&to, new_dir), wanted, attempt);
+                    Box::pin(renaming).await
                 }
-                RenameMode::Replace => open_readers::keep_content(&mount, to.ino(&mount)).await,
-                RenameMode::NoReplace => {}
+                // The client refuses a rename between two stores.
+                (Stored::Object(_), _) | (_, Stored::Object(_)) => {
+                    objects::rename(&mount, &from, &to, mode, attempt).await
+                }
             }
-            mount.fs.rename(&from.path, &to.path, mode).await?;
-            move_names(&mount, &from, &to, mode);
-            Ok(())
         },
     );
-}
-
-/// Brings the inode table up to date after a rename.
-fn move_names(mount: &MountState, from: &TargetEntry, to: &TargetEntry, mode: RenameMode) {
-    mount.note_entry_change(from.parent);
-    mount.note_entry_change(to.parent);
-    let mut inodes = mount.inodes.lock();
-    let concerned = [(from.parent, &from.name), (to.parent, &to.name)];
-    // Looked up before the table changes, because the names lead to other inodes after
-    // that.
-    let others = concerned.map(|(parent, name)| {
-        let ino = inodes.peek(parent, name);
-        inodes.hard_link_paths(ino)
-    });
-    match mode {
-        RenameMode::Exchange => {
-            inodes.exchange((from.parent, &from.name), (to.parent, &to.name));
-        }
-        RenameMode::Replace | RenameMode::NoReplace => {
-            inodes.rename(from.parent, &from.name, to.parent, &to.name);
-        }
-    }
-    drop(inodes);
-    mount.fs.forget(&others.concat());
 }

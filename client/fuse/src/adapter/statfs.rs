@@ -5,7 +5,7 @@ use std::sync::Arc;
 use fuser::INodeNo;
 use millpond_client::Space;
 
-use crate::control;
+use super::resolve;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
 use crate::quota;
@@ -43,7 +43,7 @@ pub(super) fn statfs(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyStatfs) 
 /// the size is the capacity of the cache, as the size of the stores is unknown.
 fn statfs_of_store(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyStatfs) {
     let timer = mount.metrics.start(FuseOp::Statfs);
-    if mount.read_only || control::is_control(ino) {
+    if mount.read_only || resolve::is_control(ino) {
         let capacity = mount.fs.statfs().capacity;
         timer.finish(FuseOutcome::Hit);
         let size = Space {
@@ -54,6 +54,7 @@ fn statfs_of_store(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyStatfs) {
     }
     let task = Arc::clone(mount);
     mount.run(async move {
+        // The path only selects the store, so an outdated one serves too.
         let space = match task.path(ino) {
             Ok(path) => task.fs.space(&path).await.ok().flatten(),
             Err(_) => None,

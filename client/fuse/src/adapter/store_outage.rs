@@ -4,34 +4,14 @@
 use std::time::Duration;
 
 use fuser::Errno;
-use millpond_client::LookupAnswer;
 
 use super::entry::KernelEntry;
 use super::getattr;
 use crate::attr::placeholder_attr;
-use crate::mount_state::{MountState, log_failure};
-
-/// Longest wait for the attributes of a directory that has earlier ones.
-// Longer than a hanging node delays a look-up.
-const DIRECTORY_PATIENCE: Duration = Duration::from_secs(5);
+use crate::mount_state::MountState;
 
 /// Time for which the kernel may use the earlier attributes before the store is asked again.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(1);
-
-/// Looks up `path` for the call `op`. Gives up early if it is the known directory `ino`.
-pub(super) async fn look_up(
-    mount: &MountState,
-    ino: u64,
-    path: &str,
-    op: &'static str,
-) -> Result<LookupAnswer, Errno> {
-    let failed = |error| log_failure(op, &error);
-    if mount.inodes.lock().last_directory_attr(ino).is_none() {
-        return mount.fs.look_up_on_path(path).await.map_err(failed);
-    }
-    let found = tokio::time::timeout(DIRECTORY_PATIENCE, mount.fs.look_up_on_path(path)).await;
-    found.map_err(|_| Errno::ETIMEDOUT)?.map_err(failed)
-}
 
 /// Reports whether a look-up that failed with `errno` leaves open what the path holds.
 pub(super) fn is_outage(errno: Errno) -> bool {

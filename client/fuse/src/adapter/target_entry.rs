@@ -3,10 +3,8 @@
 use std::ffi::OsStr;
 
 use fuser::{Errno, INodeNo};
-use millpond_client::FileRef;
 
-use super::volume;
-use crate::control;
+use super::resolve::{self, Stored};
 use crate::mount_state::MountState;
 
 /// A name that a request makes, removes or renames.
@@ -15,10 +13,10 @@ pub(super) struct TargetEntry {
     /// Inode number of the directory.
     pub(super) parent: u64,
     pub(super) name: String,
-    /// Path in the namespace.
+    /// Path in the namespace. In a volume it only names the entry for caches.
     pub(super) path: String,
-    /// The directory, if the entry is in a volume.
-    pub(super) dir: Option<FileRef>,
+    /// The directory, as the owner of this entry.
+    pub(super) dir: Stored,
 }
 
 impl TargetEntry {
@@ -26,15 +24,13 @@ impl TargetEntry {
     pub(super) fn new(mount: &MountState, parent: INodeNo, name: &OsStr) -> Result<Self, Errno> {
         // Millpond serves no names that are not UTF-8.
         let name = name.to_str().ok_or(Errno::EILSEQ)?;
-        if control::is_control_name(parent.0, name) || control::is_control(parent) {
-            return Err(Errno::EPERM);
-        }
-        let dir = volume::parent_of(mount, parent.0, name);
+        let dir = resolve::parent_of(mount, parent, name).into_stored();
+        let dir = dir.ok_or(Errno::EPERM)?;
         let inodes = mount.inodes.lock();
-        // A directory of a volume needs no name.
-        let path = match dir.is_some() && inodes.is_numbered(parent.0) {
-            true => inodes.child_path(parent.0, name),
-            false => inodes.current_child_path(parent.0, name),
+        let path = match &dir {
+            // A directory that is known by its inode needs no name.
+            Stored::Volume(_) if inodes.is_numbered(parent.0) => inodes.child_path(parent.0, name),
+            Stored::Object(_) | Stored::Volume(_) => inodes.current_child_path(parent.0, name),
         };
         Ok(Self {
             dir,

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::{Errno, INodeNo};
-use millpond_client::{AttributeChange, Attributes};
+use millpond_client::{AttributeChange, ClientError};
 use millpond_proto::Refusal;
 
 use super::attempt::Attempt;
-use super::{hard_links, read_only, volume};
+use super::resolve::{self, Stored};
+use super::{objects, read_only, volume};
 use crate::callers::caller;
-use crate::control;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::reply::{ReplyEmpty, ReplyXattr};
@@ -44,7 +44,7 @@ const USER_PREFIX: &str = "user.";
 /// Attributes with this prefix are Millpond's own.
 const OWN_PREFIX: &str = "user.millpond.";
 
-/// Answers with the value of the attribute `name`.
+/// Answers with the value of the attribute `name` of `ino`, which is no control file.
 pub(super) fn getxattr(
     mount: &Arc<MountState>,
     ino: INodeNo,
@@ -68,11 +68,12 @@ pub(super) fn getxattr(
         });
     }
     let (task, name) = (Arc::clone(mount), name.to_owned());
+    let file = resolve::stored(mount, ino.0);
     reply_when_found(mount, size, reply, async move {
         match &*name {
-            LOCATION => location_json(&task, ino).await.map(Some),
-            VERSION | SOURCE => own_value(&task, ino, &name).await,
-            _ if is_storable(&name) => stored_value(&task, ino, &name).await,
+            LOCATION => location_json(&task, ino, &file).await.map(Some),
+            VERSION | SOURCE => own_value(&task, &file, &name).await,
+            _ if is_storable(&name) => stored_value(&task, &file, &name).await,
             _ => Ok(None),
         }
     });
@@ -80,32 +81,28 @@ pub(super) fn getxattr(
 
 /// Answers with the names of the attributes that the store keeps.
 pub(super) fn listxattr(mount: &Arc<MountState>, ino: INodeNo, size: u32, reply: ReplyXattr) {
+    let Some(file) = resolve::inode(mount, ino).into_stored() else {
+        return reply.error(Errno::EOPNOTSUPP);
+    };
+    if !mount.has_xattr {
+        return reply.error(Errno::ENOSYS);
+    }
     let task = Arc::clone(mount);
     reply_when_found(mount, size, reply, async move {
-        stored_names(&task, ino).await.map(Some)
+        stored_names(&task, &file).await.map(Some)
     });
 }
 
 /// Returns the names of the attributes that the store keeps, each followed by a zero byte.
-async fn stored_names(mount: &MountState, ino: INodeNo) -> Result<Bytes, Errno> {
-    let attributes = stored_attributes(mount, ino, mount.path(ino).ok()).await?;
+async fn stored_names(mount: &MountState, file: &Stored) -> Result<Bytes, Errno> {
+    let attributes = match file {
+        Stored::Object(object) => objects::xattr::last_attributes(mount, *object).await?,
+        Stored::Volume(file) => file.attributes().await.map_err(failure)?,
+    };
     let stored = attributes.xattrs.keys().map(String::as_str);
     let stored = stored.filter(|name| is_storable(name));
     let names: String = stored.flat_map(|name| [name, "\0"]).collect();
     Ok(names.into())
-}
-
-/// Returns the attributes that the store keeps for `ino`. Outside of volumes that needs its `path`.
-async fn stored_attributes(
-    mount: &MountState,
-    ino: INodeNo,
-    path: Option<String>,
-) -> Result<Attributes, Errno> {
-    let attributes = match volume::file_of(mount, ino.0) {
-        Some(file) => file.attributes().await,
-        None => mount.fs.attributes(&path.ok_or(Errno::ESTALE)?).await,
-    };
-    attributes.map_err(|error| log_failure("xattr", &error))
 }
 
 /// Reports whether a store can keep an attribute with that name.
@@ -141,14 +138,14 @@ fn reply_when_found(
 /// Returns the value that the store keeps for the attribute `name`.
 async fn stored_value(
     mount: &MountState,
-    ino: INodeNo,
+    file: &Stored,
     name: &str,
 ) -> Result<Option<Bytes>, Errno> {
-    let path = mount.inodes.lock().current_path(ino.0);
-    Ok(stored_attributes(mount, ino, path)
-        .await?
-        .xattrs
-        .remove(name))
+    let mut attributes = match file {
+        Stored::Object(object) => objects::xattr::attributes(mount, *object).await?,
+        Stored::Volume(file) => file.attributes().await.map_err(failure)?,
+    };
+    Ok(attributes.xattrs.remove(name))
 }
 
 /// The condition for setting an attribute.
@@ -194,9 +191,10 @@ pub(super) fn change_xattr(
     if name.starts_with(OWN_PREFIX) {
         return reply.error(Errno::EPERM);
     }
-    if !is_storable(name) || control::is_control(ino) {
+    let file = resolve::inode(mount, ino).into_stored();
+    let Some(file) = file.filter(|_| is_storable(name)) else {
         return reply.error(Errno::EOPNOTSUPP);
-    }
+    };
     let mode = Attempt::current().xattr_mode(mode);
     let timer = mount.metrics.start(FuseOp::Write);
     let (name, value) = (name.to_owned(), value.map(Bytes::copy_from_slice));
@@ -207,7 +205,7 @@ pub(super) fn change_xattr(
             Some(Err(errno)) => reply.error(errno),
             None => reply.error(Errno::EINTR),
         };
-        let work = Box::pin(store_change(&task, ino, name, value, mode));
+        let work = Box::pin(store_change(&task, &file, name, value, mode));
         caller::answer_when_done(tid, work, answer).await;
     });
 }
@@ -215,23 +213,21 @@ pub(super) fn change_xattr(
 /// Checks the condition and changes the attribute in the store.
 async fn store_change(
     mount: &MountState,
-    ino: INodeNo,
+    file: &Stored,
     name: String,
     value: Option<Bytes>,
     mode: XattrMode,
 ) -> Result<(), Errno> {
-    let failed = |error| log_failure("xattr", &error);
-    let file = volume::file_of(mount, ino.0);
-    let path = match &file {
-        Some(file) => file.path().to_owned(),
-        None => mount
-            .inodes
-            .lock()
-            .current_path(ino.0)
-            .ok_or(Errno::ESTALE)?,
-    };
-    mount.fs.check_writable(&path).await.map_err(failed)?;
-    let is_there = mode != XattrMode::Set && stored_value(mount, ino, &name).await?.is_some();
+    match file {
+        Stored::Object(object) => objects::xattr::check_writable(mount, *object).await?,
+        // The path only selects the volume.
+        Stored::Volume(file) => mount
+            .fs
+            .check_writable(file.path())
+            .await
+            .map_err(failure)?,
+    }
+    let is_there = mode != XattrMode::Set && stored_value(mount, file, &name).await?.is_some();
     match (mode, is_there) {
         (XattrMode::Create, true) => return Err(Errno::EEXIST),
         (XattrMode::Replace, false) => return Err(Errno::NO_XATTR),
@@ -239,25 +235,38 @@ async fn store_change(
     }
     let mut change = AttributeChange::default();
     change.xattrs.insert(name, value);
-    let set = match &file {
-        Some(file) => file.set_attributes(&change).await.map(drop),
-        None => mount.fs.set_attributes(&path, &change).await.map(drop),
-    };
-    set.map_err(|error| match error.refusal() {
+    match file {
+        Stored::Object(object) => objects::xattr::change(mount, *object, &change).await,
+        Stored::Volume(file) => file
+            .set_attributes(&change)
+            .await
+            .map(drop)
+            .map_err(change_failure),
+    }
+}
+
+/// Logs a failed call for extended attributes, and returns its errno.
+pub(super) fn failure(error: ClientError) -> Errno {
+    log_failure("xattr", &error)
+}
+
+/// Like [`failure`], for a change.
+pub(super) fn change_failure(error: ClientError) -> Errno {
+    match error.refusal() {
         // setxattr(2) reports ENOSPC if the file system has no room for the attribute.
         Some(Refusal::TooLarge) => Errno::ENOSPC,
-        _ => failed(error),
-    })?;
-    hard_links::forget_names(mount, ino.0);
-    Ok(())
+        _ => failure(error),
+    }
 }
 
 /// Returns the value of [`LOCATION`]: the locations of the file's blocks as JSON, of as many blocks
 /// as fit.
-async fn location_json(mount: &MountState, ino: INodeNo) -> Result<Bytes, Errno> {
-    let path = mount.path(ino)?;
-    let report = mount.fs.location_report(&path, 0..MAX_LOCATED_BLOCKS).await;
-    let mut report = report.map_err(|error| log_failure("xattr", &error))?;
+async fn location_json(mount: &MountState, ino: INodeNo, file: &Stored) -> Result<Bytes, Errno> {
+    let blocks = 0..MAX_LOCATED_BLOCKS;
+    let mut report = match file {
+        Stored::Object(object) => objects::xattr::location_report(mount, *object, blocks).await?,
+        Stored::Volume(file) => volume::location_report(mount, ino.0, file, blocks).await?,
+    };
     loop {
         let value = serde_json::to_vec(&report).map_err(|_| Errno::EIO)?;
         if value.len() <= MAX_LOCATION_BYTES || report.blocks.is_empty() {
@@ -269,12 +278,11 @@ async fn location_json(mount: &MountState, ino: INodeNo) -> Result<Bytes, Errno>
 
 /// Returns the value of [`VERSION`] or [`SOURCE`]. `None` if the file has none, as a directory has
 /// no version.
-async fn own_value(mount: &MountState, ino: INodeNo, name: &str) -> Result<Option<Bytes>, Errno> {
-    let attr = match volume::file_of(mount, ino.0) {
-        Some(file) => file.stat().await.map(|(attr, _)| attr),
-        None => mount.fs.stat(&mount.path(ino)?).await.map(Arc::new),
+async fn own_value(mount: &MountState, file: &Stored, name: &str) -> Result<Option<Bytes>, Errno> {
+    let attr = match file {
+        Stored::Object(object) => Arc::new(objects::xattr::stat(mount, *object).await?),
+        Stored::Volume(file) => file.stat().await.map_err(failure)?.0,
     };
-    let attr = attr.map_err(|error| log_failure("xattr", &error))?;
     let value = match name {
         VERSION => attr.version.as_ref().map(ToString::to_string),
         _ => Some(attr.ufs_uri.to_string()).filter(|uri| !uri.is_empty()),

@@ -22,6 +22,9 @@ use crate::inode::AffectedPath;
 use crate::mount_state::MountState;
 use crate::open_files::in_memory_dir::EXPIRY_MARGIN;
 
+/// The longest wait for the kernel to drop pages.
+pub(crate) const PAGES_WAIT: Duration = Duration::from_secs(5);
+
 /// Longest wait for the kernel to expire names that would otherwise show an old state.
 // It needs the lock of their directory. A call on this host may hold that while it waits for the
 // very host that waits here.

@@ -10,7 +10,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_client::{Attributes, ClientConfig};
+use millpond_client::{Attributes, ClientConfig, LocationReport};
+use millpond_fuse::PageCacheMode;
 use millpond_s3_fixture::{DATABASE_PASSWORD, PostgresFixture};
 use millpond_ufs::UfsContext;
 use millpond_volume::{FormatOptions, StoreOptions, Volume};
@@ -355,6 +356,55 @@ fn one_read_returns_all_that_another_host_has_appended() {
         assert_eq!(reader.read_at(&mut read, 0).unwrap(), len);
         assert!(read[..len] == content[..len]);
     }
+}
+
+#[test]
+fn a_direct_reader_stays_with_its_file_when_another_one_takes_the_name() {
+    let volume = TestVolume::format(false);
+    let Some(here) = Rig::with_client(
+        volume.volume.uri(),
+        volume.options.clone(),
+        |client| client.metadata_ttl = Duration::ZERO,
+        |mount| mount.page_cache = PageCacheMode::Never,
+    ) else {
+        return;
+    };
+    let there = volume.mount().unwrap();
+    let mut writer = open(&there, "log");
+    let reader = File::open(here.path("log")).unwrap();
+    let mut content = String::new();
+    let mut buffer = [0; 64];
+    for line in ["first\n", "second\n", "third\n"] {
+        writer.write_all(line.as_bytes()).unwrap();
+        writer.sync_all().unwrap();
+        // By its bytes, the other file could be an append to what was read.
+        replace(&there, "log", &format!("{content}of another file\n"));
+        let len = reader.read_at(&mut buffer, content.len() as u64).unwrap();
+        assert_eq!(String::from_utf8_lossy(&buffer[..len]), line);
+        content += line;
+    }
+}
+
+#[test]
+fn the_location_of_a_replaced_file_is_not_that_of_its_successor() {
+    let volume = TestVolume::format(false);
+    let Some([here, there]) = volume.two_trusting_hosts() else {
+        return;
+    };
+    let size_at = |path: &std::path::Path| {
+        let mut value = [0; 4096];
+        let len = rustix::fs::getxattr(path, millpond_fuse::LOCATION_XATTR, &mut value)?;
+        let report: LocationReport = serde_json::from_slice(&value[..len]).unwrap();
+        Ok(report.size)
+    };
+    replace(&there, "f", "old");
+    let old = File::open(here.path("f")).unwrap();
+    let by_descriptor = format!("/proc/self/fd/{}", old.as_raw_fd());
+    assert_eq!(size_at(by_descriptor.as_ref()), Ok(3));
+    replace(&there, "f", "longer");
+    let stale = Err(rustix::io::Errno::STALE);
+    assert_eq!(size_at(by_descriptor.as_ref()), stale);
+    assert_eq!(size_at(&here.path("f")), Ok(6));
 }
 
 #[test]

@@ -1,18 +1,19 @@
 //! `getattr` and `setattr` on a volume, and the time for which the kernel may cache its answers.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{Errno, FileAttr, FileHandle, FileType, INodeNo};
-use millpond_client::{Attr, AttributeChange, Draft, FileRef, Writer};
+use millpond_client::{Attr, AttributeChange, Draft, FileRef, LocationReport, Writer};
 use millpond_proto::ErrorKind;
 use tokio::time::timeout;
 
 use super::versions::catch_up;
 use super::{is_in_cluster, stale_names};
-use crate::adapter::getattr::open_attributes;
+use crate::adapter::getattr::{STORE_WAIT, open_attributes};
 use crate::adapter::store_outage::RETRY_AFTER;
-use crate::adapter::{lock_request, setid_bits};
+use crate::adapter::{lock_request, setid_bits, xattr};
 use crate::attr::file_type;
 use crate::inode::InodeTable;
 use crate::mount_state::{MountState, log_failure};
@@ -56,6 +57,38 @@ pub(in crate::adapter) async fn get_attributes(
         (None, Some(error)) if !is_gone => Err(log_failure("getattr", &error)),
         // The kernel then looks the name up again.
         (None, _) => Err(Errno::ESTALE),
+    }
+}
+
+/// Returns the current size of the open file `ino`, which is `file`, after its handles have caught
+/// up. Falls back to the `known` attributes if the volume does not answer in time.
+pub(in crate::adapter) async fn refreshed_size(
+    mount: &Arc<MountState>,
+    ino: u64,
+    file: &FileRef,
+    known: FileAttr,
+) -> u64 {
+    match timeout(STORE_WAIT, get_attributes(mount, ino, file)).await {
+        Ok(Ok((attr, _))) => attr.size,
+        Ok(Err(_)) | Err(_) => known.size,
+    }
+}
+
+/// Returns where the `blocks` of `ino`, which is `file`, are. The client reports that only by path,
+/// so this fails with ESTALE if another file has taken the path. The kernel then repeats a call
+/// that has come by a name, with a new look-up.
+pub(in crate::adapter) async fn location_report(
+    mount: &MountState,
+    ino: u64,
+    file: &FileRef,
+    blocks: Range<u64>,
+) -> Result<LocationReport, Errno> {
+    let report = mount.fs.location_report(file.path(), blocks).await;
+    let report = report.map_err(xattr::failure)?;
+    let named = mount.fs.stat(file.path()).await.map_err(xattr::failure)?;
+    match named.inode_id() {
+        Some(id) if mount.volumes.numbers.ino(id) != Some(ino) => Err(Errno::ESTALE),
+        _ => Ok(report),
     }
 }
 

@@ -9,11 +9,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::Errno;
+use fuser::{Errno, INodeNo};
 use millpond_client::{Attr, ClientError, FileRef, LookupAnswer};
 use millpond_proto::ErrorKind;
 
-use super::directory;
+use crate::adapter::resolve::{self, Resolved};
 use crate::kernel_cache::invalidation::{self, Name};
 use crate::mount_state::{MountState, log_failure};
 
@@ -94,8 +94,9 @@ pub(super) async fn verify(
         names.extend(name);
         (top, expected, names.join("/"))
     };
-    let Some(top) = directory(mount, top).filter(|_| !expected.is_empty()) else {
-        return Ok(None);
+    let top = match resolve::directory(mount, INodeNo(top)) {
+        Resolved::Volume(top) if !expected.is_empty() => top,
+        Resolved::Control | Resolved::Object(_) | Resolved::Volume(_) => return Ok(None),
     };
     let (found, answer) = top.walk(&path).await?;
     let number = |ino| mount.volumes.numbers.id(ino).map(|(_, number)| number);

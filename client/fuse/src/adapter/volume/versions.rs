@@ -11,9 +11,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{file_of, is_in_cluster};
 use crate::adapter::getattr::open_attributes;
-use crate::adapter::version_switch::PAGES_WAIT;
 use crate::inode::VersionEnd;
-use crate::kernel_cache::invalidation;
+use crate::kernel_cache::invalidation::{self, PAGES_WAIT};
 use crate::mount_state::MountState;
 
 /// Pause between two rounds over all open files.

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use fuser::{FileHandle, INodeNo};
 
-use super::close;
-use super::lock_request::share_written;
+use super::cluster_locks::share_written;
+use crate::adapter::close;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::locks::LockHolder;
 use crate::reply::ReplyEmpty;
 
 /// Handles the `close` of a descriptor. Uploads what was written, and then releases all locks that
 /// the process has on the file, as POSIX requires.
-pub(super) fn flush(
+pub(in crate::adapter) fn flush(
     mount: &Arc<MountState>,
     (ino, fh): (INodeNo, FileHandle),
     owner: u64,
@@ -59,7 +59,7 @@ pub(super) fn flush(
 }
 
 /// Releases the locks that were taken through the handle `fh`, whose last descriptor was closed.
-pub(super) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: FileHandle) {
+pub(in crate::adapter) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: FileHandle) {
     let Some(locks) = &mount.open.locks else {
         return;
     };

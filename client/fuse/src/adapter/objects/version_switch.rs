@@ -18,11 +18,8 @@ use millpond_proto::{ErrorKind, FileId};
 
 use self::old_version::OldVersion;
 use crate::inode::{ANSWER_TIME, VersionEnd};
-use crate::kernel_cache::invalidation;
+use crate::kernel_cache::invalidation::{self, PAGES_WAIT};
 use crate::mount_state::MountState;
-
-/// The longest wait for the kernel to drop pages.
-pub(super) const PAGES_WAIT: Duration = Duration::from_secs(5);
 
 /// Number of attempts to switch to the current version of a file that gets another one meanwhile,
 /// as when somebody appends to it all the time.
@@ -47,7 +44,7 @@ pub(super) async fn switch_or_detach(mount: &Arc<MountState>, ino: u64, version:
 
 /// Fails with ESTALE if a descriptor that has opened `opened_size` bytes of `ino` could find those
 /// of another file among the `len` bytes at `offset`.
-pub(super) fn check_compared(
+pub(in crate::adapter) fn check_compared(
     mount: &MountState,
     ino: u64,
     offset: u64,

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::adapter::resolve::{self, Stored};
 use crate::mount_state::MountState;
 
 /// Prepares the readers of `ino`, and if it is a directory of everything below it, for a rename.
@@ -29,9 +30,15 @@ pub(super) async fn attach_drafts_below(mount: &MountState, ino: u64) {
 /// Lets the readers of the file `ino` continue through a draft. Called before the file gets another
 /// name or other attributes.
 pub(super) async fn attach_draft(mount: &MountState, ino: u64) {
+    match resolve::stored(mount, ino) {
+        Stored::Object(_) => {}
+        // It can lie below a directory of objects. Its handles do not depend on its name.
+        Stored::Volume(_) => return,
+    }
     let path = {
         let inodes = mount.inodes.lock();
-        (inodes.reads_stored_version(ino) && !inodes.is_numbered(ino))
+        inodes
+            .reads_stored_version(ino)
             .then(|| inodes.current_path(ino))
             .flatten()
     };

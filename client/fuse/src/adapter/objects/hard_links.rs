@@ -2,19 +2,13 @@
 
 use std::sync::Arc;
 
+use crate::adapter::resolve::ObjectIno;
 use crate::mount_state::MountState;
 
-/// Makes all other names of `ino` hard links to its new content again: an upload replaces the file
-/// under one name only. A name for which this fails keeps the old content.
-pub(super) async fn link_again(mount: &Arc<MountState>, ino: u64) {
-    let names = {
-        let inodes = mount.inodes.lock();
-        // In a volume the names stay one file.
-        if inodes.is_numbered(ino) {
-            return;
-        }
-        inodes.hard_link_paths(ino)
-    };
+/// Makes all other names of `object` hard links to its new content again: an upload replaces the
+/// file under one name only. A name for which this fails keeps the old content.
+pub(in crate::adapter) async fn link_after_upload(mount: &Arc<MountState>, object: ObjectIno) {
+    let names = mount.inodes.lock().hard_link_paths(object.get());
     let Some((first, others)) = names.split_first() else {
         return;
     };

@@ -25,19 +25,19 @@ use crate::reply::ReplyData;
 const STAND_IN: u64 = 1 << 63;
 
 /// Returns the handle for such an open of a file of `size` bytes.
-pub(super) const fn stand_in_handle(size: u64) -> FileHandle {
+pub(in crate::adapter) const fn stand_in_handle(size: u64) -> FileHandle {
     FileHandle(STAND_IN | size)
 }
 
 /// Returns the size that the file of `fh` had at its open; 0 if the kernel has opened it by itself,
 /// with the handle 0. Returns `None` for a real handle.
-pub(super) fn opened_size(fh: FileHandle) -> Option<u64> {
+pub(in crate::adapter) fn opened_size(fh: FileHandle) -> Option<u64> {
     (fh.0 == 0 || fh.0 & STAND_IN != 0).then_some(fh.0 & !STAND_IN)
 }
 
 /// Answers a read. Data in memory is sent from this thread, also for a file that has to be opened
 /// first.
-pub(super) fn read(
+pub(in crate::adapter) fn read(
     mount: &Arc<MountState>,
     ino: INodeNo,
     opened_size: u64,

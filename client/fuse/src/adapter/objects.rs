@@ -1,0 +1,44 @@
+//! Requests on objects: the files and directories of all stores but formatted volumes. Their inodes
+//! stand for names, so each call goes by a path. [`resolve`](super::resolve) decides what comes
+//! here.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `attempt` | finds out what the first attempt at a repeated request has done |
+//! | `attributes` | `getattr` and `setattr` |
+//! | `cluster_locks`, `unlock_on_close` | the locks that the coordinators keep by path |
+//! | `content` | targets of symbolic links, and making a file durable |
+//! | `hard_links` | files with several names |
+//! | `lookup` | look-ups |
+//! | `names` | making, removing and renaming entries |
+//! | `open` | `open` and `create` |
+//! | `open_readers` | keeps open files readable when their names or attributes change |
+//! | `opendir` | `opendir` |
+//! | `read_unopened` | reads of files that the kernel opened by itself |
+//! | `version_switch` | lets open files follow what other clients append |
+//! | `xattr` | the sources of extended attributes |
+
+mod attempt;
+mod attributes;
+pub(super) mod cluster_locks;
+mod content;
+mod hard_links;
+mod lookup;
+mod names;
+mod open;
+mod open_readers;
+mod opendir;
+pub(super) mod read_unopened;
+pub(super) mod unlock_on_close;
+mod version_switch;
+pub(super) mod xattr;
+
+pub(super) use attributes::{getattr, refreshed_size, set_attributes};
+pub(super) use content::{draft, link_target, sync};
+pub(super) use hard_links::link_after_upload;
+pub(super) use lookup::{look_up_inode, lookup};
+pub(super) use names::{make, remove, rename};
+pub(super) use open::{create, open_for_reading, open_for_writing};
+pub(super) use opendir::opendir;
+pub(super) use version_switch::check_compared;
+pub(crate) use version_switch::resume_switch;

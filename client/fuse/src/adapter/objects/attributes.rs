@@ -1,0 +1,267 @@
+//! `getattr` and `setattr` on objects.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::{Errno, FileAttr, FileHandle, INodeNo};
+use millpond_client::{ClientError, Draft, Writer};
+use tracing::Instrument;
+
+use super::lookup::look_up_path;
+use super::{hard_links, open, open_readers, version_switch};
+use crate::adapter::getattr::{STORE_WAIT, open_attributes, send};
+use crate::adapter::resolve::ObjectIno;
+use crate::adapter::setattr::SetattrRequest;
+use crate::adapter::{entry, setid_bits, store_outage};
+use crate::callers::caller::CallingUser;
+use crate::kernel_cache::invalidation;
+use crate::metrics::{FuseOutcome, OpTimer};
+use crate::mount_state::{MountState, log_failure};
+use crate::quota;
+use crate::reply::ReplyAttr;
+
+/// Answers with the attributes of `object`.
+///
+/// - A file that is being written has the attributes of its draft.
+/// - An open file has the attributes of its name, as long as that holds the open version or one
+///   that continues it. Otherwise it has those from when it was opened.
+pub(in crate::adapter) fn getattr(
+    mount: &Arc<MountState>,
+    object: ObjectIno,
+    timer: OpTimer,
+    reply: ReplyAttr,
+) {
+    let ino = object.get();
+    let (known, is_written) = open_attributes(mount, ino);
+    let may_cache;
+    let (known, path) = {
+        let mut inodes = mount.inodes.lock();
+        may_cache = inodes.count_getattr(ino);
+        match known {
+            Some(_) => (
+                known.filter(|_| is_written || inodes.is_in_use(ino)),
+                inodes.current_path(ino),
+            ),
+            None => (None, inodes.path(ino)),
+        }
+    };
+    let path = match (path, known) {
+        (Some(path), _) if !is_written => path,
+        (_, Some(attr)) => {
+            timer.finish(FuseOutcome::Hit);
+            // The kernel may not cache attributes that change with each write.
+            let valid = if is_written || !may_cache {
+                Duration::ZERO
+            } else {
+                mount.open_attr_ttl
+            };
+            return reply.attr(&valid, &attr);
+        }
+        (_, None) => return timer.fail(reply, Errno::ESTALE),
+    };
+    let is_at_hand = mount.fs.look_up_cached(&path).is_some();
+    let task = Arc::clone(mount);
+    let request = async move {
+        let found = match known {
+            Some(known) => Ok(refreshed_attributes(&task, ino, &path, known).await),
+            None => current_attributes(&task, ino, &path).await,
+        };
+        let outcome = match is_at_hand {
+            true => FuseOutcome::Hit,
+            false => FuseOutcome::Miss,
+        };
+        send(&task, (timer, outcome), found, may_cache, reply);
+    };
+    mount.run(request.instrument(tracing::debug_span!("getattr", ino)));
+}
+
+/// Returns the current attributes of `path`, and how long they are valid.
+async fn current_attributes(
+    mount: &Arc<MountState>,
+    ino: u64,
+    path: &str,
+) -> Result<(FileAttr, Duration), Errno> {
+    let found = match look_up_path(mount, ino, path, "getattr").await {
+        Ok(found) => found,
+        Err(errno) => {
+            let last = mount.inodes.lock().last_directory_attr(ino);
+            let last = last.filter(|_| store_outage::is_outage(errno));
+            return Ok((last.ok_or(errno)?, store_outage::RETRY_AFTER));
+        }
+    };
+    // After ESTALE the kernel looks the name up again, and so can create a file there. A removed
+    // working directory has no name to look up.
+    let gone = || match mount.inodes.lock().is_directory(ino) {
+        true => Errno::ENOENT,
+        false => Errno::ESTALE,
+    };
+    let attr = found.attr.ok_or_else(gone)?;
+    if let Some(version) = attr.file_id {
+        version_switch::switch_or_detach(mount, ino, version).await;
+    }
+    let bound = mount.inodes.lock().bound_version(ino);
+    if let Some((_, shown)) = bound.filter(|(version, _)| attr.file_id != Some(*version)) {
+        // The inode may have switched to a still later append.
+        let is_later = shown.size > attr.size
+            && mount
+                .inodes
+                .lock()
+                .read_bytes(ino)
+                .is_some_and(|it| it.was_appended(shown.size))
+            && mount.inodes.lock().current_path(ino).is_some();
+        return is_later
+            .then_some((shown, Duration::ZERO))
+            .ok_or(Errno::ESTALE);
+    }
+    Ok((entry::kernel_attr(mount, ino, &attr)?, found.valid))
+}
+
+/// Returns the current size of the open file `object`, whose last attributes are `known`.
+pub(in crate::adapter) async fn refreshed_size(
+    mount: &Arc<MountState>,
+    object: ObjectIno,
+    known: FileAttr,
+) -> u64 {
+    let Some(path) = mount.inodes.lock().current_path(object.get()) else {
+        return known.size;
+    };
+    let (attr, _) = refreshed_attributes(mount, object.get(), &path, known).await;
+    attr.size
+}
+
+/// Returns the current attributes of the open file `ino` with the name `path`. Falls back to
+/// `known` if the store does not answer in time.
+async fn refreshed_attributes(
+    mount: &Arc<MountState>,
+    ino: u64,
+    path: &str,
+    known: FileAttr,
+) -> (FileAttr, Duration) {
+    let found = tokio::time::timeout(STORE_WAIT, mount.fs.look_up(path)).await;
+    let Ok(Ok(found)) = found else {
+        return (known, mount.open_attr_ttl);
+    };
+    let version = found.attr.as_ref().and_then(|attr| attr.file_id);
+    let (Some(attr), Some(version)) = (found.attr, version) else {
+        return (known, mount.open_attr_ttl);
+    };
+    // The kernel must not learn the new size while it has pages of the old version, so the inode
+    // switches first.
+    version_switch::switch_or_detach(mount, ino, version).await;
+    if mount.inodes.lock().pinned_version(ino) == Some(version)
+        && let Ok(attr) = entry::kernel_attr(mount, ino, &attr)
+    {
+        return (attr, found.valid);
+    }
+    if mount.inodes.lock().current_path(ino).is_none() {
+        // The kernel's name still leads to this inode, which later changes of the path do not find.
+        invalidation::expire_name(mount, ino);
+    }
+    let (now, _) = open_attributes(mount, ino);
+    (now.unwrap_or(known), found.valid)
+}
+
+/// Changes the attributes and returns the new ones, and how long they are valid.
+///
+/// - Changes of a file with a draft go into the draft, and are uploaded with it. If the file was
+///   removed, they stay here.
+/// - Other changes are made in the store.
+pub(in crate::adapter) async fn set_attributes(
+    mount: &Arc<MountState>,
+    object: ObjectIno,
+    fh: Option<FileHandle>,
+    mut wanted: SetattrRequest,
+    user: CallingUser,
+) -> Result<(FileAttr, Duration), Errno> {
+    let ino = INodeNo(object.get());
+    let failed = |error| log_failure("setattr", &error);
+    let draft = match wanted.size {
+        Some(size) => Some(truncate(mount, object, fh, size).await?),
+        None => mount.inodes.lock().draft(ino.0),
+    };
+    if let (Some(0), Some(draft)) = (wanted.size, &draft) {
+        mount
+            .attr_defaults
+            .creators
+            .note(ino.0, &draft.attr(), || user.uid());
+    }
+    if wanted.clears_setid_bits && wanted.attributes.mode.is_none() {
+        let mode = match &draft {
+            Some(draft) => draft.mode(),
+            None => {
+                let path = mount.path(ino)?;
+                let found = mount.fs.look_up(&path).await.map_err(failed)?;
+                found.attr.and_then(|attr| attr.mode)
+            }
+        };
+        wanted.attributes.mode = mode.and_then(setid_bits::remaining);
+    }
+    let own = draft.filter(|draft| draft.is_changed() || draft.path().is_none());
+    if let Some(draft) = own
+        && draft.attributes_changed(&wanted.attributes)
+    {
+        let attr = mount.attr_defaults.file_attr(ino.0, &draft.attr());
+        return Ok((attr, Duration::ZERO));
+    }
+    let path = mount.inodes.lock().current_path(ino.0);
+    let path = path.ok_or(Errno::ESTALE)?;
+    if !wanted.attributes.is_empty() {
+        open_readers::attach_draft(mount, ino.0).await;
+        let set = mount.fs.set_attributes(&path, &wanted.attributes).await;
+        let attr = set.map_err(failed)?;
+        if attr.is_dir() && wanted.attributes.mtime.is_some() {
+            mount.attr_defaults.directory_times.note_set_time(ino.0);
+        }
+        let fresh = mount.attr_defaults.file_attr(ino.0, &attr);
+        mount.inodes.lock().update_open_attr(ino.0, &fresh);
+    }
+    hard_links::forget_names(mount, ino.0);
+    let found = mount.fs.look_up(&path).await.map_err(failed)?;
+    let attr = found.attr.ok_or(Errno::ENOENT)?;
+    Ok((entry::kernel_attr(mount, ino.0, &attr)?, found.valid))
+}
+
+/// Sets the size of `object`, through the handle `fh` if there is one. Extends it with zeros.
+/// If nobody has the file open for writing, it is uploaded before this returns.
+async fn truncate(
+    mount: &Arc<MountState>,
+    object: ObjectIno,
+    fh: Option<FileHandle>,
+    size: u64,
+) -> Result<Arc<Draft>, Errno> {
+    let ino = INodeNo(object.get());
+    let failed = |error: ClientError| log_failure("truncate", &error);
+    if fh.is_some_and(|fh| mount.is_lost(fh)) {
+        return Err(Errno::EIO);
+    }
+    let open = fh.and_then(|fh| mount.open.files.get(fh.0));
+    if let Some(open) = &open
+        && let Some(writer) = &open.writer
+    {
+        let admitted = quota::admit(mount, writer, size).await;
+        admitted
+            .inspect_err(|_| writer.note_failed_resize())
+            .map_err(failed)?;
+        writer.truncate(size).await.map_err(failed)?;
+        return Ok(Arc::clone(writer.draft()));
+    }
+    // `O_TRUNC` comes without the handle that was just opened. Its draft is meant, even if another
+    // host has replaced the file since: a draft of its own would store an empty file.
+    let opened = mount.inodes.lock().draft(ino.0);
+    let writer = match opened
+        .map(|draft| Writer::reopen(&draft))
+        .filter(Writer::is_shared)
+    {
+        Some(writer) => writer,
+        None => open::open_writer(mount, ino).await?,
+    };
+    mount.inodes.lock().join_draft(ino.0, writer.draft());
+    let draft = Arc::clone(writer.draft());
+    quota::admit(mount, &draft, size).await.map_err(failed)?;
+    writer.truncate(size).await.map_err(failed)?;
+    if !writer.is_shared() {
+        writer.close().await.map_err(failed)?;
+        hard_links::link_after_upload(mount, object).await;
+    }
+    Ok(draft)
+}

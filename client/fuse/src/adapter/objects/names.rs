@@ -1,0 +1,147 @@
+//! Makes, removes and renames objects.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::{Errno, INodeNo};
+use millpond_client::{Attr, ClientError, NewEntry, RenameMode};
+
+use super::{hard_links, open_readers};
+use crate::adapter::attempt::Attempt;
+use crate::adapter::entry::{self, KernelEntry};
+use crate::adapter::new_entry::Wanted;
+use crate::adapter::target_entry::TargetEntry;
+use crate::mount_state::{MountState, log_failure};
+
+/// Makes `target`. Counts a look-up of it, and returns the reply with its validity.
+pub(in crate::adapter) async fn make(
+    mount: &Arc<MountState>,
+    op: &'static str,
+    target: &TargetEntry,
+    wanted: Wanted,
+    attempt: Attempt,
+) -> Result<(KernelEntry, Duration), Errno> {
+    let (fs, path) = (&mount.fs, &target.path);
+    let made = match &wanted {
+        Wanted::New(NewEntry::Directory, attributes) => fs.mkdir(path, attributes).await,
+        Wanted::New(NewEntry::Symlink(to), attributes) => fs.symlink(path, to, attributes).await,
+        Wanted::New(NewEntry::Special(kind), attributes) => {
+            fs.make_special(path, *kind, attributes).await
+        }
+        Wanted::New(_, attributes) => fs.make_file(path, attributes).await,
+        Wanted::Link(ino) => link(mount, *ino, target, attempt).await,
+    };
+    let attr = attempt.made(mount, path, made).await;
+    let attr = attr.map_err(|error| log_failure(op, &error))?;
+    mount.note_entry_change(target.parent);
+    let valid = fs.look_up_cached(path).map(|found| found.valid);
+    let creator = match wanted {
+        Wanted::New(_, attributes) => attributes.uid,
+        Wanted::Link(_) => None,
+    };
+    let entry = entry::register_created(mount, (target.parent, &target.name), &attr, creator)?;
+    Ok((entry, valid.unwrap_or_default()))
+}
+
+/// Makes `target` a name of the file `ino`.
+async fn link(
+    mount: &MountState,
+    ino: INodeNo,
+    target: &TargetEntry,
+    attempt: Attempt,
+) -> Result<Attr, ClientError> {
+    // A file that was removed has no path, nor has a control file.
+    let from = mount.inodes.lock().current_path(ino.0);
+    let from = from.ok_or_else(|| ClientError::NotFound {
+        path: target.path.clone(),
+    })?;
+    open_readers::attach_draft(mount, ino.0).await;
+    let made = mount.fs.hard_link(&from, &target.path).await;
+    let attr = attempt.made(mount, &target.path, made).await?;
+    // With the option `copy_on_link`, the new name is a file of its own.
+    if !mount.fs.abilities(&from).await?.hard_links {
+        return Ok(attr);
+    }
+    mount.inodes.lock().link(ino.0, target.parent, &target.name);
+    // The link count has changed, and the cached metadata of every name contains it.
+    hard_links::forget_names(mount, ino.0);
+    Ok(attr)
+}
+
+/// Removes `target`. `is_dir` says that it must be an empty directory.
+pub(in crate::adapter) async fn remove(
+    mount: &MountState,
+    target: &TargetEntry,
+    is_dir: bool,
+    attempt: Attempt,
+) -> Result<(), ClientError> {
+    let removed = if is_dir {
+        mount.fs.rmdir(&target.path).await
+    } else {
+        open_readers::keep_content(mount, target.ino(mount)).await;
+        mount.fs.unlink(&target.path).await
+    };
+    attempt.removed(mount, &target.path, removed).await?;
+    forget_name(mount, target);
+    Ok(())
+}
+
+/// Removes the name from the inode table. Has the client forget the metadata of the file's other
+/// names, whose link count has changed.
+fn forget_name(mount: &MountState, target: &TargetEntry) {
+    mount.note_entry_change(target.parent);
+    let others = {
+        let mut inodes = mount.inodes.lock();
+        let ino = inodes.peek(target.parent, &target.name);
+        let others = inodes.hard_link_paths(ino);
+        inodes.unlink(target.parent, &target.name);
+        others
+    };
+    mount.fs.forget(&others);
+}
+
+/// Renames `from` to `to`, or exchanges them. Programs that have the files open can read on.
+pub(in crate::adapter) async fn rename(
+    mount: &MountState,
+    from: &TargetEntry,
+    to: &TargetEntry,
+    mode: RenameMode,
+    attempt: Attempt,
+) -> Result<(), ClientError> {
+    if attempt.has_renamed(mount, from, to).await? {
+        return Ok(());
+    }
+    open_readers::attach_drafts_below(mount, from.ino(mount)).await;
+    match mode {
+        RenameMode::Exchange => open_readers::attach_drafts_below(mount, to.ino(mount)).await,
+        RenameMode::Replace => open_readers::keep_content(mount, to.ino(mount)).await,
+        RenameMode::NoReplace => {}
+    }
+    mount.fs.rename(&from.path, &to.path, mode).await?;
+    move_names(mount, from, to, mode);
+    Ok(())
+}
+
+/// Brings the inode table up to date after a rename.
+fn move_names(mount: &MountState, from: &TargetEntry, to: &TargetEntry, mode: RenameMode) {
+    mount.note_entry_change(from.parent);
+    mount.note_entry_change(to.parent);
+    let mut inodes = mount.inodes.lock();
+    let concerned = [(from.parent, &from.name), (to.parent, &to.name)];
+    // Looked up before the table changes, because the names lead to other inodes after
+    // that.
+    let others = concerned.map(|(parent, name)| {
+        let ino = inodes.peek(parent, name);
+        inodes.hard_link_paths(ino)
+    });
+    match mode {
+        RenameMode::Exchange => {
+            inodes.exchange((from.parent, &from.name), (to.parent, &to.name));
+        }
+        RenameMode::Replace | RenameMode::NoReplace => {
+            inodes.rename(from.parent, &from.name, to.parent, &to.name);
+        }
+    }
+    drop(inodes);
+    mount.fs.forget(&others.concat());
+}

@@ -1,0 +1,184 @@
+//! `open` and `create` on objects.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::{Errno, INodeNo};
+use millpond_client::{Attributes, ClientError, Writer};
+
+use super::version_switch;
+use crate::adapter::attempt::Attempt;
+use crate::adapter::entry::{self, KernelEntry};
+use crate::adapter::open::{open_draft, open_stored, register_draft_open, undo_open};
+use crate::adapter::resolve::ObjectIno;
+use crate::adapter::setid_bits;
+use crate::mount_state::{MountState, log_failure};
+use crate::open_files::FuseFile;
+
+/// Longest time for which the kernel may cache the name and the attributes of a new file.
+// It checks the mode as soon as it has the answer, and would request the attributes for that. Each
+// write makes it forget size and times, and `close::update_inode` does that for an empty file.
+const CHECK_TIME: Duration = Duration::from_millis(10);
+
+/// Opens the stored version of the file, or its draft.
+pub(in crate::adapter) async fn open_for_reading(
+    mount: &Arc<MountState>,
+    object: ObjectIno,
+) -> Result<FuseFile, Errno> {
+    let ino = INodeNo(object.get());
+    let (path, written) = {
+        let inodes = mount.inodes.lock();
+        (
+            inodes.path(ino.0).ok_or(Errno::ESTALE)?,
+            inodes.draft(ino.0),
+        )
+    };
+    let written = written.filter(|draft| draft.is_changed());
+    let written = written.or_else(|| mount.fs.draft(&path));
+    if let Some(draft) = written {
+        return open_draft(mount, ino, draft, None);
+    }
+    let failed = |error| log_failure("open", &error);
+    let opened = open_latest(mount, &path, || mount.fs.open(&path)).await;
+    let mut file = opened.map_err(failed)?;
+    for _ in 0..version_switch::ATTEMPTS {
+        if !mount.inodes.lock().has_other_version(ino.0, file.file_id()) {
+            break;
+        }
+        Box::pin(version_switch::switch_or_detach(
+            mount,
+            ino.0,
+            file.file_id(),
+        ))
+        .await;
+        let is_outdated = {
+            let inodes = mount.inodes.lock();
+            // An inode that was detached keeps its version, and cannot be opened any more.
+            inodes.has_other_version(ino.0, file.file_id()) && inodes.current_path(ino.0).is_some()
+        };
+        if !is_outdated {
+            break;
+        }
+        // The inode has switched to a version that is newer than `file`.
+        file = Box::pin(mount.fs.open(&path)).await.map_err(failed)?;
+    }
+    open_stored(mount, ino, file)
+}
+
+/// Opens an existing file for writing. The kernel truncates it with its next request if that is
+/// wanted.
+pub(in crate::adapter) async fn open_for_writing(
+    mount: &Arc<MountState>,
+    object: ObjectIno,
+) -> Result<FuseFile, Errno> {
+    let ino = INodeNo(object.get());
+    // Another host has removed the file. After ESTALE the kernel looks the name up again, and
+    // creates the file if the program has asked for that.
+    let stale_if_gone = |errno| match errno {
+        Errno::ENOENT => Errno::ESTALE,
+        other => other,
+    };
+    let writer = open_writer(mount, ino).await.map_err(stale_if_gone)?;
+    let draft = Arc::clone(writer.draft());
+    if let Some(version) = draft.version() {
+        version_switch::switch_or_detach(mount, ino.0, version).await;
+    }
+    open_draft(mount, ino, draft, Some(writer))
+}
+
+/// Returns a writer for the draft that is open on `ino`, or else for the file that its name holds.
+pub(super) async fn open_writer(mount: &Arc<MountState>, ino: INodeNo) -> Result<Writer, Errno> {
+    let (path, open) = {
+        let inodes = mount.inodes.lock();
+        (inodes.path(ino.0), inodes.draft(ino.0))
+    };
+    // A file that was removed or replaced while it is open can still be written.
+    if let Some(draft) = open.filter(|draft| draft.is_changed() || draft.path().is_none()) {
+        return Ok(Writer::reopen(&draft));
+    }
+    let path = path.ok_or(Errno::ESTALE)?;
+    let opened = open_latest(mount, &path, || mount.fs.open_for_writing(&path, false)).await;
+    opened.map_err(|error| log_failure("open", &error))
+}
+
+/// Runs `open`, which looks `path` up, and once more if a change of the path has overtaken it. That
+/// change has found the file unused, so its writer has not waited for the name to expire, and `stat`
+/// would show the opened version again.
+async fn open_latest<T, F>(
+    mount: &MountState,
+    path: &str,
+    open: impl Fn() -> F,
+) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    let mark = mount.fs.change_mark();
+    let opened = open().await?;
+    if !mount.fs.has_changed_since(mark, || Some(path.to_owned())) {
+        return Ok(opened);
+    }
+    drop(opened);
+    open().await
+}
+
+/// Makes the file and opens it for writing. Also returns how long the kernel may cache its name and
+/// attributes.
+///
+/// With `clears_setid_bits`, an existing file loses its set-user-ID and set-group-ID bits when it
+/// is truncated.
+pub(in crate::adapter) async fn create(
+    mount: &Arc<MountState>,
+    parent: ObjectIno,
+    name: &str,
+    attributes: Attributes,
+    (flags, clears_setid_bits): (i32, bool),
+    attempt: Attempt,
+) -> Result<(KernelEntry, Duration, FuseFile), Errno> {
+    let parent = parent.get();
+    let path = mount.inodes.lock().child_path(parent, name);
+    let path = path.ok_or(Errno::ESTALE)?;
+    let mut exclusive = attempt.is_exclusive(mount, &path, flags);
+    if exclusive && mount.open.locks.is_some() {
+        // Programs that share lock files between hosts must know at once who has made one.
+        let made = mount.fs.make_file(&path, &attributes).await;
+        let made = attempt.made(mount, &path, made).await;
+        made.map_err(|error| log_failure("create", &error))?;
+        exclusive = false;
+    }
+    let user = attributes.uid;
+    let created = mount.fs.create(&path, attributes, exclusive).await;
+    let writer = created.map_err(|error| log_failure("create", &error))?;
+    mount.note_entry_change(parent);
+    // The kernel takes every file that `create` opens for a new one, and does not truncate it
+    // itself.
+    if flags & libc::O_TRUNC != 0 {
+        let emptied = writer.truncate(0).await;
+        emptied.map_err(|error| log_failure("create", &error))?;
+        if clears_setid_bits {
+            let ended = setid_bits::clear_unannounced(mount, writer.draft()).await;
+            ended.map_err(|error| log_failure("create", &error))?;
+        }
+    }
+    let valid = mount.kernel_ttl(mount.fs.trust(&path).presence());
+    let valid = valid.min(CHECK_TIME);
+    let draft = writer.draft();
+    // The name may have an inode on which another version is open, or which is passed through. Then
+    // it is detached, and the second attempt gets a new inode. `writer` stays until the end,
+    // because a file whose last writer is gone is uploaded.
+    for _ in 0..2 {
+        let entry = entry::register_created(mount, (parent, name), &draft.attr(), user)?;
+        let ino = entry.attr.ino;
+        let handle = Some(Writer::reopen(draft));
+        if let Ok((opened, _)) = register_draft_open(mount, ino, Arc::clone(draft), handle) {
+            let passed = mount.kernel.passthrough.count_open(ino.0, || None);
+            if passed.is_none() {
+                return Ok((entry, valid, opened));
+            }
+            mount.inodes.lock().detach(ino.0);
+            undo_open(mount, opened);
+        }
+        // The kernel gets no reply with this inode, so it will never take the look-up back.
+        mount.inodes.lock().forget(ino.0, 1);
+    }
+    Err(Errno::ESTALE)
+}

@@ -1,0 +1,63 @@
+//! `opendir` on directories of objects.
+
+use std::sync::Arc;
+
+use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
+
+use crate::adapter::opendir::{add_handle, stream};
+use crate::adapter::resolve::ObjectIno;
+use crate::kernel_cache::kernel_listings::ListingCaching;
+use crate::metrics::{FuseOp, FuseOutcome};
+use crate::mount_state::MountState;
+use crate::open_files::FuseDir;
+use crate::open_files::in_memory_dir::InMemoryDir;
+use crate::reply::ReplyOpen;
+
+/// Opens a directory.
+pub(in crate::adapter) fn opendir(mount: &Arc<MountState>, dir: ObjectIno, reply: ReplyOpen) {
+    let ino = INodeNo(dir.get());
+    let timer = mount.metrics.start(FuseOp::Opendir);
+    let path = match mount.path(ino) {
+        Ok(path) => path,
+        Err(errno) => return timer.fail(reply, errno),
+    };
+    if !mount.fs.is_presumed(&path) {
+        let (fh, flags) = open_known(mount, ino, path);
+        timer.finish(FuseOutcome::Hit);
+        return reply.opened(fh, flags);
+    }
+    // Programs take a missing directory for an empty one once it is open.
+    let task = Arc::clone(mount);
+    mount.run(async move {
+        match task.fs.look_up(&path).await.map(|found| found.attr) {
+            Ok(None) => timer.fail(reply, Errno::ENOENT),
+            // The kernel then looks the name up again, and opens the file that has taken it.
+            Ok(Some(attr)) if !attr.is_dir() => timer.fail(reply, Errno::ESTALE),
+            // If the store fails, the listing reports that.
+            Ok(Some(_)) | Err(_) => {
+                let (fh, flags) = open_known(&task, ino, path);
+                timer.finish(FuseOutcome::Miss);
+                reply.opened(fh, flags);
+            }
+        }
+    });
+}
+
+/// Returns a handle of the directory `ino` at `path`. If its whole listing is in memory, the handle
+/// reads that and the kernel may cache it. Otherwise the listing streams from the store.
+fn open_known(mount: &MountState, ino: INodeNo, path: String) -> (FileHandle, FopenFlags) {
+    let mark = mount.fs.change_mark();
+    let (dir, caching) = match mount.fs.list_cached(&path) {
+        Some(listing) => {
+            // On a writable mount new files must show at the next rewind, and with cluster
+            // locks also those of others. So the kernel caches no listing.
+            let may_cache = mount.read_only && mount.open.locks.is_none();
+            let listings = &mount.kernel.listings;
+            let (whole, caching) =
+                InMemoryDir::open(listings, ino.0, listing, (path, mark), may_cache);
+            (FuseDir::InMemory(whole), caching)
+        }
+        None => (stream(mount, path), ListingCaching::No),
+    };
+    add_handle(mount, dir, caching)
+}
