@@ -21,12 +21,16 @@ use super::support::host::{Host, wait_ready};
 use super::support::network::Networks;
 
 /// Beginnings of commands that are not run, with the reason.
-const NOT_RUN: [(&str, &str); 12] = [
+const NOT_RUN: [(&str, &str); 13] = [
     ("aws ", "`.ci/clients` installs and runs it"),
     ("cargo ", "builds and tests this very workspace"),
     (".ci/", "tests this very workspace"),
     ("MILLPOND_TEST_", "runs tests of this workspace for long"),
     ("PROPTEST_CASES", "runs tests of this workspace for long"),
+    (
+        "python examples/",
+        "needs PyTorch; test_training_page.py of `.ci/python` runs it",
+    ),
     ("install target/", "each host has the programs already"),
     (
         "millpond-bench ",
@@ -81,6 +85,8 @@ mkdir -p /usr/share/bash-completion/completions /usr/local/share/zsh/site-functi
 echo 127.0.0.1 coord >>/etc/hosts
 for n in 3 7; do echo "$n" | tee /srv/data/train/000$n.jpg photos/$n.jpg train/$n.jpg >/mnt/nvme/train/$n.jpg; done
 echo 0.tar >epoch-1.txt
+mkdir -p samples/images/red samples/models samples/checkpoints/run-1
+echo 0 | tee samples/images/red/000.jpg samples/models/base.safetensors >samples/checkpoints/run-1/epoch-0001.pt
 printf '#!/bin/sh\ncat /mnt/data/train/* >/dev/null\n' >/usr/bin/run-an-epoch
 chmod +x /usr/bin/run-an-epoch
 "#;

@@ -1,0 +1,107 @@
+"""Trains a small image classifier. It is plain PyTorch: it sees only directories, and imports nothing of Millpond.
+
+docs/TRAINING.md runs it on a mount. It uses a GPU if there is one.
+"""
+
+import argparse
+import time
+from pathlib import Path
+
+import torch
+from safetensors.torch import load_file
+from torch import nn
+from torch.utils.data import DataLoader
+from torchvision import datasets, transforms
+
+CLASSES = 4
+
+
+def make_model() -> nn.Module:
+    return nn.Sequential(
+        nn.Conv2d(3, 16, kernel_size=3, stride=2),
+        nn.ReLU(),
+        nn.AdaptiveAvgPool2d(1),
+        nn.Flatten(),
+        nn.Linear(16, CLASSES),
+    )
+
+
+def train_epoch(
+    model: nn.Module,
+    optimizer: torch.optim.Optimizer,
+    loader: DataLoader[tuple[torch.Tensor, int]],
+    device: torch.device,
+) -> tuple[float, float]:
+    """Returns the mean loss, and the share of the time that the loop waited for its next batch."""
+    losses = []
+    waited = 0.0
+    started = step_ended = time.perf_counter()
+    for images, labels in loader:
+        waited += time.perf_counter() - step_ended
+        optimizer.zero_grad()
+        loss = nn.functional.cross_entropy(model(images.to(device)), labels.to(device))
+        loss.backward()
+        optimizer.step()
+        # item() waits for the GPU. Without it, the GPU's work would count as waiting for the next batch.
+        losses.append(loss.item())
+        step_ended = time.perf_counter()
+    return sum(losses) / len(losses), waited / (step_ended - started)
+
+
+def save_checkpoint(state: dict[str, object], path: Path) -> None:
+    """Saves under a temporary name first, so that a killed run never leaves half a checkpoint at `path`."""
+    temporary = path.with_suffix(".tmp")
+    # Python's close() raises if the file could not be stored.
+    with temporary.open("wb") as file:
+        torch.save(state, file)
+    temporary.rename(path)
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description="Trains a small image classifier, or resumes its training.")
+    parser.add_argument("--data", type=Path, required=True, help="directory with one folder of images for each class")
+    parser.add_argument("--weights", type=Path, help="safetensors file with the weights that a new run starts from")
+    parser.add_argument("--checkpoints", type=Path, required=True, help="directory for the checkpoints of this run")
+    parser.add_argument("--epochs", type=int, default=2, help="number of the last epoch (default: %(default)s)")
+    parser.add_argument("--workers", type=int, default=2, help="processes that read images (default: %(default)s)")
+    return parser.parse_args()
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    device = torch.device("cuda" if torch.cuda.is_available() else "cpu")
+    dataset = datasets.ImageFolder(arguments.data, transforms.ToTensor())
+    loader = DataLoader(
+        dataset,
+        batch_size=32,
+        shuffle=True,
+        num_workers=arguments.workers,
+        pin_memory=device.type == "cuda",
+    )
+    print(f"{len(dataset)} images, training on {device}")
+
+    model = make_model().to(device)
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.2, momentum=0.9)
+    finished_epochs = 0
+    arguments.checkpoints.mkdir(parents=True, exist_ok=True)
+    if latest := max(arguments.checkpoints.glob("epoch-*.pt"), default=None):
+        state = torch.load(latest, map_location=device)
+        model.load_state_dict(state["model"])
+        optimizer.load_state_dict(state["optimizer"])
+        finished_epochs = state["epoch"]
+        print(f"resumed from {latest.name}")
+    elif arguments.weights:
+        model.load_state_dict(load_file(arguments.weights))
+        print(f"loaded {arguments.weights.name}")
+
+    for epoch in range(finished_epochs + 1, arguments.epochs + 1):
+        # A resumed run then shuffles as an uninterrupted one would.
+        torch.manual_seed(epoch)
+        loss, waiting_share = train_epoch(model, optimizer, loader, device)
+        path = arguments.checkpoints / f"epoch-{epoch:04}.pt"
+        save_checkpoint({"model": model.state_dict(), "optimizer": optimizer.state_dict(), "epoch": epoch}, path)
+        print(f"epoch {epoch}: loss {loss:.3f}, waited for data {waiting_share:.0%} of the time, saved {path.name}")
+
+
+if __name__ == "__main__":
+    main()
