@@ -5,8 +5,8 @@
 //! [`objects`](super::objects) that turn an inode into a path take an [`ObjectIno`], which only
 //! this module makes.
 //!
-//! On a mount without volumes, no answer costs a lock or an allocation. A call that needs only its
-//! handle, such as `read`, asks no more than [`is_control`].
+//! While the namespace has no volume, no answer locks the inode table or allocates. A call that
+//! needs only its handle, such as `read`, asks no more than [`is_control`].
 
 use fuser::INodeNo;
 use millpond_client::FileRef;
