@@ -119,10 +119,6 @@ fn encrypted_halves(
     tls: Connection,
     socket: TcpStream,
 ) -> io::Result<(SocketReader, SocketWriter)> {
-    // `TRIAL_RUSTLS` is the length of the buffer for reads, or 0.
-    if let Some(len) = std::env::var_os("TRIAL_RUSTLS").and_then(|it| it.to_str()?.parse().ok()) {
-        return Ok(super::socket::rustls_halves(tls, socket, len));
-    }
     let secrets = tls.dangerous_extract_secrets().map_err(invalid)?;
     let (reader, writer) = socket.into_split();
     let reader = RecordReader::new(reader, RecordKey::new(secrets.rx)?);

@@ -22,112 +22,6 @@ pub(super) const SMALL_WRITE: usize = 8 << 10;
 pub(super) enum SocketReader {
     Tls(RecordReader<OwnedReadHalf>),
     Clear(OwnedReadHalf),
-    Rustls(tokio::io::BufReader<OwnedReadHalf>, SharedTls),
-}
-
-type SharedTls = std::sync::Arc<parking_lot::Mutex<rustls::Connection>>;
-
-/// Leaves the records to rustls, and reads the socket through a buffer of `buffer_len` bytes.
-pub(super) fn rustls_halves(
-    mut tls: rustls::Connection,
-    socket: TcpStream,
-    buffer_len: usize,
-) -> (SocketReader, SocketWriter) {
-    tls.set_buffer_limit(Some(132 << 10));
-    let tls = SharedTls::new(tls.into());
-    let (reader, socket) = socket.into_split();
-    let reader = tokio::io::BufReader::with_capacity(buffer_len, reader);
-    let writer = SocketWriter {
-        socket,
-        sealer: None,
-        rustls: Some((tls.clone(), Vec::new())),
-    };
-    (SocketReader::Rustls(reader, tls), writer)
-}
-
-struct Polled<'a, 'c>(
-    &'a mut tokio::io::BufReader<OwnedReadHalf>,
-    &'a mut Context<'c>,
-);
-
-impl io::Read for Polled<'_, '_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let mut into = ReadBuf::new(into);
-        match Pin::new(&mut *self.0).poll_read(self.1, &mut into) {
-            Poll::Ready(read) => read.map(|()| into.filled().len()),
-            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
-        }
-    }
-}
-
-fn poll_rustls(
-    tls: &mut rustls::Connection,
-    mut socket: Polled<'_, '_>,
-    into: &mut ReadBuf<'_>,
-) -> Poll<io::Result<()>> {
-    let before = into.filled().len();
-    while into.remaining() > 0 {
-        if let Ok(data @ [_, ..]) = tls.reader().into_first_chunk() {
-            let len = data.len().min(into.remaining());
-            into.put_slice(&data[..len]);
-            io::BufRead::consume(&mut tls.reader(), len);
-            continue;
-        }
-        match tls.read_tls(&mut socket) {
-            Ok(0) => break,
-            Ok(_) => _ = tls.process_new_packets().map_err(io::Error::other)?,
-            Err(_) if into.filled().len() > before => break,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
-            Err(error) => return Poll::Ready(Err(error)),
-        }
-    }
-    Poll::Ready(Ok(()))
-}
-
-struct Sending<'a>(&'a TcpStream, SendFlags);
-
-impl io::Write for Sending<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.write_vectored(&[IoSlice::new(bytes)])
-    }
-    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        Ok(sendmsg(
-            self.0,
-            parts,
-            &mut SendAncillaryBuffer::default(),
-            self.1,
-        )?)
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-async fn send_rustls(
-    socket: &TcpStream,
-    tls: &SharedTls,
-    parts: [&[u8]; 2],
-    more: bool,
-) -> io::Result<()> {
-    let flush = async |more| {
-        let mut flags = SendFlags::NOSIGNAL;
-        flags.set(SendFlags::MORE, more);
-        while tls.lock().wants_write() {
-            let send = || tls.lock().write_tls(&mut Sending(socket, flags));
-            socket.async_io(Interest::WRITABLE, send).await?;
-        }
-        io::Result::Ok(())
-    };
-    for mut rest in parts {
-        loop {
-            rest = &rest[io::Write::write(&mut tls.lock().writer(), rest)?..];
-            if rest.is_empty() {
-                break;
-            }
-            flush(true).await?;
-        }
-    }
-    if more { Ok(()) } else { flush(false).await }
 }
 
 /// The sending direction.
@@ -136,7 +30,6 @@ pub(super) struct SocketWriter {
     socket: OwnedWriteHalf,
     /// `None` in the clear.
     sealer: Option<RecordSealer>,
-    rustls: Option<(SharedTls, Vec<u8>)>,
 }
 
 impl SocketReader {
@@ -145,7 +38,6 @@ impl SocketReader {
         match self {
             Self::Tls(reader) => reader.into_socket().map(Self::Clear),
             clear @ Self::Clear(_) => Some(clear),
-            Self::Rustls(..) => None,
         }
     }
 
@@ -153,7 +45,7 @@ impl SocketReader {
     pub(super) const fn records(&self) -> u64 {
         match self {
             Self::Tls(reader) => reader.records(),
-            Self::Clear(_) | Self::Rustls(..) => 0,
+            Self::Clear(_) => 0,
         }
     }
 }
@@ -167,7 +59,6 @@ impl AsyncRead for SocketReader {
         match self.get_mut() {
             Self::Tls(half) => Pin::new(half).poll_read(context, into),
             Self::Clear(half) => Pin::new(half).poll_read(context, into),
-            Self::Rustls(half, tls) => poll_rustls(&mut tls.lock(), Polled(half, context), into),
         }
     }
 }
@@ -178,7 +69,6 @@ impl SocketWriter {
         Self {
             socket,
             sealer: Some(sealer),
-            rustls: None,
         }
     }
 
@@ -204,11 +94,6 @@ impl SocketWriter {
         more: bool,
     ) -> io::Result<()> {
         let socket = self.socket.as_ref();
-        if let Some((tls, _)) = &self.rustls {
-            send_rustls(socket, tls, [pending, bytes], more).await?;
-            pending.clear();
-            return Ok(());
-        }
         match &mut self.sealer {
             Some(sealer) => send_sealed(socket, sealer, [pending, bytes], more).await?,
             None => send_all(socket, [pending, bytes], more).await?,
@@ -229,15 +114,6 @@ impl SocketWriter {
         most: usize,
     ) -> io::Result<()> {
         let socket: &TcpStream = self.socket.as_ref();
-        if let Some((tls, buffer)) = &mut self.rustls {
-            buffer.resize(128 << 10, 0);
-            let len = rustix::io::pread(file, &mut buffer[..most.min(128 << 10)], *offset)?;
-            *offset += len as u64;
-            return match len {
-                0 => Err(io::ErrorKind::UnexpectedEof.into()),
-                _ => send_rustls(socket, tls, [&buffer[..len], &[]], true).await,
-            };
-        }
         if let Some(sealer) = &mut self.sealer {
             match sealer.seal_file(file, *offset, most)? {
                 0 => {

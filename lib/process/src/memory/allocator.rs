@@ -52,9 +52,6 @@ pub fn resident() -> Option<Resident> {
 /// - There is an arena for every eight CPUs, and at least two, so that threads can reuse each other's
 ///   freed memory. Each has a lock.
 pub fn tune() {
-    if super::recycler::trial() == b'u' {
-        return;
-    }
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     for (parameter, value) in [
         // By default glibc raises this threshold to the size of the first large buffer that is freed. All later buffers

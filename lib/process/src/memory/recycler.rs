@@ -43,50 +43,7 @@ const MAX_KEPT: usize = 8;
 
 static HOLES: HeapHoles = HeapHoles::new();
 
-/// `TRIAL_ALLOCATOR=malloc` leaves everything to `malloc`, and `untuned` its settings too.
-pub(super) fn trial() -> u8 {
-    static CHOICE: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
-    if CHOICE.load(Ordering::Relaxed) == 0 {
-        // SAFETY: the name ends with a zero byte, and so does a value.
-        let value = unsafe { libc::getenv(c"TRIAL_ALLOCATOR".as_ptr()).as_ref() };
-        CHOICE.store(value.map_or(b'o', |it| *it as u8), Ordering::Relaxed);
-    }
-    CHOICE.load(Ordering::Relaxed)
-}
-
-struct Trial;
-
 #[global_allocator]
-static TRIAL: Trial = Trial;
-
-macro_rules! chosen {
-    ($($call:tt)*) => {
-        // SAFETY: the choice never changes.
-        unsafe {
-            match trial() {
-                b'o' => ALLOCATOR.$($call)*,
-                _ => std::alloc::System.$($call)*,
-            }
-        }
-    };
-}
-
-// SAFETY: each call goes to the same allocator.
-unsafe impl GlobalAlloc for Trial {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        chosen!(alloc(layout))
-    }
-    unsafe fn dealloc(&self, buffer: *mut u8, layout: Layout) {
-        chosen!(dealloc(buffer, layout))
-    }
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        chosen!(alloc_zeroed(layout))
-    }
-    unsafe fn realloc(&self, buffer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        chosen!(realloc(buffer, layout, size))
-    }
-}
-
 static ALLOCATOR: Recycler = Recycler {
     freed: [const { AtomicPtr::new(null_mut()) }; MAX_KEPT],
     next_replaced: AtomicUsize::new(0),
