@@ -47,9 +47,10 @@ millpond_process::settings! {
     /// Coordinators of the cluster to join; the port defaults to 7000
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     join: Option<Vec<String>> => #[serde(deserialize_with = "list_or_text")] Vec<String> = Vec::new(),
-    /// File with a node token, for coordinators on other hosts
+    /// File with a node token, needed to join coordinators on other hosts
     ///
-    /// `millpond token create --role node` makes a token. The node needs it only once.
+    /// Create the token with `millpond token create --role node`. The node needs it only the first
+    /// time that it joins.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf> => Option<PathBuf> = None,
     /// TOML file with settings; flags override it
@@ -58,9 +59,11 @@ millpond_process::settings! {
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     config: Option<PathBuf>,
-    /// Directory for the node's identity and the last view of the cluster [default: depends on the user]
+    /// Directory for the node's identity and its copy of the cluster's state
+    /// [default: depends on the user]
     ///
-    /// The default is /var/lib/millpond/cache-node for root, else ~/.local/share/millpond/cache-node.
+    /// The default is /var/lib/millpond/cache-node for root, else
+    /// ~/.local/share/millpond/cache-node.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf> => PathBuf = default_data_dir("cache-node"),
     /// Address to serve blocks at; port 0 picks a free port [default: [::]:7100]
@@ -71,7 +74,8 @@ millpond_process::settings! {
     listen: Option<SocketAddr> => SocketAddr = all_addresses(7100),
     /// Address at which clients and other nodes reach this node [default: derived from --listen]
     ///
-    /// The default is the local address of the route to the coordinator, with the port of --listen.
+    /// By default, this is the IP address from which the node reaches the coordinator, with the
+    /// port of --listen.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String> => Option<String> = None,
     /// Address for metrics and health checks (HTTP), or none [default: 127.0.0.1:7101]
@@ -79,12 +83,14 @@ millpond_process::settings! {
     /// Serves /metrics, /healthz and /readyz.
     #[arg(long, value_name = "HOST:PORT|none")]
     admin: Option<String> => String = "127.0.0.1:7101".to_owned(),
-    /// Address at which to serve S3, as `millpond gateway` does [default: none]
+    /// Also run an S3 gateway at this address, as `millpond gateway` does [default: none]
     ///
-    /// The gateway takes up to 416MiB beside --memory. `millpond token create --role s3` makes its access keys.
+    /// The gateway uses up to 416MiB in addition to --memory. Create its access keys with
+    /// `millpond token create --role s3`.
     #[arg(long, value_name = "IP:PORT")]
     s3_listen: Option<SocketAddr> => Option<SocketAddr> = None,
-    /// Directory of the namespace to serve at --s3-listen as the bucket NAME; may be repeated [default: all mounts]
+    /// Serve this cluster directory as the bucket NAME at --s3-listen; may be repeated
+    /// [default: all cluster mounts]
     #[arg(long, value_name = "NAME=/PATH")]
     s3_bucket: Option<Vec<String>> => Vec<String> = Vec::new(),
     /// File with the certificate for --s3-listen in PEM, for HTTPS
@@ -93,34 +99,38 @@ millpond_process::settings! {
     /// File with the private key of --s3-tls-certificate
     #[arg(long, value_name = "FILE")]
     s3_tls_key: Option<PathBuf> => Option<PathBuf> = None,
-    /// Let --admin and --s3-listen listen where other hosts reach them, without encryption
+    /// Allow unencrypted --admin and --s3-listen addresses that other hosts can reach
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_plaintext: Option<bool> => bool = false,
-    /// Memory for block data [default: 1/4 of the host's memory, at most 8GiB]
+    /// Memory for cached data [default: 1/4 of the host's memory, at most 8GiB]
     ///
-    /// Includes blocks that are being loaded or sent. The process takes up to 96MiB more for everything else. In a
-    /// control group, such as a container, the default is a quarter of the group's limit.
+    /// Blocks that are being loaded or sent count too. The process uses up to 96MiB more for
+    /// everything else. In a container or another cgroup, the default is a quarter of the cgroup's
+    /// memory limit.
     #[arg(long, value_name = "SIZE")]
     memory: Option<Size> => Option<Size> = None,
-    /// Directories for the disk cache, each on its own device [default: blocks in --data-dir]
+    /// Directories for the disk cache, each on its own device [default: DATA_DIR/blocks]
     #[arg(long, value_name = "DIR,…", value_delimiter = ',')]
     disk: Option<Vec<PathBuf>> => #[serde(deserialize_with = "list_or_text")] Vec<PathBuf> = Vec::new(),
-    /// Size limit of the disk cache in each directory; 0 for none [default: 20GiB, at most half of the free space]
+    /// Size limit of the disk cache in each directory; 0 turns the disk cache off
+    /// [default: 20GiB, at most half of the free space]
     #[arg(long, value_name = "SIZE")]
     disk_capacity: Option<Size> => Option<Size> = None,
     /// Encrypt the disk cache with a key that only the coordinators store
     ///
-    /// The node then needs a coordinator to start, and has no Unix socket. A change of this flag empties the disk cache.
+    /// The node then cannot start without a coordinator. It also offers no Unix socket (see
+    /// --local-socket). Turning this flag on or off empties the disk cache.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     encrypt_disks: Option<bool> => bool = false,
-    /// Most bytes per second that are read to verify cached blocks; 0 for none [default: 16MiB]
+    /// Read rate of the daily check of the disk cache, in bytes per second; 0 turns it off
+    /// [default: 16MiB]
     ///
     /// Once a day, the node reads all blocks of its disk cache and removes damaged ones.
     #[arg(long, value_name = "SIZE")]
     scrub_rate: Option<Size> => Size = DEFAULT_SCRUB_RATE,
     /// Serve clients on this host through a Unix socket: auto or off [default: auto]
     ///
-    /// Clients then read cached blocks directly from their files.
+    /// These clients then read cached blocks directly from the node's cache files.
     #[arg(long, value_name = "auto|off")]
     local_socket: Option<String> => String = "auto".to_owned(),
     /// Users whose clients may use the Unix socket [default: none]
@@ -130,21 +140,25 @@ millpond_process::settings! {
     local_users: Option<Vec<u32>> => #[serde(deserialize_with = "list_or_text")] Vec<u32> = Vec::new(),
     /// Protocol for requests to other nodes: auto, quic or tcp [default: auto]
     ///
-    /// With auto, block data take TCP where packets are small, and everything does where UDP is blocked. The node itself
-    /// answers both.
+    /// With auto, the node uses QUIC, but fetches file data over TCP if the network has no jumbo
+    /// frames. If UDP is blocked, it uses TCP for everything. The node always accepts requests over
+    /// both protocols.
     #[arg(long, value_name = "auto|quic|tcp")]
     transport: Option<String> => String = "auto".to_owned(),
-    /// Number of QUIC endpoints, each of which uses up to one CPU [default: one for two CPUs, at most 16]
+    /// Number of QUIC endpoints, each of which uses up to one CPU
+    /// [default: one for every two CPUs, at most 16]
     #[arg(long, value_name = "N")]
     // 0 stands for as many as suit the host.
     quic_endpoints: Option<u8> => u8 = 0,
-    /// Most connections of clients and other nodes, over QUIC and over TCP each [default: 100000]
+    /// Maximum number of connections from clients and other nodes, counted separately for QUIC and
+    /// TCP [default: 100000]
     #[arg(long, value_name = "N")]
     max_connections: Option<u32> => u32 = ServerLimits::CONNECTIONS as u32,
-    /// Encryption of block data over TCP: on or off [default: on]
+    /// Encrypt file data that is sent over TCP: on or off [default: on]
     ///
-    /// With off, clients with the same setting read without encryption, and so does this node from others if
-    /// --transport is tcp. Whoever can tap the network then sees the data. All other traffic stays encrypted.
+    /// With off, the node sends unencrypted data to clients that also have --encryption off. With
+    /// off and --transport tcp, it also reads from other such nodes without encryption. Anyone who
+    /// can tap the network then sees the data. All other traffic stays encrypted.
     #[arg(long, value_name = "on|off")]
     encryption: Option<String> => String = "on".to_owned(),
     /// Failure domain of this node, such as a rack [default: none]
@@ -152,44 +166,52 @@ millpond_process::settings! {
     /// Copies of a block are kept in different zones if possible.
     #[arg(long, value_name = "NAME")]
     zone: Option<String> => String = String::new(),
-    /// Look for a missing block in all zones before reading the store [default: true]
+    /// On a cache miss, ask nodes in other zones too before reading the store [default: true]
     ///
-    /// Turn it off if traffic between zones costs more than requests to the store.
+    /// Set it to false if traffic between zones costs more than requests to the store.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     cross_zone_fills: Option<bool> => bool = true,
-    /// Share of the blocks relative to other nodes, 1 to 10000 [default: by capacity]
+    /// Share of the cached data that this node gets, relative to other nodes: 1 to 10000
+    /// [default: by capacity]
     ///
-    /// An ordinary node has 100. By default, nodes get blocks in proportion to their capacity.
+    /// An ordinary node has the weight 100. By default, nodes get blocks in proportion to their
+    /// capacity.
     #[arg(long, value_name = "N")]
     weight: Option<u32> => Option<u32> = None,
-    /// When told to stop, first move all blocks to the other nodes
+    /// Move all cached blocks to the other nodes before stopping on a signal
     ///
-    /// A second signal ends the node at once.
+    /// A second signal stops the node at once.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     drain_on_exit: Option<bool> => bool = false,
-    /// Most bytes per second that are moved to other nodes before the node leaves [default: 512MiB]
+    /// Maximum rate at which a draining node moves its blocks to other nodes, in bytes per second
+    /// [default: 512MiB]
     ///
-    /// After a join or a change of weight, blocks move at half of this rate.
+    /// After a node joins or a weight changes, blocks move at half of this rate.
     #[arg(long, value_name = "SIZE")]
     drain_rate: Option<Size> => Size = DEFAULT_DRAIN_RATE,
-    /// Directory for the files of write-back mounts that the store does not have yet [default: DATA_DIR/shards]
+    /// Directory for write-back data that is not uploaded to the store yet
+    /// [default: DATA_DIR/shards]
     ///
-    /// Unlike the cache, it must be on a disk that survives a restart of the host.
+    /// Unlike the cache, this data cannot be read from the store again. Put it on a disk that
+    /// survives a restart of the host.
     #[arg(long, value_name = "DIR")]
     shard_dir: Option<PathBuf> => Option<PathBuf> = None,
-    /// Most bytes in --shard-dir [default: half of its file system]
+    /// Size limit of --shard-dir [default: half of its file system]
     #[arg(long, value_name = "SIZE")]
     shard_size: Option<Size> => Option<Size> = None,
-    /// Longest time for --drain-on-exit; the node then leaves with the remaining blocks [default: unlimited]
+    /// Time limit for --drain-on-exit [default: unlimited]
     ///
-    /// Keep it below the time after which the supervisor kills the node. The most read blocks are moved first.
+    /// After this time, the node stops without moving its remaining blocks. The most often read
+    /// blocks are moved first. Keep the limit below the time after which systemd or Kubernetes
+    /// kills the node.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde")]
     drain_timeout: Option<Duration> => #[serde(with = "humantime_serde")] Option<Duration> = None,
     /// URL of an OpenTelemetry collector for traces and metrics [default: none]
     ///
-    /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
-    /// OTEL_EXPORTER_OTLP_ENDPOINT.
+    /// Millpond uses gRPC for port 4317, and HTTP for any other port. Set
+    /// OTEL_EXPORTER_OTLP_PROTOCOL to choose the protocol yourself. The value `env` takes the URL
+    /// from OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, value_name = "URL")]
     otlp_endpoint: Option<String> => Option<String> = None,
     /// Print the settings in effect as TOML and exit

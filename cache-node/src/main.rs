@@ -6,11 +6,11 @@ use clap::Parser;
 
 use millpond_cache_node::{NodeArgs, run_with_args};
 
-/// Run a cache node, which keeps blocks of a cluster's files and serves them to clients
+/// Run a cache node, which caches blocks of a cluster's files and serves them to clients
 ///
-/// Every setting can also be given in the --config file, or in the environment: MILLPOND_LISTEN for `listen`,
-/// MILLPOND_LOG__LEVEL for `level` in section `[log]`. Flags override the environment, and the environment overrides
-/// the file.
+/// You can also give each setting in the --config file, or as an environment variable. For example,
+/// MILLPOND_LISTEN sets `listen`, and MILLPOND_LOG__LEVEL sets `level` in the section `[log]`.
+/// Flags override the environment, and the environment overrides the file.
 #[derive(Debug, Parser)]
 #[command(name = "cache-node", version)]
 #[command(after_help = "Examples:

@@ -15,11 +15,12 @@ use crate::output;
 
 /// Print each request that a mount on this host answers, until Ctrl-C
 ///
-/// A line has the time, the process, the operation, the path below the mount point, OFFSET+SIZE of a read or write, the
-/// outcome and the duration. Reads that the kernel answers from its page cache do not reach the mount, and do not
-/// appear.
+/// Each line shows the time, the process, the operation, the path below the mount point,
+/// OFFSET+SIZE of a read or write, the result and the duration. Reads that the kernel answers from
+/// its page cache do not reach the mount, and do not appear.
 ///
-/// The mount keeps the log only while this command runs. Only root and the user who mounted may read it.
+/// The mount records requests only while this command runs. Only root and the user who mounted may
+/// run it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond access-log /mnt/data

@@ -6,10 +6,11 @@ use serde::Serialize;
 use crate::connect::ClusterArgs;
 use crate::output::PrintArgs;
 
-/// List the latest changes of mounts, nodes, tokens and coordinators
+/// Show the audit log: recent changes of cluster mounts, nodes, tokens and coordinators
 ///
-/// The cluster remembers the last thousand changes. The leading coordinator also logs each of them, with the target
-/// `audit`. Run the command on a coordinator's host, or with an operator token.
+/// The cluster keeps the last 1,000 changes. The leading coordinator also writes each change to its
+/// own log, with the log target `audit`. Run the command on a coordinator's host, or with an
+/// operator token.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond audit

@@ -13,10 +13,11 @@ use crate::output::{self, PrintArgs};
 /// Longest backup or mount table that is read, in bytes. Coordinators accept no longer request.
 const MAX_INPUT_BYTES: u64 = 15 << 20;
 
-/// Save the state of the coordinators to a file, while they run
+/// Back up the state of the coordinators to a file, while they run
 ///
-/// The file has the mount table, pins, nodes, tokens and the cluster's authority. It is not
-/// encrypted, and gives all rights in the cluster and its stores: keep it like a password.
+/// The file contains the mount table, pins, nodes, tokens and the cluster's certificate authority.
+/// It is not encrypted, and gives full access to the cluster and its stores. Protect it like a
+/// password.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond backup cluster.backup
@@ -28,10 +29,13 @@ pub(crate) struct BackupArgs {
     cluster: ClusterArgs,
 }
 
-/// Return running coordinators to the state of a backup
+/// Restore a backup to running coordinators
 ///
-/// The backup's own cluster gets its mount table, pins, cordons and weights back. New coordinators
-/// without nodes and mounts become the backup's cluster, and its nodes and clients return to them.
+/// To undo a mistake, restore to the cluster that the backup came from. It gets back its mount
+/// table, pins, cordons and node weights.
+///
+/// To replace lost coordinators, restore to new ones that have no nodes and no mounts yet. They
+/// take over the identity of the old cluster, and its nodes and clients reconnect to them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond restore cluster.backup --dry-run

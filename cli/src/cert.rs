@@ -32,21 +32,23 @@ enum CertCommand {
     Revoke(CertRevokeArgs),
 }
 
-/// Revoke all present certificates of a node or client
+/// Revoke all current certificates of a node or client
 ///
-/// Coordinators and nodes refuse the certificates within a second, also on open connections. The token of a client is
-/// revoked, too. To return, the holder needs a new token (`millpond token create`).
+/// Coordinators and nodes refuse the certificates within a second, also on open connections. A
+/// client's token is revoked too. To join again, the node or client needs a new token
+/// (`millpond token create`).
 ///
-/// With --all, the cluster gets a new certificate authority. Use this if the key of the present one may be stolen.
-/// Coordinators refuse all earlier certificates at once. Nodes and mounts accept them until they are restarted, so
-/// restart all of them, on other hosts with new tokens. They keep their numbers, blocks and files.
+/// With --all, the cluster gets a new certificate authority. Use this if the key of the current one
+/// may have been stolen. Coordinators refuse all earlier certificates at once. Nodes and mounts
+/// accept them until they are restarted, so restart all of them. On hosts other than the
+/// coordinators', they need new tokens. They keep their node numbers, cached blocks and files.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond cert revoke client-1f2e3d4c
   millpond cert revoke node-7
   millpond cert revoke --all")]
 struct CertRevokeArgs {
-    /// Holder, as `millpond cert ls` shows it
+    /// Name of the node or client, as `millpond cert ls` shows it
     #[arg(required_unless_present = "all")]
     name: Option<String>,
     /// Revoke all certificates and all tokens

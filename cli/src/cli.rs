@@ -16,6 +16,11 @@ use crate::{
 /// A distributed block cache between object stores and GPU hosts
 ///
 /// Start with `millpond dev`, which runs a whole cluster and a mount on this host.
+///
+/// A store is where your files are kept, such as an S3 bucket. `millpond mounts add` gives a store
+/// a path in the cluster, such as /data. This is called a cluster mount, and all these paths form
+/// the cluster's namespace. `millpond mount` shows the namespace, or a single store, as a directory
+/// on this host.
 #[derive(Debug, Parser)]
 #[command(name = "millpond", version, propagate_version = true)]
 #[command(max_term_width = 100, arg_required_else_help = true)]

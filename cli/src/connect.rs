@@ -27,10 +27,10 @@ pub(crate) struct ClusterArgs {
         value_delimiter = ','
     )]
     pub(crate) coordinator: Vec<String>,
-    /// File with a token, for coordinators on other hosts
+    /// File with a token, needed if the coordinators are on other hosts
     ///
-    /// `millpond token create` makes tokens. Role client is enough to read, role operator is needed to change the
-    /// cluster.
+    /// Create the token with `millpond token create`. A client token is enough to read. Changing
+    /// the cluster needs an operator token.
     #[arg(long, global = true, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// The state directory of the mount that the command's paths are on.
@@ -41,7 +41,7 @@ pub(crate) struct ClusterArgs {
 /// Flags of commands that work on the cluster's namespace or directly on a store.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct StoreUriArgs {
-    /// Store that the paths are in, instead of the cluster's namespace: s3://bucket/prefix, file:///dir, …
+    /// Look up the paths in this store instead of the cluster: s3://bucket/prefix, file:///dir, …
     #[arg(long, value_name = "URI")]
     uri: Option<String>,
     /// Option of the store, such as region=eu-central-1; may be repeated

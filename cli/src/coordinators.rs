@@ -16,7 +16,7 @@ const ENTRY_TIMEOUT: Duration = Duration::from_secs(65);
 
 /// List and change the coordinators of the cluster
 ///
-/// A coordinator that is started with `coordinator --join` enters the group by itself.
+/// A coordinator that is started with `coordinator --join` joins the group by itself.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CoordinatorsArgs {
     #[command(flatten)]
@@ -39,7 +39,8 @@ enum CoordinatorsCommand {
 
 /// Add a coordinator that was started with --wait
 ///
-/// It must have the secret of the group. The command returns when the coordinator has the log and votes.
+/// It must have the group's secret. The command returns when the new coordinator has copied the
+/// cluster's state and is a voting member.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   coordinator --wait --advertise 10.0.0.4:7000 --secret-file group.secret     # on 10.0.0.4
@@ -70,7 +71,8 @@ pub(crate) struct CoordinatorsRmArgs {
 
 /// Make another coordinator the leader
 ///
-/// Use this before maintenance on the leader's host. Changes wait for a few seconds meanwhile, reads are not affected.
+/// Use this before maintenance on the leader's host. Changes to the cluster wait for a few seconds.
+/// Reads are not affected.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   millpond coordinators transfer 10.0.0.2:7000")]

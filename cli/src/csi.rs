@@ -12,8 +12,8 @@ use tokio::net::TcpListener;
 
 /// Serve mounts to Kubernetes as a CSI driver
 ///
-/// The driver's name is csi.millpond.io. It mounts stores and directories of a cluster as static, dynamic and inline
-/// volumes. Mounts go on when the driver ends.
+/// The driver's name is csi.millpond.io. It mounts stores and directories of a cluster as static,
+/// dynamic and inline volumes. Mounts keep running when the driver stops.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXAMPLES, subcommand_negates_reqs = true)]
 pub(crate) struct CsiArgs {
@@ -22,10 +22,11 @@ pub(crate) struct CsiArgs {
     /// Unix socket to serve
     #[arg(long, value_name = "unix://PATH", env = "CSI_ENDPOINT", required = true, value_parser = parse_endpoint)]
     endpoint: Option<PathBuf>,
-    /// Create, expand and delete volumes [default: this and --node]
+    /// Run the controller service, which creates, expands and deletes volumes
+    /// [default: both services]
     #[arg(long)]
     controller: bool,
-    /// Mount volumes on this host [default: this and --controller]
+    /// Run the node service, which mounts volumes on this host [default: both services]
     #[arg(long)]
     node: bool,
     /// Name of this host in Kubernetes [default: the host name]
@@ -34,12 +35,15 @@ pub(crate) struct CsiArgs {
     /// Directory for the records, secrets, logs and staged writes of mounts [default: /var/lib/millpond/csi for root]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Socket of the `millpond csi mounter` that starts the mounts [default: the driver starts them]
+    /// Socket of the `millpond csi mounter` that starts the mounts
+    /// [default: the driver starts them]
     ///
-    /// The end of a container kills all processes in it. So a driver in a container needs a mounter in another.
+    /// Stopping a container kills all processes in it, including mounts. So if the driver runs in a
+    /// container, run a mounter in another one.
     #[arg(long, value_name = "SOCKET")]
     mounter: Option<PathBuf>,
-    /// Coordinators of the cluster in which a source of the form /PATH lies [default: none]
+    /// Coordinators of the cluster, for volumes whose source is a cluster path such as /data
+    /// [default: none]
     #[arg(
         long,
         value_name = "HOST:PORT,…",
@@ -47,27 +51,29 @@ pub(crate) struct CsiArgs {
         value_delimiter = ','
     )]
     coordinator: Vec<String>,
-    /// File with a client token for that cluster, for volumes whose secret has none
+    /// File with a client token for --coordinator, for volumes whose Secret has no token
     ///
-    /// Inline volumes never get it.
+    /// Inline volumes never get this token.
     #[arg(long, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
     token_file: Option<PathBuf>,
     /// Default of a mount option for all volumes, such as memory_limit=512MiB; may be repeated
     #[arg(long = "mount-option", value_name = "KEY=VALUE")]
     mount_options: Vec<String>,
-    /// Directory for the disk caches of volumes with the option cache_size [default: cache in the state directory]
+    /// Directory for the disk caches of volumes with the option cache_size
+    /// [default: STATE_DIR/cache]
     #[arg(long, value_name = "DIR")]
     cache_dir: Option<PathBuf>,
-    /// Server that inline volumes may name, such as http://minio:9000; may be repeated [default: none]
+    /// Endpoint that inline volumes are allowed to use, such as http://minio:9000; may be repeated
+    /// [default: none]
     #[arg(long = "inline-endpoint", value_name = "URL")]
     inline_endpoints: Vec<String>,
-    /// Move all mounts of this host to the program of this driver, with their open files
+    /// Upgrade all running mounts on this host to this driver's version; files stay open
     #[arg(long)]
     upgrade_mounts: bool,
-    /// Address at which /metrics has the metrics of this host's volumes (HTTP), or none
+    /// Address that serves /metrics for this host's volumes (HTTP), or none
     #[arg(long, value_name = "HOST:PORT|none", default_value = "none")]
     admin: String,
-    /// Let --admin listen where other hosts reach it, without encryption
+    /// Allow an --admin address that other hosts can reach, although it is not encrypted
     #[arg(long)]
     insecure_plaintext: bool,
 }

@@ -47,10 +47,10 @@ struct CollectArgs {
     /// File to write, which must not exist [default: millpond-debug-TIME.tar.gz]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Further log file whose end is included; may be repeated
+    /// Additional log file whose last lines go into the bundle; may be repeated
     #[arg(long = "include-log", value_name = "FILE")]
     logs: Vec<PathBuf>,
-    /// Further admin address whose metrics are included, such as a coordinator's; may be repeated
+    /// Additional --admin address to collect metrics from, such as a coordinator's; may be repeated
     #[arg(long = "admin", value_name = "HOST:PORT")]
     admins: Vec<String>,
 }

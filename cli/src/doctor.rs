@@ -54,7 +54,8 @@ pub(crate) struct ScopeArgs {
         value_delimiter = ','
     )]
     coordinator: Vec<String>,
-    /// File with a token, for coordinators on other hosts [default: the certificate of a mount]
+    /// File with a token, needed if the coordinators are on other hosts
+    /// [default: the certificate of a mount]
     #[arg(long, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
     pub(crate) token_file: Option<PathBuf>,
 }

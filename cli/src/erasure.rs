@@ -56,7 +56,7 @@ pub(crate) struct ErasureFsckFlags {
     /// Rebuild lost disks in these empty directories; implies --repair
     #[arg(long, value_name = "DIR,…", value_delimiter = ',', help_heading = HEADING)]
     replace: Vec<PathBuf>,
-    /// Remove objects that cannot be read although all disks are there; implies --repair
+    /// Delete objects that are unreadable even though no disk is missing; implies --repair
     #[arg(long, help_heading = HEADING)]
     remove_lost: bool,
 }

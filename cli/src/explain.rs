@@ -42,14 +42,15 @@ const SAMPLE_READ: usize = 1 << 20;
 
 /// Say why reads are slow, and what to change
 ///
-/// If PATH is on a mount of this host and programs are reading there, their reads are measured. Otherwise the command reads a
-/// sample of the files at PATH, through the mount or from the cluster's namespace. Like any read, that fills the cache.
+/// If PATH is on a mount of this host and programs are reading there, the command measures their
+/// reads. Otherwise it reads a sample of the files at PATH itself, through the mount or from the
+/// cluster. Like any read, that fills the cache.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond explain /mnt/data
   millpond explain /data/train --duration 10s --json")]
 pub(crate) struct ExplainArgs {
-    /// A mount of this host, or a file or directory on one or in the namespace
+    /// Mount point, path on a mount of this host, or path in the cluster's namespace
     path: PathBuf,
     /// Longest time for which reads are measured
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = humantime::parse_duration)]

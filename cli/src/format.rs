@@ -6,13 +6,14 @@ use crate::erasure::{self, ErasureFormatFlags};
 use crate::options::StoreArgs;
 use crate::volume::{self, VolumeFormatFlags};
 
-/// Make a volume, or an erasure-coded store
+/// Create a volume (a POSIX file system in a store), or an erasure-coded store
 ///
-/// ec://NAME is an object store on the disks of this host that survives the loss of some.
+/// With ec://NAME, the command creates an object store on several disks of this host. It survives
+/// the loss of as many disks as --parity says.
 ///
-/// Any other empty bucket, prefix or directory becomes a volume: a complete POSIX file system.
-/// Its names are kept in SQLite or PostgreSQL, and its bytes in the store. The options
-/// encryption and compression cannot be changed later.
+/// Any other URI must name an empty bucket, prefix or directory. It becomes a volume: a complete
+/// POSIX file system. The volume's metadata is kept in SQLite or PostgreSQL, and its file contents
+/// in the store. The options encryption and compression cannot be changed later.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond format ec://pond --disks /mnt/d1,/mnt/d2,/mnt/d3 --parity 1

@@ -25,8 +25,9 @@ use crate::connect::ClusterArgs;
 
 /// Read and change files without a mount
 ///
-/// A PATH is in the cluster's namespace, or with --uri in that store. A URI such as s3://BUCKET/KEY names a path
-/// directly in a store. For `cp` and `sync`, paths that do not begin with / are on this host.
+/// A PATH such as /data/x is in the cluster's namespace. With --uri, it is in that store instead. A
+/// URI such as s3://BUCKET/KEY names a file directly in a store. For `cp` and `sync`, paths that do
+/// not begin with / are on this host.
 #[derive(Debug, clap::Args)]
 pub(crate) struct FsArgs {
     #[command(flatten)]

@@ -8,7 +8,7 @@ use crate::volume;
 
 /// Check a volume or an erasure-coded store, and repair it
 ///
-/// It may be in use meanwhile. The exit code is 1 if a problem remains.
+/// You can run this while the volume or store is in use. The exit code is 1 if a problem remains.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond fsck ec://pond --repair
@@ -21,7 +21,7 @@ pub(crate) struct FsckArgs {
     /// Also read all blocks of a volume, and verify their checksums
     #[arg(long)]
     read_data: bool,
-    /// Mend what can be mended without deleting data
+    /// Repair the problems that can be repaired without deleting data
     #[arg(long)]
     repair: bool,
     #[command(flatten)]

@@ -22,16 +22,18 @@ use crate::options::parse_option;
 
 /// Serve the files of a cluster or a store over S3, gRPC and HTTP
 ///
-/// Such programs read through the cache when their endpoint is this address. Each mount of the cluster is a bucket: the
-/// mount at /data/train is called data-train. The same address serves the gRPC object API and /v1/files/PATH.
+/// Point an S3 client at the gateway's address, and it reads through the cache. Each cluster mount
+/// is a bucket: the one at /data/train is called data-train. The same address serves the gRPC
+/// object API, and files over HTTP at /v1/files/PATH.
+///
+/// A gateway can also cache the Hugging Face Hub. Give it hf:// as URI, or add hf:// to the cluster
+/// with `millpond mounts add`. Then set HF_ENDPOINT to the gateway's URL followed by /v1/hub.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   An S3 server on a directory, without a cluster:
     millpond gateway file:///srv/s3
-
   A cache of the Hugging Face Hub, for HF_ENDPOINT=http://127.0.0.1:9000/v1/hub:
     millpond gateway hf:// --cache-dir /var/cache/millpond
-
   The cluster, for programs on this host:
     millpond gateway
   One directory as a bucket, for other hosts:
@@ -64,8 +66,9 @@ pub(crate) struct GatewayArgs {
     print_config: bool,
     /// URL of an OpenTelemetry collector for traces and metrics [default: none]
     ///
-    /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
-    /// OTEL_EXPORTER_OTLP_ENDPOINT.
+    /// Millpond uses gRPC for port 4317, and HTTP for any other port. Set
+    /// OTEL_EXPORTER_OTLP_PROTOCOL to choose the protocol yourself. The value `env` takes the URL
+    /// from OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, value_name = "URL", env = "MILLPOND_OTLP_ENDPOINT")]
     otlp_endpoint: Option<String>,
 }

@@ -11,10 +11,11 @@ use crate::connect::{classify_ufs_error, ufs_context};
 use crate::options::{option_map, parse_option};
 use crate::output::{self, JsonArray, PrintArgs};
 
-/// List or remove unfinished uploads in a store
+/// List or remove unfinished uploads in a store, such as incomplete multipart uploads
 ///
-/// Programs that crash leave uploads behind. They are invisible as files, but the store charges for them. For uploads
-/// through gateways, give the URI and the options of the mount.
+/// A program that crashes while it writes leaves an unfinished upload behind. It does not show as a
+/// file, but the store charges for it. To find uploads that were made through a gateway, give the
+/// URI and the options of the cluster mount.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond gc s3://bucket/prefix
@@ -27,9 +28,9 @@ pub(crate) struct GcArgs {
     /// Option of the store, such as region=eu-central-1; may be repeated
     #[arg(long = "option", value_name = "KEY=VALUE", value_parser = parse_option)]
     options: Vec<(String, String)>,
-    /// Least age of the uploads
+    /// Include only uploads that are at least this old
     ///
-    /// Younger ones may belong to programs that are still writing.
+    /// Newer ones may belong to programs that are still writing.
     #[arg(long, value_name = "DURATION", default_value = "1day", value_parser = humantime::parse_duration)]
     older_than: Duration,
     /// Remove the uploads instead of listing them

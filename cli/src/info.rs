@@ -12,10 +12,10 @@ use crate::local_mount::LocalMount;
 use crate::output::{self, PrintArgs};
 use crate::ring;
 
-/// Show the version, blocks, owners and cached copies of a file
+/// Show a file's version and blocks, and which nodes own and cache them
 ///
-/// For a PATH on a mount of this host, the mount is asked. Its own memory and disk then appear as the place "here". Any
-/// other PATH is in the cluster's namespace.
+/// If PATH is on a mount of this host, the output also shows what that mount has in its own memory
+/// and disk cache, under the name "here". Any other PATH is in the cluster's namespace.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond info /mnt/data/train/shard-00.tar

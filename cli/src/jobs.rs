@@ -29,10 +29,14 @@ use crate::output::{self, PrintArgs, printable};
 /// Longest time for which a command waits to learn whether its job has many files.
 const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Load files into the cache nodes, as a job of the cluster
+/// Warm up the cache: start a job that loads files into the cache nodes
 ///
-/// The job goes on if this command, its host, a node or a coordinator dies. Blocks that are cached already are not read
-/// again, and no data passes through this host.
+/// The load job runs in the cluster. It continues if this command, its host, a node or a
+/// coordinator dies. Blocks that are already cached are not read again, and no data passes through
+/// this host. Without --wait, the command returns at once; follow the job with `millpond job show`.
+///
+/// To load a model from the Hugging Face Hub, give hf://OWNER/NAME@COMMIT as PATH. The cluster must
+/// have the hub: `millpond mounts add /hub hf://`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond load /data/train --wait
@@ -45,13 +49,14 @@ pub(crate) struct LoadArgs {
     /// Number of nodes that get each block; the store is still read once
     #[arg(long, value_name = "N", default_value_t = 1)]
     replicas: u8,
-    /// Pin the files, too
+    /// Also pin the files, which protects them from eviction
     #[arg(long)]
     pin: bool,
-    /// Cache only listings and attributes
+    /// Cache only metadata (listings, sizes and times), and no file contents
     #[arg(long, conflicts_with_all = ["pin", "replicas", "max_rate"])]
     metadata_only: bool,
-    /// Most bytes per second that are read from the store, such as 500MiB [default: no limit]
+    /// Maximum rate at which the job reads from the store, in bytes per second, such as 500MiB
+    /// [default: no limit]
     #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
     max_rate: Option<u64>,
     /// Show the progress until the job ends, and exit with 1 unless it succeeds
@@ -69,15 +74,15 @@ pub(crate) struct LoadArgs {
 pub(crate) struct FreeArgs {
     #[command(flatten)]
     change: ChangeArgs,
-    /// Also end the pins at and below PATH
+    /// Also free pinned files, and remove the pins at and below PATH
     #[arg(long)]
     force: bool,
 }
 
 /// Protect files from eviction, or without a PATH list the pins
 ///
-/// A pin applies at once to cached blocks, and to all that are read later at or below PATH. It loads nothing:
-/// `millpond load --pin` does both.
+/// A pin protects the blocks at and below PATH: both those that are cached now, and those that are
+/// read later. It does not load anything. To load and pin, use `millpond load --pin`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond pin /models/llama
@@ -87,7 +92,7 @@ pub(crate) struct PinArgs {
     change: ChangeArgs,
 }
 
-/// End the pins at and below a path; the blocks stay cached until others need the room
+/// Remove the pins at and below a path; the files stay cached until they are evicted
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond unpin /models/llama")]

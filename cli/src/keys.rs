@@ -27,9 +27,11 @@ enum KeysCommand {
     #[command(after_help = "Example:
   millpond keys create keys.json")]
     Create(KeysetArgs),
-    /// Add a key that does not encrypt yet
+    /// Add a key, but do not encrypt with it yet
     ///
-    /// Copy the file to all hosts, and then run `millpond keys rotate --to ID`. So every host can read what another writes.
+    /// Use this to rotate keys on several hosts. Copy the file to all hosts, and then run
+    /// `millpond keys rotate --to ID`. That way, every host has the new key before any host
+    /// encrypts with it.
     #[command(after_help = "Example:
   millpond keys add keys.json")]
     Add(KeysetArgs),
@@ -40,7 +42,7 @@ enum KeysCommand {
     Rotate {
         #[command(flatten)]
         keyset: KeysetArgs,
-        /// Key that becomes the primary one [default: a new key]
+        /// ID of the key that encrypts new files from now on [default: a new key]
         #[arg(long, value_name = "ID")]
         to: Option<u32>,
     },

@@ -9,8 +9,9 @@ use crate::output::PrintArgs;
 
 /// List file locks of mounts with --locks cluster
 ///
-/// The list includes requests that wait for a lock. When a program dies, its mount releases its locks at once. When a
-/// mount dies, its locks end with its lease, after 10 s by default.
+/// The list includes requests that wait for a lock. If a program dies, its mount releases its locks
+/// at once. If a mount dies, its locks are released after the coordinator's --lock-lease, 10 s by
+/// default.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond locks

@@ -42,18 +42,19 @@ pub(crate) use upgrade::{UpgradeArgs, print_takeover_format, run_upgrade};
 
 /// Mount a store, or the namespace of a cluster, as a directory
 ///
-/// With the URI of a store as SOURCE, the mount reads that store directly, without a cluster. It caches in its own
-/// memory and, with --cache-dir, on its own disk.
+/// With the URI of a store as SOURCE, the mount reads that store directly, without a cluster. It
+/// caches in its own memory and, with --cache-dir, on its own disk.
 ///
-/// With HOST:PORT/PATH as SOURCE, the mount shows that directory of the cluster's namespace and reads through the cache
-/// nodes. Without SOURCE, it shows the whole namespace.
+/// With HOST:PORT/PATH as SOURCE, the mount shows that directory of the cluster's namespace and
+/// reads through the cache nodes. Without SOURCE, it shows the whole namespace: all stores that
+/// were added with `millpond mounts add`.
 #[derive(Debug, Clone, clap::Args)]
 #[command(allow_missing_positional = true, after_long_help = EXAMPLES)]
 pub(crate) struct MountArgs {
     /// URI of a store, or HOST:PORT[,HOST:PORT…][/PATH] of a cluster's coordinators
     ///
-    /// A store is named like s3://bucket/prefix or file:///dir. PATH is the directory of the cluster's namespace to
-    /// show.
+    /// A store's URI looks like s3://bucket/prefix or file:///dir. For a model on the Hugging Face
+    /// Hub, it is hf://OWNER/NAME@COMMIT. PATH is the directory of the cluster's namespace to show.
     #[arg(value_name = "SOURCE", conflicts_with = "coordinator", value_parser = parse_source)]
     source: Option<MountSource>,
     /// Mount point: an empty directory
@@ -81,19 +82,21 @@ pub(crate) struct MountArgs {
     label: crate::label::LabelArgs,
     /// Return once mounted, and keep the mount running in the background
     ///
-    /// The mount gets a supervisor, as with --supervise.
+    /// If the mount's process dies, it is restarted, as with --supervise.
     #[arg(long)]
     background: bool,
 
-    /// Stay in the foreground, and serve the mount from a second process that is replaced if it dies
+    /// Stay in the foreground, and restart the mount's process if it dies
     ///
-    /// Programs keep their open files if that process crashes or is killed, and through `millpond upgrade`.
+    /// A second process serves the mount. Programs keep their open files if that process crashes,
+    /// is killed, or is replaced by `millpond upgrade`.
     #[arg(long, conflicts_with = "background")]
     supervise: bool,
     /// URL of an OpenTelemetry collector for traces and metrics [default: none]
     ///
-    /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
-    /// OTEL_EXPORTER_OTLP_ENDPOINT.
+    /// Millpond uses gRPC for port 4317, and HTTP for any other port. Set
+    /// OTEL_EXPORTER_OTLP_PROTOCOL to choose the protocol yourself. The value `env` takes the URL
+    /// from OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, value_name = "URL")]
     otlp_endpoint: Option<String>,
     /// Print the settings in effect as TOML and exit

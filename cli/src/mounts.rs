@@ -25,7 +25,10 @@ use crate::write_back::wait_for_mark;
 /// Time limit for adding a store, which a cache node tries first. Includes the way through a second coordinator.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(65);
 
-/// List and change the mount table: which store appears at which path of the namespace
+/// List and change cluster mounts: which store appears at which path of the namespace
+///
+/// The list of all cluster mounts is the mount table. To mount a directory on this host, use
+/// `millpond mount` instead.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MountsArgs {
     #[command(flatten)]
@@ -42,14 +45,14 @@ enum MountsCommand {
   millpond mounts ls
   millpond mounts ls -o json")]
     Ls(PrintArgs),
-    /// Show one entry of the mount table, with its options
+    /// Show one cluster mount, with its options
     ///
     /// Secret options are hidden.
     #[command(after_help = "Example:
   millpond mounts show /data")]
     Show(OneEntryArgs),
     Update(MountsUpdateArgs),
-    /// Remove an entry from the mount table
+    /// Remove a cluster mount
     ///
     /// The objects in the store are not changed.
     #[command(after_help = "Example:
@@ -65,12 +68,14 @@ enum MountsCommand {
     Apply(apply::MountsApplyArgs),
 }
 
-/// Add a store to the namespace
+/// Add a store, such as a bucket or the Hugging Face Hub, to the cluster's namespace
 ///
-/// A cache node first tries to list, read and write the store. In a cluster without nodes, this host lists it. Clients
-/// and nodes see the store within a second.
+/// A cache node first checks whether it can list, read and write the store. If the cluster has no
+/// nodes yet, this host checks that it can list the store. Clients and nodes see the new store
+/// within a second.
 ///
-/// Paths may be nested, and one may be /. For each file, the entry with the longest path applies.
+/// Cluster mounts may be nested, and one may be at /. A file belongs to the mount with the longest
+/// matching path.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond mounts add /data s3://bucket/prefix --option region=eu-central-1 --dry-run
@@ -82,7 +87,8 @@ enum MountsCommand {
 pub(crate) struct MountsAddArgs {
     /// Path in the namespace, such as /data
     path: String,
-    /// URI of the store: s3://bucket/prefix, gs://…, az://…, http(s)://…, file:///dir, or hf:// for the Hugging Face Hub
+    /// URI of the store: s3://bucket/prefix, gs://…, az://…, http(s)://…, file:///dir, or hf:// for
+    /// the Hugging Face Hub
     uri: String,
     /// Option of the store, such as region=eu-central-1; may be repeated
     #[arg(long = "option", value_name = "KEY=VALUE", value_parser = parse_option)]
@@ -98,10 +104,10 @@ pub(crate) struct MountsAddArgs {
 /// Flags about the trial of a store before a change.
 #[derive(Debug, clap::Args)]
 struct StoreTrialArgs {
-    /// Skip the trial, for a store that does not exist yet or cannot be reached
+    /// Skip the access check, for a store that does not exist yet or cannot be reached
     #[arg(long, conflicts_with = "dry_run")]
     no_check: bool,
-    /// Only try the store; change nothing
+    /// Only check access to the store; change nothing
     #[arg(long)]
     dry_run: bool,
 }
@@ -109,22 +115,22 @@ struct StoreTrialArgs {
 /// The arguments of commands that only name an entry.
 #[derive(Debug, clap::Args)]
 struct OneEntryArgs {
-    /// Path of the entry
+    /// Path of the cluster mount, such as /data
     path: String,
     #[command(flatten)]
     output: PrintArgs,
 }
 
-/// Change the options of an entry
+/// Change the options of a cluster mount
 ///
-/// Options that are not named keep their values.
+/// Options that you do not name keep their values.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond mounts update /data --option endpoint=http://minio:9001
   millpond mounts update /data --ufs-bandwidth unlimited
   millpond mounts update /data --unset profile --unset region")]
 pub(crate) struct MountsUpdateArgs {
-    /// Path of the entry
+    /// Path of the cluster mount, such as /data
     path: String,
     /// Option to set; may be repeated
     #[arg(long = "option", value_name = "KEY=VALUE", value_parser = parse_option)]

@@ -12,8 +12,8 @@ use crate::status::NodeRow;
 
 /// List and administer cache nodes
 ///
-/// Changes stay in effect when a node is restarted, until they are revoked. Run the command on a coordinator's host, or
-/// with an operator token.
+/// A cordon, a drain or a weight stays in effect until you undo it, even if the node restarts. Run
+/// the command on a coordinator's host, or with an operator token.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodesArgs {
     #[command(flatten)]
@@ -24,27 +24,28 @@ pub(crate) struct NodesArgs {
 
 #[derive(Debug, Subcommand)]
 enum NodeCommand {
-    /// List the cache nodes, with their state and use
+    /// List the cache nodes, with their state and cache usage
     #[command(after_help = "Examples:
   millpond node ls
   millpond node ls -o json")]
     Ls(PrintArgs),
-    /// Take block ownership away from a node, which still serves cached blocks
+    /// Assign a node's blocks to the other nodes, but keep it running
     ///
-    /// The node is shown as draining. It still serves the blocks that it has cached. For ten minutes, the new owners copy
-    /// blocks from it that are read, instead of reading the store.
+    /// The node is shown as draining. It still serves the blocks that it has cached. For ten
+    /// minutes, when such a block is read, its new node copies it from the cordoned node instead of
+    /// reading the store.
     #[command(after_help = "Example:
   millpond node cordon node-3")]
     Cordon(OneNodeArgs),
     Drain(NodeDrainArgs),
-    /// Let a cordoned or drained node own blocks again
+    /// Put a cordoned or drained node back into service
     #[command(after_help = "Example:
   millpond node uncordon node-3")]
     Uncordon(OneNodeArgs),
     Weight(NodeWeightArgs),
-    /// Remove a dead or departed node from the list
+    /// Remove a node that is dead or has left from the list of nodes
     ///
-    /// If the node is started again with the same data directory, it returns under the same number.
+    /// If the node is started again with the same data directory, it rejoins under the same number.
     #[command(after_help = "Example:
   millpond node rm node-3")]
     #[command(alias = "remove")]
@@ -62,9 +63,11 @@ struct OneNodeArgs {
 
 /// Move all blocks of a node to the other nodes, then stop it
 ///
-/// The most read blocks go first. Reads continue, and the store is not read. The command waits until the node has left.
-/// If the command is interrupted, the node continues, until `millpond node uncordon`. A drained node that is started
-/// again owns no blocks until it is uncordoned.
+/// The most often read blocks are moved first. Reads continue, and the store is not read. The
+/// command waits until the node has left.
+///
+/// Interrupting the command does not stop the drain; `millpond node uncordon` does. If you start a
+/// drained node again, it gets no blocks until you uncordon it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond node drain node-3
@@ -79,7 +82,7 @@ struct NodeDrainArgs {
     output: PrintArgs,
 }
 
-/// Set a node's share of the blocks
+/// Set a node's share of the cached data
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond node weight node-3 50

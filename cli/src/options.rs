@@ -29,12 +29,15 @@ impl StoreArgs {
 /// Flags that limit the load on a store. Each sets the store option of the same name.
 #[derive(Debug, Default, Clone, clap::Args)]
 pub(crate) struct StoreLimitArgs {
-    /// Read limit of each process on this store, such as 1GB/s, or unlimited [default: unlimited]
+    /// Bandwidth limit of each process for this store, such as 1GB/s, or unlimited
+    /// [default: unlimited]
     ///
-    /// Counts bytes per second. Each cache node and each mount has the whole limit for itself.
+    /// The limit counts bytes per second, read and written. It applies to each cache node and each
+    /// mount separately, so four nodes can together use four times as much.
     #[arg(long, value_name = "BYTES/s")]
     ufs_bandwidth: Option<String>,
-    /// Request limit of each process on this store, per second, or unlimited [default: unlimited]
+    /// Maximum requests per second from each process to this store, or unlimited
+    /// [default: unlimited]
     #[arg(long, value_name = "N")]
     ufs_requests: Option<String>,
 }

@@ -23,7 +23,8 @@ enum RingCommand {
 
 /// List the blocks of a file, with their owners and cached copies
 ///
-/// Does not load anything: the nodes report what they have.
+/// The owner of a block is the node that is responsible for caching it. The command loads nothing:
+/// the nodes only report what they have.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond ring show /data/train/shard-00.tar
@@ -34,7 +35,7 @@ pub(crate) struct RingShowArgs {
     /// First block to show, counted from 0
     #[arg(long, value_name = "N", default_value_t = 0)]
     from: u64,
-    /// Most blocks to show
+    /// Maximum number of blocks to show
     #[arg(long, value_name = "N", default_value_t = DEFAULT_BLOCKS)]
     blocks: u64,
     #[command(flatten)]

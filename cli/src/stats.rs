@@ -13,10 +13,15 @@ use crate::output::{self, human};
 
 /// Show the activity of a mount, one line per second
 ///
-/// ops/s counts requests from the kernel. Reads that the kernel answers from its page cache do not appear. The columns
-/// memory, disk, peer and store say where the bytes read came from: the mount's memory, its disk, cache nodes, or the
-/// store. p99 is the latency of reads. A stall is a read of 100 ms or more. ahead is data fetched for a hint list and
-/// not read yet.
+/// The column ops/s counts requests from the kernel. Reads that the kernel answers from its page
+/// cache do not appear.
+///
+/// The columns memory, disk, peer and store show where the bytes came from: the mount's memory, its
+/// disk cache, the cache nodes, or the store.
+///
+/// The column p99 is the 99th percentile of read latency, and stalls counts reads that took 100 ms
+/// or more. The column ahead is data that was fetched for `millpond fs prefetch --list` and not
+/// read yet, and resident is the memory that the mount's process uses.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond stats /mnt/data

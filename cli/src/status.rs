@@ -23,8 +23,14 @@ use crate::output::{self, PrintArgs, human};
 
 /// Show the state of the cluster, or of a mount or erasure-coded store on this host
 ///
-/// For the cluster: its epoch, coordinators, cache nodes, mounts, and the health of their stores. For a mount: its settings, its use of memory,
-/// and features that do not work. For ec://NAME: its disks, and how many more may fail.
+/// Without an argument, it shows the coordinators, the cache nodes, the cluster mounts and the
+/// health of their stores. It also shows the epoch, which is the version number of the cluster's
+/// membership.
+///
+/// For a mount on this host, it shows the settings, the memory usage, and features that do not
+/// work.
+///
+/// For ec://NAME, it shows the disks, and how many more of them may fail.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond status

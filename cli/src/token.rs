@@ -9,10 +9,10 @@ use serde::Serialize;
 use crate::connect::ClusterArgs;
 use crate::output::{self, PrintArgs};
 
-/// Create, list and revoke tokens, which admit processes on other hosts and programs at gateways
+/// Create, list and revoke tokens for joining the cluster, and S3 access keys for gateways
 ///
-/// A process gets its first certificate with a token. Run the command on a coordinator's host, or with an operator
-/// token.
+/// A node or client on another host needs a token to get its first certificate. Run the command on
+/// a coordinator's host, or with an operator token.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TokenArgs {
     #[command(flatten)]
@@ -53,10 +53,12 @@ pub(crate) struct TokenCreateArgs {
     /// Number of processes that may use the token [default: unlimited]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     uses: Option<u32>,
-    /// Path whose mount-table entries clients or access keys may use, with those below; may be repeated [default: all]
+    /// Restrict a client token or access key to the cluster mounts at and below PATH; may be
+    /// repeated [default: all]
     #[arg(long = "mount", value_name = "PATH")]
     mounts: Vec<String>,
-    /// Give clients no store credentials: cache nodes access the stores for them
+    /// Give clients with this token no store credentials; they access the stores through the cache
+    /// nodes
     #[arg(long)]
     nodes_only: bool,
     /// Let an access key (role s3) read and list, but change nothing

@@ -12,10 +12,10 @@ use crate::output::{self, PrintArgs, human, printable};
 /// Moves the cursor of a terminal to the top, and clears the screen.
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
 
-/// Show who reads what, from which tier, and what the stores charge for it
+/// Show who reads what, from which cache or store, and what the stores charge for it
 ///
-/// On a terminal the tables are renewed until Ctrl-C. Otherwise they are printed once, unless --count or --interval is given.
-/// Reads that the kernel answers from its page cache are not counted.
+/// On a terminal, the tables are updated until Ctrl-C. Otherwise they are printed once, unless you
+/// give --count or --interval. Reads that the kernel answers from its page cache are not counted.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond top --count 1
@@ -24,19 +24,19 @@ const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
 pub(crate) struct TopArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// The only table to show [default: all four]
+    /// Show only this table [default: all four]
     #[arg(long, value_enum)]
     by: Option<Table>,
-    /// The column that orders the rows
+    /// Column to sort the rows by
     #[arg(long, value_enum, default_value = "rate")]
     sort: Order,
-    /// Most rows of a table [default: 10, or 50 with --by; all in JSON]
+    /// Maximum number of rows in each table [default: 10, or 50 with --by; all in JSON]
     #[arg(long, value_name = "N")]
     rows: Option<usize>,
     /// Time between two updates [default: 2s]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     interval: Option<Duration>,
-    /// Number of updates, after which the command ends
+    /// Exit after N updates
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     #[command(flatten)]

@@ -16,10 +16,10 @@ use crate::output::{human, printable};
 
 const HEADING: &str = "Volumes";
 
-/// Show a volume, free room in it, or back it up
+/// Manage a formatted volume: show its status, free up space, back it up or restore it
 ///
-/// The volume may be mounted meanwhile. Mounts also compact, collect garbage and make backups by
-/// themselves.
+/// You can show, clean up and back up a volume while it is mounted. Mounts also compact, collect
+/// garbage and make backups by themselves.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond volume status volume+s3://bucket/vol
@@ -34,30 +34,32 @@ enum VolumeCommand {
     /// Show the size of a volume, and the processes that use it
     #[command(after_help = "Examples:\n  millpond volume status volume+s3://bucket/vol --json")]
     Status(StoreArgs),
-    /// Delete the blocks that no file needs and nobody has open
+    /// Free up space: delete the blocks that no file needs and nobody has open
     ///
-    /// Waits for a heartbeat of each mount first, and after a crash for the end of its lease.
+    /// The command first waits for a heartbeat from each mount. If a mount has crashed, it waits
+    /// until that mount counts as dead (`millpond format --lease`).
     #[command(after_help = "Examples:\n  millpond volume gc volume+s3://bucket/vol")]
     Gc(StoreArgs),
-    /// Rewrite the parts of files that small writes have scattered
+    /// Defragment the parts of files that were changed by many small writes
     ///
     /// The next garbage collection deletes their old blocks.
     #[command(after_help = "Examples:\n  millpond volume compact volume+s3://bucket/vol")]
     Compact(StoreArgs),
-    /// Copy the database into the store, beside the blocks
+    /// Back up the volume's metadata database into its store
     #[command(after_help = "Examples:\n  millpond volume backup volume+s3://bucket/vol")]
     Backup(StoreArgs),
-    /// Load a backup into a new database
+    /// Restore a backup into a new metadata database
     ///
-    /// Changes after the backup are lost. This also moves a volume between SQLite and PostgreSQL,
-    /// and makes a copy of its prefix a volume of its own.
+    /// Changes that were made after the backup are lost. You can also use this to move a volume
+    /// between SQLite and PostgreSQL, or to turn a copy of a volume's objects into an independent
+    /// volume.
     #[command(after_help = "Examples:
   millpond volume restore volume+s3://bucket/vol --database postgres://pond@db/vol")]
     Restore(RestoreArgs),
-    /// Tell the database that the store has moved to this URI
+    /// Tell a volume's database that its objects have moved to this URI
     ///
-    /// The former store counts as a copy from then on. For a copy that is to live beside its
-    /// original, use restore.
+    /// From then on, the old location counts as a copy, and the database refuses it. To use a copy
+    /// alongside the original, run `millpond volume restore` instead.
     #[command(after_help = "Examples:\n  millpond volume adopt volume+s3://new-bucket/vol")]
     Adopt(AdoptArgs),
 }
@@ -66,7 +68,8 @@ enum VolumeCommand {
 struct AdoptArgs {
     #[command(flatten)]
     store: StoreArgs,
-    /// The URI is another way to the very same objects, so keep the known ones
+    /// Add the URI as another name for the same objects, such as an access point; the known URIs
+    /// stay valid
     #[arg(long)]
     alias: bool,
     /// Adopt although the volume is still mounted, or blocks are missing
@@ -78,7 +81,8 @@ struct AdoptArgs {
 struct RestoreArgs {
     #[command(flatten)]
     store: StoreArgs,
-    /// The new database: a postgres:// URL, or a new SQLite file [default: the place of the old one]
+    /// The new database: a postgres:// URL, or a new SQLite file
+    /// [default: the location of the old one]
     #[arg(long, value_name = "DATABASE")]
     database: Option<String>,
     /// Name of the backup [default: the last one]
@@ -92,18 +96,21 @@ struct RestoreArgs {
 /// The flags of `millpond format` for a volume.
 #[derive(Debug, Default, PartialEq, clap::Args)]
 pub(crate) struct VolumeFormatFlags {
-    /// Place of the names: postgres://USER@HOST/DATABASE for many hosts, or a new SQLite file
+    /// Database for the volume's metadata: postgres://USER@HOST/DATABASE for many hosts, or a new
+    /// SQLite file
     ///
-    /// The default is volume.db in a local directory, else below ~/.local/share/millpond/volumes.
+    /// If the store is a local directory, the default is volume.db in that directory. Otherwise it
+    /// is a file below ~/.local/share/millpond/volumes.
     #[arg(long, value_name = "DATABASE", help_heading = HEADING)]
     database: Option<String>,
     /// Time without a heartbeat after which a mount counts as dead [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = HEADING)]
     lease: Option<Duration>,
-    /// Time after which mounts delete replaced and removed data [default: 10min]
+    /// Time for which overwritten and deleted data is kept before mounts delete it from the store
+    /// [default: 10min]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = HEADING)]
     retention: Option<Duration>,
-    /// Time between the backups that mounts make of the database; 0s for none [default: 1h]
+    /// Interval at which mounts back up the metadata database; 0s turns this off [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = HEADING)]
     backup_interval: Option<Duration>,
 }

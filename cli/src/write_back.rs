@@ -18,9 +18,10 @@ use crate::output::{self, PrintArgs};
 /// Longest wait for the mark on a shared directory.
 const MARK_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Show, flush or rescue changes that the store does not have yet
+/// Show, flush or rescue write-back changes that are not in the store yet
 ///
-/// On a mount with the option write_back, cache nodes keep changes until they are shipped to the store.
+/// On a cluster mount with the option write_back, the cache nodes keep each change and upload
+/// ("ship") it to the store later.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond write-back status
@@ -34,33 +35,39 @@ pub(crate) struct WriteBackArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum WriteBackCommand {
-    /// Show the backlog, its marks, and what blocks it
+    /// Show the changes that wait for upload, and what blocks them
+    ///
+    /// The output has three positions in the sequence of changes. The head is the latest change.
+    /// The store has all changes up to the high-water mark. The nodes have dropped their copies up
+    /// to the low-water mark.
     #[command(after_help = "Examples:
   millpond write-back status /ckpt --json")]
     Status {
-        /// Path of a mount [default: all with write-back]
+        /// Path of a cluster mount [default: all with write-back]
         mount: Option<String>,
         #[command(flatten)]
         output: PrintArgs,
     },
-    /// Wait until the store has all changes so far
+    /// Wait until all changes that were made so far are in the store
     #[command(after_help = "Examples:
   millpond write-back flush /ckpt --timeout 1h")]
     Flush {
-        /// Path of the mount
+        /// Path of the cluster mount
         mount: String,
-        /// Wait this long, also through failures [default: as long as shipping makes progress]
+        /// Wait up to this long, even if uploads fail meanwhile
+        /// [default: as long as uploads make progress]
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
         timeout: Option<Duration>,
     },
-    /// Save unshipped files to a local directory
+    /// Save the files that are not in the store yet to a local directory
     ///
-    /// They get the names and bytes that the store would get, so those of an encrypted mount stay encrypted.
+    /// They get the names and contents that they would have in the store. So the files of an
+    /// encrypted mount stay encrypted.
     #[command(after_help = "Examples:
   millpond write-back export /ckpt ./rescued
   millpond write-back export --shards ./node1/shards --shards ./node2/shards --to ./rescued")]
     Export {
-        /// Path of the mount
+        /// Path of the cluster mount
         #[arg(required_unless_present = "shards")]
         mount: Option<String>,
         /// Directory for the files
@@ -73,15 +80,18 @@ enum WriteBackCommand {
         #[arg(long, value_name = "DIR", conflicts_with = "dir")]
         to: Option<PathBuf>,
     },
-    /// Give up unshipped changes for good, so that later ones can be shipped
+    /// Permanently discard changes that are not in the store yet, so that later ones can be
+    /// uploaded
     ///
-    /// Removals that wait behind a discarded file are given up too, so that the last checkpoint stays. Without --yes, the changes are only listed.
+    /// Deletions that wait behind a discarded file are cancelled too. So if a job has saved a new
+    /// checkpoint and deleted the old one, discarding the new one keeps the old one. Without --yes,
+    /// the command only lists the changes.
     #[command(after_help = "Examples:
   millpond write-back discard /ckpt/step-100 --yes")]
     Discard {
         /// A file, or a directory with everything below it
         path: String,
-        /// Discard the changes
+        /// Really discard the changes, instead of only listing them
         #[arg(long)]
         yes: bool,
     },

@@ -25,8 +25,9 @@ pub struct CoordinatorArgs {
     pub print_config: bool,
     /// Make this coordinator the only one of its group, and exit
     ///
-    /// Use this if the disks of a majority are lost for good. Stop this coordinator first. Changes that only the lost
-    /// disks had are gone. Never start another coordinator of the old group with its old data directory.
+    /// Use this if most coordinators of the group have lost their disks for good. Stop this
+    /// coordinator first. Changes that were only on the lost disks are lost. Never start another
+    /// coordinator of the old group with its old data directory.
     #[arg(long)]
     pub recover: bool,
     /// The flags that override settings.
@@ -41,9 +42,10 @@ millpond_process::settings! {
     /// them into a [`CoordinatorConfig`].
     pub struct CoordinatorSettings;
 
-    /// Directory for the replicated log and the cluster's keys [default: depends on the user]
+    /// Directory for the cluster's state (the Raft log) and its keys [default: depends on the user]
     ///
-    /// The default is /var/lib/millpond/coordinator for root, else ~/.local/share/millpond/coordinator.
+    /// The default is /var/lib/millpond/coordinator for root, else
+    /// ~/.local/share/millpond/coordinator.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf> => PathBuf = default_data_dir("coordinator"),
     /// Address for nodes, clients and commands (gRPC) [default: [::]:7000]
@@ -54,13 +56,13 @@ millpond_process::settings! {
     /// Address at which the other coordinators reach this one [default: the address of --listen]
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String> => Option<String> = None,
-    /// Found a group of these coordinators, including this one's --advertise
+    /// Create a group of these coordinators; include this one's --advertise address
     ///
-    /// Give each coordinator the same list. The group is founded once all of them run. A coordinator that has lost its
-    /// data enters the group again.
+    /// Give each coordinator the same list. The group is created once all of them run. A
+    /// coordinator that has lost its data rejoins the group.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     peers: Option<Vec<String>> => Vec<String> = Vec::new(),
-    /// Enter the running group of these coordinators
+    /// Join the running group of these coordinators
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     join: Option<Vec<String>> => Vec<String> = Vec::new(),
     /// Wait until `millpond coordinators add` adds this coordinator to a group
@@ -71,10 +73,11 @@ millpond_process::settings! {
     /// `openssl rand -hex 32` makes a secret. The default file is created at the first start.
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf> => Option<PathBuf> = None,
-    /// File with the previous secret, while the group changes to that of --secret-file
+    /// File with the previous secret, while you rotate the group's secret
     ///
-    /// Data sealed with the previous secret is still read, and coordinators that know only that one are trusted. To
-    /// change the secret, restart each coordinator with both flags, then each without this one.
+    /// With it, the coordinator still reads data that was encrypted with the previous secret, and
+    /// trusts coordinators that know only that secret. To rotate, restart each coordinator with the
+    /// new --secret-file and this flag. Then restart each again without this flag.
     #[arg(long, value_name = "FILE")]
     old_secret_file: Option<PathBuf> => Option<PathBuf> = None,
     /// Address for metrics and health checks (HTTP), or none [default: 127.0.0.1:7001]
@@ -82,34 +85,38 @@ millpond_process::settings! {
     /// Serves /metrics, /healthz and /readyz.
     #[arg(long, value_name = "HOST:PORT|none")]
     admin: Option<String> => String = "127.0.0.1:7001".to_owned(),
-    /// Let --admin listen where other hosts reach it, without encryption
+    /// Allow an --admin address that other hosts can reach, although it is not encrypted
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_plaintext: Option<bool> => bool = false,
-    /// Block size of the cluster: a power of two from 64KiB to 64MiB [default: 4MiB]
+    /// Size of the blocks in which files are cached: a power of two from 64KiB to 64MiB
+    /// [default: 4MiB]
     ///
-    /// It is fixed at the first start.
+    /// It cannot be changed after the cluster's first start.
     #[arg(long, value_name = "SIZE")]
     block_size: Option<Size> => Option<Size> = None,
-    /// Admit every process that reaches the port
+    /// Let every process that can reach the port join the cluster without a token
     ///
-    /// Each gets a certificate. Without this flag, processes on other hosts need a token or a certificate.
+    /// Each such process gets a certificate. Without this flag, processes on other hosts need a
+    /// token or a certificate.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     open_join: Option<bool> => bool = false,
     /// Interval of the nodes' heartbeats [default: 1s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde")]
     heartbeat_interval: Option<Duration> => #[serde(with = "humantime_serde")] Duration = Duration::from_secs(1),
-    /// Time without a heartbeat after which a node is dead [default: 5s]
+    /// Time without a heartbeat after which a cache node counts as dead [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde")]
     death_timeout: Option<Duration> => #[serde(with = "humantime_serde")] Duration = Duration::from_secs(5),
     /// Lifetime of the certificates of nodes and clients [default: 7d]
     ///
-    /// They are renewed after half of it. Until it ends, nodes and clients need no coordinator.
+    /// Certificates are renewed after half of this time. If all coordinators are down, nodes and
+    /// clients keep working until their certificates expire.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde")]
     certificate_ttl: Option<Duration> => #[serde(with = "humantime_serde")] Duration = Duration::from_secs(7 * 24 * 3600),
-    /// Time without contact after which a client loses its file locks [default: 10s]
+    /// Time after which a client that cannot reach the coordinators loses its file locks
+    /// [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde")]
     // Longer than an election takes, and the restart of a single coordinator: neither may cost a
@@ -117,8 +124,9 @@ millpond_process::settings! {
     lock_lease: Option<Duration> => #[serde(with = "humantime_serde")] Duration = Duration::from_secs(10),
     /// URL of an OpenTelemetry collector for traces and metrics [default: none]
     ///
-    /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
-    /// OTEL_EXPORTER_OTLP_ENDPOINT.
+    /// Millpond uses gRPC for port 4317, and HTTP for any other port. Set
+    /// OTEL_EXPORTER_OTLP_PROTOCOL to choose the protocol yourself. The value `env` takes the URL
+    /// from OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, value_name = "URL")]
     otlp_endpoint: Option<String> => Option<String> = None,
     /// Level and format of the log.

@@ -5,17 +5,19 @@ use std::process::ExitCode;
 use clap::Parser;
 use millpond_coordinator::{CoordinatorArgs, run_with_args};
 
-/// Run a coordinator, which keeps the members, mount table and certificates of a cluster
+/// Run a coordinator, which keeps a cluster's list of nodes, mount table and certificates
 ///
-/// Started alone, it founds a new cluster. Cache nodes join it with `cache-node --join HOST:7000`.
+/// A coordinator that is started alone creates a new cluster. Cache nodes join it with
+/// `cache-node --join HOST:7000`.
 ///
-/// Three or five coordinators that share a secret form a group that works while a majority of them runs. Start each
-/// with --peers, or add one to a running group with --join. The replicated log is in --data-dir. While that directory
-/// exists, no acknowledged change is lost.
+/// For high availability, run a group of three or five coordinators that share a secret. The group
+/// works while a majority of them runs. Start each with --peers, or add one to a running group with
+/// --join. The cluster's state is kept in --data-dir. No acknowledged change is lost as long as
+/// that directory exists.
 ///
-/// Every setting can also be given in the --config file, or in the environment: MILLPOND_LISTEN for `listen`,
-/// MILLPOND_LOG__LEVEL for `level` in section `[log]`. Flags override the environment, and the environment overrides
-/// the file.
+/// You can also give each setting in the --config file, or as an environment variable. For example,
+/// MILLPOND_LISTEN sets `listen`, and MILLPOND_LOG__LEVEL sets `level` in the section `[log]`.
+/// Flags override the environment, and the environment overrides the file.
 #[derive(Parser)]
 #[command(name = "coordinator", version)]
 #[command(after_help = "Examples:

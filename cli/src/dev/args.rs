@@ -32,7 +32,7 @@ pub(crate) struct DevArgs {
     json: bool,
     /// URI of a store to read instead of the sample dataset
     ///
-    /// The result is compared with reading the store directly.
+    /// The bytes that come through the cache are compared with those read directly from the store.
     #[arg(long, value_name = "URI")]
     ufs: Option<String>,
     /// Option of the store, such as region=eu-central-1; may be repeated
@@ -63,8 +63,9 @@ pub(crate) struct DevArgs {
     readers: Option<usize>,
     /// URL of an OpenTelemetry collector for traces and metrics [default: none]
     ///
-    /// Port 4317 means gRPC and any other HTTP, unless OTEL_EXPORTER_OTLP_PROTOCOL is set. `env` takes the URL from
-    /// OTEL_EXPORTER_OTLP_ENDPOINT.
+    /// Millpond uses gRPC for port 4317, and HTTP for any other port. Set
+    /// OTEL_EXPORTER_OTLP_PROTOCOL to choose the protocol yourself. The value `env` takes the URL
+    /// from OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, value_name = "URL", env = "MILLPOND_OTLP_ENDPOINT")]
     pub(crate) otlp_endpoint: Option<String>,
     // The hidden flags below are for tests, which start small clusters.

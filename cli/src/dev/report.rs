@@ -165,8 +165,8 @@ impl DevReport {
             ">kernel",
             ">memory",
             ">disk",
-            ">peer",
-            ">UFS",
+            ">node",
+            ">store",
             ">errors",
             ">mismatches",
         ]);
@@ -190,7 +190,7 @@ impl DevReport {
             text.push_str(NOT_OPTIMISED);
         }
         text.push_str(&format!(
-            "UFS bytes / unique bytes, cold and warm together: {:.2}\n\n",
+            "store bytes / dataset bytes, cold and warm together: {:.2}\n\n",
             self.ufs_amplification,
         ));
         text.push_str(&self.notes());
@@ -222,7 +222,7 @@ impl DevReport {
             self.killed
         ));
         lines.push(
-            "kernel, memory, disk: this host's caches; peer: a cache node; UFS: the store.\n\
+            "kernel, memory, disk: this host's caches; node: a cache node; store: a cache miss.\n\
              Every byte was checked against the source's CRC32C."
                 .to_owned(),
         );

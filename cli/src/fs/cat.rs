@@ -23,7 +23,7 @@ pub(crate) struct CatArgs {
     /// First byte to print of each file
     #[arg(long, value_name = "SIZE", default_value = "0")]
     offset: Size,
-    /// Most bytes to print of each file [default: to its end]
+    /// Maximum number of bytes to print of each file [default: to its end]
     #[arg(long, value_name = "SIZE")]
     len: Option<Size>,
     #[command(flatten)]

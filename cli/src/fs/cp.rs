@@ -77,9 +77,10 @@ struct CopyArgs {
     /// Copy directories with everything below them
     #[arg(short, long)]
     recursive: bool,
-    /// Skip files that exist with the same size and time
+    /// Skip files that the destination already has with the same size and modification time
     ///
-    /// With --checksum, the contents are compared instead of the times. Use this to continue an interrupted copy.
+    /// Use this to resume an interrupted copy. With --checksum, the contents are compared instead
+    /// of the times.
     #[arg(short, long)]
     update: bool,
     #[command(flatten)]
@@ -91,17 +92,18 @@ struct CopyArgs {
 pub(super) struct TransferArgs {
     /// Number of files to copy at once
     ///
-    /// Parts of long files are copied in parallel in addition.
+    /// In addition, each large file is copied in parallel parts.
     #[arg(short, long, value_name = "N", default_value = "16", value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: u16,
-    /// Compare file contents: of each copy with its source, and wherever files are compared
+    /// Verify each copy against its source, and compare existing files by content instead of time
     ///
-    /// A store is not read for this if its ETags are MD5 sums of the contents.
+    /// If a store's ETags are MD5 sums of the contents, its files are not downloaded for this.
     #[arg(short, long)]
     checksum: bool,
     /// Skip files and directories that match; may be repeated
     ///
-    /// A pattern without / is compared with names at any depth, one with / with the path below SRC.
+    /// A pattern without / matches file and directory names at any depth. A pattern with / matches
+    /// the path below SRC.
     #[arg(long, value_name = "GLOB")]
     exclude: Vec<FilterPattern>,
     /// Copy files that match even if --exclude matches; may be repeated
@@ -112,7 +114,7 @@ pub(super) struct TransferArgs {
     /// Only print what would be done
     #[arg(short = 'n', long)]
     dry_run: bool,
-    /// Option of the store of DST, which then ignores --option; may be repeated
+    /// Store option for the destination, to which --option then does not apply; may be repeated
     #[arg(long = "to-option", value_name = "KEY=VALUE", value_parser = parse_option)]
     to_options: Vec<(String, String)>,
     #[command(flatten)]

@@ -24,7 +24,9 @@ pub(crate) struct DuArgs {
     /// Directories and files
     #[arg(default_value = "/", value_name = "PATH")]
     paths: Vec<String>,
-    /// Show how much of each PATH the cache nodes have, by tier and node; PATH may be on a mount of this host
+    /// Show how much of each PATH is cached, in memory, on disk and on each node
+    ///
+    /// PATH may also be on a mount of this host.
     #[arg(long, conflicts_with_all = ["uri", "options"])]
     cached: bool,
     /// Print only the total of each PATH

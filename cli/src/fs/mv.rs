@@ -18,8 +18,8 @@ use crate::output::PrintArgs;
 
 /// Rename files and directories, or move them to another store
 ///
-/// A rename within a store is one step if the store supports it. Otherwise everything is copied, and the sources are
-/// removed once all copies have succeeded.
+/// Within one store, the command uses the store's own rename if it has one. Otherwise it copies
+/// everything, and removes the sources once all copies have succeeded.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond fs mv /data/a.bin /data/b.bin

@@ -20,16 +20,16 @@ use crate::local_mount::LocalMount;
 use crate::output::PrintArgs;
 use crate::path_list::read_list;
 
-/// Load files into a cache before programs read them
+/// Warm up a cache: fetch files before programs read them
 ///
-/// A PATH on a mount of this host is read through the mount. The files are then in its --cache-dir, or as far as
-/// possible in this host's memory. Any other PATH is in the cluster's namespace. Its cache nodes load the files, and no
-/// data passes through this host.
+/// If PATH is on a mount of this host, the files are read through the mount. They are then cached
+/// in its --cache-dir, or else in this host's memory as far as they fit. Any other PATH is in the
+/// cluster's namespace. The cache nodes then fetch the files, and no data passes through this host.
 ///
-/// If a file fails, the error names it, the others are still loaded, and the exit code is 1.
+/// If a file cannot be fetched, the command names it, fetches the others, and exits with code 1.
 ///
-/// With --list, the command returns at once. The mount then loads the listed files while programs read them, and stays
-/// a limited number of files ahead.
+/// With --list, the command returns at once. The mount then fetches the listed files while programs
+/// read them, and stays a limited number of files ahead.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond fs prefetch /mnt/data/train

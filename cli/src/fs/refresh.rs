@@ -14,12 +14,12 @@ use crate::output::PrintArgs;
 
 /// Discard cached metadata of a path, so that a change in its store is seen at once
 ///
-/// Clients and cache nodes then ask the store again for the path's attributes and listings, also on mounts with
-/// metadata=immutable. Open files keep the version that was opened. Cached data is kept: it belongs to one version and
-/// never becomes outdated.
+/// Clients and cache nodes then ask the store again for the path's metadata (sizes, times and
+/// listings), even with metadata=immutable. Open files keep the version that was opened. Cached
+/// file contents are kept: they belong to one version of a file, and are never served for another.
 ///
-/// A PATH on a mount of this host is refreshed through the mount, which informs the cache nodes of its cluster. Any
-/// other PATH is in the cluster's namespace.
+/// If PATH is on a mount of this host, that mount is refreshed, and it tells the cache nodes of its
+/// cluster. Any other PATH is in the cluster's namespace.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   One object was replaced:

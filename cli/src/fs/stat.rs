@@ -14,15 +14,15 @@ use crate::output::{self, PrintArgs, human};
 /// Number of paths that are looked up at once.
 const PARALLEL_LOOK_UPS: usize = 16;
 
-/// Show the attributes of a file or directory
+/// Show the metadata of a file or directory
 ///
-/// Includes its version and the object in the store that holds it.
+/// The output includes the file's version, and the object in the store that holds it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond fs stat /data/a.bin
   millpond fs stat /a.bin --uri file:///srv/data -o json")]
 pub(crate) struct StatArgs {
-    /// File or directory, or a quoted pattern, which gives an array in JSON
+    /// File, directory or quoted pattern; with a pattern, the JSON output is an array
     path: String,
     #[command(flatten)]
     target: StoreUriArgs,

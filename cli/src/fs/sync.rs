@@ -10,14 +10,17 @@ use crate::connect::ClusterArgs;
 
 /// Make a directory equal to another one, copying only files that differ
 ///
-/// Files differ if their size or time does, or with --checksum their contents. A repeated command copies nothing, and
-/// continues after an interruption.
+/// Files differ if their size or modification time differs. With --checksum, their contents are
+/// compared instead of the times. To resume after an interruption, run the command again: it skips
+/// the files that are already equal.
 ///
-/// Paths are written as for `cp`: /PATH is in the cluster's namespace, other paths and file:///DIR are on this host,
-/// s3://BUCKET/KEY is in a store. The contents of SRC and DST are compared, whether or not they end with /.
+/// Paths are written as for `cp`: /PATH is in the cluster's namespace, other paths and file:///DIR
+/// are on this host, s3://BUCKET/KEY is in a store. The command compares what is inside SRC and
+/// DST, whether or not they end with /.
 ///
-/// Times and modes are kept if DST can store them. Object stores can with the option posix_attributes=full. In others,
-/// a file of the same size counts as equal if it was uploaded after the last change of SRC.
+/// Modification times and permissions are copied if DST can store them. An object store needs the
+/// option posix_attributes=full for that. Without it, a file of the same size counts as equal if it
+/// was uploaded after its source last changed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond fs sync ./train /data/train

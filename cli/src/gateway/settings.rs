@@ -24,24 +24,28 @@ millpond_process::settings! {
     /// The section `[gateway]`.
     pub(super) struct GatewaySection;
 
-    /// Store to serve without a cluster: file:///dir, s3://bucket/prefix, memory://, … [default: the cluster's mounts]
+    /// Store to serve without a cluster: file:///dir, s3://bucket/prefix, hf://, memory://, …
+    /// [default: the cluster's mounts]
     ///
-    /// The directories in it are the buckets.
+    /// Each top-level directory of the store is a bucket. hf:// is the Hugging Face Hub, which is
+    /// served at /v1/hub.
     #[arg(value_name = "URI")]
     uri: Option<String> => Option<String> = None,
     /// Address to listen on [default: 127.0.0.1:9000]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String> => String = "127.0.0.1:9000".to_owned(),
-    /// Directory of the namespace to serve as the bucket NAME; may be repeated [default: all mounts]
+    /// Serve this cluster directory as the bucket NAME; may be repeated
+    /// [default: all cluster mounts]
     #[arg(long = "bucket", value_name = "NAME=/PATH")]
     buckets: Vec<String> => Vec<String> = Vec::new(),
     /// Directory whose subdirectories are buckets, which clients may create and delete [default: / with a URI, else none]
     #[arg(long, value_name = "/PATH")]
     buckets_in: Option<String> => Option<String> = None,
-    /// File with further access keys, one ACCESS_KEY:SECRET_KEY a line, and their limits
+    /// File with additional access keys: one ACCESS_KEY:SECRET_KEY per line, optionally followed by
+    /// its restrictions
     ///
-    /// It is read again when it changes. Keys from `millpond token create --role s3` need no file. The
-    /// variable MILLPOND_GATEWAY_KEYS can have the same lines.
+    /// The gateway reads the file again when it changes. You can also put the same lines into the
+    /// variable MILLPOND_GATEWAY_KEYS. Keys from `millpond token create --role s3` need no file.
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf> => Option<PathBuf> = None,
     /// File with the certificate of the gateway in PEM, for HTTPS
@@ -50,19 +54,22 @@ millpond_process::settings! {
     /// File with the private key of --tls-certificate
     #[arg(long, value_name = "FILE")]
     tls_key: Option<PathBuf> => Option<PathBuf> = None,
-    /// Let --listen and --admin use plain HTTP where other hosts reach it
+    /// Allow plain HTTP on --listen and --admin addresses that other hosts can reach
     #[arg(long)]
     insecure_plaintext: bool => bool = false,
-    /// Host name whose subdomains are buckets, as in data.s3.example.com; may be repeated [default: localhost]
+    /// Domain for virtual-hosted-style requests, in which data.NAME means the bucket data; may be
+    /// repeated [default: localhost]
     #[arg(long = "domain", value_name = "NAME")]
     domains: Vec<String> => Vec<String> = Vec::new(),
-    /// Origin whose web pages may send requests, as SCHEME://HOST, or *; may be repeated [default: none]
+    /// Origin whose web pages may send requests (CORS), as SCHEME://HOST or *; may be repeated
+    /// [default: none]
     #[arg(long = "cors-origin", value_name = "ORIGIN")]
     cors_origins: Vec<String> => Vec<String> = Vec::new(),
     /// Refuse every change
     #[arg(long)]
     read_only: bool => bool = false,
-    /// Hold no store credentials: cache nodes access the stores for this gateway
+    /// Access the stores only through the cache nodes, so that this gateway needs no store
+    /// credentials
     #[arg(long)]
     nodes_only: bool => bool = false,
     /// Memory limit of the gateway [default: 1/8 of the host's memory, 64MiB to 1GiB]
@@ -74,15 +81,17 @@ millpond_process::settings! {
     /// Size limit of --cache-dir [default: 10GiB]
     #[arg(long, value_name = "SIZE")]
     cache_size: Option<Size> => Size = Size::gib(10),
-    /// Directory for objects that are uploaded, until they are complete [default: staging in the state directory]
+    /// Directory that holds uploads until they are complete [default: STATE_DIR/staging]
     #[arg(long, value_name = "DIR")]
     staging_dir: Option<PathBuf> => Option<PathBuf> = None,
     /// Size limit of --staging-dir [default: 16GiB]
     #[arg(long, value_name = "SIZE")]
     staging_size: Option<Size> => Size = Size::gib(16),
-    /// Directory for the certificate and the last view of the cluster [default: one per address]
+    /// Directory for the gateway's certificate and its copy of the cluster's state
+    /// [default: one per --listen address]
     ///
-    /// The default is below /var/lib/millpond/gateway for root, else below ~/.local/share/millpond/gateway.
+    /// The default is below /var/lib/millpond/gateway for root, else below
+    /// ~/.local/share/millpond/gateway.
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf> => Option<PathBuf> = None,
     /// Address for metrics and health checks (HTTP), or none [default: none]
@@ -98,7 +107,7 @@ millpond_process::settings! {
         value_delimiter = ','
     )]
     coordinators: Vec<String> => Vec<String> = vec!["127.0.0.1:7000".to_owned()],
-    /// File with a token of the role client, for coordinators on other hosts
+    /// File with a client token, needed if the coordinators are on other hosts
     #[arg(long, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
     token_file: Option<PathBuf> => Option<PathBuf> = None,
     ;

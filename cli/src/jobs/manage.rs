@@ -35,11 +35,11 @@ enum JobCommand {
   millpond job show 7
   millpond job show 7 --wait")]
     Show(FollowArgs),
-    /// End a job; its work so far stays
+    /// Cancel a job; what it has done so far is not undone
     #[command(after_help = "Examples:
   millpond job cancel 7")]
     Cancel(OneJobArgs),
-    /// Repeat what failed in a job, or go on with a cancelled one
+    /// Retry the paths that failed in a job, or resume a cancelled job
     #[command(after_help = "Examples:
   millpond job retry 7 --wait")]
     Retry(FollowArgs),

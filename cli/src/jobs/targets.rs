@@ -22,8 +22,9 @@ pub(super) struct TargetArgs {
     paths: Vec<PathBuf>,
     /// File with one path per line, or - for standard input
     ///
-    /// Relative paths begin at PATH. If all listed paths are below a single PATH, the job covers only them. Empty lines and
-    /// lines that begin with # are skipped.
+    /// Relative paths in the file are relative to PATH. If you give a single PATH and all listed
+    /// paths are below it, the job covers only the listed paths. Empty lines and lines that begin
+    /// with # are skipped.
     #[arg(long, value_name = "FILE")]
     list: Option<PathBuf>,
 }

@@ -22,13 +22,15 @@ const ROLES: [&str; 3] = ["node", "client", "operator"];
 const TTLS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(366 * 24 * 3600);
 
-/// Create the secret of the coordinators and the tokens, as Kubernetes Secrets
+/// Create the coordinators' shared secret and the tokens, as Kubernetes Secrets
 ///
-/// Creates the Secret NAME-group if it is missing, and waits for the coordinators, which need it to start. Then stores
-/// tokens in NAME-node-token, NAME-client-token and NAME-operator-token.
+/// The command creates the Secret NAME-group if it is missing. The coordinators need it to start,
+/// and the command waits for them. It then stores tokens in NAME-node-token, NAME-client-token and
+/// NAME-operator-token.
 ///
-/// The secret is never replaced. A token is replaced if it was revoked, or has less than half of --ttl left; the old
-/// one then stays valid until it expires. The command can run any number of times, also concurrently.
+/// NAME-group is never replaced. A token is replaced if it was revoked, or has less than half of
+/// --ttl left. A token that is replaced for its age stays valid until it expires. You can run the
+/// command any number of times, also concurrently.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   millpond kubernetes bootstrap --coordinator a.coord:7000,b.coord:7000,c.coord:7000")]
@@ -37,7 +39,7 @@ pub(super) struct BootstrapArgs {
     #[arg(long, value_name = "HOST:PORT,…", env = "MILLPOND_COORDINATOR")]
     #[arg(required = true, value_delimiter = ',', value_parser = parse_address)]
     coordinator: Vec<String>,
-    /// First part of the names of the Secrets
+    /// Prefix of the names of the Secrets
     #[arg(long, default_value = "millpond", value_parser = parse_name)]
     name: String,
     /// Lifetime of new tokens

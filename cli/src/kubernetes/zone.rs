@@ -16,7 +16,7 @@ pub(super) struct ZoneArgs {
     /// Name of the Kubernetes node
     #[arg(value_parser = parse_name)]
     node: String,
-    /// Labels that name the zone; the first one that the node has counts
+    /// Node labels that hold the zone; the first one that the node has is used
     #[arg(long = "label", value_name = "KEY,…", value_delimiter = ',')]
     #[arg(default_value = "topology.kubernetes.io/zone")]
     labels: Vec<String>,

@@ -8,15 +8,18 @@ use super::ending::EndWaiter;
 
 /// Unmount a directory that millpond mounted
 ///
-/// The mount's process then ends by itself; with a formatted volume, the command waits for its last backup. It also
-/// removes mounts whose process has died ("transport endpoint is not connected").
+/// The mount's process then exits by itself. For a formatted volume, the command waits for the
+/// mount's last backup of the volume's database.
+///
+/// The command also cleans up a mount whose process has died ("transport endpoint is not
+/// connected").
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct UmountArgs {
     /// Mount point
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// Detach the mount at once; programs that use it go on until they are done
+    /// Detach the mount at once; programs that are using it can continue until they are done
     #[arg(long, conflicts_with = "force")]
     lazy: bool,
     /// Abort requests in progress; programs that use the mount get errors

@@ -11,11 +11,11 @@ use millpond_fuse::{takeover, unmount};
 use super::link::{Link, UpgradeAnswer, UpgradeRequest};
 use super::supervisor::Program;
 
-/// Replace the program of a running mount, without disturbing its users
+/// Upgrade a running mount to another version of millpond, without unmounting it
 ///
-/// Programs keep their open files, and their calls wait for a moment. The new program reads the mount's configuration
-/// file again. If it cannot start, the old one goes on. The mount must have been made with --background, --supervise or
-/// mount(8).
+/// Programs keep their open files, and their calls wait for a moment. The new version reads the
+/// mount's configuration file again. If it cannot start, the old version keeps running. The mount
+/// must have been started with --background, --supervise or mount(8).
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct UpgradeArgs {
@@ -23,7 +23,7 @@ pub(crate) struct UpgradeArgs {
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 
-    /// The new millpond program [default: the one that runs this command]
+    /// Path of the new millpond binary [default: the one that runs this command]
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }

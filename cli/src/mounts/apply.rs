@@ -18,9 +18,9 @@ const PARALLEL_TRIALS: usize = 8;
 
 /// Make the mount table match a file
 ///
-/// All new and changed entries are checked before the first one is applied. An entry gets exactly
-/// the options in the file. A value "${NAME}" is taken from that environment variable, or else
-/// stays as it is in the cluster.
+/// The command checks all new and changed cluster mounts before it applies the first one. Each gets
+/// exactly the options in the file. A value "${NAME}" is taken from the environment variable NAME.
+/// If that variable is not set, the option keeps the value that it has in the cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   millpond mounts apply mounts.toml --dry-run
@@ -28,13 +28,13 @@ const PARALLEL_TRIALS: usize = 8;
 pub(crate) struct MountsApplyArgs {
     /// File in the form that `millpond mounts export` prints, or - for standard input
     file: PathBuf,
-    /// Also remove entries that the file lacks, and replace those whose store differs
+    /// Also remove cluster mounts that are not in the file, and replace those whose store differs
     #[arg(long)]
     prune: bool,
     /// Only check and list the changes
     #[arg(long)]
     dry_run: bool,
-    /// Skip the trial of the stores
+    /// Skip the access check of the stores
     #[arg(long)]
     no_check: bool,
     #[command(flatten)]

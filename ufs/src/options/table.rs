@@ -31,8 +31,8 @@ const ENV_FILE: OptionSpec = plain(
 const STORE_CREDENTIALS: OptionSpec = plain(
     "credentials",
     "auto",
-    "Source of the keys: static (the options), env, instance, anonymous (requests are not \
-     signed) or auto (the first of these that has keys).",
+    "Source of the credentials: static (the options), env, instance, anonymous (requests are not \
+     signed) or auto (the first of these that has credentials).",
 );
 
 /// Options of a formatted volume, beside those of its store.
@@ -59,32 +59,34 @@ pub(super) const COMMON: &[OptionSpec] = &[
     plain(
         "timeout",
         "10s",
-        "Longest time for one call, one page of a listing or one pause within a read: a duration \
-         above zero such as 10s. Changes may take three times as long.",
+        "Time limit for one request to the store, for one page of a listing, and for a pause \
+         within a download: a duration above zero, such as 10s. Writes and other changes may take \
+         three times as long.",
     ),
     plain(
         "concurrency",
         "128",
-        "Most calls in flight at the store at once, 1 to 65536. The mount adapts the number to \
-         what the store serves best.",
+        "Maximum number of concurrent requests to the store, 1 to 65536. Below this limit, \
+         Millpond adapts the number to what the store serves best.",
     ),
     plain(
         "ufs_bandwidth",
         "unlimited",
-        "Most bytes per second that each process reads from the store and writes to it, such as \
-         1GB/s, or unlimited.",
+        "Bandwidth limit of each process for reads from the store and writes to it, such as 1GB/s, \
+         or unlimited.",
     ),
     plain(
         "ufs_requests",
         "unlimited",
-        "Most requests per second that each process sends to the store: a whole number above zero, \
-         or unlimited.",
+        "Maximum requests per second from each process to the store: a whole number above zero, or \
+         unlimited.",
     ),
     plain(
         "write_back",
         "off",
-        "Acknowledges changes when cache nodes have them, and ships them to the store later: a \
-         number of copies such as 3, data and parity shards such as 4+2, or off.",
+        "Turns on write-back: a change succeeds once the cache nodes have it, and they upload it \
+         to the store later. The value is the redundancy until then: a number of copies such as 3, \
+         data and parity shards such as 4+2, or off.",
     ),
     plain(
         "read_only",
@@ -94,68 +96,75 @@ pub(super) const COMMON: &[OptionSpec] = &[
     plain(
         "metadata",
         "the setting of each client, else ttl",
-        "How long clients trust attributes and listings: strict (not at all), ttl (for \
-         metadata_ttl) or immutable (until a change is announced).",
+        "Freshness of cached metadata (sizes, times and listings). With strict, clients always ask \
+         the store. With ttl, they ask again after metadata_ttl. With immutable, they ask again \
+         only after a change through Millpond, or after `millpond fs refresh`.",
     ),
     plain(
         "metadata_ttl",
         "the setting of each client, else 1s",
-        "Time for which clients trust attributes and listings in mode ttl, such as 500ms, 5m or \
-         1h. They trust that a path does not exist for half of it.",
+        "Time for which clients cache metadata with metadata=ttl, such as 500ms, 5m or 1h. The \
+         answer that a path does not exist is cached for half of this time.",
     ),
     plain(
         "stale_if_error",
         "24h",
-        "Time beyond their lifetime for which the last known attributes and listings are used \
-         while the store cannot be reached, so that cached files stay readable: such as 10m or \
-         7d, or 0 for never. Mode strict never uses them.",
+        "Keeps cached files readable while the store is down. Expired metadata is then used for up \
+         to this long after it expired: such as 10m or 7d, or 0 for never. It has no effect with \
+         metadata=strict.",
     ),
     plain(
         "cache_profile",
         "default",
-        "How cache nodes treat the data: default (blocks in use stay), dataset (for data that is \
-         read repeatedly and does not change: nodes keep as much as fits, and metadata is \
-         immutable unless set otherwise) or pin (blocks of other mounts never evict these).",
+        "Eviction policy of the cache nodes: default, dataset or pin. With default, blocks that \
+         are in use stay cached. Use dataset for data that is read in every epoch and does not \
+         change: nodes keep as much of it as fits, and metadata is immutable unless you set it \
+         otherwise. With pin, the data of other mounts never evicts this mount's.",
     ),
     plain(
         "cache_writes",
         "false",
-        "Stores written data in the cache nodes too before close returns, so that other hosts read \
-         it from there, as for checkpoints: true or false.",
+        "Also puts written files into the cache nodes before close returns: true or false. Use it \
+         for checkpoints, so that other hosts read them from the cache.",
     ),
     plain(
         "copy_on_link",
         "false",
-        "In a store without hard links, a link to a small file that the mount has just written \
-         stores a copy, unless the name exists. Lance and zarr need that: true or false.",
+        "Imitates hard links in a store that has none, as Lance and zarr need: true or false. \
+         Linking to a small file that the mount has just written then stores a copy. The link \
+         fails if the new name exists.",
     ),
     plain(
         "hedge_budget",
         "0.5%",
-        "Most that a client reads from the store in place of cache nodes that are slow but make \
-         progress, as a share of the bytes that nodes deliver to it: such as 5%, none (it waits \
-         for them) or unlimited (it takes the faster source).",
+        "Limits how much a client reads directly from the store when a cache node is slow but \
+         still delivers. The value is a share of the bytes that the client gets from nodes, such \
+         as 5%. With none, the client waits for the node. With unlimited, it uses the faster \
+         source.",
     ),
     plain(
         "cache_ttl",
         "no limit",
-        "Time after which cache nodes drop a block, counted from when they got it, such as 90s, \
-         5m, 1h or 7d.",
+        "Time after which cache nodes evict a block, counted from when they cached it, such as \
+         90s, 5m, 1h or 7d.",
     ),
     plain(
         "cache_quota",
         "no limit",
-        "Most bytes of the mount that all cache nodes keep together, such as 500GiB or 2TB.",
+        "Maximum cache space that this mount may use on all cache nodes together, such as 500GiB \
+         or 2TB.",
     ),
     plain(
         "cache_idle",
         "no limit",
-        "Time after which cache nodes drop the unpinned blocks of a file that nobody has read, such as 12h or 7d.",
+        "Cache nodes evict a file that nobody has read for this time, such as 12h or 7d. Pinned \
+         files stay.",
     ),
     plain(
         "load_schedule",
         "none",
-        "Loads the mount at once, and again after an interval such as 6h, or daily at a time in UTC such as 02:30.",
+        "Warms up the cache on a schedule. A load job starts at once, and then repeats at an \
+         interval such as 6h, or daily at a UTC time such as 02:30.",
     ),
     plain(
         "load_path",
@@ -165,28 +174,30 @@ pub(super) const COMMON: &[OptionSpec] = &[
     plain(
         "price_per_1000_reads",
         "none",
-        "Price of 1,000 requests that read, such as 0.0004.",
+        "Price of 1,000 read requests, such as 0.0004, for the costs that `millpond top` shows.",
     ),
     plain(
         "price_per_1000_lists",
         "none",
-        "Price of 1,000 requests that list or look up names, such as 0.005.",
+        "Price of 1,000 requests that list or look up metadata, such as 0.005, for the costs that \
+         `millpond top` shows.",
     ),
     plain(
         "price_per_1000_writes",
         "none",
-        "Price of 1,000 requests that write, such as 0.005.",
+        "Price of 1,000 write requests, such as 0.005, for the costs that `millpond top` shows.",
     ),
     plain(
         "price_per_gb",
         "none",
-        "Price of 10^9 bytes that are read from the store, such as 0.09.",
+        "Price of reading 1 GB (10^9 bytes) from the store, such as 0.09, for the costs that \
+         `millpond top` shows.",
     ),
     plain(
         "nodes_only",
         "false",
-        "Gives the credentials to the cache nodes alone, through which clients then reach the \
-         store: true or false.",
+        "Gives the store's credentials only to the cache nodes: true or false. Clients then access \
+         the store through the nodes.",
     ),
     plain(
         "anonymous_read",
@@ -201,26 +212,30 @@ pub(super) const ENCODING: &[OptionSpec] = &[
     plain(
         "encryption",
         "none",
-        "Path of a keyset file from millpond keys create, with which contents are encrypted before \
-         they reach the store. Every node and client that accesses the store needs the file.",
+        "Encrypts file contents before they reach the store. The value is the path of a keyset \
+         file from `millpond keys create`. Every node and client that accesses the store needs \
+         that file.",
     ),
     plain(
         "encrypt_names",
         "false",
-        "Encrypts names and the targets of links too, which limits a name to 175 bytes: true or \
-         false.",
+        "With encryption, also encrypts file names and the targets of symbolic links: true or \
+         false. A name may then have at most 175 bytes.",
     ),
     plain(
         "bind_to",
         "name",
-        "Part of its path at which an encrypted file is readable, so that objects cannot be swapped \
-         in the store: name, path or nothing. A rename that changes this part rewrites the file.",
+        "Prevents encrypted objects from being swapped in the store: name, path or nothing. With \
+         name, a file can only be decrypted under its own file name. With path, it also needs its \
+         own directory. With nothing, it can be decrypted anywhere. A rename that changes the \
+         bound name or path rewrites the file.",
     ),
     plain(
         "compression",
         "none",
-        "Compresses the files that get smaller by it, in the seekable format of Zstandard: zstd or \
-         none. The size of each file then costs one or two small reads, also in listings.",
+        "Compresses files in the seekable format of Zstandard, if that makes them smaller: zstd or \
+         none. Finding a file's size then takes one or two small reads, also for each file of a \
+         listing.",
     ),
 ];
 
@@ -229,8 +244,8 @@ pub(super) const SHAPE: &[OptionSpec] = &[
     plain(
         "shape",
         "none",
-        "Makes the store as slow as another one, for measurements: none, s3-same-region, \
-         s3-cross-region or s3-express. The options shape.* change single values of this preset.",
+        "Simulates a slower store, for benchmarks: none, s3-same-region, s3-cross-region or \
+         s3-express. The options shape.* change single values of this preset.",
     ),
     plain(
         "shape.latency",
@@ -246,19 +261,19 @@ pub(super) const SHAPE: &[OptionSpec] = &[
     plain(
         "shape.stream_bandwidth",
         "the value of the preset",
-        "Most bytes per second of each read or write, such as 85MB/s, or unlimited.",
+        "Bandwidth limit of each single read or write, such as 85MB/s, or unlimited.",
     ),
     plain(
         "shape.total_bandwidth",
         "the value of the preset",
-        "Most bytes per second of all reads and writes of a process together, such as 1GB/s, or \
+        "Bandwidth limit of all reads and writes of a process together, such as 1GB/s, or \
          unlimited.",
     ),
     plain(
         "shape.request_rate",
         "the value of the preset",
-        "Most requests per second of a process: a whole number above zero, or unlimited. Requests \
-         beyond it fail as busy.",
+        "Maximum requests per second of a process: a whole number above zero, or unlimited. \
+         Requests beyond it fail as throttled.",
     ),
     plain(
         "shape.error_rate",
@@ -277,14 +292,15 @@ pub(super) const NETWORK: &[OptionSpec] = &[
     plain(
         "max_retries",
         "3, and no limit for changes",
-        "Most times that a failed request is sent again, 0 to 100. Reads are repeated for half of \
-         the timeout, changes for nearly three times the timeout.",
+        "Maximum number of retries of a failed request, 0 to 100. Retries of a read also stop \
+         after half of the option timeout. Retries of a write or another change stop after nearly \
+         three times that timeout.",
     ),
     plain(
         "connect_timeout",
         "3s",
-        "Longest time for one attempt to connect: a duration above zero such as 3s, of which at \
-         most a third of timeout is used.",
+        "Time limit for one attempt to connect: a duration above zero, such as 3s. It is capped at \
+         a third of the option timeout.",
     ),
     plain(
         "allow_http",
@@ -298,27 +314,29 @@ pub(super) const KEYED: &[OptionSpec] = &[
     plain(
         "page_size",
         "1000",
-        "Names that one request of a listing asks for, 1 to 1000.",
+        "Number of entries that each listing request asks for, 1 to 1000.",
     ),
     plain(
         "flat_listing",
         "true",
-        "Lists a tree of many small directories without a delimiter: true or false. Turn it off for \
-         a server whose directories are real, if it has empty ones or sorts directory by directory.",
+        "Speeds up listing a tree of many small directories, by listing all its keys without a \
+         delimiter: true or false. Set it to false for an S3 server on top of a file system, if \
+         that has empty directories or sorts its keys directory by directory.",
     ),
     plain(
         "posix_attributes",
         "off",
-        "Modes, owners, times, extended attributes and symbolic links, kept in user metadata as \
-         s3fs does: off, read (one more request for each stat and each listed name) or full (they \
-         can be changed too, which copies the object onto itself).",
+        "Keeps permissions, owners, times, extended attributes and symbolic links in the objects' \
+         user metadata, as s3fs does: off, read or full. With read, they are shown, which costs \
+         one more request for each stat and each listed file. With full, they can also be changed, \
+         which copies the object onto itself.",
     ),
     plain(
         "directories",
         "markers",
-        "Fate of a directory whose last file is removed: markers (it stays as an empty object, for \
-         one more listing at each removal) or implicit (it goes too, unless it was created as a \
-         directory).",
+        "Decides whether a directory remains after its last file is deleted: markers or implicit. \
+         With markers, it remains as an empty marker object, which costs one more listing for each \
+         deletion. With implicit, it disappears, unless it was explicitly created as a directory.",
     ),
     plain(
         "content_type",
@@ -337,13 +355,14 @@ pub(super) const S3: &[OptionSpec] = &[
     plain(
         "region",
         "AWS_REGION, AWS_DEFAULT_REGION, that of the profile, else us-east-1",
-        "Region of the bucket, such as eu-west-1. Without this option, Millpond goes to the \
-         region that the store names.",
+        "Region of the bucket, such as eu-west-1. Without this option, Millpond switches to the \
+         right region if the store reports another one.",
     ),
     plain(
         "path_style",
         "s3.addressing_style of the profile, else true if an endpoint is set or the name of the bucket cannot be part of a host name",
-        "Puts the bucket into the path of URLs and not into the host name: true or false.",
+        "Uses path-style URLs, which have the bucket in the path instead of the host name: true or \
+         false.",
     ),
     plain(
         "virtual_hosted_style_request",
@@ -354,8 +373,8 @@ pub(super) const S3: &[OptionSpec] = &[
     plain(
         "credentials",
         "auto",
-        "Source of the keys: static (the options), env, profile, instance, anonymous (requests are \
-         not signed) or auto (the first of these that has keys).",
+        "Source of the credentials: static (the options), env, profile, instance, anonymous \
+         (requests are not signed) or auto (the first of these that has credentials).",
     ),
     plain(
         "access_key_id",
@@ -371,8 +390,8 @@ pub(super) const S3: &[OptionSpec] = &[
     plain(
         "profile",
         "AWS_PROFILE, else default",
-        "Profile in ~/.aws/credentials and ~/.aws/config that has keys, or names a program, an SSO \
-         login or a role that gives them.",
+        "AWS profile in ~/.aws/credentials and ~/.aws/config. It may hold keys, or get them from a \
+         credential process, an SSO login or a role.",
     ),
     plain(
         "checksum",
@@ -383,20 +402,21 @@ pub(super) const S3: &[OptionSpec] = &[
     plain(
         "unsigned_payload",
         "auto",
-        "Leaves written data out of the signature, which saves a SHA-256 of all bytes: auto (over \
-         HTTPS, if a checksum is sent with the data), true (also over HTTP) or false. A store that \
-         refuses this gets signed data.",
+        "Leaves uploaded data out of the request signature, which saves computing its SHA-256: \
+         auto, true or false. With auto, this happens over HTTPS if a checksum is sent with the \
+         data. With true, it also happens over HTTP. If the store refuses such requests, Millpond \
+         signs the data.",
     ),
     plain(
         "request_payer",
         "false",
-        "Accepts the costs of requests to a bucket whose requesters pay: true or false.",
+        "Agrees to pay for requests to a Requester Pays bucket: true or false.",
     ),
     plain(
         "server_side_encryption",
         "aws:kms with kms_key_id, else the default of the bucket",
-        "Encryption by the store that new objects ask for: AES256, aws:kms or aws:kms:dsse. An \
-         object that is changed or renamed keeps its KMS key.",
+        "Server-side encryption (SSE) to request for new objects: AES256, aws:kms or aws:kms:dsse. \
+         An object that is changed or renamed keeps its KMS key.",
     ),
     plain(
         "kms_key_id",
@@ -416,8 +436,8 @@ pub(super) const GCS: &[OptionSpec] = &[
     plain(
         "service_account_file",
         "GOOGLE_SERVICE_ACCOUNT or GOOGLE_APPLICATION_CREDENTIALS",
-        "Path of a key file: that of a service account, of a gcloud login, or of an identity of \
-         another provider.",
+        "Path of a Google key file: for a service account, a gcloud login, or workload identity \
+         federation.",
     ),
     secret(
         "service_account_key",
@@ -427,7 +447,7 @@ pub(super) const GCS: &[OptionSpec] = &[
     plain(
         "user_project",
         "none",
-        "Project that pays for requests to a bucket whose requesters pay.",
+        "Project that is billed for requests to a Requester Pays bucket.",
     ),
     ENV_FILE,
 ];
@@ -462,7 +482,7 @@ pub(super) const AZURE: &[OptionSpec] = &[
     plain(
         "client_id",
         "AZURE_CLIENT_ID",
-        "Client id of a service principal, or of a managed identity that the user assigned.",
+        "Client id of a service principal, or of a user-assigned managed identity.",
     ),
     secret(
         "client_secret",
@@ -485,7 +505,8 @@ pub(super) const AZURE: &[OptionSpec] = &[
 pub(super) const LOCAL: &[OptionSpec] = &[plain(
     "gateway_sync",
     "true",
-    "Gateways flush each change to the disk before they answer: true, or false for scratch data.",
+    "Makes gateways flush each change to the disk before they acknowledge it: true or false. Use \
+     false only for scratch data.",
 )];
 
 pub(super) const ERASURE: &[OptionSpec] = &[
@@ -497,7 +518,8 @@ pub(super) const ERASURE: &[OptionSpec] = &[
     plain(
         "heal",
         "true",
-        "Repairs shards, rebuilds disks and scrubs in the background: true or false.",
+        "Repairs damaged data, rebuilds disks and verifies all data (a scrub) in the background: \
+         true or false.",
     ),
     plain(
         "scrub_interval",
@@ -507,7 +529,7 @@ pub(super) const ERASURE: &[OptionSpec] = &[
     plain(
         "scrub_bandwidth",
         "50MB/s",
-        "Most bytes of objects per second that the scrub verifies, or unlimited.",
+        "Maximum rate at which a scrub verifies objects, in bytes per second, or unlimited.",
     ),
 ];
 
@@ -521,21 +543,33 @@ pub(super) const HTTP: &[OptionSpec] = &[
     secret(
         "bearer_token",
         "none",
-        "Token of the header Authorization: Bearer, in place of username and password.",
+        "Token to send in the header Authorization: Bearer, instead of username and password.",
     ),
 ];
 
 pub(super) const HUB: &[OptionSpec] = &[
-    plain("endpoint", "https://huggingface.co", "URL of the hub."),
-    secret("bearer_token", "HF_TOKEN", "Access token."),
+    plain(
+        "endpoint",
+        "https://huggingface.co",
+        "URL of the Hugging Face Hub, or of a mirror.",
+    ),
+    secret(
+        "bearer_token",
+        "HF_TOKEN",
+        "Hugging Face access token with which the cache is filled. Gated and private models need \
+         one.",
+    ),
     plain(
         "credentials",
         "auto",
-        "Source of the token: static (the option), anonymous or auto.",
+        "Source of the token: static (only bearer_token), anonymous (no token) or auto \
+         (bearer_token, else HF_TOKEN).",
     ),
     plain(
         "hub_rights",
         "false",
-        "Gateways serve everybody what the hub allows them: true or false.",
+        "Lets the hub decide who may read what through a gateway: true or false. With true, users \
+         need no access key, and get what the hub allows their own Hugging Face token. Without a \
+         token, they get public repositories.",
     ),
 ];

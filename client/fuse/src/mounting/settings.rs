@@ -25,16 +25,17 @@ millpond_process::settings! {
     /// The `[mount]` section of the configuration file.
     pub struct MountSection;
 
-    /// File with a client token, for coordinators on other hosts
+    /// File with a client token, needed if the coordinators are on other hosts
     ///
-    /// `millpond token create --role client` makes a token. The first mount with a --state-dir needs it; later ones use
-    /// the certificate that is kept there.
+    /// Create the token with `millpond token create --role client`. The mount exchanges it for a
+    /// certificate, which it keeps in --state-dir. Later mounts with the same --state-dir need no
+    /// token.
     #[arg(long, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
     token_file: Option<PathBuf> => Option<PathBuf> = None,
     /// Memory limit of the mount [default: 1/8 of the host's memory, 64MiB to 1GiB]
     ///
-    /// The process may exceed the limit by 64MiB for a moment. In a control group, such as a container, the default is
-    /// an eighth of the group's limit.
+    /// The process may exceed the limit by 64MiB for a moment. In a container or another cgroup,
+    /// the default is an eighth of the cgroup's memory limit.
     #[arg(long, value_name = "SIZE")]
     memory_limit: Option<String> => Size = default_memory_limit(),
     /// Directory for a disk cache [default: none]
@@ -45,42 +46,45 @@ millpond_process::settings! {
     cache_size: Option<String> => Size = Size::gib(10),
     /// Let the kernel read cached files directly from --cache-dir: auto or off [default: auto]
     ///
-    /// With auto, the kernel does this for files that are completely cached, if it supports it and this process is
-    /// allowed to ask for it.
+    /// With auto, FUSE passthrough is used for files that are completely cached. The kernel must
+    /// support it, and the mount's process must have permission to use it.
     #[arg(long, value_name = "auto|off")]
     passthrough: Option<String> => String = "auto".into(),
     /// Use of the kernel's page cache: auto, always or never [default: auto]
     ///
-    /// With auto, files use it. Only a program that has read 128MiB sequentially bypasses it, for files of 1MiB or more.
-    /// Use always for a data set that fits and is read many times.
+    /// With auto, reads use the page cache, with one exception: once a program has read 128MiB
+    /// sequentially, its reads of files of 1MiB or more bypass it. Use always for a data set that
+    /// fits into the host's memory and is read many times.
     #[arg(long, value_name = "auto|always|never")]
     page_cache: Option<String> => String = "auto".into(),
     /// Has no effect
     #[arg(long, value_name = "auto|off", hide = true)]
     io_uring: Option<String> => String = "off".into(),
-    /// Offer extended attributes: auto or off [default: auto]
+    /// Support extended attributes: auto or off [default: auto]
     ///
-    /// With off, the kernel sends one request less for each written file.
+    /// Turning them off saves one request from the kernel for each written file.
     #[arg(long, value_name = "auto|off")]
     xattr: Option<String> => String = "auto".into(),
     /// Read from cache nodes on this host through Unix sockets: auto or off [default: auto]
     ///
-    /// With auto, a node that does not let this user in is asked over the network.
+    /// If a node does not allow this user on its socket, the mount reads from it over the network.
     #[arg(long, value_name = "auto|off")]
     local_socket: Option<String> => String = "auto".into(),
     /// Protocol for cache nodes on other hosts: auto, quic or tcp [default: auto]
     ///
-    /// With auto, QUIC carries everything where the network has jumbo frames. Block data take TCP where packets are
-    /// smaller, and everything does where UDP is blocked. `millpond status DIR` shows the choice.
+    /// With auto, the mount uses QUIC for everything if the network has jumbo frames. Otherwise it
+    /// reads file data over TCP. If UDP is blocked, it uses TCP for everything.
+    /// `millpond status DIR` shows which protocol is in use.
     #[arg(long, value_name = "auto|quic|tcp")]
     transport: Option<String> => String = "auto".into(),
-    /// Encryption of block data over TCP: on or off [default: on]
+    /// Encrypt file data that is read over TCP: on or off [default: on]
     ///
-    /// With off, block data take TCP. It needs nodes with the same setting; from others the data stay encrypted. Whoever can tap
-    /// the network then sees the data that are read. All other traffic stays encrypted.
+    /// With off, the mount reads file data over TCP, and nodes that also have --encryption off send
+    /// it unencrypted. Anyone who can tap the network then sees that data. Data from other nodes,
+    /// and all other traffic, stays encrypted.
     #[arg(long, value_name = "on|off")]
     encryption: Option<String> => String = "on".into(),
-    /// Hold no store credentials: cache nodes access the stores for this mount
+    /// Access the stores only through the cache nodes, so that this host needs no store credentials
     ///
     /// The mount then needs a reachable cache node at all times.
     #[arg(long, conflicts_with = "options")]
@@ -90,36 +94,38 @@ millpond_process::settings! {
     /// Cache nodes in the same zone are asked first.
     #[arg(long, value_name = "NAME")]
     zone: Option<String> => String = String::new(),
-    /// Directory for the certificate and the last view of the cluster [default: one per mount point]
+    /// Directory for the mount's certificate and its copy of the cluster's state
+    /// [default: one per mount point]
     ///
-    /// The default is below /var/lib/millpond/mount for root, else below ~/.local/share/millpond/mount.
+    /// The default is below /var/lib/millpond/mount for root, else below
+    /// ~/.local/share/millpond/mount.
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf> => Option<PathBuf> = None,
-    /// Owner of files whose store records none [default: your user]
+    /// Owner to show for files that have no owner in the store [default: your user]
     #[arg(long, value_name = "UID")]
     uid: Option<u32> => Option<u32> = None,
-    /// Group of files whose store records none [default: your group]
+    /// Group to show for files that have no group in the store [default: your group]
     #[arg(long, value_name = "GID")]
     gid: Option<u32> => Option<u32> = None,
-    /// Octal mode of files whose store records none [default: 0644]
+    /// Permissions, in octal, of files that have none in the store [default: 0644]
     #[arg(long, value_name = "MODE")]
     // Text, because TOML does not allow integers that begin with 0.
     file_mode: Option<String> => String = "0644".into(),
-    /// Octal mode of directories whose store records none [default: 0755]
+    /// Permissions, in octal, of directories that have none in the store [default: 0755]
     #[arg(long, value_name = "MODE")]
     dir_mode: Option<String> => String = "0755".into(),
-    /// Octal bits to clear in --file-mode and --dir-mode [default: 0]
+    /// Permission bits, in octal, to remove from --file-mode and --dir-mode [default: 0]
     #[arg(long, value_name = "MODE")]
     umask: Option<String> => String = "0".into(),
-    /// Let other users access the mount, as far as file modes allow
+    /// Let other users access the mount, as far as file permissions allow
     ///
     /// Needs root, or user_allow_other in /etc/fuse.conf.
     #[arg(long)]
     allow_other: bool => bool = false,
-    /// Refuse every change with EROFS
+    /// Mount read-only: every change fails with EROFS
     ///
-    /// Without it, files can be written where their store allows it. A mount none of whose stores can be written is
-    /// read-only anyway.
+    /// Without this flag, files can be written if their store allows it. If no store of the mount
+    /// can be written, the mount is read-only anyway.
     #[arg(long)]
     read_only: bool => bool = false,
     /// Kernel mount flags: noexec, sync, dirsync or nosymfollow [default: none]
@@ -127,7 +133,7 @@ millpond_process::settings! {
     /// With sync, each write returns when the store has the whole file. The flags nosuid and nodev are always set.
     #[arg(long, value_name = "FLAG,…", value_delimiter = ',', value_enum, hide_possible_values = true)]
     mount_flags: Vec<MountFlag> => Vec<MountFlag> = Vec::new(),
-    /// Directory for written data that no store has yet [default: staging in the state directory]
+    /// Directory that holds written data until it is uploaded [default: STATE_DIR/staging]
     ///
     /// If this mount is killed, the next mount finds the data there.
     #[arg(long, value_name = "DIR")]
@@ -135,47 +141,57 @@ millpond_process::settings! {
     /// Size limit of --staging-dir [default: 16GiB]
     #[arg(long, value_name = "SIZE")]
     staging_size: Option<String> => Size = Size::gib(16),
-    /// Percentage of its disk that --staging-dir leaves free once it holds 256MiB [default: 0]
+    /// Percentage of the disk that --staging-dir must leave free [default: 0]
+    ///
+    /// The first 256MiB of staged data are allowed regardless.
     #[arg(long, value_name = "PERCENT")]
     staging_reserve: Option<u8> => u8 = 0,
-    /// Fail with ESTALE on close if the file was replaced in its store since it was opened
+    /// Make `close` fail with ESTALE if another writer has replaced the file since it was opened
     ///
-    /// Without it, the file that is closed last replaces the others.
+    /// Without this flag, the writer that closes the file last wins.
     #[arg(long)]
     if_match: bool => bool = false,
-    /// Let the file of a program that is killed while it writes replace the stored one
+    /// Upload a half-written file even if its program was killed while overwriting it
     ///
-    /// Without it, the store keeps its version of a file that was being written anew, and the written data go to
-    /// `unsent` in --staging-dir.
+    /// Without this flag, the store keeps the previous version of such a file. The half-written
+    /// data is moved to the directory `unsent` in --staging-dir.
     #[arg(long)]
     send_killed: bool => bool = false,
-    /// Time between two uploads of a log that is open and changes; 0s for none [default: 30s]
+    /// Interval at which log files are uploaded while they are open and change; 0s turns this off
+    /// [default: 30s]
     ///
-    /// Logs are files that are opened for appending, a program's standard output and error, and files that --log-names
-    /// matches. They are also sent when their writer is killed.
+    /// A file counts as a log if it is opened for appending, if it is a program's standard output
+    /// or error, or if --log-names matches it. A log is also uploaded when its writer is killed.
     #[arg(long, value_name = "DURATION")]
     log_interval: Option<String> => #[serde(with = "humantime_serde")] Duration = ClientConfig::default().log_interval,
-    /// Patterns for the names of files that are logs, separated by colons [default: *.log:*.tfevents.*]
+    /// Name patterns of log files (see --log-interval), separated by colons
+    /// [default: *.log:*.tfevents.*]
     #[arg(long, value_name = "PATTERN:…")]
     log_names: Option<String> => String = LogNames::DEFAULT.into(),
     /// Scope of flock and fcntl locks: local (this host) or cluster [default: local]
     ///
-    /// With cluster, the coordinators keep the locks. They hold on all mounts of the cluster that have this setting.
+    /// With cluster, the coordinators keep the locks. A lock then applies on all hosts that mount
+    /// the cluster with --locks cluster.
     #[arg(long, value_name = "local|cluster", value_enum)]
     locks: Option<LocksMode> => LocksMode = LocksMode::Local,
-    /// Most entries below a directory that is renamed by copying [default: 100000]
+    /// Maximum number of entries in a directory tree that is renamed in an object store
+    /// [default: 100000]
     ///
-    /// Object stores rename a directory by copying every object below it. Renaming a larger one fails with EXDEV, upon
-    /// which `mv` copies the files itself.
+    /// In an object store, renaming a directory copies every object below it. Renaming a larger
+    /// tree fails with EXDEV, and `mv` then copies the files itself.
     #[arg(long, value_name = "N")]
     rename_limit: Option<u64> => u64 = ClientConfig::default().rename_limit,
-    /// When cached attributes and listings are checked: strict, ttl or immutable [default: ttl]
+    /// Freshness of cached metadata (sizes, times and listings): strict, ttl or immutable
+    /// [default: ttl]
     ///
-    /// strict asks the store at each open and stat, ttl asks after --metadata-ttl, and immutable asks only after
-    /// `millpond fs refresh`. An entry of the mount table that sets its own mode keeps it.
+    /// With strict, each open and stat asks the store. With ttl, the store is asked again after
+    /// --metadata-ttl. With immutable, it is asked again only after `millpond fs refresh`. If a
+    /// cluster mount has the store option `metadata`, that option overrides this flag.
     #[arg(long, value_name = "MODE")]
     metadata: Option<MetadataMode> => MetadataMode = MetadataMode::Ttl,
-    /// Longest time that a change in the store stays unseen in mode ttl [default: 1s]
+    /// Time for which metadata is cached with --metadata ttl [default: 1s]
+    ///
+    /// A change that another program makes directly in the store is seen after at most this time.
     #[arg(long, value_name = "DURATION")]
     metadata_ttl: Option<String> => #[serde(with = "humantime_serde")] Duration = Duration::from_secs(1),
     /// Address for metrics and health checks (HTTP), or none [default: none]
@@ -183,7 +199,7 @@ millpond_process::settings! {
     /// Serves /metrics, /healthz and /readyz.
     #[arg(long, value_name = "HOST:PORT|none")]
     admin: Option<String> => String = "none".into(),
-    /// Let --admin listen where other hosts reach it, without encryption
+    /// Allow an --admin address that other hosts can reach, although it is not encrypted
     #[arg(long)]
     insecure_plaintext: bool => bool = false,
     ;
