@@ -1,9 +1,7 @@
 //! Settings and statistics of glibc's `malloc`.
 //!
-//! A process that moves pieces of up to 1 MiB between threads leaves holes in glibc's arenas. With the default
-//! settings, a mount with 200 MiB of data in use took up to 360 MiB; with those of [`tune`] it takes 230 MiB. jemalloc
-//! 5.3 took 285 to 333 MiB and mimalloc 2.0 324 to 397 MiB, for the same CPU time. With small files,
-//! mimalloc saves less than runs scatter.
+//! A process that moves pieces of up to 1 MiB between threads leaves holes in glibc's arenas, which
+//! the settings of [`tune`] avoid. Decision 63 compares the result with glibc's defaults and jemalloc.
 #![allow(
     unsafe_code,
     reason = "glibc's allocator is set and asked through C functions"

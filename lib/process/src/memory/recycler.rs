@@ -1,5 +1,5 @@
 //! The global allocator of all programs: the system's, which aligns large buffers and keeps a few of them for reuse.
-//! Pieces, blocks and parts come from [`huge_pages`].
+//! Pieces, blocks and parts come from [`huge_pages`]. The default feature `allocator` installs it.
 #![allow(
     unsafe_code,
     reason = "an allocator is implemented, and its callers keep its rules"
@@ -43,7 +43,7 @@ const MAX_KEPT: usize = 8;
 
 static HOLES: HeapHoles = HeapHoles::new();
 
-#[global_allocator]
+#[cfg_attr(feature = "allocator", global_allocator)]
 static ALLOCATOR: Recycler = Recycler {
     freed: [const { AtomicPtr::new(null_mut()) }; MAX_KEPT],
     next_replaced: AtomicUsize::new(0),
@@ -260,7 +260,7 @@ pub(super) fn release() {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "allocator"))]
 mod tests {
     use std::thread;
 
