@@ -27,16 +27,13 @@ pub struct Measurements {
     pub(crate) pages: NodeRequests<BrowseQuery, Browsed>,
 }
 
-/// One request to measure a path.
-pub type Measurement = NodeRequest<CachedQuery, Measured>;
-
 /// The requests whose answer somebody waits for, by random numbers. Subscribers hear of each new one.
 #[derive(Debug)]
-pub(crate) struct NodeRequests<Q, A>(watch::Sender<BTreeMap<u64, NodeRequest<Q, A>>>);
+pub(crate) struct NodeRequests<Q, A>(watch::Sender<BTreeMap<u64, Measurement<Q, A>>>);
 
-/// One request with the query `Q` and the answer `A`.
+/// One request with the query `Q` and the answer `A`: by default, to measure a path.
 #[derive(Debug)]
-pub struct NodeRequest<Q, A> {
+pub struct Measurement<Q = CachedQuery, A = Measured> {
     query: Q,
     /// The node that works on it, and when it last said so.
     taken: Option<(NodeId, Instant)>,
@@ -71,7 +68,7 @@ impl<Q: Clone, A: Clone> NodeRequests<Q, A> {
     /// Asks the next free node. Returns the receiver of the answer; `None` if too many are open.
     pub(crate) fn request(&self, query: Q) -> Option<oneshot::Receiver<A>> {
         let (result, receiver) = oneshot::channel();
-        let request = NodeRequest {
+        let request = Measurement {
             query,
             taken: None,
             result,
@@ -85,7 +82,7 @@ impl<Q: Clone, A: Clone> NodeRequests<Q, A> {
     }
 
     /// Subscribes to new requests.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, NodeRequest<Q, A>>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, Measurement<Q, A>>> {
         self.0.subscribe()
     }
 
