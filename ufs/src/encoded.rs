@@ -20,6 +20,8 @@ mod decoder;
 mod encoder;
 mod etag;
 mod frames;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod keys;
 mod names;
 mod objects;

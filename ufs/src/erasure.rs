@@ -25,6 +25,8 @@ pub mod code;
 mod disk;
 mod fault;
 mod format;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod heal;
 mod joining;
 mod label;

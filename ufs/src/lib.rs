@@ -98,6 +98,9 @@ pub mod uri;
 mod usage;
 pub mod write;
 
+#[cfg(fuzzing)]
+pub use encoded::fuzzing;
+
 pub use context::UfsContext;
 pub use environment::Environment;
 pub use error::{UfsError, UfsOp};

@@ -28,6 +28,8 @@ mod codec;
 mod encrypted;
 mod files;
 mod format;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod index;
 mod layout;
 mod monitor;

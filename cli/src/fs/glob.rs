@@ -142,14 +142,18 @@ impl FromStr for FilterPattern {
 
 /// Reports whether `pattern` matches the first of `names`, one by one.
 fn begins_with(names: &[&str], pattern: &[Option<NamePattern>]) -> bool {
-    match (pattern, names) {
-        ([], _) => true,
-        ([None, rest @ ..], _) => (0..=names.len()).any(|at| begins_with(&names[at..], rest)),
-        ([Some(part), rest @ ..], [name, below @ ..]) => {
-            part.matches(name) && begins_with(below, rest)
-        }
-        (_, []) => false,
-    }
+    // The names between two `**` may match at their first place: that leaves the most to the rest.
+    let mut rest = names;
+    let mut runs = pattern.split(Option::is_none).enumerate();
+    runs.all(|(number, run)| {
+        let matches_at = |at: &usize| {
+            let mut pairs = run.iter().flatten().zip(&rest[*at..]);
+            at + run.len() <= rest.len() && pairs.all(|(part, name)| part.matches(name))
+        };
+        let last_start = if number == 0 { 0 } else { rest.len() };
+        let found = (0..=last_start).find(matches_at);
+        found.inspect(|at| rest = &rest[at + run.len()..]).is_some()
+    })
 }
 
 #[cfg(test)]
@@ -158,6 +162,14 @@ mod tests {
 
     fn matches(pattern: &str, name: &str) -> bool {
         NamePattern::new(pattern).matches(name)
+    }
+
+    #[test]
+    fn a_filter_with_many_deep_wildcards_is_matched_in_one_pass() {
+        let filter: FilterPattern = format!("{}b", "**/a/".repeat(30)).parse().unwrap();
+        let dirs = "a/".repeat(100);
+        assert!(filter.covers(&format!("{dirs}b/below")));
+        assert!(!filter.covers(&format!("{dirs}c")));
     }
 
     #[test]

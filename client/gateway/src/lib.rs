@@ -25,6 +25,8 @@ mod access;
 mod buckets;
 mod error;
 mod files_api;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod grpc_api;
 mod hub_api;
 mod listing;

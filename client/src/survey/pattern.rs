@@ -99,11 +99,22 @@ impl PathPattern {
 
     /// Reports whether the pattern matches the whole of the relative `path`.
     pub fn matches(&self, path: &str) -> bool {
-        let Some((name, below)) = path.split_once('/') else {
-            return self.matches_first(path) && self.rest().is_none();
-        };
-        (self.matches_first(name) && self.rest().is_some_and(|rest| rest.matches(below)))
-            || (self.enters(name) && self.matches(below))
+        // The rests of the pattern that apply to the next name, each once. Trying one after the
+        // other would take exponential time with many `**`.
+        let mut rests = vec![self.clone()];
+        let mut names = path.split('/');
+        let last = names.next_back().unwrap_or_default();
+        for name in names {
+            let below = |pattern: &Self| {
+                let same = pattern.enters(name).then(|| pattern.clone());
+                let rest = pattern.matches_first(name).then(|| pattern.rest());
+                [same, rest.flatten()]
+            };
+            rests = rests.iter().flat_map(below).flatten().collect();
+            rests.dedup_by_key(|rest| rest.at);
+        }
+        let is_match = |pattern: &Self| pattern.rest().is_none() && pattern.matches_first(last);
+        rests.iter().any(is_match)
     }
 }
 
@@ -171,10 +182,10 @@ fn choices(inside: &str, limit: usize) -> Option<Vec<String>> {
         return Some(inside.split(',').map(str::to_owned).collect());
     }
     let (first, last) = inside.split_once("..")?;
-    let width = if first.starts_with('0') {
-        first.len()
-    } else {
-        0
+    // `format!` panics at a greater width.
+    let width = match first.starts_with('0') {
+        true => u16::try_from(first.len()).ok()?.into(),
+        false => 0_usize,
     };
     let (first, last) = (first.parse::<u64>().ok()?, last.parse::<u64>().ok()?);
     let numbers = (first.min(last)..=first.max(last)).take(limit.saturating_add(1));
@@ -213,6 +224,20 @@ fn for_library(pattern: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_deep_wildcards_are_matched_in_one_pass() {
+        let pattern = PathPattern::new(&format!("{}b", "**/a/".repeat(30)));
+        let dirs = "a/".repeat(100);
+        assert!(pattern.matches(&format!("{dirs}b")));
+        assert!(!pattern.matches(&format!("{dirs}c")));
+    }
+
+    #[test]
+    fn a_range_with_more_digits_than_any_name_is_ordinary_text() {
+        let pattern = format!("{{{}..1}}", "0".repeat(70_000));
+        assert_eq!(expand_braces(&pattern, 10), Some(vec![pattern]));
+    }
 
     #[test]
     fn a_path_matches_name_by_name() {

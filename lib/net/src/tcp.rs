@@ -19,6 +19,9 @@ mod handshake;
 mod records;
 mod socket;
 
+#[cfg(fuzzing)]
+pub use records::against_rustls::compare_with_rustls;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

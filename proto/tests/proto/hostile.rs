@@ -5,17 +5,15 @@
 
 #![allow(unsafe_code, reason = "a global allocator is unsafe to implement")]
 
+mod decoders;
+
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 use millpond_proto::wire::frame::{
-    BlockSource, NodeOp, NodeRequest, REQUEST_HEADER_LEN, RESPONSE_HEADER_LEN, ResponseHead,
-    Retention, Tier,
+    BlockSource, NodeOp, NodeRequest, RESPONSE_HEADER_LEN, ResponseHead, Retention, Tier,
 };
-use millpond_proto::wire::local::{
-    CHALLENGE_LEN, Challenge, HELLO_LEN, Hello, LocalOffer, LocalPayload, LocalRequest,
-    LocalResponse, REQUEST_LEN, RESPONSE_LEN,
-};
+use millpond_proto::wire::local::{LocalOffer, LocalPayload, LocalResponse};
 use millpond_proto::wire::pb;
 use millpond_proto::wire::query::{
     self, ListAnswer, MaxAge, PathAttr, PathInMount, PathKind, PathQuery, StatAnswer, WatchAnswer,
@@ -23,10 +21,12 @@ use millpond_proto::wire::query::{
 };
 use millpond_proto::{
     BlockId, BlockSize, ClusterId, ClusterView, Epoch, ErrorKind, FileId, FileVersion, Member,
-    MemberState, MountId, MountTable, NodeId, NodeStats, PathChange, SpecialFile,
+    MemberState, MountId, MountTable, NodeId, PathChange, SpecialFile,
 };
 use proptest::prelude::*;
 use prost::Message as _;
+
+use self::decoders::{decode_as_everything, read_request, read_view};
 
 /// The system's allocator. It also counts the bytes that each thread has allocated.
 struct Counting;
@@ -272,47 +272,6 @@ fn views() -> impl Strategy<Value = ClusterView> {
             revoked: Vec::new(),
         }
     })
-}
-
-/// Decodes a request as a server does: the header, then a body of the announced length.
-fn read_request(bytes: &[u8]) -> Option<NodeRequest> {
-    let (mut request, len) = NodeRequest::decode_header(bytes).ok()?;
-    let body = bytes.get(REQUEST_HEADER_LEN..REQUEST_HEADER_LEN + len)?;
-    request.decode_body(body).ok()?;
-    Some(request)
-}
-
-fn read_view(bytes: &[u8]) -> Option<ClusterView> {
-    pb::View::decode(bytes).ok()?.try_into().ok()
-}
-
-/// Passes `bytes` to every decoder.
-fn decode_as_everything(bytes: &[u8]) {
-    let _ = read_request(bytes);
-    if let Ok((mut request, _)) = NodeRequest::decode_header(bytes) {
-        let _ = request.decode_body(bytes);
-    }
-    let _ = ResponseHead::decode(bytes);
-    let _ = query::decode::<PathQuery>(bytes);
-    let _ = query::decode::<BlockSource>(bytes);
-    let _ = query::decode::<StatAnswer>(bytes);
-    let _ = query::decode::<ListAnswer>(bytes);
-    let _ = query::decode::<WatchAnswer>(bytes);
-    let _ = query::decode::<LocalOffer>(bytes);
-    let _ = read_view(bytes);
-    let _ = pb::NodeStats::decode(bytes).map(NodeStats::from);
-    let _ = serde_json::from_slice::<ClusterView>(bytes);
-    let request = LocalRequest {
-        block: BlockId::new(FileId([0; 16]), 0),
-        offset: 5,
-        len: 70_000,
-        damaged: false,
-    };
-    let first = |len| bytes.get(..len);
-    let _ = first(HELLO_LEN).map(|b| Hello::decode(b.try_into().unwrap()));
-    let _ = first(CHALLENGE_LEN).map(|b| Challenge::decode(b.try_into().unwrap()));
-    let _ = first(REQUEST_LEN).map(|b| LocalRequest::decode(b.try_into().unwrap()));
-    let _ = first(RESPONSE_LEN).map(|b| LocalResponse::decode(b.try_into().unwrap(), &request));
 }
 
 /// Generates a valid, encoded message of any kind.

@@ -30,6 +30,9 @@ const MAGIC: [u8; 4] = *b"MPS1";
 /// Most bytes behind the last page. The parts of the largest upload take a quarter of them.
 pub(super) const MAX_FOOTER: u64 = 1 << 20;
 
+/// A bound for sizes and positions in a record, far above those of any object.
+const MAX_POSITION: u64 = 1 << 62;
+
 /// Bytes behind the record.
 const TRAILER: usize = 12;
 
@@ -162,7 +165,19 @@ impl Record {
             return None;
         };
         let record = &rest[rest.len().checked_sub(u32::from_le_bytes(len) as usize)?..];
-        (crc32c(record).to_le_bytes() == checksum).then(|| Self::decode(record).ok())?
+        let record = (crc32c(record).to_le_bytes() == checksum).then(|| Self::decode(record));
+        record?.ok().filter(Self::has_possible_runs)
+    }
+
+    /// Reports whether the runs lie within [`MAX_POSITION`], so that no sum of them overflows.
+    fn has_possible_runs(&self) -> bool {
+        let add = |total: u64, run: &Run| {
+            // In a shard, a part never takes a page more than twice its bytes.
+            let part_len = run.part_len.checked_mul(2)?.checked_add(PAGE as u64)?;
+            let total = total.checked_add(part_len.checked_mul(run.parts)?)?;
+            (total.max(run.position) <= MAX_POSITION).then_some(total)
+        };
+        self.runs.iter().try_fold(0, add).is_some()
     }
 }
 
@@ -257,6 +272,26 @@ mod tests {
             assert_eq!(Record::from_footer(&damaged), None);
             assert_eq!(Record::from_footer(&footer[..index]), None);
         }
+    }
+
+    #[test]
+    fn a_footer_with_impossible_sizes_is_damaged_despite_its_checksum() {
+        let is_accepted = |position, part_len, parts| {
+            let run = Run {
+                position,
+                part_len,
+                parts,
+            };
+            let record = Record {
+                runs: vec![run; 2],
+                ..Record::default()
+            };
+            Record::from_footer(&record.to_footer(0)).is_some()
+        };
+        assert!(is_accepted(1 << 50, 5 << 30, 10_000));
+        assert!(!is_accepted(0, 1 << 32, 1 << 32));
+        assert!(!is_accepted(0, 1 << 63, 1));
+        assert!(!is_accepted(u64::MAX, 1, 2));
     }
 
     #[test]

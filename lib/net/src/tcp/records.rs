@@ -6,6 +6,9 @@
 //!
 //! Keys are never updated: a connection is closed long before they are [worn out](RETIRE_AFTER).
 
+#[cfg(any(test, fuzzing))]
+pub(super) mod against_rustls;
+
 use std::cell::RefCell;
 use std::fmt;
 use std::fs::File;
@@ -395,6 +398,10 @@ fn complete_record(bytes: &[u8]) -> io::Result<Option<usize>> {
     let body = body_len(*header)?;
     if header[0] != DATA || body <= TAG_LEN {
         return Err(invalid("a record is not encrypted"));
+    }
+    // Padding counts as data (RFC 8446, 5.4).
+    if HEADER_LEN + body > MAX_RECORD {
+        return Err(invalid("a record is too long"));
     }
     Ok(Some(HEADER_LEN + body).filter(|len| *len <= bytes.len()))
 }
