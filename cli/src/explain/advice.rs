@@ -82,7 +82,7 @@ fn sentence(observed: &Observation, hop: Hop, slow_look_ups: Option<&LookUps>) -
         (Hop::Network, None) => ("on the network to the cache nodes".to_owned(), "run `millpond doctor`, and mount with a --cache-dir".to_owned()),
         (Hop::NodeMemory, Some(node)) => (format!("in the node memory and processor of {node}"), format!("give it more processor time, or run `millpond node cordon {node}`")),
         (Hop::NodeMemory, None) => ("in node memory and on the nodes' processors".to_owned(), "give the nodes more processor time, or add nodes".to_owned()),
-        (Hop::NodeDisk, Some(node)) => (format!("on the node disk of {node}"), format!("replace that disk, and meanwhile run `millpond node cordon {node}`")),
+        (Hop::NodeDisk, Some(node)) => (format!("on the node disk of {node}"), format!("check that disk; if the cluster has other nodes, `millpond node cordon {node}` moves its blocks to them")),
         (Hop::NodeDisk, None) => ("on node disks".to_owned(), "give the nodes faster or more disks, or more --memory".to_owned()),
         (Hop::Store, _) if slow_look_ups.is_some() => (
             "at the store, for look-ups and listings".to_owned(),
