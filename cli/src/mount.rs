@@ -155,6 +155,10 @@ impl MountArgs {
 
     /// Checks for common mistakes in SOURCE and DIR.
     fn check_order(&self) -> Result<(), UsageError> {
+        // The checks look at DIR. A successor would wait there for the mount that it is to serve.
+        if self.supervised_again || self.continued || self.check_start {
+            return Ok(());
+        }
         let store = match &self.source {
             Some(MountSource::Store(text)) => Some(text.as_str()),
             _ => None,

@@ -461,6 +461,25 @@ fn a_file_whose_beginning_is_only_in_an_upload_fails_and_is_not_stored() {
 }
 
 #[test]
+fn a_cluster_on_a_bare_directory_name_survives_a_kill_and_an_upgrade() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let cluster = Cluster::start(1, 4);
+    let added = cluster.command(&["mounts", "add", "/data", &fixture.uri()]);
+    assert!(added.status.success(), "{added:?}");
+    let mount = SupervisedMount::start_by_name(&fixture, &format!("{}/data", cluster.addrs[0]));
+    let mut file = File::create(fixture.dir().join("open")).unwrap();
+    // The kernel forgets the attributes of the mount point, so a look at it has to ask the mount.
+    fs::create_dir(fixture.dir().join("first")).unwrap();
+    mount.kill_process();
+    fs::create_dir(fixture.dir().join("second")).unwrap();
+    let upgraded = millpond(&["upgrade"], &fixture.dir());
+    assert!(upgraded.status.success(), "{upgraded:?}");
+    file.write_all(b"still open").unwrap();
+}
+
+#[test]
 fn the_holder_of_a_cluster_lock_learns_that_it_is_lost() {
     let Some(fixture) = MountFixture::new() else {
         return;

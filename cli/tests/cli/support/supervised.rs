@@ -3,9 +3,10 @@
 use std::fs;
 use std::ops::Deref;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 
 use millpond_fuse::control::Config;
+use millpond_test_cluster::ready_line;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -38,6 +39,23 @@ impl<'a> SupervisedMount<'a> {
             .map(ToString::to_string)
             .collect();
         let supervisor = fixture.foreground(command, source, &flags);
+        Self {
+            fixture,
+            supervisor,
+        }
+    }
+
+    /// Mounts `source` from the directory above the mount point, which is given by its bare name.
+    pub(crate) fn start_by_name(fixture: &'a MountFixture, source: &str) -> Self {
+        let mut command = Command::new(MILLPOND);
+        command.current_dir(fixture.root()).stdout(Stdio::piped());
+        command.stderr(fs::File::create(fixture.root().join("log")).unwrap());
+        command
+            .args(["mount", source])
+            .arg(fixture.dir().file_name().unwrap());
+        command.arg("--state-dir").arg(fixture.root().join("state"));
+        let mut supervisor = command.arg("--supervise").spawn().unwrap();
+        ready_line(&mut supervisor);
         Self {
             fixture,
             supervisor,
