@@ -81,7 +81,7 @@ pub(super) async fn expand(tree: &FileTree, path: &str) -> anyhow::Result<Vec<St
 fn alternatives(pattern: &str) -> Result<Vec<String>, UsageError> {
     expand_braces(pattern, MAX_ALTERNATIVES).ok_or_else(|| {
         UsageError(format!(
-            "the braces of {pattern} stand for too many paths; use a wildcard"
+            "the braces of {pattern} stand for too many paths, or too long ones; use a wildcard"
         ))
     })
 }

@@ -14,7 +14,7 @@ const MAX_ALTERNATIVES: usize = 10_000_000;
 pub(crate) fn expand_braces(pattern: &str) -> PyResult<Vec<String>> {
     millpond_client::expand_braces(pattern, MAX_ALTERNATIVES).ok_or_else(|| {
         PyValueError::new_err(format!(
-            "{pattern:?} stands for more than 10,000,000 paths; use a wildcard instead"
+            "{pattern:?} stands for more than 10,000,000 paths, or for 2.5 GB of them; use a wildcard instead"
         ))
     })
 }

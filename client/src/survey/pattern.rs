@@ -5,6 +5,12 @@ use std::sync::Arc;
 /// Most paths that the braces of one pattern may stand for in a command or a job.
 pub const MAX_ALTERNATIVES: usize = 1_000_000;
 
+/// Most bytes of the paths that braces stand for, for each path that is allowed.
+const BYTES_PER_ALTERNATIVE: usize = 256;
+
+/// So many bytes are allowed with any limit of paths.
+const LEAST_BYTES: usize = 1 << 20;
+
 /// A shell pattern for one name.
 ///
 /// `*` stands for any characters, `?` for one, `[a-z]` for one of a set, `[!a-z]` for one outside
@@ -152,9 +158,11 @@ fn trim(name: &str) -> &str {
 }
 
 /// Returns the texts that `{a,b}` and `{000..127}` in `pattern` stand for; `None` if they
-/// are more than `limit`.
+/// are more than `limit`, or if they have over 1 MiB and over 256 bytes for each of `limit`.
 pub fn expand_braces(pattern: &str, limit: usize) -> Option<Vec<String>> {
+    let max_bytes = limit.saturating_mul(BYTES_PER_ALTERNATIVE).max(LEAST_BYTES);
     let mut texts = vec![String::new()];
+    let mut bytes = 0_usize;
     for piece in pattern.split_inclusive('}') {
         let group = piece
             .strip_suffix('}')
@@ -162,8 +170,16 @@ pub fn expand_braces(pattern: &str, limit: usize) -> Option<Vec<String>> {
             .filter(|(before, inside)| !before.ends_with('\\') && !inside.ends_with('\\'));
         let group = group.and_then(|(before, inside)| Some((before, choices(inside, limit)?)));
         let (before, choices) = group.unwrap_or_else(|| (piece, vec![String::new()]));
-        if texts.len() * choices.len() > limit {
+        let added: usize = choices.iter().map(|it| before.len() + it.len()).sum();
+        bytes = (bytes.checked_mul(choices.len())?).checked_add(added.checked_mul(texts.len())?)?;
+        if texts.len() * choices.len() > limit || bytes > max_bytes {
             return None;
+        }
+        if let [only] = &choices[..] {
+            texts
+                .iter_mut()
+                .for_each(|text| text.extend([before, only]));
+            continue;
         }
         texts = (texts.iter())
             .flat_map(|text| {
@@ -182,9 +198,9 @@ fn choices(inside: &str, limit: usize) -> Option<Vec<String>> {
         return Some(inside.split(',').map(str::to_owned).collect());
     }
     let (first, last) = inside.split_once("..")?;
-    // `format!` panics at a greater width.
+    // No file name is longer, and all numbers get this width.
     let width = match first.starts_with('0') {
-        true => u16::try_from(first.len()).ok()?.into(),
+        true => u8::try_from(first.len()).ok()?.into(),
         false => 0_usize,
     };
     let (first, last) = (first.parse::<u64>().ok()?, last.parse::<u64>().ok()?);
@@ -237,6 +253,18 @@ mod tests {
     fn a_range_with_more_digits_than_any_name_is_ordinary_text() {
         let pattern = format!("{{{}..1}}", "0".repeat(70_000));
         assert_eq!(expand_braces(&pattern, 10), Some(vec![pattern]));
+    }
+
+    #[test]
+    fn braces_stand_for_a_limited_number_of_bytes() {
+        let count = |dir_len| {
+            let pattern = format!("{}/{{0000..9999}}.tar", "d".repeat(dir_len));
+            expand_braces(&pattern, 10_000).map(|paths| paths.len())
+        };
+        assert_eq!(count(247), Some(10_000));
+        assert_eq!(count(248), None);
+        let long = "d".repeat(4000);
+        assert!(expand_braces(&format!("{long}{{a,b}}"), 2).is_some());
     }
 
     #[test]

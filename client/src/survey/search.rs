@@ -129,7 +129,7 @@ impl<T: SearchedTree> Search<T> {
     /// Begins the search for each alternative of the braces in `pattern`.
     async fn expand(&mut self, pattern: String) -> Result<(), T::Error> {
         let Some(texts) = expand_braces(&pattern, MAX_ALTERNATIVES) else {
-            let why = "its braces stand for too many paths; use a wildcard";
+            let why = "its braces stand for too many paths, or too long ones; use a wildcard";
             return Err(ClientError::BadPath { path: pattern, why }.into());
         };
         self.seen.clear();
