@@ -1,6 +1,6 @@
 //! The start and end of every Millpond process: configuration, logs, metrics, signals and exit codes.
-//! This package is a part of Millpond's own programs, and is not meant for others: it sets the
-//! global allocator.
+//! This package is a part of Millpond's own programs, and is not meant for others. Its default
+//! feature `allocator` sets the global allocator.
 //!
 //! | module | contains |
 //! |---|---|

@@ -1,9 +1,8 @@
 //! Tells what the inode of a request is: a control file, an object, or a file of a formatted volume.
 //!
 //! Objects are reached by their paths. A volume's file must not be, because another host may have
-//! given its path to another file. So handlers match on the answer, and the functions of
-//! [`objects`](super::objects) that turn an inode into a path take an [`ObjectIno`], which only
-//! this module makes.
+//! given its path to another file. So handlers match on the answer. They enter
+//! [`objects`](super::objects) with an [`ObjectIno`], which only this module makes.
 //!
 //! While the namespace has no volume, no answer locks the inode table or allocates. A call that
 //! needs only its handle, such as `read`, asks no more than [`is_control`].

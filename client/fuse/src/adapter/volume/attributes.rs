@@ -76,7 +76,7 @@ pub(in crate::adapter) async fn refreshed_size(
 
 /// Returns where the `blocks` of `ino`, which is `file`, are. The client reports that only by path,
 /// so this fails with ESTALE if another file has taken the path. The kernel then repeats a call
-/// that has come by a name, with a new look-up.
+/// that has come by a name. That does not help a hard link whose first known name was removed.
 pub(in crate::adapter) async fn location_report(
     mount: &MountState,
     ino: u64,

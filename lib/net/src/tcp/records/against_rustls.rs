@@ -78,7 +78,7 @@ impl Stream {
             // Around the longest record that TLS allows.
             3 => return self.send_padded(&data(MAX_DATA - 128 + usize::from(a)), b.into()),
             // We skip tickets without parsing them.
-            4 if (a, d) == (NEW_SESSION_TICKET, HANDSHAKE) => {}
+            4 if a == NEW_SESSION_TICKET && (d == HANDSHAKE || [b, d] == [HANDSHAKE, 0]) => {}
             4 => self.seal(&[a, b, d]),
             5 => self.seal(&vec![0; usize::from(a) + 1]),
             6 if at < self.wire.len() => self.wire[at] ^= d,
