@@ -57,10 +57,9 @@ impl ProgressCounter {
         }
         counts.now.failed_paths += 1;
         if counts.now.failures.len() < MAX_SHOWN_FAILURES {
-            let short = |text: &str| text[..text.floor_char_boundary(MAX_TEXT)].to_owned();
             counts.now.failures.push(JobFailure {
-                path: short(path),
-                reason: short(reason),
+                path: shortened(path),
+                reason: shortened(reason),
             });
         }
     }
@@ -138,6 +137,17 @@ fn rate(bytes: u64, time: Duration) -> u64 {
         .unwrap_or(0) as u64
 }
 
+/// Returns `text` within [`MAX_TEXT`]. It loses its middle, because a reason ends with its cause.
+fn shortened(text: &str) -> String {
+    if text.len() <= MAX_TEXT {
+        return text.to_owned();
+    }
+    let half = (MAX_TEXT - '…'.len_utf8()) / 2;
+    let start = &text[..text.floor_char_boundary(half)];
+    let end = &text[text.ceil_char_boundary(text.len() - half)..];
+    format!("{start}…{end}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,14 +177,18 @@ mod tests {
     fn the_record_stays_small_and_a_retry_gets_every_failed_path() {
         let counter = ProgressCounter::new(JobProgress::default());
         for n in (0..1000).chain(0..1000) {
-            counter.fail(&format!("/{n}"), &"é".repeat(5000));
+            counter.fail(
+                &format!("/{n}"),
+                &format!("{}: the cause", "é".repeat(5000)),
+            );
         }
         let outcome = counter.outcome();
         assert_eq!(
             (outcome.failed_paths, outcome.failures.len()),
             (1000, MAX_SHOWN_FAILURES)
         );
-        assert!(outcome.failures[0].reason.len() <= MAX_TEXT);
+        let reason = &outcome.failures[0].reason;
+        assert!(reason.len() <= MAX_TEXT && reason.ends_with(": the cause"));
         assert_eq!(counter.failed_paths().unwrap().len(), 1000);
         counter.fail("", "the whole job");
         assert_eq!(counter.failed_paths(), None);
