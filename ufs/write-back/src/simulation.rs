@@ -17,10 +17,15 @@ mod other_programs;
 mod store;
 mod world;
 
-/// Runs `test` with each of the first `count` seeds, or as many as `MILLPOND_TEST_SEEDS` says.
+/// Runs `test` with each of the first `count` seeds, or as many as `MILLPOND_TEST_SEEDS` says, or
+/// only with `MILLPOND_TEST_SEED`.
 fn for_seeds(count: u64, test: impl AsyncFn(u64)) {
-    let wanted = std::env::var_os("MILLPOND_TEST_SEEDS").and_then(|it| it.to_str()?.parse().ok());
-    for seed in 0..wanted.unwrap_or(count) {
+    let number = |name| std::env::var_os(name)?.to_str()?.parse().ok();
+    let seeds = match number("MILLPOND_TEST_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("MILLPOND_TEST_SEEDS").unwrap_or(count),
+    };
+    for seed in seeds {
         println!("seed {seed}");
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build().unwrap();

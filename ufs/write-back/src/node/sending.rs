@@ -149,6 +149,16 @@ impl Shipment<'_> {
         Ok((join_pieces(reader.stream(range), len).await?, permit))
     }
 
+    /// Reports whether `there` is the source of the record's rename, which has left its old name.
+    pub(super) async fn has_moved(&self, content: &Content, there: &Metadata) -> Result<bool> {
+        let source = content.source.as_ref();
+        let Some(source) = source.filter(|it| it.is_moved && is_expected(&it.version, there))
+        else {
+            return Ok(false);
+        };
+        Ok(there.size == content.size && if_found(self.store.stat(&source.path).await)?.is_none())
+    }
+
     /// Reports whether the object `there` is the record's own, from an attempt whose end is unknown, or
     /// from the rename of its directory.
     pub(super) async fn is_own(&self, content: &Content, there: &Metadata) -> Result<bool> {
@@ -156,10 +166,7 @@ impl Shipment<'_> {
         if (there.kind, there.size) != (details.metadata.kind, content.size) {
             return Ok(false);
         }
-        if let Some(source) = content.source.as_ref().filter(|it| it.is_moved)
-            && is_expected(&source.version, there)
-            && if_found(self.store.stat(&source.path).await)?.is_none()
-        {
+        if self.has_moved(content, there).await? {
             return Ok(true);
         }
         let Some(version) = &there.version else {

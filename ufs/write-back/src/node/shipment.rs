@@ -256,6 +256,15 @@ impl Shipment<'_> {
         };
         let condition = match &there {
             None => Condition::Absent,
+            // Links have no versions, so one that an earlier attempt has moved here looks like the
+            // one that it replaced.
+            Some(there)
+                if there.version.is_none()
+                    && self.record.claim().is_some()
+                    && self.has_moved(content, there).await? =>
+            {
+                return Ok(Some(state_of(Some(there))));
+            }
             Some(there) if is_expected(expected, there) => in_place_of(there),
             Some(there) if self.is_own(content, there).await? => {
                 return Ok(Some(state_of(Some(there))));

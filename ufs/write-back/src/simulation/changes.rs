@@ -244,24 +244,28 @@ async fn play(seed: u64, kind: StoreKind) {
     world.assert_cleans_up().await;
 }
 
+/// Returns a shared directory with the links `a` and `z`, which point to their own names and have no
+/// records any more. A file waits in the log, so that the host's next renames go there too.
+async fn with_stored_links(seed: u64) -> (Arc<World>, Arc<dyn Ufs>) {
+    let world = World::start(seed, StoreKind::SharedDirectory).await;
+    let host = world.host();
+    for name in ["a", "z"] {
+        let link = host.symlink(name, name, &Attributes::default()).await;
+        link.unwrap();
+    }
+    world.flush().await;
+    sleep(Duration::from_secs(2)).await;
+    world.release_shipped();
+    let backlog = Step::Write("file".to_owned());
+    backlog.make(&*host, &Tree::new(), 1).await.unwrap();
+    (world, host)
+}
+
 #[test]
 fn a_stored_link_keeps_its_target_while_its_renames_are_shipped() {
     for_seeds(6, async |seed| {
-        let world = World::start(seed, StoreKind::SharedDirectory).await;
-        let host = world.host();
-        for name in ["a", "other"] {
-            let link = host.symlink(name, name, &Attributes::default()).await;
-            link.unwrap();
-        }
-        world.flush().await;
-        world.release_shipped();
-        sleep(Duration::from_secs(2)).await;
-        world.release_shipped();
-
-        // Behind a backlog, renames go through the log.
-        let backlog = Step::Write("file".to_owned());
-        backlog.make(&*host, &Tree::new(), 1).await.unwrap();
-        for (from, to) in [("a", "b"), ("other", "a"), ("b", "c")] {
+        let (world, host) = with_stored_links(seed).await;
+        for (from, to) in [("a", "b"), ("z", "a"), ("b", "c")] {
             host.rename(from, to, RenameMode::Replace).await.unwrap();
         }
         while world.log.borrow().backlog() > 0 {
@@ -270,6 +274,18 @@ fn a_stored_link_keeps_its_target_while_its_renames_are_shipped() {
                 assert_eq!(target.unwrap(), "a");
             }
         }
+    });
+}
+
+#[test]
+fn a_link_that_replaces_another_is_no_conflict_when_the_answer_is_lost() {
+    for_seeds(6, async |seed| {
+        let (world, host) = with_stored_links(seed).await;
+        host.rename("a", "z", RenameMode::Replace).await.unwrap();
+        world.store.set_trouble(Trouble::LosingAnswers);
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(world.flush().await["z"], Entry::Link("a".to_owned()));
+        assert_eq!(world.status().conflicts, 0);
     });
 }
 
