@@ -1,4 +1,4 @@
-//! What the target `signature` in `fuzz/` needs.
+//! Exposes the gateway's check of signatures to the target `signature` in `fuzz/`.
 
 use hyper::Request;
 

@@ -175,6 +175,7 @@ pub fn expand_braces(pattern: &str, limit: usize) -> Option<Vec<String>> {
         if texts.len() * choices.len() > limit || bytes > max_bytes {
             return None;
         }
+        // Copying all texts for each such piece would take quadratic time.
         if let [only] = &choices[..] {
             texts
                 .iter_mut()

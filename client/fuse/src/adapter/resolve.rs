@@ -1,4 +1,4 @@
-//! Tells what the inode of a request is: a control file, an object, or a file of a formatted volume.
+//! Resolves the inode of a request to a control file, an object, or a file of a formatted volume.
 //!
 //! Objects are reached by their paths. A volume's file must not be, because another host may have
 //! given its path to another file. So handlers match on the answer. They enter
@@ -16,7 +16,7 @@ use crate::mount_state::MountState;
 
 pub(super) use crate::control::is_control;
 
-/// What an inode is.
+/// The kind of an inode, with the handle by which calls reach it.
 #[derive(Debug)]
 pub(super) enum Resolved {
     /// The directory `.millpond`, or something in it.
@@ -27,7 +27,7 @@ pub(super) enum Resolved {
     Volume(FileRef),
 }
 
-/// What an inode outside the control directory is.
+/// The kind of an inode outside the control directory, with its handle.
 #[derive(Debug, Clone)]
 pub(super) enum Stored {
     Object(ObjectIno),
