@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `network` | two network namespaces and the link between them |
 //! | `tier` | the node on one host, and Millpond's mounts on the other |
-//! | `loaders` | reads as data loaders make them |
+//! | `loaders` | reads as loaders of samples and models make them |
+//! | `model` | a safetensors file, and the order in which its library reads it |
 //! | `far`, `slow_link` | a stream and a model across a link with delay, and a model from a slow store |
 //! | `others` | nginx on one host; plain `sendfile`, JuiceFS and rclone on the other |
 
 mod far;
 mod loaders;
+mod model;
 mod network;
 mod others;
 mod slow_link;
@@ -61,7 +63,8 @@ const MOUNTS: [(&str, &[&str]); 4] = [
 /// sendfile. CPU time is that of the whole machine. Needs root, ip, nginx, openssl, juicefs and rclone.
 ///
 /// In the cases `loaders`, four workers read files of 112 KiB in random order, or random rows of 8 KiB of mapped files,
-/// with MTU 1500 and beside JuiceFS.
+/// or a loader reads a model of 384 MiB as the safetensors library does. These have MTU 1500 and a new mount for each run,
+/// and are compared with JuiceFS.
 ///
 /// The cases `far` need no other product. A new mount reads a model of 384 MiB, with dd or as its library does: across a
 /// link of 1.6 Gbit/s with a round trip of 6 ms, or from a store as slow as S3.
@@ -108,12 +111,14 @@ pub fn run(context: &Context, args: &HostsArgs) -> Result<Vec<Row>> {
             measure(context, &two_hosts(mtu)?, &link, size.bytes())
         })?);
     }
-    if loaders::CASES.iter().any(|case| context.wanted.wants(case)) {
-        let figures = loaders::CASES.map(|case| (case, Figure::Throughput.name()));
-        rows.extend(context.measure(SCENARIO, figures, || {
-            loaders::measure(context, &two_hosts(MTUS[0])?, size.bytes())
-        })?);
-    }
+    let figures = loaders::SAMPLE_CASES.map(|case| (case, Figure::Throughput.name()));
+    rows.extend(context.measure(SCENARIO, figures, || {
+        loaders::measure_samples(context, &two_hosts(MTUS[0])?, size.bytes())
+    })?);
+    let figures = [(loaders::MODEL_CASE, Figure::Throughput.name())];
+    rows.extend(context.measure(SCENARIO, figures, || {
+        loaders::measure_model(context, &two_hosts(MTUS[0])?)
+    })?);
     for case in far::CASES
         .into_iter()
         .filter(|case| context.wanted.wants(case))

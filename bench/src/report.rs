@@ -1,5 +1,5 @@
-//! `millpond-bench report`: presents runs as an HTML page or as Markdown tables. See [`record`](crate::record) for the
-//! words figure and limit.
+//! `millpond-bench report`: presents runs as an HTML page, as Markdown tables or as a chart. See
+//! [`record`](crate::record) for the words figure and limit.
 //!
 //! | module | contains |
 //! |---|---|
@@ -18,9 +18,11 @@
 //! | `scale` | positions of values on an axis |
 //! | `number` | formatting of values |
 //! | `markdown` | the tables for a document |
+//! | `chart` | the README's chart |
 
 mod about;
 mod bars;
+mod chart;
 mod goals;
 mod header;
 mod latency;
@@ -39,23 +41,25 @@ use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::Args;
 
 use crate::record::RunRecord;
 use view::ReportView;
 
-/// Present the results of runs as an HTML page or as tables for a document.
+/// Present the results of runs as an HTML page, as tables for a document, or as a chart.
 ///
 /// The page is a single file without external resources. Several runs appear side by side, under the names that
-/// `--label` gave them.
+/// `--label` gave them. If the output file ends in `.svg`, it gets a chart of Millpond beside JuiceFS and rclone, from one
+/// run that includes the scenario `hosts`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
   millpond-bench all --out run.json
   millpond-bench report run.json -o report.html
   millpond-bench report before.json after.json -o report.html
-  millpond-bench report run.json --markdown > RESULTS.md")]
+  millpond-bench report run.json --markdown > RESULTS.md
+  millpond-bench report run.json -o speed.svg")]
 pub struct ReportArgs {
     /// Files that runs wrote with --out or --json
     #[arg(required = true, value_name = "RUN")]
@@ -76,8 +80,14 @@ pub struct ReportArgs {
 pub fn run(args: &ReportArgs, stdout: &mut impl Write) -> Result<()> {
     let records = args.runs.iter().map(|path| RunRecord::load(path));
     let records = records.collect::<Result<Vec<_>>>()?;
+    let extension = args.out.as_ref().and_then(|path| path.extension());
     let text = if args.markdown {
         markdown(&records)?
+    } else if extension.is_some_and(|extension| extension.eq_ignore_ascii_case("svg")) {
+        let [record] = &records[..] else {
+            bail!("a chart shows one run; name only one, or write a page with `-o report.html`");
+        };
+        chart::image(record)?.into_string() + "\n"
     } else {
         html(&records)?
     };

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use millpond_bench::record::RunRecord;
+use millpond_bench::record::{Figure, Row, RunRecord};
 use millpond_bench::report::{self, ReportArgs};
 
-use super::support::records::{record, rows};
+use super::support::records::{record, rows, samples};
 
 /// Saves the output, so that people can look at it after the test.
 fn keep(name: &str, text: &str) {
@@ -188,4 +188,52 @@ fn the_command_reads_runs_and_writes_where_it_is_told() {
     args.runs.push(dir.path().join("nowhere.json"));
     let error = format!("{:#}", report::run(&args, &mut Vec::new()).unwrap_err());
     assert!(error.contains("nowhere.json"), "{error}");
+}
+
+#[test]
+fn a_chart_shows_each_product_or_names_the_case_that_is_missing() {
+    let cases = [
+        ("mtu-1500/default/4", 0.8),
+        ("mtu-1500/juicefs/4", 0.4),
+        ("mtu-1500/rclone/4", 0.2),
+        ("loaders/shuffled-files", 0.11),
+        ("loaders/shuffled-files/juicefs", 0.12),
+        ("loaders/shuffled-files/rclone", 0.13),
+        ("loaders/model", 0.51),
+        ("loaders/model/juicefs", 0.52),
+        ("loaders/model/rclone", 0.53),
+    ];
+    let dir = tempfile::tempdir().unwrap();
+    let run = dir.path().join("run.json");
+    let image = dir.path().join("speed.svg");
+    let draw = |cases: &[(&str, f64)]| {
+        let row = |&(case, gb): &(&str, f64)| {
+            Row::measured("hosts", case, Figure::Throughput, &samples(gb))
+        };
+        let measured = record("millpond", cases.iter().map(row).collect());
+        measured.save(&run).unwrap();
+        let args = ReportArgs {
+            runs: vec![run.clone()],
+            out: Some(image.clone()),
+            markdown: false,
+        };
+        report::run(&args, &mut Vec::new())
+    };
+
+    draw(&cases).unwrap();
+    let chart = fs::read_to_string(&image).unwrap();
+    assert!(chart.starts_with("<svg "), "{chart}");
+    let texts = chart
+        .split("</text>")
+        .filter_map(|it| it.rsplit('>').next());
+    let labels: Vec<u32> = texts.filter_map(|text| text.parse().ok()).collect();
+    assert_eq!(labels, [800, 400, 200, 110, 120, 130, 510, 520, 530]);
+    let bars = chart.split("<rect width=\"").skip(2);
+    let widths = bars.map(|bar| bar.split('"').next().unwrap().parse().unwrap());
+    let widths: Vec<f64> = widths.collect();
+    assert!((widths[0] / widths[2] - 4.0).abs() < 0.05, "{widths:?}");
+
+    let error = draw(&cases[..8]).unwrap_err().to_string();
+    assert!(error.contains("loaders/model/rclone"), "{error}");
+    assert_eq!(fs::read_to_string(&image).unwrap(), chart);
 }
