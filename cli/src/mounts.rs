@@ -74,7 +74,7 @@ enum MountsCommand {
 /// nodes yet, this host checks that it can list the store. Clients and nodes see the new store
 /// within a second.
 ///
-/// Cluster mounts may be nested, and one may be at /. A file belongs to the mount with the longest
+/// Cluster mounts may be nested, and one may be at /. A file belongs to the one with the longest
 /// matching path.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:

@@ -19,7 +19,8 @@ use crate::output::PrintArgs;
 /// file contents are kept: they belong to one version of a file, and are never served for another.
 ///
 /// If PATH is on a mount of this host, that mount is refreshed, and it tells the cache nodes of its
-/// cluster. Any other PATH is in the cluster's namespace.
+/// cluster. This needs a mount that root has started (CAP_SYS_ADMIN). Any other PATH is in the
+/// cluster's namespace.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   One object was replaced:

@@ -51,7 +51,7 @@ fn with_code(text: &str) -> String {
     let mut is_quoted = false;
     let as_code = |word: &str| {
         is_quoted ^= word.matches('`').count() % 2 == 1;
-        let (bare, end) = word.split_at(word.trim_end_matches(['.', ',', ';', ':']).len());
+        let (bare, end) = word.split_at(word.trim_end_matches(['.', ',', ';', ':', ')']).len());
         let is_code = bare.starts_with(['-', '/', '~']) && !bare.contains('`') && !is_quoted;
         if is_code {
             format!("`{bare}`{end}")

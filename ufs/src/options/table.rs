@@ -119,7 +119,7 @@ pub(super) const COMMON: &[OptionSpec] = &[
         "Eviction policy of the cache nodes: default, dataset or pin. With default, blocks that \
          are in use stay cached. Use dataset for data that is read in every epoch and does not \
          change: nodes keep as much of it as fits, and metadata is immutable unless you set it \
-         otherwise. With pin, the data of other mounts never evicts this mount's.",
+         otherwise. With pin, the data of other cluster mounts never evicts this one's.",
     ),
     plain(
         "cache_writes",
@@ -151,7 +151,7 @@ pub(super) const COMMON: &[OptionSpec] = &[
     plain(
         "cache_quota",
         "no limit",
-        "Maximum cache space that this mount may use on all cache nodes together, such as 500GiB \
+        "Maximum cache space that this cluster mount may use on all cache nodes together, such as 500GiB \
          or 2TB.",
     ),
     plain(
@@ -168,8 +168,8 @@ pub(super) const COMMON: &[OptionSpec] = &[
     ),
     plain(
         "load_path",
-        "the whole mount",
-        "Directory below the mount that `load_schedule` loads.",
+        "the whole cluster mount",
+        "Directory below the cluster mount that `load_schedule` loads.",
     ),
     plain(
         "price_per_1000_reads",
@@ -202,7 +202,7 @@ pub(super) const COMMON: &[OptionSpec] = &[
     plain(
         "anonymous_read",
         "false",
-        "Lets everybody who reaches a gateway read and list the mount without an access key: true \
+        "Lets everybody who reaches a gateway read and list the cluster mount without an access key: true \
          or false.",
     ),
 ];
