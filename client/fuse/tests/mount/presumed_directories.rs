@@ -1,11 +1,11 @@
-//! Directories that a mount presumes during an epoch, although another program has removed them.
+//! Directories that a mount presumes to exist, during an epoch or a walk.
 
 use std::fs;
 use std::time::Instant;
 
 use millpond_client::ClientConfig;
 
-use crate::mount::support::{Rig, S3Server, errno};
+use crate::mount::support::{Rig, S3Server, errno, wait_for};
 
 #[test]
 fn a_removed_directory_cannot_be_listed_and_a_file_in_its_place_is_read() {
@@ -33,4 +33,33 @@ fn a_removed_directory_cannot_be_listed_and_a_file_in_its_place_is_read() {
     }
     assert_eq!(errno(fs::read_dir(rig.path("set/gone"))), libc::ENOENT);
     assert_eq!(fs::read(rig.path("set/replaced")).unwrap(), b"a file");
+}
+
+#[test]
+fn a_walk_lists_each_presumed_directory_once() {
+    const DIRECTORIES: u64 = 24;
+    let s3 = S3Server::start();
+    let Some(rig) = Rig::with("s3://data", s3.options(), |_| {}) else {
+        return;
+    };
+    for dir in 0..DIRECTORIES {
+        s3.put("data", &format!("set/{dir}/file"), "x");
+    }
+    let found = fs::read_dir(rig.path("set")).unwrap().count();
+    assert_eq!(found as u64, DIRECTORIES);
+    // In a long walk, the listing that has shown the directories expires before they are visited.
+    let listed_at = Instant::now();
+    wait_for("the listing to expire", || {
+        listed_at.elapsed() > 2 * ClientConfig::default().metadata_ttl
+    });
+
+    s3.reset_counters();
+    // `find` visits a large directory in the order of inode numbers, which listing ahead cannot follow.
+    for step in 0..DIRECTORIES {
+        let dir = rig.path(&format!("set/{}", step * 7 % DIRECTORIES));
+        assert_eq!(fs::read_dir(dir).unwrap().count(), 1);
+    }
+    // The first directories are looked up too, until their listings have earned the presumption.
+    let lists = s3.counters().lists;
+    assert!(lists < DIRECTORIES * 3 / 2, "{lists} LIST requests");
 }

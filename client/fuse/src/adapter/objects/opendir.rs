@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
+use futures::StreamExt as _;
+use millpond_proto::ErrorKind;
 
 use crate::adapter::opendir::{add_handle, stream};
 use crate::adapter::resolve::ObjectIno;
@@ -12,6 +14,9 @@ use crate::mount_state::MountState;
 use crate::open_files::FuseDir;
 use crate::open_files::in_memory_dir::InMemoryDir;
 use crate::reply::ReplyOpen;
+
+/// A first page with fewer entries is taken to be the whole listing.
+const SMALL_PAGE: usize = 100;
 
 /// Opens a directory.
 pub(in crate::adapter) fn opendir(mount: &Arc<MountState>, dir: ObjectIno, reply: ReplyOpen) {
@@ -29,18 +34,41 @@ pub(in crate::adapter) fn opendir(mount: &Arc<MountState>, dir: ObjectIno, reply
     // Programs take a missing directory for an empty one once it is open.
     let task = Arc::clone(mount);
     mount.run(async move {
-        match task.fs.look_up(&path).await.map(|found| found.attr) {
-            Ok(None) => timer.fail(reply, Errno::ENOENT),
-            // The kernel then looks the name up again, and opens the file that has taken it.
-            Ok(Some(attr)) if !attr.is_dir() => timer.fail(reply, Errno::ESTALE),
-            // If the store fails, the listing reports that.
-            Ok(Some(_)) | Err(_) => {
+        match confirm(&task, &path).await {
+            Err(errno) => timer.fail(reply, errno),
+            Ok(()) => {
                 let (fh, flags) = open_known(&task, ino, path);
                 timer.finish(FuseOutcome::Miss);
                 reply.opened(fh, flags);
             }
         }
     });
+}
+
+/// Fails if the presumed directory `path` was removed or replaced. Its listing comes first: that is
+/// needed next anyway, and one entry proves the directory. So a walk pays no second request for each.
+async fn confirm(mount: &MountState, path: &str) -> Result<(), Errno> {
+    let mut pages = mount.fs.pages(path);
+    match pages.next().await {
+        Some(Ok(page)) => {
+            if page.entries().len() < SMALL_PAGE {
+                // Only a listing whose end was seen stays in memory.
+                pages.next().await;
+            }
+            return Ok(());
+        }
+        // The store fails. The program's own listing reports that.
+        Some(Err(error)) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Invalid) => {
+            return Ok(());
+        }
+        Some(Err(_)) | None => {}
+    }
+    match mount.fs.look_up(path).await.map(|found| found.attr) {
+        Ok(None) => Err(Errno::ENOENT),
+        // The kernel then looks the name up again, and opens the file that has taken it.
+        Ok(Some(attr)) if !attr.is_dir() => Err(Errno::ESTALE),
+        Ok(Some(_)) | Err(_) => Ok(()),
+    }
 }
 
 /// Returns a handle of the directory `ino` at `path`. If its whole listing is in memory, the handle
