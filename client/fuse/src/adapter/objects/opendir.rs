@@ -46,7 +46,7 @@ pub(in crate::adapter) fn opendir(mount: &Arc<MountState>, dir: ObjectIno, reply
 }
 
 /// Fails if the presumed directory `path` was removed or replaced. Its listing comes first: that is
-/// needed next anyway, and one entry proves the directory. So a walk pays no second request for each.
+/// needed next anyway, and one entry proves the directory. So a small directory costs one request.
 async fn confirm(mount: &MountState, path: &str) -> Result<(), Errno> {
     let mut pages = mount.fs.pages(path);
     match pages.next().await {
