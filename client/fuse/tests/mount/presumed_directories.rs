@@ -36,8 +36,10 @@ fn a_removed_directory_cannot_be_listed_and_a_file_in_its_place_is_read() {
 }
 
 #[test]
-fn a_walk_lists_each_presumed_directory_once() {
-    const DIRECTORIES: u64 = 24;
+fn a_walk_does_not_pay_twice_for_each_presumed_directory() {
+    // With few directories, the mount would list their parent again and presume nothing.
+    const DIRECTORIES: u64 = 10_000;
+    const VISITS: u64 = 24;
     let s3 = S3Server::start();
     let Some(rig) = Rig::with("s3://data", s3.options(), |_| {}) else {
         return;
@@ -55,11 +57,11 @@ fn a_walk_lists_each_presumed_directory_once() {
 
     s3.reset_counters();
     // `find` visits a large directory in the order of inode numbers, which listing ahead cannot follow.
-    for step in 0..DIRECTORIES {
-        let dir = rig.path(&format!("set/{}", step * 7 % DIRECTORIES));
+    for step in 0..VISITS {
+        let dir = rig.path(&format!("set/{}", step * 3_571 % DIRECTORIES));
         assert_eq!(fs::read_dir(dir).unwrap().count(), 1);
     }
-    // The first directories are looked up too, until their listings have earned the presumption.
+    // Only the first directories are looked up too, until their listings have earned the presumption.
     let lists = s3.counters().lists;
-    assert!(lists < DIRECTORIES * 3 / 2, "{lists} LIST requests");
+    assert!(lists < 2 * VISITS, "{lists} LIST requests");
 }
