@@ -133,6 +133,7 @@ impl Supervisor {
             }
             Report::Refused(why) => self.cancel_upgrade(why).await,
             Report::Ending => self.release_mount(),
+            Report::Unmounted => child.is_unmounted = true,
             Report::Failed(why) => child.failure = Some(why),
         }
     }
@@ -210,21 +211,26 @@ impl Supervisor {
         self.cancel_upgrade("the mount has ended; see its log".to_owned())
             .await;
         let dir = &self.dir;
+        // A process can go on uploading long after its unmount. A dead mount is then that of a later command.
+        let own_dead_mount = match ending.was_unmounted {
+            true => None,
+            false => dead::dead_mount(dir)?,
+        };
         // The process succeeds when it was unmounted or stopped by a signal. Both are meant to end the mount.
-        if ending.code() == Some(0) && dead::dead_mount(dir)?.is_none() {
+        if ending.code() == Some(0) && own_dead_mount.is_none() {
             return Ok(None);
         }
         if ending.role == MountProcessRole::Mount && !ending.was_serving {
             // The child printed its error. `start` in the module `background` reads this exit code and ends with it.
             std::process::exit(ending.code().unwrap_or(1).max(1));
         }
+        let Some(place) = own_dead_mount else {
+            bail!("the mount's process ended ({ending}), and the mount is gone");
+        };
         if self.stop.is_cancelled() {
             dead::clear(dir)?;
             bail!("the mount's process failed ({ending})");
         }
-        let Some(place) = dead::dead_mount(dir)? else {
-            bail!("the mount's process ended ({ending}), and the mount is gone");
-        };
         if mountinfo::is_automount(&place)? {
             // systemd mounts again at the next use of the directory. A new mount process that looks at it would count
             // as a use.

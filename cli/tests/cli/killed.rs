@@ -5,6 +5,8 @@ use std::ops::Deref;
 use std::os::unix::fs::symlink;
 use std::process::{Child, Command};
 
+use nix::errno::Errno;
+use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -135,6 +137,53 @@ fn a_mount_that_is_unmounted_without_a_process_is_not_restarted() {
     kill(supervisor, Signal::SIGCONT).unwrap();
     fixture.wait_for_the_end();
     assert!(!fixture.is_mounted());
+}
+
+#[test]
+fn a_mount_that_ends_slowly_leaves_a_later_dead_mount_alone() {
+    let Some(fixture) = MountProcessFixture::new() else {
+        return;
+    };
+    // An open directory keeps the old mount alive until after the later one has died.
+    for is_in_use in [false, true] {
+        succeeds(&fixture.mount(&fixture.options("")));
+        let supervisor = fixture.the_process("--detached");
+        let in_use = is_in_use.then(|| fs::File::open(fixture.dir()).unwrap());
+        kill(supervisor, Signal::SIGSTOP).unwrap();
+        succeeds(&millpond(&["umount", "--lazy"], &fixture.dir()));
+        fixture.kill_one();
+        drop(in_use);
+        kill(supervisor, Signal::SIGCONT).unwrap();
+        wait_for("the supervisor to end or to mount again", || {
+            fixture.processes("--detached").is_empty() || fixture.can_read()
+        });
+        fixture.assert_dead();
+    }
+}
+
+#[test]
+fn a_background_mount_whose_connection_is_aborted_is_mounted_anew() {
+    let Some(fixture) = MountProcessFixture::new() else {
+        return;
+    };
+    succeeds(&fixture.mount(&fixture.options("")));
+    for _ in 0..2 {
+        let before = fixture.the_process("--supervised");
+        // `umount -f` aborts the connection, and then fails because the mount is in use.
+        let in_use = fs::File::open(fixture.dir()).unwrap();
+        match umount2(&fixture.dir(), MntFlags::MNT_FORCE) {
+            Err(Errno::EPERM) => return millpond_s3_fixture::skip("`umount -f` needs root"),
+            result => assert_eq!(result, Err(Errno::EBUSY)),
+        }
+        drop(in_use);
+        wait_for("a new mount", || {
+            let is_another =
+                matches!(fixture.processes("--supervised")[..], [now] if now != before);
+            is_another && fs::read_dir(fixture.dir()).is_ok() && fixture.can_read()
+        });
+    }
+    succeeds(&millpond(&["umount"], &fixture.dir()));
+    fixture.wait_for_the_end();
 }
 
 #[test]
