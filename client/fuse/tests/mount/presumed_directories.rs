@@ -36,6 +36,37 @@ fn a_removed_directory_cannot_be_listed_and_a_file_in_its_place_is_read() {
 }
 
 #[test]
+fn presumed_directories_that_are_empty_or_large_are_listed_whole() {
+    const LARGE: usize = 2_500;
+    let s3 = S3Server::start();
+    let Some(rig) = Rig::with("s3://data", s3.options(), |_| {}) else {
+        return;
+    };
+    let files = ["a", "b", "c", "emptied", "large"].map(|dir| format!("set/{dir}/0"));
+    for file in &files {
+        s3.put("data", file, "x");
+    }
+    s3.put("data", "set/emptied/", "");
+    for file in 1..LARGE {
+        s3.put("data", &format!("set/large/{file}"), "x");
+    }
+    for file in &files {
+        fs::read(rig.path(file)).unwrap();
+    }
+    s3.delete("data", "set/emptied/0");
+
+    let emptied_at = Instant::now();
+    while emptied_at.elapsed() < 3 * ClientConfig::default().metadata_ttl {
+        for file in &files[..3] {
+            fs::read(rig.path(file)).unwrap();
+        }
+    }
+    let count = |dir: &str| fs::read_dir(rig.path(dir)).unwrap().flatten().count();
+    assert_eq!(count("set/emptied"), 0);
+    assert_eq!(count("set/large"), LARGE);
+}
+
+#[test]
 fn a_walk_does_not_pay_twice_for_each_presumed_directory() {
     // With few directories, the mount would list their parent again and presume nothing.
     const DIRECTORIES: u64 = 10_000;
