@@ -18,6 +18,9 @@ use crate::write::Attributes;
 /// Bytes of a file that are read to see whether reading works.
 const TASTE: u64 = 4096;
 
+/// Most levels of directories that are searched for a file to read. Each costs a request.
+const MAX_SEARCH_DEPTH: usize = 8;
+
 /// Opens the store at `uri` and tests what its mounts will need. Nothing is left behind: the test
 /// of writing begins an upload and aborts it.
 pub fn try_out<'a>(
@@ -48,13 +51,13 @@ pub fn try_out_opened<'a>(
             Err(error) => return vec![fatal_finding("reach", &error)],
         }
         let mut findings = Vec::new();
-        match first_entries(&*ufs).await {
+        match first_entries(&*ufs, "").await {
             Ok(entries) => {
                 findings.push(Finding::success("list"));
                 if entries.as_ref().is_some_and(Vec::is_empty) {
                     findings.extend(misspelt_prefix(uri));
                 }
-                findings.extend(read_first_file(&*ufs, &entries.unwrap_or_default()).await);
+                findings.extend(try_read(&*ufs, entries.unwrap_or_default()).await);
             }
             Err(error) => findings.push(fatal_finding("list", &error)),
         }
@@ -82,15 +85,33 @@ fn misspelt_prefix(uri: &str) -> Option<Finding> {
     })
 }
 
-/// Reads the beginning of the first file. Returns `None` if there is no file.
-async fn read_first_file(ufs: &dyn Ufs, entries: &[UfsEntry]) -> Option<Finding> {
+/// Reads a file among the root's `entries`, or else one in its first directory, and so on. Returns
+/// `None` if no file is found.
+async fn try_read(ufs: &dyn Ufs, mut entries: Vec<UfsEntry>) -> Option<Finding> {
     let has_bytes =
         |entry: &&UfsEntry| entry.metadata.kind == EntryKind::File && entry.metadata.size > 0;
-    let name = &entries.iter().find(has_bytes)?.name;
+    let mut prefix = String::new();
+    for _ in 0..MAX_SEARCH_DEPTH {
+        if let Some(file) = entries.iter().find(has_bytes) {
+            let mut finding = read_beginning(ufs, &format!("{prefix}{}", file.name)).await?;
+            // A policy may close one directory and leave the others open.
+            finding.is_fatal &= prefix.is_empty();
+            return Some(finding);
+        }
+        let first = entries.iter().find(|entry| entry.metadata.is_directory())?;
+        let dir = format!("{prefix}{}", first.name);
+        entries = first_entries(ufs, &dir).await.ok()??;
+        prefix = dir + "/";
+    }
+    None
+}
+
+/// Reads the beginning of the file at `path`. Returns `None` if the file is gone.
+async fn read_beginning(ufs: &dyn Ufs, path: &str) -> Option<Finding> {
     let taste = async {
-        let metadata = ufs.stat(name).await?;
+        let metadata = ufs.stat(path).await?;
         if let Some(version) = &metadata.version {
-            read_to_bytes(ufs, name, version, 0..metadata.size.min(TASTE)).await?;
+            read_to_bytes(ufs, path, version, 0..metadata.size.min(TASTE)).await?;
         }
         Ok(())
     };
@@ -154,7 +175,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::memory::MemoryStore;
+    use crate::error::UfsOp;
+    use crate::memory::{MemoryStore, RequestGate};
     use crate::options::tests::text_map;
 
     async fn tried(uri: &str, options: &[(&str, &str)]) -> Vec<Finding> {
@@ -168,13 +190,45 @@ mod tests {
         let uri = "memory:///tried";
         assert_eq!(tried(uri, &[]).await, good(&["list", "write"]));
         store.put("a/b", Bytes::from_static(b"x"));
+        assert_eq!(tried(uri, &[]).await, good(&["list", "read", "write"]));
         store.put("c", Bytes::from_static(b"x"));
         assert_eq!(tried(uri, &[]).await, good(&["list", "read", "write"]));
         let read_only = tried(uri, &[("read_only", "true")]).await;
         assert_eq!(read_only, good(&["list", "read"]));
         let ufs = open(uri, &BTreeMap::new(), UfsContext::detached()).await;
-        let entries = first_entries(&*ufs.unwrap()).await.unwrap();
+        let entries = first_entries(&*ufs.unwrap(), "").await.unwrap();
         assert_eq!(entries.unwrap().len(), 2);
+    }
+
+    /// A policy that allows everything but reading.
+    #[derive(Debug)]
+    struct NoReading;
+
+    #[async_trait::async_trait]
+    impl RequestGate for NoReading {
+        async fn before(&self, op: UfsOp, _: u64) -> Result<(), ErrorKind> {
+            match op {
+                UfsOp::Read => Err(ErrorKind::Denied),
+                _ => Ok(()),
+            }
+        }
+
+        async fn after(&self, _: UfsOp) -> Result<(), ErrorKind> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unreadable_file_is_reported_and_is_fatal_only_at_the_top() {
+        let store = MemoryStore::named("unreadable");
+        store.set_gate(Arc::new(NoReading));
+        for (key, is_fatal) in [("train/cat/1.jpg", false), ("labels.csv", true)] {
+            store.put(key, Bytes::from_static(b"x"));
+            let found = tried("memory:///unreadable", &[]).await;
+            let read = found.iter().find(|finding| finding.what == "read").unwrap();
+            assert!(read.to_string().contains(key), "{read}");
+            assert_eq!(read.is_fatal, is_fatal, "{read}");
+        }
     }
 
     #[tokio::test]

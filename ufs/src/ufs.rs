@@ -609,7 +609,7 @@ pub(crate) fn wrong_length(uri: String, got: u64, len: u64) -> UfsError {
 /// The errors of [`Ufs::list`].
 pub fn probe(ufs: &dyn Ufs) -> BoxFuture<'_, Result<bool, UfsError>> {
     Box::pin(async move {
-        Ok(first_entries(ufs)
+        Ok(first_entries(ufs, "")
             .await?
             .is_none_or(|entries| !entries.is_empty()))
     })
@@ -623,14 +623,17 @@ pub async fn entries_if_any(ufs: &dyn Ufs, dir: &str) -> Result<Vec<UfsEntry>, U
     Ok(if_found(ufs.list(dir).try_concat().await)?.unwrap_or_default())
 }
 
-/// Returns the first entries of the root, or `None` for a store that answers but cannot list.
-pub(crate) async fn first_entries(ufs: &dyn Ufs) -> Result<Option<Vec<UfsEntry>>, UfsError> {
-    let mut pages = ufs.list("");
+/// Returns the first entries of `dir`, or `None` for a store that answers but cannot list.
+pub(crate) async fn first_entries(
+    ufs: &dyn Ufs,
+    dir: &str,
+) -> Result<Option<Vec<UfsEntry>>, UfsError> {
+    let mut pages = ufs.list(dir);
     // Stores may send empty pages before others.
     while let Some(page) = pages.next().await {
         match page {
             Err(error) if error.kind() == ErrorKind::Unsupported => {
-                return ufs.stat("").await.map(|_| None);
+                return ufs.stat(dir).await.map(|_| None);
             }
             Ok(entries) if entries.is_empty() => {}
             page => return page.map(Some),
