@@ -42,8 +42,6 @@ pub(super) enum Report {
     Refused(String),
     /// The process is about to unmount.
     Ending,
-    /// The mount has left its directory. Whatever is mounted there from now on is another mount.
-    Unmounted,
     /// The process ends with this error.
     Failed(String),
 }

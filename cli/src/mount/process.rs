@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use millpond_client::FileSystem;
 use millpond_fuse::settings::LocksMode;
 use millpond_fuse::takeover::Takeover;
-use millpond_fuse::{FuseMetrics, MountOptions, MountedFs, dead, mountinfo};
+use millpond_fuse::{FuseMetrics, MountOptions, MountedFs, dead};
 use millpond_process::ready::address_or_none;
 use millpond_process::{Readiness, SharedRegistry, announce_ready};
 use millpond_proto::Epoch;
@@ -96,26 +96,15 @@ impl MountProcess<'_> {
         readiness.set_ready();
         let admin = address_or_none(self.admin);
         announce_ready(&[("mount", self.dir.display().to_string()), ("admin", admin)]);
-        let mut stays_dead = false;
         tokio::select! {
             () = stop.cancelled() => {}
-            () = mounted.ended() => {
-                // Checked at once, because the next mount can get the same device number.
-                stays_dead = is_at_its_directory(&mounted);
-                match stays_dead {
-                    true => tracing::info!("another process has aborted the mount's connection"),
-                    false => tracing::info!("unmounted by another process"),
-                }
-            }
+            () = mounted.ended() => tracing::info!("unmounted by another process"),
             () = shrink_under_pressure(self.fs) => {}
             () = self.supervisor.hand_over_when_asked(&mounted) => {}
         }
         self.supervisor.report_ending().await;
         let unmounted = mounted.unmount().await;
         unmounted.with_context(|| format!("cannot unmount {}", self.dir.display()))?;
-        if !stays_dead {
-            self.supervisor.report_unmounted().await;
-        }
         Ok(())
     }
 
@@ -131,12 +120,6 @@ impl MountProcess<'_> {
         options.metrics = Some(Arc::new(FuseMetrics::new(&mut self.registry.lock())));
         Ok(options)
     }
-}
-
-/// Reports whether the kernel's list of mounts has `mounted` at its directory.
-fn is_at_its_directory(mounted: &MountedFs) -> bool {
-    let found = mountinfo::mount_at(mounted.dir()).ok().flatten();
-    found.is_some_and(|entry| Some(entry.device) == mounted.device())
 }
 
 /// Returns the name that `df` shows for the mount: the URI of a mounted store, or the name of the cluster.

@@ -78,11 +78,6 @@ impl SupervisorLink {
         self.report(&Report::Ending, &[]).await;
     }
 
-    /// Tells the supervisor that no dead mount stays behind.
-    pub(super) async fn report_unmounted(&self) {
-        self.report(&Report::Unmounted, &[]).await;
-    }
-
     /// Tells the supervisor why this process ends.
     pub(super) async fn report_failure(&self, error: &anyhow::Error) {
         let why = millpond_process::run::chain(error);

@@ -8,12 +8,14 @@
 //! |---|---|
 //! | `child` | one process of the mount |
 //! | `footprint` | keeps the supervisor's memory small |
+//! | `identity` | tells the supervisor's mount from later ones at its directory |
 //! | `program` | the program that the processes run |
 //! | `restarts` | when the next process starts, and when takeovers are given up |
 //! | `upgrading` | the change to another program |
 
 mod child;
 mod footprint;
+mod identity;
 mod program;
 mod restarts;
 mod upgrading;
@@ -35,6 +37,7 @@ use super::MountArgs;
 use super::background::{MountProcessRole, start_own_session};
 use super::link::{self, Link, Order, Report};
 use child::{Ending, MountChild};
+use identity::MountIdentity;
 pub(super) use program::Program;
 use restarts::Restarts;
 use upgrading::Upgrade;
@@ -48,6 +51,7 @@ pub(super) async fn run(args: &MountArgs) -> anyhow::Result<()> {
         program: Program::own()?,
         kept: None,
         device: None,
+        identity: None,
         listener: None,
         upgrade: None,
         restarts: Restarts::new(Instant::now()),
@@ -78,6 +82,8 @@ struct Supervisor {
     kept: Option<KeptMount>,
     /// The mount's device number.
     device: Option<(u32, u32)>,
+    /// The mount that last served. `None` while a process makes a new one.
+    identity: Option<MountIdentity>,
     /// Accepts `millpond upgrade`.
     listener: Option<UnixListener>,
     upgrade: Option<Upgrade>,
@@ -122,7 +128,7 @@ impl Supervisor {
                 child.is_serving = true;
                 // After a takeover the supervisor has the mount already.
                 self.kept = self.kept.take().or(kept);
-                self.device = device;
+                self.note_mount(device);
                 self.listen();
                 if self.is_detached && child.role == MountProcessRole::Mount {
                     start_own_session();
@@ -133,9 +139,32 @@ impl Supervisor {
             }
             Report::Refused(why) => self.cancel_upgrade(why).await,
             Report::Ending => self.release_mount(),
-            Report::Unmounted => child.is_unmounted = true,
             Report::Failed(why) => child.failure = Some(why),
         }
+    }
+
+    /// Remembers the serving mount, which has the number `device`.
+    fn note_mount(&mut self, device: Option<(u32, u32)>) {
+        self.device = device;
+        if self.identity.is_none() {
+            self.identity = device.and_then(MountIdentity::of_device);
+        }
+    }
+
+    /// Returns the mount point if the supervisor's own mount is dead there. A dead mount of a later
+    /// command does not count: whoever has unmounted this one does not want it back.
+    fn own_dead_mount(&self) -> anyhow::Result<Option<PathBuf>> {
+        let is_own =
+            |place: &PathBuf| self.identity.is_none() || self.identity == MountIdentity::at(place);
+        Ok(dead::dead_mount(&self.dir)?.filter(is_own))
+    }
+
+    /// Unmounts the supervisor's own mount if it is dead.
+    fn clear_own_dead_mount(&self) -> anyhow::Result<()> {
+        if let Some(place) = self.own_dead_mount()? {
+            dead::clear(&place)?;
+        }
+        Ok(())
     }
 
     /// Does what no event triggers.
@@ -211,31 +240,26 @@ impl Supervisor {
         self.cancel_upgrade("the mount has ended; see its log".to_owned())
             .await;
         let dir = &self.dir;
-        // A process can go on uploading long after its unmount. A dead mount is then that of a later command.
-        let own_dead_mount = match ending.was_unmounted {
-            true => None,
-            false => dead::dead_mount(dir)?,
-        };
         // The process succeeds when it was unmounted or stopped by a signal. Both are meant to end the mount.
-        if ending.code() == Some(0) && own_dead_mount.is_none() {
+        if ending.code() == Some(0) && self.own_dead_mount()?.is_none() {
             return Ok(None);
         }
         if ending.role == MountProcessRole::Mount && !ending.was_serving {
             // The child printed its error. `start` in the module `background` reads this exit code and ends with it.
             std::process::exit(ending.code().unwrap_or(1).max(1));
         }
-        let Some(place) = own_dead_mount else {
-            bail!("the mount's process ended ({ending}), and the mount is gone");
-        };
         if self.stop.is_cancelled() {
-            dead::clear(dir)?;
+            self.clear_own_dead_mount()?;
             bail!("the mount's process failed ({ending})");
         }
+        let Some(place) = self.own_dead_mount()? else {
+            bail!("the mount's process ended ({ending}), and the mount is gone");
+        };
         if mountinfo::is_automount(&place)? {
             // systemd mounts again at the next use of the directory. A new mount process that looks at it would count
             // as a use.
             tracing::error!(status = %ending, mount = %place.display(), "the mount's process ended");
-            dead::clear(dir)?;
+            self.clear_own_dead_mount()?;
             return Ok(None);
         }
         tracing::error!(
@@ -250,14 +274,15 @@ impl Supervisor {
             .await
             .is_none()
         {
-            dead::clear(dir)?;
+            self.clear_own_dead_mount()?;
             return Ok(None);
         }
         // Checked again after the pause: whoever has unmounted the directory meanwhile does not want the mount back.
-        if dead::dead_mount(dir)?.is_none() {
+        if self.own_dead_mount()?.is_none() {
             tracing::info!(mount = %dir.display(), "unmounted by another process; not restarting it");
             return Ok(None);
         }
+        self.identity = None;
         self.start_next(Duration::ZERO).await
     }
 

@@ -9,6 +9,7 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::support::mount_fixture::{MILLPOND, MountFixture, millpond, succeeds, wait_for};
 
@@ -26,9 +27,14 @@ impl MountProcessFixture {
         self.foreground(Command::new(MILLPOND), &self.uri(), &[])
     }
 
-    /// Starts a mount and kills it, which leaves a dead mount behind.
+    /// Starts a mount of the store and kills it, which leaves a dead mount behind.
     fn kill_one(&self) {
-        let mut child = self.mount_in_foreground();
+        self.kill_one_of(&self.uri());
+    }
+
+    /// Does the same with a mount of `uri`.
+    fn kill_one_of(&self, uri: &str) {
+        let mut child = self.foreground(Command::new(MILLPOND), uri, &[]);
         child.kill().unwrap();
         wait_for("the killed mount to end", || {
             child.try_wait().unwrap().is_some()
@@ -139,19 +145,17 @@ fn a_mount_that_is_unmounted_without_a_process_is_not_restarted() {
     assert!(!fixture.is_mounted());
 }
 
-#[test]
-fn a_mount_that_ends_slowly_leaves_a_later_dead_mount_alone() {
-    let Some(fixture) = MountProcessFixture::new() else {
-        return;
-    };
-    // An open directory keeps the old mount alive until after the later one has died.
+/// Unmounts a background mount, and lets a mount of `later_uri` die at its directory before the first
+/// supervisor goes on. Checks that this supervisor ends without mounting again.
+fn assert_later_dead_mount_stays(fixture: &MountProcessFixture, later_uri: &str) {
+    // An open directory keeps the first mount alive until after the later one has died.
     for is_in_use in [false, true] {
         succeeds(&fixture.mount(&fixture.options("")));
         let supervisor = fixture.the_process("--detached");
         let in_use = is_in_use.then(|| fs::File::open(fixture.dir()).unwrap());
         kill(supervisor, Signal::SIGSTOP).unwrap();
         succeeds(&millpond(&["umount", "--lazy"], &fixture.dir()));
-        fixture.kill_one();
+        fixture.kill_one_of(later_uri);
         drop(in_use);
         kill(supervisor, Signal::SIGCONT).unwrap();
         wait_for("the supervisor to end or to mount again", || {
@@ -159,6 +163,27 @@ fn a_mount_that_ends_slowly_leaves_a_later_dead_mount_alone() {
         });
         fixture.assert_dead();
     }
+}
+
+#[test]
+fn a_supervisor_leaves_a_later_dead_mount_of_another_store_alone() {
+    let Some(fixture) = MountProcessFixture::new() else {
+        return;
+    };
+    assert_later_dead_mount_stays(&fixture, &format!("{}/d", fixture.uri()));
+}
+
+#[test]
+fn a_supervisor_leaves_a_later_dead_mount_of_its_store_alone() {
+    let Some(fixture) = MountProcessFixture::new() else {
+        return;
+    };
+    let unique_id = StatxFlags::from_bits_retain(libc::STATX_MNT_ID_UNIQUE);
+    let root = statx(CWD, "/", AtFlags::empty(), unique_id).unwrap();
+    if root.stx_mask & unique_id.bits() == 0 {
+        return millpond_s3_fixture::skip("unique mount IDs need Linux 6.8");
+    }
+    assert_later_dead_mount_stays(&fixture, &fixture.uri());
 }
 
 #[test]

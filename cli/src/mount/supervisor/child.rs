@@ -25,8 +25,6 @@ pub(super) struct MountChild {
     pub(super) started: Instant,
     /// True once it has reported that the mount answers.
     pub(super) is_serving: bool,
-    /// True once it has reported that the mount has left its directory.
-    pub(super) is_unmounted: bool,
     /// The error that it has reported.
     pub(super) failure: Option<String>,
 }
@@ -39,7 +37,6 @@ pub(super) struct Ending {
     pub(super) role: MountProcessRole,
     pub(super) life: Duration,
     pub(super) was_serving: bool,
-    pub(super) was_unmounted: bool,
     pub(super) failure: Option<String>,
 }
 
@@ -80,7 +77,6 @@ impl MountChild {
             role,
             started: Instant::now(),
             is_serving: false,
-            is_unmounted: false,
             failure: None,
         }
     }
@@ -118,7 +114,6 @@ impl MountChild {
             role: self.role,
             life: ended - self.started,
             was_serving: self.is_serving,
-            was_unmounted: self.is_unmounted,
             failure: self.failure,
         }
     }

@@ -85,7 +85,6 @@ mod tests {
             role: MountProcessRole::Replacement,
             life: Duration::from_secs(seconds),
             was_serving: true,
-            was_unmounted: false,
             failure: None,
         }
     }

@@ -188,7 +188,7 @@ impl Supervisor {
         let mut next_link = || anyhow::Ok(Link::new(descriptors.next().context(missing)?)?);
         let (child_link, caller) = (next_link()?, next_link()?);
         self.kept = KeptMount::from_descriptors(descriptors);
-        self.device = state.device;
+        self.note_mount(state.device);
         self.unreaped = state.unreaped.into_iter().map(Pid::from_raw).collect();
         self.listen();
         let mut child = MountChild::new(
