@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, Finding};
@@ -18,8 +19,12 @@ use crate::write::Attributes;
 /// Bytes of a file that are read to see whether reading works.
 const TASTE: u64 = 4096;
 
-/// Most levels of directories that are searched for a file to read. Each costs a request.
-const MAX_SEARCH_DEPTH: usize = 8;
+/// Most directories that are searched for a file to read. Each costs a request.
+const MAX_SEARCHED_DIRECTORIES: usize = 16;
+
+/// Longest time for finding and reading a file below the root. A slow store must still pass the
+/// trial while its caller waits.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens the store at `uri` and tests what its mounts will need. Nothing is left behind: the test
 /// of writing begins an upload and aborts it.
@@ -57,7 +62,7 @@ pub fn try_out_opened<'a>(
                 if entries.as_ref().is_some_and(Vec::is_empty) {
                     findings.extend(misspelt_prefix(uri));
                 }
-                findings.extend(try_read(&*ufs, entries.unwrap_or_default()).await);
+                findings.extend(try_read(&*ufs, &entries.unwrap_or_default()).await);
             }
             Err(error) => findings.push(fatal_finding("list", &error)),
         }
@@ -85,25 +90,52 @@ fn misspelt_prefix(uri: &str) -> Option<Finding> {
     })
 }
 
-/// Reads a file among the root's `entries`, or else one in its first directory, and so on. Returns
-/// `None` if no file is found.
-async fn try_read(ufs: &dyn Ufs, mut entries: Vec<UfsEntry>) -> Option<Finding> {
+/// Reads a file among the root's `entries`, or else one further down. Returns `None` if no file is
+/// found.
+async fn try_read(ufs: &dyn Ufs, entries: &[UfsEntry]) -> Option<Finding> {
+    if let Some(file) = first_file(entries) {
+        return read_beginning(ufs, &file.name).await;
+    }
+    let below = async { read_beginning(ufs, &search_file(ufs, entries).await?).await };
+    let finding = tokio::time::timeout(SEARCH_TIMEOUT, below).await.ok()??;
+    // A policy may close one directory and leave the others open.
+    Some(Finding {
+        is_fatal: false,
+        ..finding
+    })
+}
+
+/// Returns the first of `entries` that has bytes to read.
+fn first_file(entries: &[UfsEntry]) -> Option<&UfsEntry> {
     let has_bytes =
         |entry: &&UfsEntry| entry.metadata.kind == EntryKind::File && entry.metadata.size > 0;
-    let mut prefix = String::new();
-    for _ in 0..MAX_SEARCH_DEPTH {
-        if let Some(file) = entries.iter().find(has_bytes) {
-            let mut finding = read_beginning(ufs, &format!("{prefix}{}", file.name)).await?;
-            // A policy may close one directory and leave the others open.
-            finding.is_fatal &= prefix.is_empty();
-            return Some(finding);
+    entries.iter().find(has_bytes)
+}
+
+/// Returns the path of a file below the root's `entries`. Searches depth first, and passes over
+/// directories that cannot be listed.
+async fn search_file(ufs: &dyn Ufs, entries: &[UfsEntry]) -> Option<String> {
+    let mut unvisited: Vec<_> = directories_from_last("", entries).collect();
+    for _ in 0..MAX_SEARCHED_DIRECTORIES {
+        let dir = unvisited.pop()?;
+        let Ok(Some(entries)) = first_entries(ufs, &dir).await else {
+            continue;
+        };
+        let prefix = dir + "/";
+        match first_file(&entries) {
+            Some(file) => return Some(prefix + &file.name),
+            None => unvisited.extend(directories_from_last(&prefix, &entries)),
         }
-        let first = entries.iter().find(|entry| entry.metadata.is_directory())?;
-        let dir = format!("{prefix}{}", first.name);
-        entries = first_entries(ufs, &dir).await.ok()??;
-        prefix = dir + "/";
     }
     None
+}
+
+/// Returns the names of the directories among `entries`, each after `prefix`, the last one first.
+fn directories_from_last(prefix: &str, entries: &[UfsEntry]) -> impl Iterator<Item = String> {
+    let directories = entries.iter().filter(|entry| entry.metadata.is_directory());
+    directories
+        .rev()
+        .map(move |entry| format!("{prefix}{}", entry.name))
 }
 
 /// Reads the beginning of the file at `path`. Returns `None` if the file is gone.
@@ -222,6 +254,7 @@ mod tests {
     async fn an_unreadable_file_is_reported_and_is_fatal_only_at_the_top() {
         let store = MemoryStore::named("unreadable");
         store.set_gate(Arc::new(NoReading));
+        store.put("logs/empty", Bytes::new());
         for (key, is_fatal) in [("train/cat/1.jpg", false), ("labels.csv", true)] {
             store.put(key, Bytes::from_static(b"x"));
             let found = tried("memory:///unreadable", &[]).await;
@@ -229,6 +262,32 @@ mod tests {
             assert!(read.to_string().contains(key), "{read}");
             assert_eq!(read.is_fatal, is_fatal, "{read}");
         }
+    }
+
+    /// A store that takes seconds for each request.
+    #[derive(Debug)]
+    struct Slow;
+
+    #[async_trait::async_trait]
+    impl RequestGate for Slow {
+        async fn before(&self, _: UfsOp, _: u64) -> Result<(), ErrorKind> {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            Ok(())
+        }
+
+        async fn after(&self, _: UfsOp) -> Result<(), ErrorKind> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_search_for_a_file_does_not_hold_up_the_trial_of_a_slow_store() {
+        let store = MemoryStore::named("slow-and-deep");
+        store.set_gate(Arc::new(Slow));
+        store.put("1/2/3/4/5/6/7/8/9/file", Bytes::from_static(b"x"));
+        let trial = tried("memory:///slow-and-deep", &[]);
+        let found = tokio::time::timeout(Duration::from_secs(30), trial).await;
+        assert_eq!(found.unwrap(), ["list", "write"].map(Finding::success));
     }
 
     #[tokio::test]

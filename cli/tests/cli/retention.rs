@@ -79,8 +79,9 @@ fn a_schedule_loads_new_files_and_unread_ones_are_evicted() {
     }
     lake.run(&["load", "/data/idle", "/data/read", "--wait"]);
     lake.run(&["load", "/data/pinned", "--pin", "--wait"]);
-    lake.store.reset_counters();
+    // The trial of the new options reads a file.
     lake.set_option("cache_idle=6s");
+    lake.store.reset_counters();
     wait_for("the eviction", || {
         lake.run(&["fs", "cat", "/data/read/00000"]);
         lake.cached("/data/idle")["cached_bytes"] == 0
