@@ -82,7 +82,7 @@ struct Supervisor {
     kept: Option<KeptMount>,
     /// The mount's device number.
     device: Option<(u32, u32)>,
-    /// The mount that last served. `None` while a process makes a new one.
+    /// The mount that served last, also after its end. `None` if it was not found.
     identity: Option<MountIdentity>,
     /// Accepts `millpond upgrade`.
     listener: Option<UnixListener>,
@@ -145,8 +145,9 @@ impl Supervisor {
 
     /// Remembers the serving mount, which has the number `device`.
     fn note_mount(&mut self, device: Option<(u32, u32)>) {
-        self.device = device;
-        if self.identity.is_none() {
+        // A takeover continues the same mount.
+        if self.device != device {
+            self.device = device;
             self.identity = device.and_then(MountIdentity::of_device);
         }
     }
@@ -282,7 +283,6 @@ impl Supervisor {
             tracing::info!(mount = %dir.display(), "unmounted by another process; not restarting it");
             return Ok(None);
         }
-        self.identity = None;
         self.start_next(Duration::ZERO).await
     }
 
