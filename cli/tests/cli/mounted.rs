@@ -1,7 +1,7 @@
 //! The mount(8) helper, and the commands that show and refresh mounts.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Read, Write as _};
+use std::io::{BufRead as _, BufReader, ErrorKind, Read, Write as _};
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -39,6 +39,28 @@ fn the_helper_mounts_with_the_options_of_fstab() {
     // `mount -a` mounts everything a second time.
     succeeds(&fixture.mount(&options));
     succeeds(&millpond(&["umount"], &fixture.dir()));
+    assert!(!fixture.is_mounted());
+}
+
+#[test]
+fn umount_waits_for_a_brief_user_and_fails_for_a_lasting_one() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    succeeds(&fixture.mount(&fixture.options("")));
+    let in_use = File::open(fixture.dir().join("d/07")).unwrap();
+    let refused = millpond(&["umount"], &fixture.dir());
+    let stderr = String::from_utf8_lossy(&refused.stderr);
+    assert!(stderr.contains("--lazy"), "{stderr}");
+    assert!(!refused.status.success() && fixture.is_mounted());
+
+    let mut umount = Command::new(MILLPOND);
+    umount.arg("umount").arg(fixture.dir());
+    let mut umount = umount.stderr(Stdio::piped()).spawn().unwrap();
+    let mut notices = BufReader::new(umount.stderr.take().unwrap()).lines();
+    assert!(notices.any(|line| line.unwrap().contains("trying again")));
+    drop(in_use);
+    assert!(umount.wait().unwrap().success());
     assert!(!fixture.is_mounted());
 }
 
