@@ -21,6 +21,9 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for its last work, which goes on afterwards.
 const LAST_WORK_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// Connections that can wait. Each failed attempt to unmount leaves one until the mount's end.
+const BACKLOG: i32 = 4096;
+
 /// The socket of a mount's process.
 #[derive(Debug)]
 pub(super) struct EndListener(UnixListener);
@@ -30,15 +33,15 @@ impl EndListener {
     pub(super) fn new(dir: &Path) -> Option<Self> {
         let (socket, address) = socket_for(&mountinfo::mount_at(dir).ok()??).ok()?;
         rustix::net::bind(&socket, &address).ok()?;
-        rustix::net::listen(&socket, 128).ok()?;
+        rustix::net::listen(&socket, BACKLOG).ok()?;
         Some(Self(socket.into()))
     }
 
     /// Tells all who wait that the mount is gone. They go on waiting until the result is dropped.
     pub(super) fn announce(self) -> Vec<UnixStream> {
-        let mut waiting: Vec<_> = self.0.incoming().map_while(Result::ok).collect();
-        waiting.retain_mut(|stream| stream.write_all(&[0]).is_ok());
-        waiting
+        let connections = self.0.incoming().map_while(Result::ok);
+        let tell = |mut stream: UnixStream| stream.write_all(&[0]).is_ok().then_some(stream);
+        connections.filter_map(tell).collect()
     }
 }
 

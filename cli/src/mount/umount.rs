@@ -41,34 +41,30 @@ pub(crate) async fn run_umount(args: UmountArgs) -> anyhow::Result<()> {
         (true, false) => Force::Lazy,
         (false, false) => Force::Clean,
     };
-    // The system call may block until the mount's process has answered.
-    let unmounted = tokio::task::spawn_blocking(move || {
-        let (_, mount) = find_ours(&args.dir)?;
-        let waiter = (force == Force::Clean).then(|| EndWaiter::connect(&mount));
-        unmount_when_unused(&args.dir, force)?;
-        Ok(waiter.flatten().map_or(Ok(()), EndWaiter::wait)?)
-    });
-    unmounted.await?
-}
-
-/// Unmounts `dir`, and waits a moment if it is in use. Programs such as `df` and `millpond doctor`
-/// briefly use every mount of a host.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "the kernel has no event for a mount's last user"
-)]
-fn unmount_when_unused(dir: &Path, force: Force) -> Result<(), UnmountError> {
-    for attempt in 0..BUSY_RETRIES {
-        match unmount(dir, force) {
-            Err(UnmountError::Busy { .. }) => {}
-            result => return result,
+    // Programs such as `df` and `millpond doctor` briefly use every mount of a host.
+    let mut retries = 0;
+    loop {
+        let dir = args.dir.clone();
+        // The system call may block until the mount's process has answered.
+        let result = tokio::task::spawn_blocking(move || unmount_and_wait(&dir, force)).await?;
+        let error = result.as_ref().err().and_then(anyhow::Error::downcast_ref);
+        if !matches!(error, Some(UnmountError::Busy { .. })) || retries == BUSY_RETRIES {
+            return result;
         }
-        if attempt == 0 {
+        if retries == 0 {
             crate::output::notice("the mount is in use; trying again");
         }
-        std::thread::sleep(BUSY_RETRY_DELAY);
+        retries += 1;
+        tokio::time::sleep(BUSY_RETRY_DELAY).await;
     }
-    unmount(dir, force)
+}
+
+/// Unmounts `dir`. After a clean unmount of a formatted volume, waits for its last backup.
+fn unmount_and_wait(dir: &Path, force: Force) -> anyhow::Result<()> {
+    let (_, mount) = find_ours(dir)?;
+    let waiter = (force == Force::Clean).then(|| EndWaiter::connect(&mount));
+    unmount(dir, force)?;
+    Ok(waiter.flatten().map_or(Ok(()), EndWaiter::wait)?)
 }
 
 /// Number of times that the unmount of a mount in use is tried again.
