@@ -160,6 +160,18 @@ impl Supervisor {
         Ok(dead::dead_mount(&self.dir)?.filter(is_own))
     }
 
+    /// Takes a dead mount of the same source for the supervisor's own. A process that has not
+    /// served may have made it, and died before its report.
+    fn note_unreported_mount(&mut self) -> anyhow::Result<()> {
+        let found = dead::dead_mount(&self.dir)?.and_then(|place| MountIdentity::at(&place));
+        if let (Some(own), Some(found)) = (&mut self.identity, found)
+            && own.source() == found.source()
+        {
+            *own = found;
+        }
+        Ok(())
+    }
+
     /// Unmounts the supervisor's own mount if it is dead.
     fn clear_own_dead_mount(&self) -> anyhow::Result<()> {
         if let Some(place) = self.own_dead_mount()? {
@@ -240,6 +252,9 @@ impl Supervisor {
         self.release_mount();
         self.cancel_upgrade("the mount has ended; see its log".to_owned())
             .await;
+        if !ending.was_serving && ending.code() != Some(0) {
+            self.note_unreported_mount()?;
+        }
         let dir = &self.dir;
         // The process succeeds when it was unmounted or stopped by a signal. Both are meant to end the mount.
         if ending.code() == Some(0) && self.own_dead_mount()?.is_none() {

@@ -4,7 +4,9 @@ use std::fs;
 use std::ops::Deref;
 use std::os::unix::fs::symlink;
 use std::process::{Child, Command};
+use std::time::{Duration, Instant};
 
+use millpond_fuse::mountinfo;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
@@ -80,6 +82,23 @@ impl MountProcessFixture {
         let found = self.processes(flag);
         assert_eq!(found.len(), 1, "{flag}: {found:?}");
         found[0]
+    }
+
+    /// Waits until another process than `ended` is to serve the mount, and returns it.
+    fn wait_for_process_after(&self, ended: Pid) -> Pid {
+        let mut next = ended;
+        wait_for("the next process", || {
+            if let [only] = self.processes("--supervised")[..] {
+                next = only;
+            }
+            next != ended
+        });
+        next
+    }
+
+    /// Returns the device number of the mount, if there is one.
+    fn device(&self) -> Option<(u32, u32)> {
+        Some(mountinfo::mount_at(&self.dir()).unwrap()?.device)
     }
 
     /// Waits until all mount processes have ended.
@@ -192,19 +211,27 @@ fn a_background_mount_whose_connection_is_aborted_is_mounted_anew() {
         return;
     };
     succeeds(&fixture.mount(&fixture.options("")));
-    for _ in 0..2 {
-        let before = fixture.the_process("--supervised");
+    for kills_the_replacement in [false, true] {
+        let mut ended = fixture.the_process("--supervised");
+        let device = fixture.device();
         // `umount -f` aborts the connection, and then fails because the mount is in use.
-        let in_use = fs::File::open(fixture.dir()).unwrap();
+        let _in_use = fs::File::open(fixture.dir()).unwrap();
         match umount2(&fixture.dir(), MntFlags::MNT_FORCE) {
             Err(Errno::EPERM) => return millpond_s3_fixture::skip("`umount -f` needs root"),
             result => assert_eq!(result, Err(Errno::EBUSY)),
         }
-        drop(in_use);
+        if kills_the_replacement {
+            ended = fixture.wait_for_process_after(ended);
+            // Without pauses, so that it mostly dies before it has reported its mount.
+            let deadline = Instant::now() + Duration::from_secs(60);
+            while fixture.device().is_none_or(|now| Some(now) == device) {
+                assert!(Instant::now() < deadline, "nothing was mounted");
+            }
+            kill(ended, Signal::SIGKILL).unwrap();
+        }
+        fixture.wait_for_process_after(ended);
         wait_for("a new mount", || {
-            let is_another =
-                matches!(fixture.processes("--supervised")[..], [now] if now != before);
-            is_another && fs::read_dir(fixture.dir()).is_ok() && fixture.can_read()
+            fs::read_dir(fixture.dir()).is_ok() && fixture.can_read()
         });
     }
     succeeds(&millpond(&["umount"], &fixture.dir()));

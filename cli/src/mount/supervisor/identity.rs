@@ -32,6 +32,11 @@ impl MountIdentity {
         let unique_id = unique_id(mount_point);
         Some(Self { entry, unique_id })
     }
+
+    /// Returns the name of the mounted store or cluster.
+    pub(super) fn source(&self) -> &str {
+        &self.entry.source
+    }
 }
 
 /// Asks the kernel for the ID of the mount at `mount_point`.
