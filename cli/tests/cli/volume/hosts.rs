@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use millpond_s3_fixture::{PostgresFixture, pattern};
+use millpond_s3_fixture::{PostgresFixture, S3Op, pattern};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rand::rngs::StdRng;
@@ -176,6 +176,40 @@ fn nodes_keep_a_file_through_a_rename_and_all_but_one_block_through_a_write() {
         let log = fs::read_to_string(cluster.path("one.log")).unwrap();
         assert!(!log.contains("could not be aborted"), "{log}");
     }
+}
+
+#[test]
+fn an_open_file_that_another_host_has_shortened_ends_without_zeros() {
+    let Some(volume) = shared_volume(true) else {
+        return;
+    };
+    let cluster = cluster_with(&volume, "hedge_budget=none");
+    let (s3, _) = volume.s3.as_ref().unwrap();
+    fs::write(cluster.path("one/f"), pattern(1, 0, 9_000)).unwrap();
+    let file = File::open(cluster.path("two/f")).unwrap();
+    // Until the kernel is known to have the first size, other hosts' changes do not disturb it.
+    for _ in 0..3 {
+        assert_eq!(file.metadata().unwrap().len(), 9_000);
+    }
+    let shorter = pattern(2, 0, 5_000);
+    fs::write(cluster.path("one/f"), &shorter).unwrap();
+    let hold = s3.faults().hold(Some(S3Op::Get));
+    assert_eq!(file.metadata().unwrap().len(), 5_000);
+
+    // The kernel takes the end of the file from a short read only if nothing was invalidated meanwhile.
+    let reader = std::thread::spawn(move || {
+        let mut bytes = vec![0; 6_000];
+        let len = file.read_at(&mut bytes, 0).unwrap();
+        bytes.truncate(len);
+        bytes
+    });
+    wait_for("the read", || hold.waiting() > 0);
+    fs::set_permissions(cluster.path("one/f"), fs::Permissions::from_mode(0o600)).unwrap();
+    hold.release();
+    let read = reader.join().unwrap();
+    assert!(read == shorter, "{} bytes were read", read.len());
+    let mode = fs::metadata(cluster.path("two/f")).unwrap().mode();
+    assert_eq!(mode & 0o777, 0o600);
 }
 
 #[test]

@@ -61,6 +61,14 @@ impl InodeTable {
         are_of_other_version || (is_first && inode.unconfirmed_getattrs > 0)
     }
 
+    /// Records that the kernel may have another size than the open file `ino`. The caller must then
+    /// drop its attributes, because the next change will not.
+    pub(crate) fn note_unconfirmed_size(&mut self, ino: u64) {
+        if let Some(inode) = self.inodes.get_mut_unnoted(ino) {
+            inode.unconfirmed_getattrs = GETATTRS_TO_CONFIRM;
+        }
+    }
+
     /// Reports whether `ino` is open and would not be invalidated now, so that no answer with its
     /// attributes may be cached.
     pub(crate) fn awaits_size(&self, ino: u64) -> bool {

@@ -154,6 +154,9 @@ pub(in crate::adapter) async fn show_version(
         invalidation::drop_pages_and_extend(mount, ino, last),
     )
     .await;
+    // The kernel ignores a read's correction if an invalidation overlaps it, and adds zeros.
+    mount.inodes.lock().note_unconfirmed_size(ino);
+    invalidation::drop_attributes(mount, ino);
 }
 
 /// Keeps all open files of volumes up to date, until the mount has `ended`. The kernel reads cached
