@@ -148,15 +148,16 @@ pub(in crate::adapter) async fn show_version(
         let byte = Box::pin(draft.read(offset, 1)).await;
         last = byte.ok().map(|byte| (offset, byte));
     }
+    // The kernel ignores a read's correction if an invalidation overlaps it, and adds zeros. So
+    // other hosts' changes cause none for now, and the last one here drops the pages too.
+    mount.inodes.lock().note_unconfirmed_size(ino);
+    invalidation::drop_attributes(mount, ino);
     // A read that has a page locked may wait long for its store.
     let _ = timeout(
         PAGES_WAIT,
         invalidation::drop_pages_and_extend(mount, ino, last),
     )
     .await;
-    // The kernel ignores a read's correction if an invalidation overlaps it, and adds zeros.
-    mount.inodes.lock().note_unconfirmed_size(ino);
-    invalidation::drop_attributes(mount, ino);
 }
 
 /// Keeps all open files of volumes up to date, until the mount has `ended`. The kernel reads cached
