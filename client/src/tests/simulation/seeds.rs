@@ -86,6 +86,12 @@ fn run_faults(cluster: &mut SimulatedCluster, has_overlaps: bool) {
         cluster.run_ms(second.millis / 2);
         second.end(cluster);
     }
+    // By chance, all faults can be shorter than a lease.
+    if cluster.history.lock().lapses == 0 {
+        let sleep = Fault::SleepingReader.begin(cluster, None);
+        cluster.run_ms(2 * LEASE.as_millis() as u64);
+        sleep.end(cluster);
+    }
     cluster.run_ms(2000);
 }
 
