@@ -127,7 +127,10 @@ impl<'a> NamesFixture<'a> {
         let mut random = StdRng::seed_from_u64(self.context.seed ^ round as u64);
         let sample = rand::seq::index::sample(&mut random, set.files, count);
         let opens = stream::iter(sample).map(Ok);
-        let opens = opens.try_for_each_concurrent(WORKERS, |n| async move {
+        // Workers that wait for the same page of names each ask for it. Among the few pages of a quick
+        // run, the count would show how busy the CPUs are.
+        let workers = self.context.pick(WORKERS, 1);
+        let opens = opens.try_for_each_concurrent(workers, |n| async move {
             client.open(&format!("{mount}/{}", set.key(n))).await?;
             interrupt::check()
         });
