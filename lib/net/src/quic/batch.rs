@@ -62,6 +62,12 @@ impl PacketBatch {
         fits
     }
 
+    /// Reports whether packets wait, and as many again could follow them.
+    pub(super) fn is_half_free(&self) -> bool {
+        let len = self.bytes.len();
+        (self.shape).is_some_and(|it| len.is_multiple_of(it.packet_len) && self.holds(it, 2 * len))
+    }
+
     /// Reports whether a batch of `shape` may have `len` bytes.
     fn holds(&self, shape: BatchShape, len: usize) -> bool {
         len <= MAX_BATCH.min(shape.packet_len * self.max_packets)

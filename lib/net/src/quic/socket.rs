@@ -8,7 +8,7 @@
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
@@ -27,7 +27,9 @@ use super::batch::{MAX_BATCH, PacketBatch};
 use super::closed_ports::{self, ClosedPorts};
 
 /// Received bytes after which the connections get a turn to decrypt them.
-const RECEIVED_PER_TURN: usize = 100_000;
+// Each turn ends with an acknowledgement, which costs both ends a system call. Longer turns would
+// push the first bytes out of the CPU's cache.
+const RECEIVED_PER_TURN: usize = 240_000;
 
 /// A socket that all connections of an endpoint share.
 #[derive(Debug)]
@@ -37,6 +39,8 @@ pub(super) struct EndpointSocket {
     /// While the buffer is full, a second descriptor of the socket, which is watched for room.
     full: ArcSwapOption<AsyncFd<UdpSocket>>,
     batch: Mutex<PacketBatch>,
+    /// True if the last packets went into the batch, and left half of it free.
+    has_begun_batch: AtomicBool,
     /// Bytes that were received since the connections had their turn.
     received: AtomicUsize,
     /// Length of the last datagram, or batch of them, that was received.
@@ -55,6 +59,7 @@ impl EndpointSocket {
         Ok(Self {
             socket,
             batch: Mutex::new(PacketBatch::new(state.max_gso_segments())),
+            has_begun_batch: AtomicBool::new(false),
             received: AtomicUsize::new(0),
             last_len: AtomicUsize::new(0),
             state,
@@ -86,6 +91,11 @@ impl EndpointSocket {
             {
             }
         }
+    }
+
+    /// Reports whether the last packets wait in a batch that is half free, and forgets that.
+    pub(super) fn take_begun_batch(&self) -> bool {
+        self.has_begun_batch.swap(false, Ordering::Relaxed)
     }
 
     /// Sends the packets of `batch`. Fails only with `WouldBlock`, and keeps them then.
@@ -149,15 +159,17 @@ impl AsyncUdpSocket for EndpointSocket {
     /// The packets may wait for others, until the endpoint's task [flushes](EndpointSocket::flusher) them.
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let mut batch = self.batch.lock();
-        if batch.add(transmit) {
-            return Ok(());
-        }
-        self.send_batch(&mut batch)?;
-        if batch.add(transmit) {
-            return Ok(());
-        }
+        let is_added = batch.add(transmit) || {
+            self.send_batch(&mut batch)?;
+            batch.add(transmit)
+        };
+        (self.has_begun_batch).store(is_added && batch.is_half_free(), Ordering::Relaxed);
         drop(batch);
-        self.send(transmit)
+        if is_added {
+            Ok(())
+        } else {
+            self.send(transmit)
+        }
     }
 
     fn poll_recv(
@@ -171,8 +183,9 @@ impl AsyncUdpSocket for EndpointSocket {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        // One buffer if the kernel joins datagrams, and many if it does not.
-        let wanted = RECEIVED_PER_TURN / self.last_len.load(Ordering::Relaxed).max(1);
+        // A few buffers if the kernel joins datagrams, and many if it does not.
+        let last_len = self.last_len.load(Ordering::Relaxed).max(1);
+        let wanted = (RECEIVED_PER_TURN - received).div_ceil(last_len);
         let wanted = wanted.clamp(1, buffers.len());
         loop {
             let mut readable = ready!(self.socket.poll_read_ready(context))?;

@@ -39,6 +39,14 @@ pub(super) struct EndpointTask {
     waker: AtomicWaker,
 }
 
+/// A future of the task, such as a connection. It gets a second turn to fill a batch of packets.
+// quinn ends a connection's turn after about 20 packets. The packets of the next connection would
+// then send the batch off half empty.
+struct BatchFiller {
+    future: BoxFuture<'static, ()>,
+    socket: Weak<EndpointSocket>,
+}
+
 /// Marks the task as ended when it is dropped, also by a runtime that shuts down.
 struct Running(Arc<EndpointTask>);
 
@@ -56,14 +64,15 @@ impl EndpointTask {
     pub(super) fn start(self: &Arc<Self>, socket: Weak<EndpointSocket>) {
         let running = Running(Arc::clone(self));
         let (mut futures, waker) = (FuturesUnordered::new(), Waker::from(Arc::clone(self)));
-        let mut flush = EndpointSocket::flusher(socket);
+        let mut flush = EndpointSocket::flusher(Weak::clone(&socket));
         let work = poll_fn(move |outer| {
             let (task, started) = (&running.0, Instant::now());
             let mut context = Context::from_waker(&waker);
             task.waker.register(outer.waker());
             loop {
                 task.state.swap(WORKING, Ordering::AcqRel);
-                if !task.poll_futures(&mut futures, &mut context) {
+                task.take_added(&mut futures, &socket);
+                if !poll_all(&mut futures, &mut context) {
                     return Poll::Ready(());
                 }
                 let is_late = started.elapsed() > MAX_TURN;
@@ -81,20 +90,18 @@ impl EndpointTask {
         TokioRuntime.spawn(Box::pin(tokio::task::coop::unconstrained(work)));
     }
 
-    /// Takes up the added futures, and polls all that can go on. Returns false if none is left.
-    fn poll_futures(
+    /// Moves the added futures to `futures`.
+    fn take_added(
         &self,
-        futures: &mut FuturesUnordered<BoxFuture<'static, ()>>,
-        context: &mut Context<'_>,
-    ) -> bool {
-        futures.extend(self.added.lock().iter_mut().flat_map(|new| new.drain(..)));
-        loop {
-            match futures.poll_next_unpin(context) {
-                Poll::Ready(Some(())) => {}
-                Poll::Ready(None) => return false,
-                Poll::Pending => return true,
-            }
-        }
+        futures: &mut FuturesUnordered<BatchFiller>,
+        socket: &Weak<EndpointSocket>,
+    ) {
+        let mut added = self.added.lock();
+        let added = added.iter_mut().flat_map(|new| new.drain(..));
+        futures.extend(added.map(|future| BatchFiller {
+            future,
+            socket: Weak::clone(socket),
+        }));
     }
 
     /// Has the task work again. The runtime hears of that only if it is waiting.
@@ -104,6 +111,34 @@ impl EndpointTask {
         if (state.fetch_update(Ordering::AcqRel, Ordering::Acquire, woken)).is_err() {
             self.waker.wake();
         }
+    }
+}
+
+/// Polls all `futures` that can go on. Returns false if none is left.
+fn poll_all(futures: &mut FuturesUnordered<BatchFiller>, context: &mut Context<'_>) -> bool {
+    loop {
+        match futures.poll_next_unpin(context) {
+            Poll::Ready(Some(())) => {}
+            Poll::Ready(None) => return false,
+            Poll::Pending => return true,
+        }
+    }
+}
+
+impl Future for BatchFiller {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let Self { future, socket } = &mut *self;
+        let take_begun_batch = || socket.upgrade().is_some_and(|it| it.take_begun_batch());
+        let first = future.as_mut().poll(context);
+        if take_begun_batch() && first.is_pending() {
+            let second = future.as_mut().poll(context);
+            // The batch is no reason for the next future to go on.
+            take_begun_batch();
+            return second;
+        }
+        first
     }
 }
 
@@ -147,3 +182,57 @@ impl Runtime for EndpointTask {
 }
 
 millpond_proto::debug_fields!(EndpointTask {});
+
+#[cfg(test)]
+mod tests {
+    use quinn::udp::Transmit;
+    use tokio::sync::mpsc;
+
+    use super::super::closed_ports::ClosedPorts;
+    use super::*;
+
+    /// Returns the order of turns of the senders `a` and `b`. In each of its four turns, one
+    /// sends its own peer `packets` packets of `packet_len` bytes.
+    async fn turns_of_two_senders(packets: usize, packet_len: usize) -> String {
+        let bind = || UdpSocket::bind("127.0.0.1:0").unwrap();
+        let socket = Arc::new(EndpointSocket::new(bind(), ClosedPorts::new()).unwrap());
+        let (task, (note_turn, mut turns)) = (EndpointTask::new(), mpsc::channel(8));
+        for name in ['a', 'b'] {
+            let (socket, peer, note_turn) = (Arc::clone(&socket), bind(), note_turn.clone());
+            let (contents, mut turns_left) = (vec![0; packets * packet_len], 4);
+            task.spawn(Box::pin(poll_fn(move |context| {
+                let transmit = Transmit {
+                    destination: peer.local_addr().unwrap(),
+                    ecn: None,
+                    contents: &contents,
+                    segment_size: (packets > 1).then_some(packet_len),
+                    src_ip: None,
+                };
+                socket.try_send(&transmit).unwrap();
+                note_turn.try_send(name).unwrap();
+                turns_left -= 1;
+                context.waker().wake_by_ref();
+                match turns_left {
+                    0 => Poll::Ready(()),
+                    _ => Poll::Pending,
+                }
+            })));
+        }
+        drop(note_turn);
+        task.start(Arc::downgrade(&socket));
+        futures::stream::poll_fn(|context| turns.poll_recv(context))
+            .collect()
+            .await
+    }
+
+    #[tokio::test]
+    async fn a_connection_fills_its_batch_before_the_next_one_sends() {
+        assert_eq!(turns_of_two_senders(21, 1452).await, "aabbaabb");
+    }
+
+    #[tokio::test]
+    async fn connections_whose_packets_wait_for_no_others_take_single_turns() {
+        assert_eq!(turns_of_two_senders(1, 100).await, "abababab");
+        assert_eq!(turns_of_two_senders(7, 8952).await, "abababab");
+    }
+}
