@@ -34,6 +34,8 @@ pub mod data_dir;
 pub mod drain;
 mod error;
 pub mod fill;
+#[cfg(test)]
+mod fixture;
 mod gateway;
 pub mod hand_over;
 mod hub_pins;

@@ -137,3 +137,6 @@ impl Reconciler {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

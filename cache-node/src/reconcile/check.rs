@@ -234,9 +234,18 @@ impl Reconciler {
             .add(mount.id, path, Depth::File, Duration::ZERO);
     }
 
-    /// Releases the blocks of a file that is gone, unless they are following a rename.
+    /// Releases the blocks of a file that is gone, unless they are following a rename. While its
+    /// path is being changed, the file is checked again later: a rename is reported after the store
+    /// has made it.
     pub(super) async fn release(&self, file: FileId, entry: &CatalogEntry) {
         let service = &self.service;
+        // The blocks of volumes keep their ids.
+        let may_move = !entry.is_gone && inode_of(entry).is_none();
+        // Asked before `is_moving`, because a rename is reported before its change ends.
+        if may_move && service.is_changing(entry.mount, &entry.below) {
+            (service.suspects).add(entry.mount, &entry.below, Depth::File, Duration::ZERO);
+            return;
+        }
         let is_settled =
             entry.is_gone && entry.read_ms < unix_ms(SystemTime::now() - GONE_FILE_TIMEOUT);
         if is_settled || service.renames.is_moving(file) {

@@ -1,7 +1,7 @@
 //! Sends the blocks of renamed files to the owners of their new ids.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -42,35 +42,44 @@ impl BlockMover {
     }
 
     async fn move_all(&self) {
+        let renames = &self.service.renames;
+        loop {
+            renames.on_moving.notified().await;
+            let files = renames.moving.lock().clone();
+            let moves = stream::iter(files)
+                .for_each_concurrent(PARALLEL_FILES, |(file, rename)| {
+                    self.make_move(file, rename)
+                });
+            moves.boxed().await;
+        }
+    }
+
+    /// Makes the move of `file` that `rename` has started. Ends it unless further blocks have arrived.
+    async fn make_move(&self, file: FileId, rename: Arc<KnownRename>) {
         let NodeService {
             renames,
             quotas,
             suspects,
             ..
         } = &*self.service;
-        loop {
-            renames.on_moving.notified().await;
-            let files = renames.moving.lock().clone();
-            let moves = stream::iter(files).for_each_concurrent(
-                PARALLEL_FILES,
-                |(file, rename)| async move {
-                    let entry = quotas.catalog.get(file);
-                    if let Some(entry) = &entry {
-                        self.move_file(file, entry, &rename).await;
-                    }
-                    renames.moving.lock().remove(&file);
-                    // Blocks that could not move must not keep their pins.
-                    if let Some(entry) = entry {
-                        suspects.add(entry.mount, &entry.below, Depth::File, Duration::ZERO);
-                    }
-                },
-            );
-            moves.boxed().await;
+        let Some(entry) = quotas.catalog.get(file) else {
+            renames.moving.lock().remove(&file);
+            return;
+        };
+        let has_moved = self.move_blocks(file, &entry, &rename).await.is_some();
+        // Locked during the last look: a block that arrives starts no move while its file is moving.
+        let mut moving = renames.moving.lock();
+        if has_moved && !self.service.blocks_here(file, entry.size).is_empty() {
+            renames.on_moving.notify_one();
+        } else {
+            moving.remove(&file);
+            // Blocks that could not move must not keep their pins.
+            suspects.add(entry.mount, &entry.below, Depth::File, Duration::ZERO);
         }
     }
 
-    /// Moves the blocks of `file`, including those that arrive meanwhile. Returns `None` if some stay.
-    async fn move_file(
+    /// Moves the blocks of `file` that are here now. Returns `None` if some stay.
+    async fn move_blocks(
         &self,
         file: FileId,
         entry: &CatalogEntry,
@@ -79,56 +88,70 @@ impl BlockMover {
         let service = &self.service;
         let mount = service.view.mount(entry.mount, Duration::ZERO).await?;
         let ufs = service.ufs.get(&mount).await.ok()?;
-        loop {
-            let blocks = service.blocks_here(file, entry.size);
-            if blocks.is_empty() {
-                return Some(());
+        let blocks = service.blocks_here(file, entry.size);
+        if blocks.is_empty() {
+            return Some(());
+        }
+        let target = self.find_target(&*ufs, entry, rename).await?;
+        let renamed = ufs.file_id(&ufs.object_uri(&target.path), &target.version, entry.size);
+        if renamed == file {
+            return None;
+        }
+        for id in blocks {
+            let mut outcome = PutOutcome::Kept;
+            if let Some(mut block) = service.store.read_whole(&id).await {
+                // The pin of a path stays behind. That of a job's list belongs to the file.
+                if entry.rule == Some(Policy::Pin) {
+                    block.policy = Policy::default();
+                }
+                // In a full cache, the new block takes the room of the old one.
+                service.release(&[id]).await;
+                outcome = send_block(
+                    &service.view,
+                    &self.peers,
+                    None,
+                    BlockId::new(renamed, id.index),
+                    &block,
+                    Some((&target, entry.size)),
+                )
+                .await;
             }
-            let target = match self.destination(&*ufs, entry, rename).await {
-                Some(target) => target,
-                // Another rename may have begun while the store was asked.
-                None => self.destination(&*ufs, entry, rename).await?,
-            };
-            let renamed = ufs.file_id(&ufs.object_uri(&target.path), &target.version, entry.size);
-            if renamed == file {
+            if matches!(outcome, PutOutcome::Refused(_)) {
                 return None;
             }
-            for id in blocks {
-                let mut outcome = PutOutcome::Kept;
-                if let Some(mut block) = service.store.read_whole(&id).await {
-                    // The pin of a path stays behind. That of a job's list belongs to the file.
-                    if entry.rule == Some(Policy::Pin) {
-                        block.policy = Policy::default();
-                    }
-                    // In a full cache, the new block takes the room of the old one.
-                    service.release(&[id]).await;
-                    outcome = send_block(
-                        &service.view,
-                        &self.peers,
-                        None,
-                        BlockId::new(renamed, id.index),
-                        &block,
-                        Some((&target, entry.size)),
-                    )
-                    .await;
-                }
-                if matches!(outcome, PutOutcome::Refused(_)) {
-                    return None;
-                }
-                service
-                    .change_blocks(entry.mount, &[id], BlockChange::Free)
-                    .await;
+            service
+                .change_blocks(entry.mount, &[id], BlockChange::Free)
+                .await;
+        }
+        Some(())
+    }
+
+    /// Returns the [destination](Self::destination) of the file of `entry`, in up to two attempts.
+    async fn find_target(
+        &self,
+        ufs: &dyn Ufs,
+        entry: &CatalogEntry,
+        rename: &Arc<KnownRename>,
+    ) -> Option<BlockSource> {
+        match self.destination(ufs, entry, rename, rename.heard_at).await {
+            Some(target) => Some(target),
+            // The store may have made another rename, which is still to be reported.
+            None => {
+                self.destination(ufs, entry, rename, SystemTime::now())
+                    .await
             }
         }
     }
 
     /// Returns the path and version that the file of `entry` has after `first` and all later
-    /// renames; `None` unless that is sure to be the same content.
+    /// renames; `None` unless that is sure to be the same content. A pending change may be another
+    /// rename, so it is waited for. That time counts from the last rename, or `since` if it is later.
     async fn destination(
         &self,
         ufs: &dyn Ufs,
         entry: &CatalogEntry,
         first: &Arc<KnownRename>,
+        since: SystemTime,
     ) -> Option<BlockSource> {
         let (mut at, mut next) = (entry.source()?, Some(Arc::clone(first)));
         // The last rename of the file itself, if it did not name the new version.
@@ -148,8 +171,7 @@ impl BlockMover {
             }
             at.path = format!("{to}{}", at.path.strip_prefix(from)?);
             while self.service.is_changing(at.mount, &at.path)
-                && known
-                    .heard_at
+                && (known.heard_at.max(since))
                     .elapsed()
                     .is_ok_and(|age| age < RENAME_TIMEOUT)
             {
@@ -167,5 +189,61 @@ impl BlockMover {
                 .filter(|version| known.made(version, found.size))?;
         }
         Some(at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::sync::atomic::Ordering;
+
+    use millpond_proto::wire::manage::RenamedFile;
+
+    use super::*;
+    use crate::fixture::{MOUNT, PendingChange};
+
+    #[tokio::test]
+    async fn a_late_move_waits_for_the_report_of_the_next_rename() {
+        let pending = PendingChange::begin().await;
+        let (service, dir) = (&pending.service, pending.store_dir.path());
+        let entry = service.quotas.catalog.get(pending.block.file).unwrap();
+        let rename = |from: &str, to: &str, file| Rename {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            file,
+        };
+        // An earlier rename has brought the file to `tmp/a`, and its move was held up since.
+        let file = RenamedFile {
+            size: entry.size,
+            old: entry.version.clone().unwrap(),
+            new: None,
+        };
+        let earlier = Arc::new(KnownRename {
+            rename: rename("tmp/a.part", "tmp/a", Some(file)),
+            number: service.renames.count.fetch_add(1, Ordering::Relaxed),
+            heard_at: SystemTime::now(),
+        });
+        let entry = CatalogEntry {
+            below: "tmp/a.part".into(),
+            ..entry
+        };
+        sleep(RENAME_TIMEOUT).await;
+
+        fs::rename(dir.join("tmp"), dir.join("kept")).unwrap();
+        let mount = service.view.mount(MOUNT, Duration::ZERO).await.unwrap();
+        let ufs = service.ufs.get(&mount).await.unwrap();
+        let mover = BlockMover {
+            service: Arc::clone(service),
+            peers: pending.peers.clone(),
+        };
+        // From here on, timers wait until the store has answered.
+        tokio::time::pause();
+        let report = async {
+            sleep(10 * POLL_INTERVAL).await;
+            service.follow_rename(MOUNT, rename("tmp", "kept", None));
+            pending.end();
+        };
+        let (target, ()) = tokio::join!(mover.find_target(&*ufs, &entry, &earlier), report);
+        assert_eq!(target.unwrap().path, "kept/a");
     }
 }
