@@ -1,5 +1,6 @@
 //! The cache follows files that are deleted, replaced and renamed, and data sets that change.
 
+use std::collections::HashSet;
 use std::fs;
 
 use millpond_s3_fixture::pattern;
@@ -10,11 +11,13 @@ use super::support::mount_fixture::wait_for;
 
 const MIB: u64 = 1 << 20;
 
-/// Waits until the disks of the nodes have `count` pinned blocks.
+/// Waits until the disks of the nodes have `count` pinned blocks. Each counts once: a reader that
+/// finds the owner stalled asks the next node, which then has a copy.
 fn wait_for_pinned(lake: &Lake, count: usize) {
     wait_for(&format!("{count} pinned blocks"), || {
         let blocks = NODES.iter().flat_map(|node| block_files(&lake.path(node)));
-        blocks.filter(|block| block.is_pinned).count() == count
+        let pinned = blocks.filter(|block| block.is_pinned).map(|block| block.id);
+        pinned.collect::<HashSet<_>>().len() == count
     });
 }
 
