@@ -1,6 +1,5 @@
 //! The cache follows files that are deleted, replaced and renamed, and data sets that change.
 
-use std::collections::HashSet;
 use std::fs;
 
 use millpond_s3_fixture::pattern;
@@ -11,13 +10,11 @@ use super::support::mount_fixture::wait_for;
 
 const MIB: u64 = 1 << 20;
 
-/// Waits until the disks of the nodes have `count` pinned blocks. Each counts once: a reader that
-/// finds the owner stalled asks the next node, which then has a copy.
+/// Waits until the disks of the nodes have `count` pinned blocks.
 fn wait_for_pinned(lake: &Lake, count: usize) {
     wait_for(&format!("{count} pinned blocks"), || {
         let blocks = NODES.iter().flat_map(|node| block_files(&lake.path(node)));
-        let pinned = blocks.filter(|block| block.is_pinned).map(|block| block.id);
-        pinned.collect::<HashSet<_>>().len() == count
+        blocks.filter(|block| block.is_pinned).count() == count
     });
 }
 

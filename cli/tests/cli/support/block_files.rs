@@ -8,7 +8,6 @@ use millpond_proto::BlockId;
 
 /// The file of one block.
 pub(crate) struct BlockFile {
-    pub(crate) id: BlockId,
     /// The first bytes of the block.
     pub(crate) tag: u64,
     /// The room that the file takes.
@@ -21,19 +20,18 @@ pub(crate) fn block_files(dir: &Path) -> Vec<BlockFile> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         match entry.file_name().to_string_lossy().parse::<BlockId>() {
-            Ok(id) => found.extend(describe(id, &entry.path())),
+            Ok(_) => found.extend(describe(&entry.path())),
             Err(_) => found.extend(block_files(&entry.path())),
         }
     }
     found
 }
 
-fn describe(id: BlockId, path: &Path) -> Option<BlockFile> {
+fn describe(path: &Path) -> Option<BlockFile> {
     let (file, mut tag) = (File::open(path).ok()?, [0; 8]);
     file.read_exact_at(&mut tag, 0).ok()?;
     let metadata = file.metadata().ok()?;
     Some(BlockFile {
-        id,
         tag: u64::from_le_bytes(tag),
         footprint: metadata.len().next_multiple_of(4096),
         is_pinned: metadata.mode() & 0o100 != 0,
