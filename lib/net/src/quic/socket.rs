@@ -27,8 +27,8 @@ use super::batch::{MAX_BATCH, PacketBatch};
 use super::closed_ports::{self, ClosedPorts};
 
 /// Received bytes after which the connections get a turn to decrypt them.
-// Each turn ends with an acknowledgement, which costs both ends a system call. Longer turns would
-// push the first bytes out of the CPU's cache.
+// Each turn ends with an acknowledgement, which costs both ends a system call. Longer turns save no
+// more CPU time.
 const RECEIVED_PER_TURN: usize = 240_000;
 
 /// A socket that all connections of an endpoint share.
