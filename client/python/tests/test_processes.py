@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import millpond
@@ -137,7 +137,14 @@ def test_ctrl_c_ends_any_call_and_other_threads_run_meanwhile(cluster: LakeClust
 
 def test_a_silent_store_is_a_timeout_error(cluster: LakeCluster, url: str) -> None:
     options = millpond.Options(timeout=0.5)
-    assert millpond.exists(url, options=options)
+
+    def answers_in_time() -> bool:
+        with suppress(TimeoutError):
+            return millpond.exists(url, options=options)
+        return False
+
+    # On a busy machine, a new client's first look-up can take longer than that.
+    wait_until(answers_in_time)
     with frozen(cluster.store), pytest.raises(TimeoutError) as failure:
         millpond.read(f"{url}/file", options=options)
     assert failure.value.filename == f"{url}/file"
