@@ -297,6 +297,11 @@ async fn a_client_follows_its_coordinator_and_starts_without_it_from_the_last_vi
     let key = dir.path().join("state/identity.pem");
     let mode = std::fs::metadata(key).unwrap().permissions().mode();
     assert_eq!(mode & 0o077, 0, "others may read the key");
+    let saved = || std::fs::read_to_string(dir.path().join("state/view.json"));
+    wait_for("the second mount to be saved", || {
+        saved().is_ok_and(|view| view.contains("\"/b\""))
+    })
+    .await;
     coordinator.stop().await;
     wait_for("the loss of the coordinator", || !fs.is_live()).await;
     assert_eq!(fs.open("/b/f").await.unwrap().file_id(), file.file_id());

@@ -1,15 +1,25 @@
 //! Keeps the last cluster view and the coordinators' addresses in a JSON file.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use millpond_proto::ClusterView;
 use serde_json::Value;
+use tokio::sync::watch;
+use tracing::warn;
 
 use crate::{NetError, file};
 
 /// The JSON key of the coordinators' addresses, beside the fields of the view.
 // Part of the same object as the view, so that releases without it can still read the file.
 const COORDINATORS: &str = "coordinators";
+
+/// The content of the file.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct SavedView {
+    pub(super) view: Arc<ClusterView>,
+    pub(super) coordinators: Vec<String>,
+}
 
 /// Reads the view in the file `path`; `None` if there is no file.
 pub(super) fn load(path: &Path) -> Result<Option<ClusterView>, NetError> {
@@ -33,12 +43,30 @@ pub(super) fn coordinators(path: &Path) -> Result<Vec<String>, NetError> {
     Ok(addrs.filter_map(Value::as_str).map(str::to_owned).collect())
 }
 
+/// Writes each of `views` to the file `path`, unless it is there already. Of those that arrive
+/// during a write, only the last is written. Ends when the sender is gone and its last view saved.
+pub(super) async fn save_each(path: PathBuf, mut views: watch::Receiver<Option<SavedView>>) {
+    let mut on_disk = None;
+    while views.changed().await.is_ok() {
+        let newest = views.borrow_and_update().clone();
+        let Some(newest) = newest.filter(|newest| on_disk.as_ref() != Some(newest)) else {
+            continue;
+        };
+        let path = path.clone();
+        let write = move || save(&path, &newest.view, &newest.coordinators).map(|()| newest);
+        match tokio::task::spawn_blocking(write).await {
+            Ok(Ok(written)) => on_disk = Some(written),
+            Ok(Err(error)) => warn!(
+                error = &error as &dyn std::error::Error,
+                "cannot save the cluster view"
+            ),
+            Err(_) => {}
+        }
+    }
+}
+
 /// Replaces the file `path`. It is readable by its owner alone, because mount options may contain secrets.
-pub(super) fn save(
-    path: &Path,
-    view: &ClusterView,
-    coordinators: &[String],
-) -> Result<(), NetError> {
+fn save(path: &Path, view: &ClusterView, coordinators: &[String]) -> Result<(), NetError> {
     let mut kept = serde_json::to_value(view).map_err(|error| NetError::damaged(path, error))?;
     kept[COORDINATORS] = coordinators.into();
     file::write(

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, OptionFuture, join};
 use millpond_proto::backoff::{Backoff, jittered};
 use millpond_proto::credentials::CredentialScope;
 use millpond_proto::wire::{pb, view_delta};
@@ -18,7 +19,7 @@ use tracing::{debug, error, info, warn};
 
 use super::client::ControlClient;
 use super::routing::Routing;
-use super::view_file;
+use super::view_file::{self, SavedView};
 use crate::NetError;
 
 /// Pause after the first attempt to reach a coordinator; doubles with each further one.
@@ -26,6 +27,9 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 
 /// Longest pause between two attempts to reach a coordinator.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// Longest time that a stopped watch gets for saving its last view.
+const LAST_SAVE: Duration = Duration::from_millis(500);
 
 /// The settings of a [`ViewWatch`].
 #[derive(Debug, Clone, Default)]
@@ -92,9 +96,10 @@ impl ViewWatch {
             let (live_tx, live) = watch::channel(false);
             let wake = Arc::new(Notify::new());
             let stop = CancellationToken::new();
+            let (to_save, unsaved) = watch::channel(None);
+            let saving = config.file.map(|path| view_file::save_each(path, unsaved));
             let follower = ViewFollower {
                 client: client.clone(),
-                file: config.file,
                 cluster: config.cluster,
                 credentials: config.credentials,
                 routing: routing_tx,
@@ -102,10 +107,19 @@ impl ViewWatch {
                 wake: Arc::clone(&wake),
                 unreachable_logged: false,
                 coordinators: Vec::new(),
-                saved: None,
+                to_save,
             };
             let tasks = TaskTracker::new();
-            tasks.spawn(stop.clone().run_until_cancelled_owned(follower.run()));
+            // Side by side, so that a slow disk does not hold up the next view.
+            let following = stop.clone().run_until_cancelled_owned(follower.run());
+            let work = join(following, OptionFuture::from(saving));
+            let too_late = stop.clone().cancelled_owned().then(|()| sleep(LAST_SAVE));
+            tasks.spawn(async {
+                tokio::select! {
+                    _ = work => {}
+                    () = too_late => {}
+                }
+            });
             tasks.close();
             Ok(Self {
                 client,
@@ -241,7 +255,6 @@ fn newest(received: Option<ClusterView>, stored: Option<ClusterView>) -> Option<
 /// The task behind a [`ViewWatch`].
 struct ViewFollower {
     client: ControlClient,
-    file: Option<PathBuf>,
     cluster: Option<ClusterId>,
     credentials: CredentialScope,
     routing: watch::Sender<Option<Arc<Routing>>>,
@@ -250,8 +263,7 @@ struct ViewFollower {
     unreachable_logged: bool,
     /// The coordinators' addresses, as they were last reported.
     coordinators: Vec<String>,
-    /// Cluster and version of the view on disk, with the coordinators' addresses there.
-    saved: Option<(ClusterId, u64, Vec<String>)>,
+    to_save: watch::Sender<Option<SavedView>>,
 }
 
 impl ViewFollower {
@@ -295,7 +307,7 @@ impl ViewFollower {
             match view_delta::apply(last.as_ref(), view) {
                 Ok(view) => {
                     last = Some(view.clone());
-                    if !self.accept(addr, view, coordinators).await {
+                    if !self.accept(addr, view, coordinators) {
                         return ("the coordinator belongs to another cluster".into(), any);
                     }
                     any = true;
@@ -306,8 +318,9 @@ impl ViewFollower {
         }
     }
 
-    /// Publishes and saves a view if it is newer than the present one. Returns false if it belongs to another cluster.
-    async fn accept(&mut self, addr: &str, view: ClusterView, coordinators: Vec<String>) -> bool {
+    /// Publishes a view if it is newer than the present one, and has it saved. Returns false if it
+    /// belongs to another cluster.
+    fn accept(&mut self, addr: &str, view: ClusterView, coordinators: Vec<String>) -> bool {
         if let Some(expected) = self.cluster
             && view.cluster != expected
         {
@@ -346,38 +359,12 @@ impl ViewFollower {
         }
         // After the routing, which `wait_for_view` returns as soon as this is true.
         self.live.send_replace(true);
-        self.save().await;
-        true
-    }
-
-    /// Writes the current view to disk, unless it is there already.
-    async fn save(&mut self) {
-        let present = self.routing.borrow().as_ref().map(Arc::clone);
-        let (Some(path), Some(routing)) = (&self.file, present) else {
-            return;
-        };
-        let key = (
-            routing.view.cluster,
-            routing.view.version,
-            self.coordinators.clone(),
-        );
-        if self.saved.as_ref() == Some(&key) {
-            return;
-        }
-        let (path, coordinators) = (path.clone(), self.coordinators.clone());
-        let written = tokio::task::spawn_blocking(move || {
-            view_file::save(&path, &routing.view, &coordinators)
+        let newest = self.routing.borrow().as_ref().map(|routing| SavedView {
+            view: Arc::clone(&routing.view),
+            coordinators: self.coordinators.clone(),
         });
-        match written.await {
-            Ok(Ok(())) => self.saved = Some(key),
-            Ok(Err(error)) => {
-                warn!(
-                    error = &error as &dyn std::error::Error,
-                    "cannot save the cluster view"
-                );
-            }
-            Err(_) => {}
-        }
+        self.to_save.send_replace(newest);
+        true
     }
 
     /// Logs the first view of a new connection.

@@ -630,6 +630,37 @@ async fn the_saved_view_is_private_and_used_while_no_coordinator_answers() {
     assert_eq!(offline.current().unwrap().ring.len(), 3);
 }
 
+#[test]
+fn a_slow_disk_holds_up_no_view_and_gets_the_last_one() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().max_blocking_threads(1).build();
+    runtime.unwrap().block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("view.json");
+        let is_saved = |version: u64| {
+            let text = std::fs::read_to_string(&file).unwrap_or_default();
+            text.contains(&format!("\"version\": {version}"))
+        };
+        let coordinator = Coordinator::start(&view(1, 1, 1)).await;
+        let following = watch(client(&[coordinator.addr]), Some(&file)).await;
+        eventually("the first view is saved", || is_saved(1)).await;
+
+        // Writes wait while the only thread for them is taken.
+        let (disk, is_free) = tokio::sync::oneshot::channel::<()>();
+        tokio::task::spawn_blocking(|| is_free.blocking_recv());
+        for version in 2..=4 {
+            coordinator.publish(&view(version, 1, 1));
+            let has_arrived = || following.current().unwrap().view.version == version;
+            eventually("the next view", has_arrived).await;
+        }
+        assert!(is_saved(1));
+        // With the clock paused, a write takes no time.
+        tokio::time::pause();
+        tokio::join!(following.shutdown(), async { drop(disk) });
+        assert!(is_saved(4));
+    });
+}
+
 #[tokio::test]
 async fn waiting_for_a_view_fails_without_coordinator_and_saved_view() {
     let dir = tempfile::tempdir().unwrap();
