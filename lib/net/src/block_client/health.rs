@@ -27,6 +27,7 @@ use millpond_proto::wire::frame::NodeEffort;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+use super::liveness::{MAX_EXCUSES, STARVATION};
 use super::peer::PeerState;
 use super::{BlockClient, BlockClientConfig, PeerAddr};
 use crate::address::ServerAddress;
@@ -236,16 +237,25 @@ impl NodeHealth {
     }
 
     /// Runs an attempt to connect, and fails it after `limit`. A stalled peer gets [`LONGEST_STALL`] more.
+    /// The last third of `limit` begins again if this process has stood still, so that no peer is blamed for that.
     pub(super) async fn connect_within<T>(
         &self,
         limit: Duration,
         attempt: impl Future<Output = Result<T, Arc<str>>>,
     ) -> Result<T, Arc<str>> {
-        let (mut attempt, until) = (std::pin::pin!(attempt), Instant::now() + limit);
+        let mut attempt = std::pin::pin!(attempt);
         if let Ok(done) = timeout(limit / 3 * 2, &mut attempt).await {
             return done;
         }
-        let mut done = timeout_at(until, self.probe_port_during(&mut attempt)).await;
+        let mut excuses = MAX_EXCUSES;
+        let mut done = loop {
+            let until = Instant::now() + limit / 3;
+            let done = timeout_at(until, self.probe_port_during(&mut attempt)).await;
+            if done.is_ok() || until.elapsed() <= STARVATION || excuses == 0 {
+                break done;
+            }
+            excuses -= 1;
+        };
         let mut cause = "a firewall drops the packets, or the host is down";
         if done.is_err() && self.is_listening() {
             cause = "its TCP port is open, so UDP is blocked or the process hangs";
@@ -350,7 +360,7 @@ mod tests {
     async fn only_a_peer_whose_port_accepts_gets_more_time_to_connect() {
         let limit = Duration::from_millis(900);
         let config = BlockClientConfig::default();
-        let late = || async {
+        let late = async {
             tokio::time::sleep(2 * limit).await;
             Ok(())
         };
@@ -361,11 +371,27 @@ mod tests {
         unused.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let dead = NodeHealth::new(&unused.local_addr().unwrap().to_string(), &config);
         let (stalled, dead) = tokio::join!(
-            stalled.connect_within(limit, late()),
-            dead.connect_within(limit, late())
+            stalled.connect_within(limit, late),
+            dead.connect_within(limit, std::future::pending::<Result<(), _>>())
         );
         assert_eq!(stalled, Ok(()));
         let cause = "no answer within 900ms: a firewall drops the packets, or the host is down";
         assert_eq!(dead, Err(cause.into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_is_not_blamed_for_a_stall_of_this_process() {
+        let limit = Duration::from_millis(900);
+        let unused = tokio::net::TcpSocket::new_v4().unwrap();
+        unused.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let addr = unused.local_addr().unwrap().to_string();
+        let health = NodeHealth::new(&addr, &BlockClientConfig::default());
+        let handshake = async {
+            tokio::time::sleep(limit * 3 / 4).await;
+            tokio::time::advance(limit).await;
+            tokio::time::sleep(limit / 10).await;
+            Ok(())
+        };
+        assert_eq!(health.connect_within(limit, handshake).await, Ok(()));
     }
 }

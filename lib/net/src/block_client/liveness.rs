@@ -11,10 +11,10 @@ use super::health::NodeHealth;
 use crate::quic::KEEP_ALIVE;
 
 /// Delay of a timer beyond which this process is taken to lack CPU time.
-const STARVATION: Duration = Duration::from_millis(100);
+pub(super) const STARVATION: Duration = Duration::from_millis(100);
 
 /// Number of times that one wait is extended because this process lacked CPU time.
-const MAX_EXCUSES: u32 = 3;
+pub(super) const MAX_EXCUSES: u32 = 3;
 
 /// Watches one connection while an answer is awaited.
 #[derive(Debug)]
