@@ -19,7 +19,7 @@ use millpond_proto::backoff::{Backoff, jittered};
 use millpond_proto::wire::frame::{NodeEffort, NodeOp, NodeRequest, ResponseHead, Tier};
 use millpond_proto::wire::local::{LocalOffer, LocalRequest};
 use millpond_proto::wire::query;
-use millpond_proto::{BlockId, Epoch, FileId};
+use millpond_proto::{BlockId, Epoch, ErrorKind, FileId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -78,6 +78,8 @@ pub(super) struct NodeSocket {
 struct SocketState {
     phase: SocketPhase,
     backoff: Backoff,
+    /// The pauses after look-ups that the node did not answer.
+    lookup_backoff: Backoff,
 }
 
 enum SocketPhase {
@@ -87,7 +89,7 @@ enum SocketPhase {
     LookingUp,
     /// The socket can be used.
     Open(Arc<LocalOffer>),
-    /// The socket failed, or the node has none for this host.
+    /// The socket or its look-up failed, or the node has none for this host.
     Paused { until: StdInstant },
 }
 
@@ -147,6 +149,7 @@ impl NodeSocket {
             state: Mutex::new(SocketState {
                 phase: SocketPhase::Unknown,
                 backoff: Backoff::new(FIRST_BACKOFF, MAX_BACKOFF),
+                lookup_backoff: Backoff::new(FIRST_BACKOFF, MAX_BACKOFF),
             }),
             idle: Mutex::default(),
             channels: Semaphore::new(MAX_CHANNELS),
@@ -366,11 +369,21 @@ impl SocketLookup {
             () = local.stop.cancelled() => return,
             offer = self.request_offer(shared) => offer,
         };
-        let Some(offer) = offer else {
-            let until = StdInstant::now() + MAX_BACKOFF;
-            peer.socket.state.lock().phase = SocketPhase::Paused { until };
-            return;
+        let offer = match offer {
+            Ok(offer) => offer,
+            Err(kind) => {
+                let mut state = peer.socket.state.lock();
+                // A node that has not answered may well have a socket for this host.
+                let pause = match kind.is_transient() {
+                    true => jittered(state.lookup_backoff.fail(), rand::random()),
+                    false => MAX_BACKOFF,
+                };
+                let until = StdInstant::now() + pause;
+                state.phase = SocketPhase::Paused { until };
+                return;
+            }
         };
+        peer.socket.state.lock().lookup_backoff.succeed();
         let until = Instant::now() + LOOKUP_TIMEOUT;
         let channel = match timeout_at(until, SocketChannel::open(&offer)).await {
             Ok(Ok(channel)) => channel,
@@ -386,22 +399,22 @@ impl SocketLookup {
         peer.socket.state.lock().phase = SocketPhase::Open(Arc::new(offer));
     }
 
-    /// Asks the node for its socket; `None` if it has none for this host.
+    /// Asks the node for its socket. The error is not transient if it has none for this host.
     // The node compares the ids of the two hosts. So no addresses have to be compared, and nothing is tried at nodes on
     // other hosts.
-    async fn request_offer(&self, shared: &Arc<ClientState>) -> Option<LocalOffer> {
-        let request =
-            NodeRequest::new(NodeOp::Local, Epoch(0), BlockId::new(FileId(host_id()?), 0));
+    async fn request_offer(&self, shared: &Arc<ClientState>) -> Result<LocalOffer, ErrorKind> {
+        let host = host_id().ok_or(ErrorKind::Unsupported)?;
+        let request = NodeRequest::new(NodeOp::Local, Epoch(0), BlockId::new(FileId(host), 0));
         let deadline = Instant::now() + LOOKUP_TIMEOUT;
         let answer = async {
             let response = self.peer.request(shared, &request, deadline).await?;
             response.read_data().await
         };
         match answer.await {
-            Ok(data) => query::decode(&data.bytes).ok(),
+            Ok(data) => query::decode(&data.bytes).map_err(|_| ErrorKind::Invalid),
             Err(error) => {
-                debug!(node = %self.peer.node, %error, "no socket on this host");
-                None
+                debug!(node = %self.peer.node, %error, "the node names no socket on this host");
+                Err(error.kind())
             }
         }
     }

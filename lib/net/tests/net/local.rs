@@ -4,6 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -26,7 +27,7 @@ use millpond_proto::{BlockId, Epoch, FileId};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::support::{EPOCH, NODE, ca, content, deadline_in, read};
+use super::support::{EPOCH, NODE, UdpForwarder, ca, content, deadline_in, read};
 
 const LEN: usize = 1_000_000;
 
@@ -264,6 +265,23 @@ async fn a_node_without_a_socket_serves_over_quic() {
             .get()
             == 0
     );
+}
+
+#[tokio::test]
+async fn a_node_that_did_not_answer_is_soon_asked_for_its_socket_again() {
+    let mut node = LocalNode::new(SocketBehaviour::Memory);
+    let wire = UdpForwarder::to(node.peer.addr.parse().unwrap()).await;
+    node.peer = wire.peer();
+    wire.cut.store(true, Ordering::SeqCst);
+    node.try_read(0, 1000).await.unwrap_err();
+    wire.cut.store(false, Ordering::SeqCst);
+    // A node without a socket is asked again only after a minute.
+    let deadline = Instant::now() + Duration::from_secs(40);
+    while node.bytes(DataTransport::Socket) == 0 {
+        assert!(Instant::now() < deadline, "never asked again");
+        let _ = node.try_read(0, 1000).await;
+        sleep(Duration::from_millis(20)).await;
+    }
 }
 
 #[tokio::test]
