@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use millpond_net::block_client::BlockClient;
+use millpond_proto::lease::WRITER_PATIENCE;
 use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::wire::manage::{BlockChange, Rename};
 use millpond_proto::{BlockId, FileId};
@@ -23,7 +24,7 @@ use crate::transfer::send_block;
 /// Number of files that move at a time, each with one block in memory.
 const PARALLEL_FILES: usize = 2;
 /// Longest wait for the end of a rename. By then, its client has told all nodes that answer.
-const RENAME_TIMEOUT: Duration = Duration::from_secs(2);
+const RENAME_TIMEOUT: Duration = WRITER_PATIENCE.saturating_add(Duration::from_secs(1));
 /// Pause between two looks whether a rename has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

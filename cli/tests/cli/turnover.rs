@@ -1,8 +1,10 @@
 //! The cache follows files that are deleted, replaced and renamed, and data sets that change.
 
-use std::fs;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
-use millpond_s3_fixture::pattern;
+use millpond_s3_fixture::{S3Op, pattern};
+use millpond_test_cluster::sleep_until;
 
 use super::support::block_files::block_files;
 use super::support::lake::{Lake, NODES};
@@ -56,6 +58,24 @@ fn blocks_follow_renames_and_lose_their_pins_with_their_file_in_every_store() {
         lake.run(&["fs", "rm", "-r", &at("kept/1")]);
         wait_for_pinned(&lake, 0);
     }
+}
+
+#[test]
+fn blocks_follow_a_rename_during_which_their_node_stalls() {
+    let lake = Lake::start(1, 1, &[]);
+    lake.put_files("set", 1, MIB);
+    lake.run(&["load", "/data/set", "--wait"]);
+    let node = lake.process(NODES[0]);
+    let copy = lake.store.faults().hold(Some(S3Op::Write));
+    thread::scope(|scope| {
+        scope.spawn(|| lake.run(&["fs", "mv", "/data/set/00000", "/data/set/renamed"]));
+        wait_for("the copy", || copy.waiting() > 0);
+        node.freeze().unwrap();
+        copy.release();
+        sleep_until(Instant::now() + Duration::from_millis(1300));
+        node.resume().unwrap();
+    });
+    lake.wait_for_cached("/data/set/renamed", "cached_bytes", MIB);
 }
 
 #[test]

@@ -154,18 +154,18 @@ impl MetadataService {
             let peers = self.cluster.peers.as_ref();
             peers.is_some_and(|it| !it.audience.lock().is_silent((node.id, node.incarnation)))
         });
-        let peers: Vec<_> = answering
+        let mut peers: Vec<_> = answering
             .filter_map(|node| snapshot.peer(node.id))
             .collect();
         for renames in split_for_calls(renames) {
             let query = PathQuery::Manage(CacheCall::Renamed { mount, renames });
-            let deadline = clock::now() + HINT_WITHIN;
-            join_all(
-                peers
-                    .iter()
-                    .map(|peer| self.ask_node::<()>(peer, NodeOp::Manage, query.clone(), deadline)),
-            )
-            .await;
+            let deadline = clock::now() + WRITER_PATIENCE;
+            let reports = peers.into_iter().map(async |peer| {
+                let answer = self.ask_node::<()>(&peer, NodeOp::Manage, query.clone(), deadline);
+                answer.await.is_ok().then_some(peer)
+            });
+            // A node that fails holds up only one of the calls.
+            peers = join_all(reports).await.into_iter().flatten().collect();
         }
     }
 
