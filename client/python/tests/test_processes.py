@@ -105,8 +105,8 @@ WAITS = """
     input()
     calls = [file.read, write, lambda: millpond.listdir(url), lambda: millpond.load(url), lambda: fs.ls(url)]
     for call in [*calls, lambda: millpond.write(f"{url}/whole", b""), lambda: asyncio.run(fs._cat_file(f"{url}/file"))]:
-        threading.Thread(target=announce).start()
         try:
+            threading.Thread(target=announce).start()
             call()
         except KeyboardInterrupt:
             print("interrupted", flush=True)

@@ -46,6 +46,14 @@ class Prometheus:
     def values(self, query: str) -> list[float]:
         return [float(series["value"][1]) for series in self.get("query", query=query)["result"]]
 
+    def count_series(self, query: str) -> int:
+        """Counts the series of `query` at a moment when the last scrape of each target was in time.
+
+        After a scrape that took longer than the short interval, a target looks down and has no series.
+        """
+        [count] = wait_until(lambda: self.values(f"(count({query}) or vector(0)) and on() min(up) == 1"))
+        return int(count)
+
     def count_targets(self) -> int:
         with suppress(URLError):
             return len(self.values("up == 1"))
@@ -106,13 +114,14 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
 def test_each_query_of_the_dashboards_has_values(prometheus: Prometheus) -> None:
     queries = list(dashboard_queries())
     assert len(queries) > 20
-    assert [title for title, query in queries if not prometheus.values(query) and not RARE_METRICS.search(query)] == []
+    empty = [(title, query) for title, query in queries if not prometheus.count_series(query)]
+    assert [title for title, query in empty if not RARE_METRICS.search(query)] == []
 
 
 def test_each_metric_of_the_alerts_exists(prometheus: Prometheus) -> None:
     metrics = set(re.findall(r"millpond_\w+", (MONITORING / "alerts.yml").read_text()))
     assert len(metrics) > 10
-    assert [metric for metric in metrics if not prometheus.values(metric)] == []
+    assert [metric for metric in metrics if not prometheus.count_series(metric)] == []
 
 
 def test_only_the_killed_node_meets_the_condition_of_an_alert(prometheus: Prometheus) -> None:
@@ -121,4 +130,7 @@ def test_only_the_killed_node_meets_the_condition_of_an_alert(prometheus: Promet
     wait_until(lambda: prometheus.values(conditions["MillpondNodeDead"]) == [1])
     # These two depend on the load of the machine.
     del conditions["MillpondReadsStall"], conditions["MillpondNodeBypassed"]
-    assert [name for name, query in conditions.items() if prometheus.values(query)] == ["MillpondNodeDead"]
+    # This one holds after each late scrape, and must end with the next.
+    is_down = conditions.pop("MillpondProcessDown")
+    wait_until(lambda: not prometheus.values(is_down))
+    assert [name for name, query in conditions.items() if prometheus.count_series(query)] == ["MillpondNodeDead"]

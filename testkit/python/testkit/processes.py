@@ -1,13 +1,15 @@
 """Starts programs, and ends them when the tests are over."""
 
+import itertools
 import os
+import secrets
 import shutil
 import signal
 import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -17,6 +19,9 @@ T = TypeVar("T")
 
 # These variables steer the tests, and no program reads them.
 TEST_VARIABLES = ("MILLPOND_BIN_DIR", "MILLPOND_REQUIRE_FUSE", "MILLPOND_SCREENSHOTS")
+
+PORTS = range(11_000, 20_000)
+_port_numbers = itertools.count(secrets.randbelow(len(PORTS)))
 
 
 def program(name: str) -> Path:
@@ -58,8 +63,15 @@ def wait_until(
 
 
 def free_ports(count: int) -> list[int]:
-    with ExitStack() as held:
-        return [held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+    """Returns ports that stay free: they lie below those of the Rust tests and those that the system assigns."""
+
+    def is_free(port: int) -> bool:
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return True
+        return False
+
+    candidates = (PORTS[number % len(PORTS)] for number in _port_numbers)
+    return list(itertools.islice(filter(is_free, candidates), count))
 
 
 def is_listening(port: int) -> bool:
@@ -100,6 +112,8 @@ class Process:
 def frozen(*processes: Process) -> Iterator[None]:
     for process in processes:
         process.child.send_signal(signal.SIGSTOP)
+        # Its threads go on until one of them has taken the signal.
+        os.waitid(os.P_PID, process.child.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
     try:
         yield
     finally:
