@@ -12,6 +12,7 @@ use millpond_bench::cluster::{
     is_mounted, wait_until,
 };
 use millpond_s3_fixture::S3Fixture;
+use millpond_test_cluster::free_addrs;
 use nix::sys::signal::Signal;
 
 use super::support::mounted_cluster::MountedCluster;
@@ -218,11 +219,7 @@ fn one_data_directory_serves_one_process_and_one_cluster() {
 #[test]
 fn a_node_waits_for_its_coordinator_and_says_so_once() {
     let input = Input::new();
-    let free = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .to_string();
+    let free = free_addrs(1).remove(0);
     let log_path = input.path("node.log");
     let log = fs::File::create(&log_path).unwrap();
     let mut command = input.node(&free, "node", &[]);
@@ -282,11 +279,7 @@ async fn wrong_mounts_are_refused_with_the_reason() {
     let uri = format!("file://{}", source.path().display());
     let none = BTreeMap::new();
     cluster.add_ufs("/data", &uri, &none).unwrap();
-    let free = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .to_string();
+    let free = free_addrs(1).remove(0);
     let millpond = |args: &[&str]| {
         let mut command = Binaries::build().unwrap().command("millpond");
         command.args(args);

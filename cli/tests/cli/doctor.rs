@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::support::cluster::Cluster;
-use super::support::mount_fixture::{MILLPOND, MountFixture, succeeds, wait_for};
+use super::support::mount_fixture::{MILLPOND, MountFixture, succeeds};
 use super::support::process::{Process, isolated_millpond};
 
 /// Runs the doctor for the mount at `dir`, and returns a line `SEVERITY CHECK MESSAGE` for each finding.
@@ -167,8 +167,7 @@ fn blocked_udp_is_told_from_a_dead_node_and_a_dead_coordinator_is_named() {
     cluster.node_by("third", 0, isolated_millpond(), &flags);
     std::thread::spawn(move || forward(&tcp, &listen));
     cluster.kill("second");
-    wait_for("a leader", || cluster.leader().is_some());
-    let follower = (cluster.leader().unwrap_or(0) + 1) % 3;
+    let follower = (cluster.wait_for_leader() + 1) % 3;
     cluster.kill_coordinator(follower);
     // The dead coordinator is known only from the group.
     let findings = doctor(&dir, &["--coordinator", &cluster.addrs[(follower + 1) % 3]]);

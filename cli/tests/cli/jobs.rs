@@ -152,7 +152,7 @@ fn a_job_with_a_long_list_survives_the_leader_and_its_node() {
     let running = follow(&lake, &mut done, |job| {
         number(&job["progress"]["done_files"]) > 10
     });
-    let leader = lake.leader().unwrap();
+    let leader = lake.wait_for_leader();
     lake.kill_coordinator(leader);
     assert_eq!(follow(&lake, &mut done, |_| true)["state"], "running");
     lake.kill_node(&format!("node-{}", running["node"]));
@@ -169,7 +169,7 @@ fn a_job_with_a_long_list_survives_the_leader_and_its_node() {
 fn the_first_job_needs_no_word_from_a_leader_that_has_died() {
     let mut lake = Lake::start(3, 1, &[]);
     lake.put_files("set", 1, 1000);
-    let leader = lake.leader().unwrap();
+    let leader = lake.wait_for_leader();
     lake.kill_coordinator(leader);
     wait_for("a new leader", || {
         lake.leader().is_some_and(|new| new != leader)

@@ -25,7 +25,7 @@ const WOULD_BLOCK: &str = "11";
 
 #[test]
 fn locks_hold_on_all_mounts_and_end_with_their_owners() {
-    let Some(cluster) = Cluster::with_mounts(1, 4) else {
+    let Some(cluster) = Cluster::with_mounts(1, 10) else {
         return;
     };
     let (mut a, mut b) = (cluster.locker("one", "f"), cluster.locker("two", "f"));
@@ -47,9 +47,14 @@ fn locks_hold_on_all_mounts_and_end_with_their_owners() {
 
     // A waiting request is granted when the lock is released.
     b.tell("range exclusive 0 10");
+    let wait_for_waiters = |count: usize| {
+        let waits = |lock: &Value| lock["waits"] == true;
+        wait_for(&format!("{count} waiting requests"), || {
+            cluster.locks().into_iter().filter(waits).count() == count
+        });
+    };
+    wait_for_waiters(1);
     assert!(b.is_busy());
-    let waits = |lock: &Value| lock["waits"] == true;
-    assert_eq!(cluster.locks().iter().filter(|lock| waits(lock)).count(), 1);
     assert_eq!(a.ask("range unlock 0 10"), "ok");
     assert_eq!(b.answer(), "ok");
 
@@ -72,7 +77,9 @@ fn locks_hold_on_all_mounts_and_end_with_their_owners() {
         (d.ask("range try 0 1"), e.ask("range try 1 1")),
         ("ok".into(), "ok".into())
     );
+    wait_for_waiters(0);
     d.tell("range exclusive 1 1");
+    wait_for_waiters(1);
     assert!(d.is_busy());
     assert_eq!(e.ask("range exclusive 0 1"), libc::EDEADLK.to_string());
     drop(e);
@@ -183,14 +190,10 @@ fn locks_survive_the_death_of_the_leading_coordinator() {
     assert_eq!(a.ask("range exclusive 0 10"), "ok");
     b.tell("flock exclusive");
     assert!(b.is_busy());
-    let mut leader = None;
-    wait_for("a leader", || {
-        leader = cluster.leader();
-        leader.is_some()
-    });
-    cluster.kill_coordinator(leader.unwrap());
+    let leader = cluster.wait_for_leader();
+    cluster.kill_coordinator(leader);
     wait_for("another leader", || {
-        cluster.leader().is_some_and(|now| Some(now) != leader)
+        cluster.leader().is_some_and(|now| now != leader)
     });
     // Longer than a lease, which both mounts must renew at the new leader.
     let until = Instant::now() + cluster.lease + Duration::from_secs(1);

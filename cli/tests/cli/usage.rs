@@ -83,7 +83,7 @@ fn reads_and_their_cost_are_counted_by_mount_client_node_and_prefix_across_a_cha
     let text = lake.run(&["top", "--by", "client", "--sort", "cost"]);
     assert!(text.lines().nth(2).unwrap().contains(label), "{text}");
 
-    let leader = lake.leader().unwrap();
+    let leader = lake.wait_for_leader();
     let metrics = lake.metrics(&format!("coordinator-{leader}"));
     assert!(
         metrics

@@ -247,7 +247,7 @@ async fn a_deleted_object_is_stale_for_open_handles() {
     assert_eq!(fs.open("/f").await.unwrap_err().kind(), ErrorKind::NotFound);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_of_attributes_is_visible_after_the_ttl() {
     let (store, uri) = fresh_store();
     store.put("f", "12345");
@@ -273,7 +273,7 @@ async fn a_change_of_attributes_is_visible_after_the_ttl() {
     panic!("the change was never seen");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_listed_file_is_opened_without_a_request() {
     let (store, uri) = fresh_store();
     for i in 0..50 {

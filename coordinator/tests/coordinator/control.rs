@@ -26,6 +26,11 @@ impl Cluster {
         Self::start_with(|_| {}).await
     }
 
+    /// Starts one that soon declares silent nodes dead, but not within one commit to a busy disk.
+    async fn with_deaths() -> Self {
+        Self::start_with(|config| config.death_timeout = Duration::from_secs(4)).await
+    }
+
     /// Starts one whose configuration was changed.
     pub(crate) async fn start_with(change: impl FnOnce(&mut CoordinatorConfig)) -> Self {
         let dir = tempfile::tempdir().unwrap();
@@ -53,7 +58,7 @@ pub(crate) fn config(dir: &TempDir) -> CoordinatorConfig {
         block_size: None,
         open_join: false,
         heartbeat_interval: Duration::from_millis(100),
-        death_timeout: Duration::from_millis(600),
+        death_timeout: Duration::from_secs(3600),
         certificate_ttl: Duration::from_secs(3600),
         lock_lease: Duration::from_secs(1),
     }
@@ -65,7 +70,7 @@ fn state(view: &ClusterView, node: u64) -> Option<MemberState> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_falls_silent_dies_and_can_join_again() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::with_deaths().await;
     let mut client = cluster.client().await;
 
     let joined = client.join(join(1, 10)).await.unwrap().into_inner();
@@ -132,18 +137,24 @@ fn cluster_id(view: &ClusterView) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_keep_a_node_alive_and_its_earlier_process_is_fenced() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::with_deaths().await;
     let mut client = cluster.client().await;
     client.join(join(1, 10)).await.unwrap();
     client.join(join(2, 10)).await.unwrap();
+    client.heartbeat(heartbeat(1, 10)).await.unwrap();
     client.heartbeat(heartbeat(2, 10)).await.unwrap();
-    let mut interval = tokio::time::interval(Duration::from_millis(50));
-    for _ in 0..60 {
-        interval.tick().await;
-        client.heartbeat(heartbeat(1, 10)).await.unwrap();
-    }
+    let mut first = cluster.client().await;
+    let beating = async {
+        loop {
+            first.heartbeat(heartbeat(1, 10)).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
     let dead = |v: &ClusterView| state(v, 2) == Some(MemberState::Dead);
-    let view = view_where(&mut client, "node-2 dies", dead).await;
+    let view = tokio::select! {
+        view = view_where(&mut client, "node-2 dies", dead) => view,
+        never = beating => never,
+    };
     assert_eq!(state(&view, 1), Some(MemberState::Active));
 
     // A second process with a copy of the data directory of node-1.
@@ -294,7 +305,7 @@ async fn mounts_are_added_changed_removed_and_shown_without_secrets() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_died_twice_waits_before_it_owns_blocks() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::with_deaths().await;
     let mut client = cluster.client().await;
     let first = client.join(join(1, 10)).await.unwrap().into_inner();
     let view = ClusterView::try_from(first.view.unwrap()).unwrap();

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::common::{PATIENCE, connect, mount, status};
+use super::common::{Client, PATIENCE, connect, mount, status};
 use millpond_proto::wire::pb::WatchRequest;
 use millpond_test_cluster::{ManagedProcess, run_to_end};
 use rand::{Rng, SeedableRng};
@@ -57,9 +57,8 @@ fn output(command: Command) -> (Option<i32>, String) {
 }
 
 /// Adds mounts until the coordinator is killed. Returns the acknowledged ones.
-async fn add_until_killed(addr: SocketAddr, round: u32) -> Vec<String> {
+async fn add_until_killed(mut client: Client, round: u32) -> Vec<String> {
     let mut acknowledged = Vec::new();
-    let mut client = connect(addr).await;
     for n in 0.. {
         let path = format!("/r{round}/m{n}");
         match client.add_mount(mount(&path, &[("n", "1")])).await {
@@ -111,18 +110,18 @@ async fn acknowledged_changes_survive_kill_9_at_any_point() {
         let ids: BTreeSet<_> = view.mounts.iter().map(|m| m.id.0).collect();
         assert_eq!(ids.len(), present.len(), "mount ids are unique");
 
-        let adding =
-            tokio_util::task::TaskTracker::new().spawn(add_until_killed(process.listen, round));
+        // With a busy disk, the kill can come before any later change is acknowledged.
+        let first = format!("/r{round}/first");
+        client.add_mount(mount(&first, &[])).await.unwrap();
+        acknowledged.insert(first);
+        let adding = tokio_util::task::TaskTracker::new().spawn(add_until_killed(client, round));
         tokio::time::sleep(Duration::from_millis(rng.random_range(50..500))).await;
+        assert!(!adding.is_finished(), "a change was refused");
         process.kill();
         let added = adding.await.unwrap();
         eprintln!("round {round}: {} acknowledged", added.len());
         acknowledged.extend(added);
     }
-    assert!(
-        acknowledged.len() > 8,
-        "the rounds were too short to mean anything"
-    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

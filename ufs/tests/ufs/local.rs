@@ -18,6 +18,7 @@ use millpond_ufs::{
     UfsEntry, open, read_to_bytes,
 };
 use rustix::fs::{CWD, Mode, mkfifoat};
+use tokio::sync::oneshot::error::TryRecvError;
 
 use super::joining::open_as_gateway;
 use super::support;
@@ -290,16 +291,17 @@ async fn a_file_that_keeps_changing_has_metadata_but_cannot_be_read() {
     let path = dir.path().join("f");
     std::fs::write(&path, "x").unwrap();
     let ufs = mount(dir.path()).await;
-    let until = Instant::now() + Duration::from_millis(500);
+    let (stop, mut stopped) = tokio::sync::oneshot::channel();
     let writer = std::thread::spawn(move || {
-        while Instant::now() < until {
+        while stopped.try_recv() == Err(TryRecvError::Empty) {
             std::fs::write(&path, "y").unwrap();
         }
+        std::fs::write(&path, "z").unwrap();
     });
-    let started = Instant::now();
-    let metadata = ufs.stat("f").await.unwrap();
-    assert!(started.elapsed() < Duration::from_millis(400));
+    let metadata = tokio::time::timeout(Duration::from_secs(5), ufs.stat("f")).await;
+    let metadata = metadata.expect("it waits for the writer's end").unwrap();
     let version = metadata.version.unwrap();
+    stop.send(()).unwrap();
     writer.join().unwrap();
     let error = read_to_bytes(&*ufs, "f", &version, 0..1).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Stale, "{error}");

@@ -92,8 +92,7 @@ async fn temporary_failures_are_retried_and_permanent_ones_end_in_time() {
 #[tokio::test]
 async fn a_store_that_hangs_is_a_timeout() {
     let (s3, ufs) = mount(&[("timeout", "600ms")]).await;
-    s3.put("lake", "f", "bytes");
-    let version = version_of(&*ufs, "f").await;
+    let version = FileVersion::ETag(s3.put("lake", "f", "bytes").into());
     let _gate = s3.faults().hold(None);
     let started = Instant::now();
     let kinds = [

@@ -10,7 +10,7 @@ use millpond_test_cluster::{Binaries, CoordinatorPlace, http_get};
 use serde_json::Value;
 
 use super::locker::Locker;
-use super::mount_fixture::{MILLPOND, can_mount, millpond, succeeds};
+use super::mount_fixture::{MILLPOND, can_mount, millpond, succeeds, wait_for};
 
 /// Coordinators, and the nodes and mounts that a test starts. All are killed at the end of the test.
 pub(crate) struct Cluster {
@@ -181,6 +181,16 @@ impl Cluster {
     pub(crate) fn locks(&self) -> Vec<Value> {
         let text = succeeds(&self.command(&["locks", "--json"]));
         serde_json::from_str(&text).unwrap()
+    }
+
+    /// Waits until a coordinator leads, and returns its index.
+    pub(crate) fn wait_for_leader(&self) -> usize {
+        let mut leader = None;
+        wait_for("a leader", || {
+            leader = self.leader();
+            leader.is_some()
+        });
+        leader.unwrap()
     }
 
     /// Returns the index of the leading coordinator, or `None` if none leads.

@@ -107,11 +107,8 @@ fn kill_one(pond: &mut Fixture, rng: &mut StdRng, round: u64) {
             pond.mount(writer);
         }
         _ => {
-            wait_for("a leader", || {
-                pond.leader()
-                    .map(|leader| pond.kill_coordinator(leader))
-                    .is_some()
-            });
+            let leader = pond.wait_for_leader();
+            pond.kill_coordinator(leader);
             thread::park_timeout(downtime);
             pond.start_coordinators();
         }

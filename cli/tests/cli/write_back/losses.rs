@@ -58,7 +58,7 @@ fn four_plus_two_survives_two_nodes_and_the_leader_and_then_writes_to_the_store(
     let reader = pond.mount("reader");
     pond.block_shipping();
     let mut saved = pond.save_checkpoint("step");
-    let leader = pond.leader().unwrap();
+    let leader = pond.wait_for_leader();
     pond.kill_coordinator(leader);
     pond.kill_node(NODES[0]);
     pond.kill_node(NODES[3]);

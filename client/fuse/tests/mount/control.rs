@@ -261,7 +261,8 @@ fn the_control_pipes_do_not_keep_a_mount_busy() {
     if !takes_hints(&rig) {
         return;
     }
-    unmount(rig.dir(), Force::Clean).unwrap();
+    // A thread or process that starts has a copy of this test's descriptors for a moment.
+    wait_for("the unmount", || unmount(rig.dir(), Force::Clean).is_ok());
     assert!(mountinfo::mount_at(rig.dir()).unwrap().is_none());
     let mounted = rig.mounted.take().unwrap();
     rig.runtime.block_on(async {

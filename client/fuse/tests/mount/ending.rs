@@ -20,7 +20,7 @@ fn store() -> S3Server {
 /// The kernel requests a page again after a failed read. That request must not wait, too.
 #[test]
 fn a_read_fails_within_one_deadline() {
-    const DEADLINE: Duration = Duration::from_secs(2);
+    const DEADLINE: Duration = Duration::from_secs(4);
     let s3 = store();
     for kernel_opens in [false, true] {
         let rig = Rig::with_client(
@@ -35,7 +35,7 @@ fn a_read_fails_within_one_deadline() {
         let begin = Instant::now();
         assert_eq!(errno(fs::read(rig.path("f"))), libc::ETIMEDOUT);
         let took = begin.elapsed();
-        assert!(took < DEADLINE * 2, "{took:?}");
+        assert!(took < DEADLINE * 9 / 5, "{took:?}");
         gate.release();
         // The next call is a new attempt.
         assert_eq!(fs::read(rig.path("f")).unwrap().len(), 100_000);

@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::mount::support::{Rig, errno, memory, skip, sorted_names, wait_for};
+use crate::mount::support::{KERNEL_NAMES, Rig, errno, memory, skip, sorted_names, wait_for};
 
 /// A `struct file_handle` with room for the largest handle.
 #[repr(C)]
@@ -59,6 +59,7 @@ impl Handle {
 
 /// Has the kernel forget all unused inodes of the mount.
 fn forget(rig: &Rig) -> io::Result<()> {
+    let _names = KERNEL_NAMES.lock();
     fs::write("/proc/sys/vm/drop_caches", "2")?;
     wait_for("the kernel to forget", || {
         std::thread::park_timeout(Duration::from_millis(50));

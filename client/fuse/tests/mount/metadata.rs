@@ -4,7 +4,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use crate::mount::support::{Rig, errno, local, memory, skip, wait_for};
+use crate::mount::support::{KERNEL_NAMES, Rig, errno, local, memory, skip, wait_for};
 
 #[test]
 fn a_local_directory_keeps_modes_owners_and_times() {
@@ -175,6 +175,7 @@ fn forgotten_inodes_leave_the_table_and_keep_their_numbers() {
             .unwrap()
             .ino()
     };
+    let _names = KERNEL_NAMES.lock();
     let before: Vec<u64> = (0..FILES).map(ino).collect();
     assert!(rig.mounted().stats().inodes > FILES);
     if let Err(error) = std::fs::write("/proc/sys/vm/drop_caches", "2") {

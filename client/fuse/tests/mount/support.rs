@@ -207,3 +207,6 @@ pub(crate) fn open_direct(path: &Path) -> File {
 pub(crate) fn errno<T>(result: std::io::Result<T>) -> i32 {
     result.err().and_then(|e| e.raw_os_error()).unwrap_or(0)
 }
+
+/// Held by tests that have the kernel drop all unused names, and by those that need them kept.
+pub(crate) static KERNEL_NAMES: Mutex<()> = Mutex::new(());

@@ -38,7 +38,16 @@ fn a_running_program_cannot_be_written_or_truncated() {
     let content = std::fs::read("/bin/sleep").unwrap();
     std::fs::write(&program, &content).unwrap();
     std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
-    let running = std::process::Command::new(&program).arg("600").spawn();
+    let start = || std::process::Command::new(&program).arg("600").spawn();
+    let mut running = start();
+    // A process that another test starts has a copy of the writer's descriptor for a moment.
+    wait_for("the writer's end", || {
+        let is_busy = matches!(&running, Err(error) if error.raw_os_error() == Some(libc::ETXTBSY));
+        if is_busy {
+            running = start();
+        }
+        !is_busy
+    });
     let mut running = Running(running.unwrap());
     let empty = OpenOptions::new()
         .read(true)
