@@ -13,14 +13,11 @@ use crate::mount::support::{Rig, S3Server, errno, fuse_is_usable};
 
 const DOCUMENT: &str = include_str!("../../../../docs/SEMANTICS.md");
 
-/// A deadline that no call with a final answer reaches.
-const PATIENT: Duration = Duration::from_secs(30);
-
-/// The deadline of look-ups and reads that are retried until then.
-const BRIEF: Duration = Duration::from_secs(3);
+/// The deadline of calls. Retries end a twentieth before it, which has to outlast a busy CPU.
+const DEADLINE: Duration = Duration::from_secs(30);
 
 /// A call and the store's answer that makes it fail.
-type Case = Box<dyn Fn(&S3Fixture, &Path) -> io::Result<()>>;
+type Case = Box<dyn Fn(&S3Fixture, &Path) -> io::Result<()> + Sync>;
 
 /// A row of the table, with the cases that show it.
 struct Row {
@@ -31,18 +28,16 @@ struct Row {
     cases: Vec<Case>,
 }
 
-/// Makes a row. Calls that are retried until their deadline get a short one.
 fn row(answer: &'static str, error: (&'static str, i32), cases: Vec<Case>) -> Row {
-    let is_retried = matches!(error.1, libc::EIO | libc::ETIMEDOUT);
     Row {
         answer,
         error,
-        deadline: if is_retried { BRIEF } else { PATIENT },
+        deadline: DEADLINE,
         cases,
     }
 }
 
-fn case(call: impl Fn(&S3Fixture, &Path) -> io::Result<()> + 'static) -> Case {
+fn case(call: impl Fn(&S3Fixture, &Path) -> io::Result<()> + Sync + 'static) -> Case {
     Box::new(call)
 }
 
@@ -277,35 +272,50 @@ fn every_answer_of_a_store_gives_the_documented_errno() {
     if !fuse_is_usable() {
         return;
     }
-    let (log, mut wrong) = (Log::start(), String::new());
-    for row in rows {
-        for (number, case) in row.cases.iter().enumerate() {
-            let s3 = S3Server::start();
-            s3.put("data", "file", vec![7_u8; 1000]);
-            let mut options = s3.options();
-            options.insert("max_retries".into(), "1".into());
-            let rig = Rig::with_client(
-                "s3://data",
-                options,
-                |client| {
-                    client.if_match = true;
-                    client.deadline = row.deadline;
-                },
-                |mount| mount.read_only = false,
-            );
-            let rig = rig.unwrap();
-            let result = case(&s3, rig.dir());
-            let facts = format!("{result:?} after {:?}", s3.counters());
-            let seen = errno(result);
-            s3.faults().clear();
-            if seen != row.error.1 {
-                wrong += &format!("\n{}, case {number}: {facts}", row.answer);
-            } else if seen == libc::EIO && !log.has(&s3.endpoint()) {
-                wrong += &format!("\n{}, case {number}: not logged", row.answer);
-            }
-        }
-    }
+    let log = Log::start();
+    let cases = rows
+        .iter()
+        .flat_map(|row| (0..row.cases.len()).map(move |number| (row, number)));
+    let (retried, others): (Vec<_>, Vec<_>) =
+        cases.partition(|(row, _)| matches!(row.error.1, libc::EIO | libc::ETIMEDOUT));
+    let fault = |(row, number)| check(row, number, log).err();
+    let mut wrong: String = others.into_iter().filter_map(fault).collect();
+    std::thread::scope(|scope| {
+        // All at once, since they take until their deadline.
+        let start = |case| scope.spawn(move || fault(case));
+        let checks: Vec<_> = retried.into_iter().map(start).collect();
+        wrong.extend(checks.into_iter().filter_map(|it| it.join().unwrap()));
+    });
     assert!(wrong.is_empty(), "{wrong}");
+}
+
+/// Runs the case `number` of `row` on a mount of its own. The error says what was wrong.
+fn check(row: &Row, number: usize, log: Log) -> Result<(), String> {
+    let s3 = S3Server::start();
+    s3.put("data", "file", vec![7_u8; 1000]);
+    let mut options = s3.options();
+    options.insert("max_retries".into(), "1".into());
+    let rig = Rig::with_client(
+        "s3://data",
+        options,
+        |client| {
+            client.if_match = true;
+            client.deadline = row.deadline;
+        },
+        |mount| mount.read_only = false,
+    );
+    let rig = rig.unwrap();
+    let result = row.cases[number](&s3, rig.dir());
+    let facts = format!("{result:?} after {:?}", s3.counters());
+    let seen = errno(result);
+    s3.faults().clear();
+    if seen != row.error.1 {
+        return Err(format!("\n{}, case {number}: {facts}", row.answer));
+    }
+    if seen == libc::EIO && !log.has(&s3.endpoint()) {
+        return Err(format!("\n{}, case {number}: not logged", row.answer));
+    }
+    Ok(())
 }
 
 /// The warnings and errors that this process logs.
