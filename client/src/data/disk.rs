@@ -149,6 +149,13 @@ impl LocalDisk {
         self.inner.used.load(Ordering::Relaxed)
     }
 
+    /// Lets no sync begin until the result is dropped, as on a slow disk.
+    #[cfg(test)]
+    pub(crate) async fn hold_syncs(&self) -> tokio::sync::SemaphorePermit<'_> {
+        let all = self.inner.settling.acquire_many(SETTLING as u32);
+        all.await.unwrap()
+    }
+
     /// Returns the tier's counters, and how many ranges wait to be written.
     pub(crate) fn stats(&self) -> DiskStats {
         DiskStats {

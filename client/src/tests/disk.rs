@@ -268,6 +268,22 @@ async fn the_least_recently_used_files_are_evicted_to_keep_the_capacity() {
 }
 
 #[tokio::test]
+async fn files_that_wait_for_a_sync_give_way_to_new_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, uri) = fresh_store();
+    let fs = standalone(&uri, sized(dir.path(), 4 * MIB)).await;
+    let _slow_disk = disk(&fs).hold_syncs().await;
+    for n in 0..8 {
+        let path = format!("/f{n}");
+        store.put(&path[1..], pattern(n, MIB));
+        warm(&fs, &path).await;
+        // A file that is opened again is synced.
+        let file = fs.open(&path).await.unwrap();
+        assert!(disk(&fs).holds(file.file_id(), &(0..MIB)), "{path}");
+    }
+}
+
+#[tokio::test]
 async fn a_file_larger_than_the_capacity_is_cached_in_part() {
     const CAPACITY: u64 = 4 * MIB;
     let dir = tempfile::tempdir().unwrap();

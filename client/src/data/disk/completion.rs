@@ -47,15 +47,21 @@ impl LocalDisk {
         }
     }
 
-    /// Syncs a file in the background, and verifies it if it is complete.
+    /// Syncs a file in the background, and verifies it if it is complete. A file that is closed or
+    /// evicted before its turn is left out.
     fn settle(&self, file: &Arc<CachedFile>) {
         if file.is_whole() || file.settling.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (this, file) = (self.clone(), Arc::clone(file));
+        // Any number of files may wait for a slow disk, so waiting must not keep them open.
+        let (this, id, waiting) = (self.clone(), file.id, Arc::downgrade(file));
         self.inner.tasks.start(async move {
             // The semaphore is never closed.
             let Ok(permit) = Arc::clone(&this.inner.settling).acquire_owned().await else {
+                return;
+            };
+            let open = this.inner.index.lock().peek(&id).cloned();
+            let Some(file) = open.filter(|open| Arc::as_ptr(open) == waiting.as_ptr()) else {
                 return;
             };
             let settling = tokio::task::spawn_blocking(move || {
