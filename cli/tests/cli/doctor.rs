@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::support::cluster::Cluster;
-use super::support::mount_fixture::{MILLPOND, MountFixture, succeeds};
+use super::support::mount_fixture::{MILLPOND, MountFixture, succeeds, wait_for};
 use super::support::process::{Process, isolated_millpond};
 
 /// Runs the doctor for the mount at `dir`, and returns a line `SEVERITY CHECK MESSAGE` for each finding.
@@ -134,7 +134,12 @@ fn blocked_udp_is_told_from_a_dead_node_and_a_dead_coordinator_is_named() {
     cluster.node("first", 0);
     cluster.node("second", 0);
     succeeds(&cluster.command(&["token", "create", "--role", "client", "--ttl", "1h"]));
-    let findings = doctor(&dir, &[]);
+    // After an election, the leader learns the releases of nodes with their next heartbeats.
+    let mut findings = String::new();
+    wait_for("the releases of the nodes", || {
+        findings = doctor(&dir, &[]);
+        findings.contains("and 2 more")
+    });
     assert!(!findings.contains("failure"), "{findings}");
     assert_eq!(findings.matches("ok coordinators").count(), 3, "{findings}");
     assert_found(

@@ -49,7 +49,8 @@ def test_a_page_has_a_bounded_cost(open_tab: Callable[..., Tab], cleanup: ExitSt
     tab = open_tab(cluster, "Files")
     tab.main.get_by_label("Directory to open").fill("/data")
     tab.button("Open").click()
-    expect(tab.row("Entries", "000/")).to_contain_text("at least 3")
+    # The costliest page there is. The coordinator gives it a minute.
+    expect(tab.row("Entries", "000/")).to_contain_text("at least 3", timeout=60_000)
     tab.main.get_by_role("link", name="Next page").click()
     expect(tab.rows("Entries")).to_have_count(20)
     expect(tab.row("Entries", "119/")).to_contain_text("40 B80 %")
