@@ -83,17 +83,25 @@ impl ChangeService {
         changes: &[PathChange],
         call: impl Future<Output = Result<T, UfsError>>,
     ) -> Result<T, ClientError> {
-        let limited = async {
-            // Such a call may wait for shipping, and fails by itself when that makes no progress.
-            if self.cluster.writes_back(target.mount) {
-                return Ok(call.await?);
-            }
-            match tokio::time::timeout(self.cluster.config.deadline, call).await {
-                Ok(result) => result.map_err(ClientError::from),
-                Err(_) => Err(self.cluster.timeout_error(action, &target.path)),
-            }
-        };
+        let limited = self.within_deadline(action, target, call);
         self.make_long_change(changes, limited).await
+    }
+
+    /// Runs `call` on the store of `target`, and fails it at the client's deadline.
+    async fn within_deadline<T>(
+        &self,
+        action: &'static str,
+        target: &Target,
+        call: impl Future<Output = Result<T, UfsError>>,
+    ) -> Result<T, ClientError> {
+        // Such a call may wait for shipping, and fails by itself when that makes no progress.
+        if self.cluster.writes_back(target.mount) {
+            return Ok(call.await?);
+        }
+        match tokio::time::timeout(self.cluster.config.deadline, call).await {
+            Ok(result) => result.map_err(ClientError::from),
+            Err(_) => Err(self.cluster.timeout_error(action, &target.path)),
+        }
     }
 
     /// Makes `changes` by `call`, in which the store moves data. That takes as long as the store needs.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
 use millpond_net::block_client::PeerAddr;
-use millpond_net::clock::{self, BootTime};
+use millpond_net::clock::{self, Age as _, BootTime};
 use millpond_net::roster::{NodeProcess, RosterQuestion};
 use millpond_proto::lease::{WRITER_PATIENCE, WRITER_RETRY};
 use millpond_proto::wire::frame::NodeOp;
@@ -159,12 +159,13 @@ impl MetadataService {
             .collect();
         for renames in split_for_calls(renames) {
             let query = PathQuery::Manage(CacheCall::Renamed { mount, renames });
-            let deadline = clock::now() + WRITER_PATIENCE;
+            let began = clock::now();
+            let deadline = began + WRITER_PATIENCE;
             let reports = peers.into_iter().map(async |peer| {
                 let answer = self.ask_node::<()>(&peer, NodeOp::Manage, query.clone(), deadline);
-                answer.await.is_ok().then_some(peer)
+                (answer.await.is_ok() || began.age() < WRITER_RETRY).then_some(peer)
             });
-            // A node that fails holds up only one of the calls.
+            // A node that takes long to fail holds up only one of the calls.
             peers = join_all(reports).await.into_iter().flatten().collect();
         }
     }

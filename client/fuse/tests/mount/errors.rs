@@ -276,8 +276,9 @@ fn every_answer_of_a_store_gives_the_documented_errno() {
     let cases = rows
         .iter()
         .flat_map(|row| (0..row.cases.len()).map(move |number| (row, number)));
-    let (retried, others): (Vec<_>, Vec<_>) =
-        cases.partition(|(row, _)| matches!(row.error.1, libc::EIO | libc::ETIMEDOUT));
+    let (retried, others): (Vec<_>, Vec<_>) = cases.partition(|(row, _)| {
+        row.deadline == DEADLINE && matches!(row.error.1, libc::EIO | libc::ETIMEDOUT)
+    });
     let fault = |(row, number)| check(row, number, log).err();
     let mut wrong: String = others.into_iter().filter_map(fault).collect();
     std::thread::scope(|scope| {

@@ -132,16 +132,18 @@ impl ChangeService {
         target: &Target,
         mode: RenameMode,
     ) -> Result<(), ClientError> {
-        // If the answer is lost, the store is asked what is at both paths. A repeated rename need not have the same
-        // outcome.
         let is_dir = self.metadata.look_up(&source.path).await?.is_dir();
         let recursive = is_dir || mode == RenameMode::Exchange;
+        let changes = rename_changes(source, target, recursive);
         let ufs = &source.ufs;
+        // A volume's blocks keep their ids, and it finds out itself what became of a lost answer.
+        if ufs.inodes().is_some() {
+            let call = ufs.rename(&source.below, &target.below, mode);
+            return self.make_change("renaming", source, &changes, call).await;
+        }
+        // If the answer is lost, the store is asked what is at both paths. A repeated rename need not have the same
+        // outcome.
         let call = async {
-            // A volume finds that out itself.
-            if ufs.inodes().is_some() {
-                return ufs.rename(&source.below, &target.below, mode).await;
-            }
             let before = ufs.stat(&source.below).await?;
             let result = ufs.rename(&source.below, &target.below, mode).await;
             match result {
@@ -155,14 +157,18 @@ impl ChangeService {
                 }
                 result => result,
             }?;
+            Ok(before)
+        };
+        let renaming = async {
+            let before = self.within_deadline("renaming", source, call).await?;
+            // Outside the deadline: a silent node must not fail a rename that the store has made.
             let file = renamed_file(&before, None);
             if mode != RenameMode::Exchange && (file.is_some() || before.is_directory()) {
                 self.report_rename(source, target, file).await;
             }
             Ok(())
         };
-        let changes = rename_changes(source, target, recursive);
-        self.make_change("renaming", source, &changes, call).await
+        self.make_long_change(&changes, renaming).await
     }
 
     /// Renames in an object store, by copies and removals.

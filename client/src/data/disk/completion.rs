@@ -60,8 +60,9 @@ impl LocalDisk {
             let Ok(permit) = Arc::clone(&this.inner.settling).acquire_owned().await else {
                 return;
             };
-            let open = this.inner.index.lock().peek(&id).cloned();
-            let Some(file) = open.filter(|open| Arc::as_ptr(open) == waiting.as_ptr()) else {
+            // Not by `upgrade`: only the index may hand out a file that it could be closing.
+            let is_same = |open: &&Arc<CachedFile>| Arc::as_ptr(open) == waiting.as_ptr();
+            let Some(file) = this.inner.index.lock().peek(&id).filter(is_same).cloned() else {
                 return;
             };
             let settling = tokio::task::spawn_blocking(move || {

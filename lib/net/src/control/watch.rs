@@ -117,7 +117,7 @@ impl ViewWatch {
             tasks.spawn(async {
                 tokio::select! {
                     _ = work => {}
-                    () = too_late => {}
+                    () = too_late => warn!("the disk is too slow to save the last cluster view"),
                 }
             });
             tasks.close();
