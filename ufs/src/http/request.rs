@@ -9,7 +9,7 @@ use millpond_proto::ErrorKind;
 use millpond_proto::backoff::{Backoff, jittered};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderName, LOCATION};
 use reqwest::redirect::Policy;
-use reqwest::{Client, Method, Response};
+use reqwest::{Client, Method, Response, Url};
 
 use crate::error::{UfsError, UfsOp, chain};
 use crate::http::head::HttpHead;
@@ -29,6 +29,13 @@ pub(crate) struct HttpRequests {
 }
 
 millpond_proto::debug_fields!(HttpRequests { policy });
+
+/// The redirects that a request follows. Any other one is its response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Follow {
+    Anywhere,
+    SameServer,
+}
 
 /// The credentials of a mount, by authentication scheme. They must not appear in debug output.
 pub(crate) enum HttpAuth {
@@ -71,6 +78,8 @@ impl HttpRequests {
         let client = Client::builder()
             .user_agent(concat!("millpond/", env!("CARGO_PKG_VERSION")))
             .redirect(Policy::none())
+            // HTTP/2 would put all parallel ranges on one connection, with one window.
+            .http1_only()
             .connect_timeout(policy.connect)
             .read_timeout(policy.max_silence())
             .build()
@@ -96,7 +105,8 @@ impl HttpRequests {
         url: &str,
         headers: &[(HeaderName, String)],
     ) -> Result<Response, UfsError> {
-        self.send_body(op, method, url, headers, Bytes::new()).await
+        self.send_body(op, method, url, headers, Bytes::new(), Follow::Anywhere)
+            .await
     }
 
     /// Does the same as [`send`](Self::send) for a request with a `body` that changes nothing.
@@ -107,6 +117,7 @@ impl HttpRequests {
         url: &str,
         headers: &[(HeaderName, String)],
         body: Bytes,
+        follow: Follow,
     ) -> Result<Response, UfsError> {
         let started = Instant::now();
         let mut pauses = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
@@ -114,7 +125,8 @@ impl HttpRequests {
             let has_retries = (pauses.failures() as usize) < self.policy.max_retries;
             let pause = jittered(pauses.fail(), rand::random());
             let (sent, used) = (tokio::time::Instant::now(), started.elapsed());
-            let answer = Box::pin(self.follow_redirects(&method, url, headers, &body)).await;
+            let answer =
+                Box::pin(self.follow_redirects(&method, url, headers, &body, follow)).await;
             let asked = answer.as_ref().ok().and_then(pause_asked_by);
             let pause = pause.max(asked.unwrap_or_default());
             let is_last =
@@ -153,6 +165,7 @@ impl HttpRequests {
         url: &str,
         headers: &[(HeaderName, String)],
         body: &Bytes,
+        follow: Follow,
     ) -> reqwest::Result<Response> {
         let mut target = self.client.get(url).build()?.url().clone();
         let (first, mut redirects) = (target.origin(), 0);
@@ -176,9 +189,8 @@ impl HttpRequests {
                 request = request.body(body.clone());
             }
             let mut response = request.send().await?;
-            let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
-            let location = response.headers().get(LOCATION).filter(|_| is_redirect);
-            match location.and_then(|to| target.join(str::from_utf8(to.as_bytes()).ok()?).ok()) {
+            let is_followed = |next: &Url| follow == Follow::Anywhere || next.origin() == first;
+            match redirect_target(&response).filter(is_followed) {
                 Some(next) if redirects < MAX_REDIRECTS => target = next,
                 _ => {
                     response.headers_mut().extend(described);
@@ -223,6 +235,16 @@ impl HttpRequests {
             _ => error(ErrorKind::Invalid, &answered),
         }
     }
+}
+
+/// Returns the URL to which `response` redirects.
+pub(crate) fn redirect_target(response: &Response) -> Option<Url> {
+    let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
+    let location = response.headers().get(LOCATION).filter(|_| is_redirect)?;
+    response
+        .url()
+        .join(str::from_utf8(location.as_bytes()).ok()?)
+        .ok()
 }
 
 /// Creates the error of a request without a complete response. `tried` is the time that was spent on retries.

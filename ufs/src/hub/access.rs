@@ -185,10 +185,9 @@ impl HubAccess {
         let url = self.client.url_of(request.path);
         let request = HubRequest {
             method: request.method,
-            url: &url,
-            token,
             headers: request.headers,
             body: request.body,
+            ..HubRequest::get(&url, token)
         };
         let answer = self.client.send(UfsOp::Read, request).await?;
         Ok(answer.map(|response| PassedAnswer {

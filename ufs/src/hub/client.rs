@@ -21,7 +21,7 @@ use super::remembered::refusal_lifetime;
 use crate::environment::Environment;
 use crate::error::{UfsError, UfsOp};
 use crate::http::head::HttpHead;
-use crate::http::request::{HttpAuth, HttpRequests, pause_asked_by};
+use crate::http::request::{Follow, HttpAuth, HttpRequests, pause_asked_by, redirect_target};
 use crate::layer::RequestLimiter;
 use crate::object::{check_length, install_crypto};
 use crate::options::{OptionSet, RetryPolicy};
@@ -67,8 +67,8 @@ pub(super) struct HubClient {
     pauses: Cache<(String, bool), Instant>,
     /// By a token's digest and a URL.
     refusals: Cache<(String, String), HubRefusal>,
-    /// The URL at another host to which the hub has sent the last download from a URL.
-    redirects: Cache<String, String>,
+    /// The URL at another host to which the hub sends downloads from a URL; `None` if it serves them.
+    redirects: moka::future::Cache<String, Arc<Option<String>>>,
 }
 
 /// A request to the hub.
@@ -78,6 +78,7 @@ pub(super) struct HubRequest<'a> {
     pub(super) token: Option<&'a str>,
     pub(super) headers: Vec<(HeaderName, String)>,
     pub(super) body: Bytes,
+    pub(super) follow: Follow,
 }
 
 impl<'a> HubRequest<'a> {
@@ -88,6 +89,7 @@ impl<'a> HubRequest<'a> {
             token,
             headers: Vec::new(),
             body: Bytes::new(),
+            follow: Follow::Anywhere,
         }
     }
 }
@@ -201,7 +203,7 @@ impl HubClient {
                 .max_capacity(MAX_KEPT)
                 .time_to_live(refusal_lifetime(options)?)
                 .build(),
-            redirects: Cache::builder()
+            redirects: moka::future::Cache::builder()
                 .max_capacity(MAX_KEPT)
                 .time_to_live(REDIRECT_LIFETIME)
                 .build(),
@@ -295,8 +297,14 @@ impl HubClient {
         }
         let authorization = token.map(|token| (AUTHORIZATION, format!("Bearer {token}")));
         request.headers.extend(authorization);
-        let sent =
-            (self.requests).send_body(op, request.method, url, &request.headers, request.body);
+        let sent = (self.requests).send_body(
+            op,
+            request.method,
+            url,
+            &request.headers,
+            request.body,
+            request.follow,
+        );
         let response = sent.await?;
         match response.status().as_u16() {
             429 => {
@@ -383,29 +391,82 @@ impl HubClient {
         ))
     }
 
-    /// Asks for `range` of the file at `url`, or where the hub has lately redirected that.
+    /// Returns where the hub redirects downloads from `url`. Callers share one request and its answer.
+    // It has no range, because the hub may sign the target for that range alone.
+    async fn locate(&self, url: &str) -> Result<Arc<Option<String>>, UfsError> {
+        let ask = async {
+            let request = HubRequest {
+                method: Method::HEAD,
+                follow: Follow::SameServer,
+                ..HubRequest::get(url, self.token())
+            };
+            // If the hub refuses, the download goes there too, and gets the reason.
+            let response = self.send(UfsOp::Read, request).await?.ok();
+            if let Some(failed) = response
+                .as_ref()
+                .filter(|it| matches!(it.status().as_u16(), 500 | 502..))
+            {
+                return Err(
+                    HubRefusal::of(failed, self.token()).to_error(UfsOp::Read, url.to_owned())
+                );
+            }
+            Ok(Arc::new(
+                response
+                    .as_ref()
+                    .and_then(redirect_target)
+                    .map(String::from),
+            ))
+        };
+        let located = self.redirects.try_get_with_by_ref(url, ask).await;
+        located.map_err(Arc::unwrap_or_clone)
+    }
+
+    /// Asks for `range` of the file of `size` bytes at `url`, or where the hub redirects that.
     // The hub limits its requests, and a large model has tens of thousands of blocks.
     async fn get_range(
         &self,
         url: &str,
         range: &Range<u64>,
+        size: u64,
     ) -> Result<Result<Response, HubRefusal>, UfsError> {
         let op = UfsOp::Read;
-        if let Some(target) = self.redirects.get(url) {
-            let headers = [range_header(range)];
-            let sent = self.requests.send(op, Method::GET, &target, &headers);
-            match tokio::time::timeout(REDIRECT_PATIENCE, sent).await {
-                Ok(Ok(response)) if response.status().is_success() => return Ok(Ok(response)),
-                _ => self.redirects.invalidate(url),
+        let headers = [range_header(range)];
+        if let Some(known) = self.redirects.get(url).await
+            && let Some(target) = &*known
+        {
+            let sent = self.requests.send(op, Method::GET, target, &headers);
+            if let Ok(Ok(response)) = tokio::time::timeout(REDIRECT_PATIENCE, sent).await
+                && response.status().is_success()
+            {
+                return Ok(Ok(response));
+            }
+            // Another download may have renewed it meanwhile.
+            let present = self.redirects.get(url).await;
+            if present.is_some_and(|present| Arc::ptr_eq(&present, &known)) {
+                self.redirects.invalidate(url).await;
             }
         }
         let mut request = HubRequest::get(url, self.token());
-        request.headers.push(range_header(range));
+        // A whole file needs no range, and so only one request.
+        if *range != (0..size) {
+            if let Some(target) = &*self.locate(url).await? {
+                let response = self
+                    .requests
+                    .send(op, Method::GET, target, &headers)
+                    .await?;
+                if response.status().is_success() {
+                    return Ok(Ok(response));
+                }
+            }
+            request.headers.extend(headers);
+        }
         let answer = self.ask(op, request).await?;
         if let Ok(target) = answer.as_ref().map(|response| response.url().as_str())
             && !target.starts_with(&self.url_of("/"))
         {
-            self.redirects.insert(url.to_owned(), target.to_owned());
+            // After a request with a range this is the best guess, where a HEAD has not helped.
+            let target = Arc::new(Some(target.to_owned()));
+            self.redirects.insert(url.to_owned(), target).await;
         }
         Ok(answer)
     }
@@ -423,7 +484,7 @@ impl HubClient {
             self.uri_of(&format!("{}/{path}", commit.directory())),
         );
         let url = self.url_of(&commit.download_path(path));
-        let answer = self.get_range(&url, &range).await?;
+        let answer = Box::pin(self.get_range(&url, &range, size)).await?;
         let response = answer.map_err(|refusal| self.error_of(&refusal, op, uri.clone()))?;
         let head = HttpHead::from_response(&response);
         match head.status {

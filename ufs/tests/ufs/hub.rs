@@ -141,6 +141,19 @@ async fn the_token_of_the_process_is_used_unless_it_is_a_key_or_the_mount_is_pub
 }
 
 #[tokio::test]
+async fn parallel_ranges_ask_the_hub_once() {
+    let hub = HubFixture::start().await;
+    hub.commit("org/m", &FILES);
+    let ufs = mount(&hub, "hf://org/m", &[("bearer_token", HubFixture::TOKEN)]).await;
+    let version = ufs.stat("weights").await.unwrap().version.unwrap();
+    hub.state().tokens.clear();
+    let reads = (0..20).map(|at| read_to_bytes(&*ufs, "weights", &version, at..at + 1));
+    let bytes = futures::future::try_join_all(reads).await.unwrap();
+    assert_eq!(bytes.concat(), WEIGHTS[..20]);
+    assert_eq!(hub.state().tokens, [(HubFixture::TOKEN.to_owned(), false)]);
+}
+
+#[tokio::test]
 async fn a_redirect_that_hangs_is_renewed() {
     let hub = HubFixture::start().await;
     hub.commit("org/m", &FILES);
