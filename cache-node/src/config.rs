@@ -13,6 +13,7 @@ use millpond_net::block_client::Transport;
 use millpond_net::block_server::ServerLimits;
 use millpond_net::tcp::Encryption;
 use millpond_process::config::{ENV_PREFIX, load};
+use millpond_process::limits::default_memory;
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::memory::SystemMemory;
 use millpond_process::{ConfigError, Size, UsageError, admin_address, default_data_dir};
@@ -22,9 +23,6 @@ use crate::memory::MIN_MEMORY;
 
 /// Port of a coordinator whose address has none.
 const COORDINATOR_PORT: u16 = 7000;
-
-/// Upper bound of the default for `memory`.
-const DEFAULT_MEMORY_LIMIT: Size = Size::gib(8);
 
 /// Upper bound of the default for `disk_capacity`.
 const DEFAULT_DISK_CAPACITY: Size = Size::gib(20);
@@ -102,11 +100,11 @@ millpond_process::settings! {
     /// Allow unencrypted --admin and --s3-listen addresses that other hosts can reach
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_plaintext: Option<bool> => bool = false,
-    /// Memory for cached data [default: 1/4 of the host's memory, at most 8GiB]
+    /// Memory for cached data [default: 1/4 of the host's memory up to 8GiB, or 1/64]
     ///
     /// Blocks that are being loaded or sent count too. The process uses up to 96MiB more for
-    /// everything else. In a container or another cgroup, the default is a quarter of the cgroup's
-    /// memory limit.
+    /// everything else. In a container or another cgroup, the default follows the cgroup's limits.
+    /// More memory allows more requests at a time.
     #[arg(long, value_name = "SIZE")]
     memory: Option<Size> => Option<Size> = None,
     /// Directories for the disk cache, each on its own device [default: DATA_DIR/blocks]
@@ -309,7 +307,7 @@ impl NodeSettings {
                 "weight {weight} is out of range; use 1 to {MAX_WEIGHT}, where 100 is an ordinary node"
             )));
         }
-        let memory = self.memory.unwrap_or_else(default_memory);
+        let memory = self.memory.unwrap_or_else(|| default_memory().node);
         if memory < MIN_MEMORY {
             return Err(UsageError::new(format!(
                 "memory of {memory} is too little: it must be at least {MIN_MEMORY}; raise \
@@ -396,13 +394,6 @@ impl NodeSettings {
 pub(crate) fn default_disk_capacity(free: u64, cached: u64) -> Size {
     let half = free.saturating_add(cached) / 2;
     Size(half.min(DEFAULT_DISK_CAPACITY.0) >> 20 << 20)
-}
-
-/// Returns the default memory limit: a quarter of the memory of the machine or its control group, within bounds. Rounds
-/// down to whole mebibytes.
-fn default_memory() -> Size {
-    let quarter = SystemMemory::detect().limit().unwrap_or(Size::gib(4).0) / 4;
-    Size(quarter.clamp(MIN_MEMORY.0, DEFAULT_MEMORY_LIMIT.0) >> 20 << 20)
 }
 
 /// Returns a coordinator's address as `host:port`, with the default port if it has none. Fails if the address is
@@ -498,7 +489,7 @@ mod tests {
         let config = config_of(&[]).unwrap();
         assert_eq!(config.coordinators, ["c:7000"]);
         assert_eq!(config.listen.port(), 7100);
-        assert!(config.memory >= MIN_MEMORY && config.memory <= DEFAULT_MEMORY_LIMIT);
+        assert_eq!(config.memory, default_memory().node);
         assert_eq!(config.disks, [config.data_dir.join("blocks")]);
         assert_eq!(config.disk_capacity, None);
     }

@@ -7,6 +7,7 @@
 //! Fills of adjacent blocks that wait for permission to read from the UFS share one request: see `queue` and
 //! `body_splitter`.
 
+mod background;
 mod body_splitter;
 mod budget;
 mod buffer;
@@ -32,7 +33,7 @@ use tracing::{Instrument, debug, info_span, warn};
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::error::error_chain;
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::{BlockId, ErrorKind};
+use millpond_proto::{BlockId, ErrorKind, MountId};
 use millpond_store::{BlockStore, Policy};
 
 use crate::metrics::NodeMetrics;
@@ -42,6 +43,7 @@ pub use self::progress::{FillChunk, FillReader};
 pub use self::source::Peek;
 pub use self::types::FillJob;
 
+use self::background::BackgroundGate;
 use self::budget::FillBudget;
 use self::progress::Fill;
 use self::queue::FillQueue;
@@ -98,6 +100,7 @@ struct FillsInner {
     peers: Arc<dyn Peek>,
     limits: FillLimits,
     budget: FillBudget,
+    background: BackgroundGate,
     in_flight: Mutex<HashMap<BlockId, Arc<Fill>>>,
     verified: VerifiedFiles,
     unread: UnreadBlocks,
@@ -121,6 +124,7 @@ impl Fills {
                 peers,
                 limits,
                 budget: FillBudget::new(limits.bytes),
+                background: BackgroundGate::new(limits.bytes),
                 in_flight: Mutex::default(),
                 verified: VerifiedFiles::default(),
                 unread: UnreadBlocks::default(),
@@ -172,6 +176,29 @@ impl Fills {
             .tasks
             .spawn(run_fill(guard, job).instrument(span));
         Ok(JoinedFill::Filling(reader))
+    }
+
+    /// Does the same as [`join`](Self::join) for a block of `mount` that no reader waits for, once
+    /// the readers leave room for it.
+    pub(crate) async fn join_behind_readers(
+        &self,
+        mount: MountId,
+        job: FillJob,
+    ) -> Result<JoinedFill, FillError> {
+        let inner = &self.inner;
+        let block = job.block;
+        if self.is_filling_or_cached(&block) {
+            return self.join(job);
+        }
+        let admitted = inner.background.admit(mount, &job, inner.limits.patience);
+        let why = "other fills use all that the store and the memory allow";
+        let permit = admitted.await.ok_or(FillError::Busy { block, why })?;
+        let joined = self.join(job)?;
+        if let JoinedFill::Filling(reader) = &joined {
+            // In a task, because the fill goes on if its caller is cancelled.
+            inner.tasks.spawn(permit.hold_during(reader.another()));
+        }
+        Ok(joined)
     }
 
     /// Returns a reader of the block's fill, or `None` unless that fill is reading from the UFS.

@@ -74,7 +74,12 @@ pub fn run_with_args(args: NodeArgs) -> BoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
         let settings = NodeSettings::load(&args)?;
         if args.print_config {
-            let toml = millpond_process::config::to_toml(&settings)?;
+            let memory = settings
+                .memory
+                .unwrap_or_else(|| millpond_process::limits::default_memory().node);
+            let limits = millpond_proto::sizing::Limits::for_memory(memory.bytes());
+            let toml =
+                millpond_process::config::to_toml(&settings)? + &limits.describe_node(memory);
             std::io::stdout().write_all(toml.as_bytes())?;
             return Ok(());
         }

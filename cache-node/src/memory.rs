@@ -5,6 +5,7 @@ use std::sync::Arc;
 use millpond_process::memory::{ShrinkableCache, watch};
 use millpond_process::{Size, UsageError};
 use millpond_proto::BlockSize;
+use millpond_proto::sizing::Limits;
 use millpond_store::{BlockStore, TierStats};
 
 use crate::metadata::NodeMetadata;
@@ -40,11 +41,11 @@ pub struct MemoryPlan {
 }
 
 impl MemoryPlan {
-    /// Divides `memory`: a quarter for fills, a sixteenth each for writes and replies, a thirty-second for metadata,
+    /// Divides `memory`: up to a quarter for fills, a sixteenth each for writes and replies, a thirty-second for metadata,
     /// and the rest for the memory tier.
     pub fn new(memory: Size) -> Self {
         // The upper bounds are what keeps a fast network and a fast disk busy. More would be lost to the memory tier.
-        let fills = (memory.0 / 4).min(512 << 20);
+        let fills = Limits::for_memory(memory.0).fills;
         let writes = (memory.0 / 16).min(128 << 20);
         let replies = (memory.0 / 16).min(256 << 20);
         let metadata = (memory.0 / 32).min(128 << 20);

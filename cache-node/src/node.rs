@@ -141,7 +141,7 @@ pub fn run(
             peers.replace_identity(&grant.identity)?;
             tcp_identity.replace(&grant.identity)?;
         }
-        let mut ufs_context = UfsContext::new(ufs_metrics);
+        let mut ufs_context = UfsContext::new(ufs_metrics).with_memory(config.memory.bytes());
         ufs_context.serves_clients = true;
         let mut ufs = UfsTable::new(ufs_context.clone());
         ufs.files = Some(millpond_stack::ClusterFiles::new(&watch, peers.clone()));

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use anyhow::Context;
 use millpond_client::{ClientConfig, FileSystem};
 use millpond_net::control::{ControlAccess, ControlClient, ControlConfig};
+use millpond_process::limits::default_memory;
 use millpond_process::{UsageError, shared_registry};
 use millpond_proto::ErrorKind;
 use millpond_ufs::{UfsContext, UfsError, UfsMetrics, UfsUri};
 use tempfile::TempDir;
+use tokio::task::JoinSet;
 
 use crate::cluster_access::ClusterAccess;
 use crate::options::{option_map, parse_option};
@@ -64,6 +66,7 @@ pub(crate) struct FileSystemSession {
     fs: FileSystem,
     // Held so that the directory with the certificate is removed with the session.
     _state: Option<TempDir>,
+    _memory_watcher: JoinSet<()>,
 }
 
 impl ClusterArgs {
@@ -101,7 +104,7 @@ impl ClusterArgs {
             coordinators: chosen.coordinators,
             token_file: self.token_file.clone(),
             state_dir: state.path().to_owned(),
-            ..ClientConfig::default()
+            ..client_config()
         };
         let connected = FileSystem::connect(config, &shared_registry()).await;
         let fs = match (connected, chosen.unreadable) {
@@ -112,10 +115,7 @@ impl ClusterArgs {
             ),
             (connected, _) => connected?,
         };
-        Ok(FileSystemSession {
-            fs,
-            _state: Some(state),
-        })
+        Ok(FileSystemSession::new(fs, Some(state)))
     }
 }
 
@@ -227,12 +227,29 @@ async fn open_store(
         let heal = options.entry("heal".to_owned());
         heal.or_insert_with(|| "false".to_owned());
     }
-    let config = ClientConfig::default();
+    let config = client_config();
     let fs = FileSystem::standalone_for(uri, path, options, config, &shared_registry()).await?;
-    Ok(FileSystemSession { fs, _state: None })
+    Ok(FileSystemSession::new(fs, None))
+}
+
+/// Returns the default settings of a command's client.
+fn client_config() -> ClientConfig {
+    ClientConfig::for_memory(default_memory().command.bytes())
 }
 
 impl FileSystemSession {
+    /// Begins a session, whose cache shrinks while memory is short: many commands may run at once.
+    fn new(fs: FileSystem, state: Option<TempDir>) -> Self {
+        let mut watcher = JoinSet::new();
+        let watched = fs.clone();
+        watcher.spawn(async move { crate::mount::shrink_under_pressure(&watched).await });
+        Self {
+            fs,
+            _state: state,
+            _memory_watcher: watcher,
+        }
+    }
+
     /// Returns the client.
     pub(crate) fn fs(&self) -> &FileSystem {
         &self.fs

@@ -15,6 +15,7 @@ use millpond_process::{
     shutdown, telemetry,
 };
 use millpond_proto::ErrorKind;
+use millpond_proto::sizing::Limits;
 
 use self::settings::{GatewayFlags, GatewaySection, GatewaySettings};
 use crate::mount::{self, client_error};
@@ -77,7 +78,11 @@ pub(crate) struct GatewayArgs {
 pub(crate) async fn run(args: GatewayArgs, log: &LogArgs) -> anyhow::Result<()> {
     let settings = GatewaySettings::load(&args, log)?;
     if args.print_config {
-        return Ok(std::io::stdout().write_all(config::to_toml(&settings)?.as_bytes())?);
+        let mut text = config::to_toml(&settings)?;
+        if let Ok(client) = settings.gateway.client() {
+            text += &Limits::for_memory(client.memory).describe_client();
+        }
+        return Ok(std::io::stdout().write_all(text.as_bytes())?);
     }
     telemetry::init(
         &settings.log,

@@ -100,11 +100,11 @@ impl ClusterService {
             hops: HopClock::default(),
             hub_pauses: HubPauses::new(),
             usage_reporter: usage_reports::reporter(&config).into(),
+            ufs_context: ufs_context.with_memory(config.memory),
             config,
             metrics,
             tasks: Tasks::new(),
             peers,
-            ufs_context,
             snapshot: ArcSwap::from_pointee(first),
         })
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use millpond_net::block_client::Transport;
 use millpond_net::tcp::Encryption;
+use millpond_proto::sizing::Limits;
 use millpond_proto::usage::MAX_CLIENT_NAME;
 use millpond_proto::{BlockSize, MetadataMode};
 
@@ -21,7 +22,7 @@ pub struct ClientConfig {
     /// not used by a standalone client.
     pub state_dir: PathBuf,
     /// Bytes of memory for data: the local memory tier together with all data in flight.
-    /// At least [`ClientConfig::MIN_MEMORY`].
+    /// At least [`ClientConfig::MIN_MEMORY`]. Above 1 GiB, more requests and parts are in flight.
     pub memory: u64,
     /// Directory and capacity in bytes of the local disk tier; none by default.
     pub disk: Option<(PathBuf, u64)>,
@@ -84,6 +85,15 @@ impl ClientConfig {
     /// The least memory that a client can work with: 8 MiB.
     pub const MIN_MEMORY: u64 = 8 << 20;
 
+    /// Returns the default settings with `memory` bytes for data, and the read-ahead that suits them.
+    pub fn for_memory(memory: u64) -> Self {
+        Self {
+            memory,
+            readahead: Limits::for_memory(memory).readahead,
+            ..Self::default()
+        }
+    }
+
     /// Checks the limits that the types do not express.
     ///
     /// # Errors
@@ -139,7 +149,7 @@ impl Default for ClientConfig {
             nodes_only: false,
             silence: Duration::from_millis(500),
             deadline: Duration::from_secs(30),
-            readahead: 256 << 20,
+            readahead: Limits::SMALL.readahead,
             block_size: BlockSize::DEFAULT,
             local_socket: true,
             transport: Transport::Auto,

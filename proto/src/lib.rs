@@ -26,6 +26,7 @@
 //! | [`cluster`] | [`ClusterView`]: members, epoch and mounts as one immutable value |
 //! | [`special`] | [`SpecialFile`]: pipes, sockets, devices |
 //! | [`size`] | [`Size`](size::Size): numbers of bytes, as people write them |
+//! | `sizing` | the limits that follow from the CPUs and memory of a host |
 //! | [`text`] | decoding of text files in any common encoding |
 //! | [`mountinfo`] | the kernel's list of mounts |
 //! | [`timeouts`] | the times after which one process gives up on another |
@@ -76,6 +77,8 @@ pub mod refusal;
 pub mod ring;
 pub mod schedule;
 pub mod size;
+#[doc(hidden)]
+pub mod sizing;
 pub mod special;
 pub mod store_kind;
 pub mod text;

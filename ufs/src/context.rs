@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use millpond_proto::sizing::Limits;
 use prometheus_client::registry::Registry;
+use rustix::process::{Resource, getrlimit};
 
 use crate::environment::Environment;
 use crate::layer::SlotPool;
@@ -46,23 +48,30 @@ millpond_proto::debug_fields!(WriteBackLayer {});
 /// A limit on the calls that a process has in flight at all its stores together. Clones share the
 /// limit.
 #[derive(Debug, Clone)]
-pub struct InFlightLimit(Arc<SlotPool>);
+pub struct InFlightLimit {
+    pool: Arc<SlotPool>,
+    /// The calls that one object store gets before its speed is known.
+    pub(crate) head_start: u32,
+}
 
 impl InFlightLimit {
     /// Creates a limit of `calls`, or of 1 if that is 0.
     pub fn at_most(calls: u32) -> Self {
-        Self(SlotPool::new(calls))
+        Self {
+            pool: SlotPool::new(calls),
+            head_start: Limits::SMALL.first_requests,
+        }
     }
 
     /// Returns the slots that the mounts of the process share.
     pub(crate) fn pool(&self) -> Arc<SlotPool> {
-        Arc::clone(&self.0)
+        Arc::clone(&self.pool)
     }
 }
 
 impl Default for InFlightLimit {
     fn default() -> Self {
-        Self::at_most(DEFAULT_IN_FLIGHT)
+        Self::at_most(Limits::SMALL.all_requests)
     }
 }
 
@@ -73,6 +82,25 @@ impl UfsContext {
             metrics,
             environment: Arc::new(Environment::of_process()),
             ..Self::detached()
+        }
+    }
+
+    /// Returns the context with the limits of a process that has `memory` bytes for data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_memory(self, memory: u64) -> Self {
+        let limits = Limits::for_memory(memory);
+        // Each call takes a socket, and a program that embeds the client may have only 1,024 files.
+        let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let sockets = u32::try_from(files / 2).unwrap_or(u32::MAX);
+        let all = sockets.clamp(Limits::SMALL.all_requests, limits.all_requests);
+        Self {
+            concurrency: limits.requests.min(all / 2) as usize,
+            in_flight: InFlightLimit {
+                pool: SlotPool::new(all),
+                head_start: limits.first_requests,
+            },
+            ..self
         }
     }
 
@@ -107,7 +135,7 @@ impl UfsContext {
         Self {
             metrics: Arc::new(UfsMetrics::new(&mut Registry::default())),
             environment: Arc::new(Environment::default()),
-            concurrency: DEFAULT_CONCURRENCY,
+            concurrency: Limits::SMALL.requests as usize,
             in_flight: InFlightLimit::default(),
             write_back: None,
             serves_objects: Arc::default(),
@@ -115,12 +143,3 @@ impl UfsContext {
         }
     }
 }
-
-/// Default limit on the calls in flight of one mount.
-// 64 readers of 4 MiB blocks, and the metadata calls beside them.
-const DEFAULT_CONCURRENCY: usize = 128;
-
-/// Default limit on the calls in flight of a process.
-// Four mounts at their default limit. More calls do not make a process faster, and it runs out of
-// sockets and file descriptors.
-const DEFAULT_IN_FLIGHT: u32 = 512;

@@ -99,6 +99,8 @@ pub mod trial;
 pub mod ufs;
 pub mod uri;
 mod usage;
+#[doc(hidden)]
+pub mod window;
 pub mod write;
 
 #[cfg(fuzzing)]

@@ -125,6 +125,14 @@ pub fn open_limited<'a>(
             .set_limited(has_rates || concurrency < context.concurrency);
         let limiter =
             RequestLimiter::new(concurrency as u32, &context.in_flight, Arc::clone(&metrics));
+        // A disk or a single web server gains nothing from hundreds of requests at once.
+        let is_one_host = matches!(
+            parsed.scheme(),
+            Scheme::File | Scheme::Erasure | Scheme::Http
+        );
+        if !has_rates && (!is_one_host || shape.is_some()) {
+            limiter.start_at(context.in_flight.head_start);
+        }
 
         let is_directory_bucket =
             parsed.scheme() == Scheme::S3 && s3::is_directory_bucket(parsed.authority());

@@ -169,6 +169,17 @@ impl FillReader {
         self
     }
 
+    /// Returns another reader of the same fill.
+    pub(super) fn another(&self) -> Self {
+        self.fill.reader()
+    }
+
+    /// Waits until the store is being read, a node has sent the block, or the fill has ended.
+    pub(super) async fn wait_for_source(&mut self) {
+        let has_source = |it: &FillProgress| it.data.is_some() || it.outcome.is_some();
+        let _ = self.progress.wait_for(has_source).await;
+    }
+
     /// Reports whether this reader's request started the fill, and the fill reads the store. One reader of a fill does so.
     pub fn caused_store_read(&self) -> bool {
         self.is_starter && self.fill.reads_ufs()

@@ -593,3 +593,36 @@ proptest! {
         });
     }
 }
+
+/// Begins as many of 100 fills behind readers as are admitted, and cancels all their callers.
+async fn begin_in_background(rig: &Rig, ufs: &Arc<FakeUfs>) -> usize {
+    let joins = (0..100).map(|index| {
+        rig.fills
+            .join_behind_readers(MountId(0), job(ufs, 2 * index))
+    });
+    let _ = tokio::time::timeout(Duration::from_secs(1), futures::future::join_all(joins)).await;
+    rig.fills.inner.in_flight.lock().len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn background_fills_take_all_free_requests_but_few_places_in_the_queue() {
+    for (free, begun) in [(0, 48), (30, 78), (100, 100)] {
+        let ufs = FakeUfs::without_permits(64 << 10);
+        ufs.read_permits.add_permits(free);
+        assert_eq!(begin_in_background(&rig().await, &ufs).await, begun);
+        assert_eq!(ufs.reads(), free);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn background_fills_leave_memory_for_readers() {
+    let rig = rig_with(
+        FillLimits::for_memory(8 * u64::from(LEN)),
+        FakePeers::default(),
+    )
+    .await;
+    let stuck = FakeUfs::without_chunk_permits(64 << 10);
+    assert_eq!(begin_in_background(&rig, &stuck).await, 6);
+    let reader = rig.join(job(&FakeUfs::unlimited(64 << 10), 100));
+    assert_eq!(read(reader, 100, 0..LEN).await.unwrap(), Tier::Ufs);
+}

@@ -16,6 +16,7 @@ use millpond_proto::wire::frame::{BlockSource, Tier};
 use millpond_proto::wire::manage::{BlockChange, CacheCall};
 use millpond_proto::{BlockId, ErrorKind, NodeId};
 use millpond_ufs::ContentHasher;
+use millpond_ufs::window::TransferWindow;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -27,8 +28,13 @@ use super::run::JobRun;
 const BATCHES_AT_ONCE: usize = 3;
 /// Number of files that are compared with their hashes at a time.
 const VERIFIED_AT_ONCE: usize = 4;
-/// Fills that a job has in flight at one node, if its blocks are small. Readers need the rest of the node's requests.
-const SLOTS_PER_NODE: u32 = 64;
+/// Most fills that a job has in flight at one node: half of the requests that a connection takes.
+const FILLS_PER_NODE: u32 = 256;
+/// Slots with which the window of a node begins. A small block takes one.
+const FIRST_SLOTS: u32 = 64;
+/// The factor by which a window widens in a round trip, and by which it may slow a fill.
+// Readers share the link with the job, so this is low.
+const SLOWDOWN: u32 = 3;
 /// A block takes one more slot for so many bytes.
 const BYTES_PER_SLOT: u64 = 1 << 20;
 /// Most times that the blocks are loaded, if the ring changes each time.
@@ -54,13 +60,29 @@ enum Pass {
 /// The loading of one job.
 pub(super) struct Loader<'a> {
     job: &'a JobRun,
-    slots: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
+    rooms: Mutex<HashMap<NodeId, Arc<NodeRoom>>>,
     /// Time at which the rate limit allows the next block.
     due: Mutex<Instant>,
     /// Number of fills in a row that failed at the store.
     store_failures: AtomicU32,
     /// The ring for which the blocks are loaded in this round.
     ring: Mutex<RingState>,
+}
+
+/// What a job may have in flight at one node. The node keeps that within its memory.
+struct NodeRoom {
+    requests: Semaphore,
+    window: TransferWindow,
+}
+
+impl Default for NodeRoom {
+    fn default() -> Self {
+        Self {
+            requests: Semaphore::new(FILLS_PER_NODE as usize),
+            // A block of the default size takes five slots.
+            window: TransferWindow::new(FIRST_SLOTS, 5 * FILLS_PER_NODE, SLOWDOWN),
+        }
+    }
 }
 
 /// The epoch, and the processes of the nodes. A node that restarts keeps its place, and loses its memory.
@@ -70,7 +92,7 @@ impl<'a> Loader<'a> {
     pub(super) fn new(job: &'a JobRun) -> Self {
         Self {
             job,
-            slots: Mutex::default(),
+            rooms: Mutex::default(),
             due: Mutex::new(Instant::now()),
             store_failures: AtomicU32::new(0),
             ring: Mutex::default(),
@@ -287,11 +309,10 @@ impl<'a> Loader<'a> {
         owner: NodeId,
         holder: Option<NodeId>,
     ) -> Result<bool, (ErrorKind, String)> {
-        let new_slots = || Arc::new(Semaphore::new(SLOTS_PER_NODE as usize));
-        let slots = Arc::clone(self.slots.lock().entry(owner).or_insert_with(new_slots));
-        let _slots = slots
-            .acquire_many((1 + block.len / BYTES_PER_SLOT).min((SLOTS_PER_NODE / 2).into()) as u32)
-            .await;
+        let room = Arc::clone(self.rooms.lock().entry(owner).or_default());
+        let _request = room.requests.acquire().await;
+        let slots = (1 + block.len / BYTES_PER_SLOT).min((FIRST_SLOTS / 2).into());
+        let transfer = room.window.admit(slots).await;
         if block.of.has_failed() {
             return Err((
                 ErrorKind::Invalid,
@@ -327,6 +348,7 @@ impl<'a> Loader<'a> {
         // A call takes several KiB. Unboxed, the thousands of blocks that wait for a slot would, too.
         match Box::pin(self.job.nodes.call::<Tier>(owner, &call)).await {
             Ok(from) => {
+                transfer.arrived();
                 if from == Some(Tier::Ufs) {
                     self.store_failures.store(0, Relaxed);
                     self.job

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
+use millpond_proto::MountId;
 use millpond_proto::wire::frame::{NodeRequest, Tier};
 use millpond_store::Policy;
 
@@ -34,7 +35,9 @@ impl NodeService {
         if !self.fills.admit_ahead(&job, self.room_for(&job)) {
             return Ok(Tier::None);
         }
-        let JoinedFill::Filling(mut reader) = self.fills.join(job)? else {
+        let mount = request.source.as_ref().map_or(MountId(0), |it| it.mount);
+        let joined = self.fills.join_behind_readers(mount, job).await?;
+        let JoinedFill::Filling(mut reader) = joined else {
             return Ok(self.store.locate(&request.block));
         };
         let tier = reader.next(range.end() - 1, range.end()).await?.tier;

@@ -242,7 +242,7 @@ impl NodeService {
         if let Some(holder) = holder.filter(|holder| !job.holders.contains(holder)) {
             job.holders.insert(0, holder);
         }
-        let from = match self.fills.join(job)? {
+        let from = match self.fills.join_behind_readers(mount, job).await? {
             JoinedFill::Present => self.store.locate(&request.block),
             JoinedFill::Filling(mut reader) => {
                 reader.finished().await?;

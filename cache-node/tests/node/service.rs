@@ -30,7 +30,7 @@ use millpond_proto::{
     MemberState, MountId, MountPath, MountTable, NodeId, Revocation, Ring,
 };
 use millpond_store::disk::{DiskFaults, FileOp};
-use millpond_store::{BlockStore, StoreConfig};
+use millpond_store::{Block, BlockStore, Policy, StoreConfig};
 use millpond_ufs::{Ufs, UfsContext};
 
 use super::support::searching_service;
@@ -750,6 +750,40 @@ async fn a_block_is_filled_ahead_only_where_it_stays_and_its_first_read_is_no_hi
         for counted_as in [Tier::Ufs, Tier::Memory] {
             tokio::time::timeout(PATIENCE, fills_ended()).await.unwrap();
             assert_eq!(world.read(&node, 0).await.unwrap(), counted_as);
+        }
+    }
+}
+
+#[tokio::test]
+async fn fills_ahead_evict_no_pinned_or_held_block() {
+    for options in [&[][..], &[("cache_profile", "dataset")]] {
+        let world = World::with_options(400, options).await;
+        let store = StoreConfig::new(128 * BLOCK, None, None);
+        let node = Node::start(&world.ca, 1, &world.mounts, store).await;
+        world.join_all(1, &[&node]);
+        let kept = (0..64).map(|index| BlockId::new(FileId([9; 16]), index));
+        for (id, policy) in kept.clone().zip([Policy::Pin, Policy::Hold].repeat(32)) {
+            let block = Block::new(vec![1; BLOCK as usize].into());
+            node.store.insert(id, block.with_policy(policy)).await;
+        }
+        let mut filled = 0;
+        for index in 0..400 {
+            let mut probe = world.request(NodeOp::Read, index);
+            probe.op = NodeOp::Probe;
+            probe.cached_only = true;
+            if world.ask(&node, &probe).await.unwrap().0 == Tier::Ufs {
+                filled += 1;
+                // That makes room for further unread blocks.
+                world.read(&node, index).await.unwrap();
+            }
+        }
+        assert!(filled >= 32, "{filled} with {options:?}");
+        for id in kept {
+            assert_eq!(
+                node.store.locate(&id),
+                Tier::Memory,
+                "{id} with {options:?}"
+            );
         }
     }
 }

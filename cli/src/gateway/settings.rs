@@ -72,7 +72,7 @@ millpond_process::settings! {
     /// credentials
     #[arg(long)]
     nodes_only: bool => bool = false,
-    /// Memory limit of the gateway [default: 1/8 of the host's memory, 64MiB to 1GiB]
+    /// Memory limit of the gateway [default: 1/8 of the host's memory up to 4GiB, or 1/64]
     #[arg(long, value_name = "SIZE")]
     memory_limit: Option<Size> => Size = default_memory_limit(),
     /// Directory for a disk cache [default: none]
@@ -237,7 +237,6 @@ impl GatewaySection {
             coordinators,
             token_file: self.token_file.clone(),
             state_dir: self.state_dir(),
-            memory: (data - 2 * metadata_memory).max(ClientConfig::MIN_MEMORY),
             // Only the names grow beyond the default.
             metadata_memory: match metadata_memory < ClientConfig::default().metadata_memory {
                 true => metadata_memory,
@@ -251,7 +250,7 @@ impl GatewaySection {
             label: self.label.clone(),
             read_only: self.read_only,
             staging_size: self.staging_size.bytes(),
-            ..ClientConfig::default()
+            ..ClientConfig::for_memory((data - 2 * metadata_memory).max(ClientConfig::MIN_MEMORY))
         };
         config.validate().map_err(usage_error)?;
         Ok(config)

@@ -14,6 +14,7 @@ use millpond_process::config::{self, ConfigError, ENV_PREFIX, to_toml};
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::memory::allocator;
 use millpond_process::{UsageError, admin_address, default_data_dir};
+use millpond_proto::sizing::Limits;
 use serde::{Deserialize, Serialize};
 
 use super::source::MountSource;
@@ -78,7 +79,10 @@ impl MountSettings {
 
     /// Prints the settings as TOML on stdout.
     pub(super) fn print(&self) -> anyhow::Result<()> {
-        let text = to_toml(self)?;
+        let mut text = to_toml(self)?;
+        if let Ok(memory) = memory::data_limit(self.mount.memory_limit) {
+            text += &Limits::for_memory(memory).describe_client();
+        }
         std::io::stdout().lock().write_all(text.as_bytes())?;
         Ok(())
     }
@@ -89,7 +93,6 @@ impl MountSettings {
         let client = ClientConfig {
             coordinators: mount.coordinators.clone(),
             token_file: mount.token_file.clone(),
-            memory: memory::data_limit(mount.memory_limit)?,
             metadata_memory: memory::names_limit(mount.memory_limit),
             disk: mount
                 .cache_dir
@@ -110,7 +113,7 @@ impl MountSettings {
             if_match: mount.if_match,
             log_interval: mount.log_interval,
             rename_limit: mount.rename_limit,
-            ..ClientConfig::default()
+            ..ClientConfig::for_memory(memory::data_limit(mount.memory_limit)?)
         };
         client
             .validate()

@@ -159,6 +159,7 @@ impl Connections {
         let start = || {
             let (mut config, memory) = (settings.config.clone(), self.memory.clone());
             config.memory = memory.limit(settings.memory).unwrap_or(config.memory);
+            config.readahead = ClientConfig::for_memory(config.memory).readahead;
             let attempt = connect(config).inspect_ok(move |client| memory.add(client.clone()));
             let attempt = tokio::runtime::Handle::current().spawn(attempt);
             let attempt = attempt.map(|joined| joined.unwrap_or(Err(ClientError::ShutDown)));

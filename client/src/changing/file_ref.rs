@@ -128,6 +128,7 @@ impl Place {
                 below: join(&self.target.below, names),
                 ufs: Arc::clone(&self.target.ufs),
                 is_fixed: false,
+                window: Arc::clone(&self.target.window),
                 ..self.target
             },
             address: join(&self.address, names),

@@ -1,7 +1,7 @@
 //! One view of the cluster, with the hash ring and the opened stores that belong to it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use millpond_net::block_client::PeerAddr;
@@ -11,10 +11,12 @@ use millpond_proto::hedge::HedgeLimit;
 use millpond_proto::metadata::DEFAULT_STALE_IF_ERROR;
 use millpond_proto::overlap::PathAliases;
 use millpond_proto::profile::{caches_writes, copies_on_link};
+use millpond_proto::sizing::Limits;
 use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch, StoreKind};
 use millpond_proto::{MetadataOptions, MetadataTrust, Mount, MountId, MountTable, NodeId};
 use millpond_stack::{ClusterFiles, Role, open_in_cluster};
 use millpond_ufs::remote::RemoteUfs;
+use millpond_ufs::window::TransferWindow;
 use millpond_ufs::{Ufs, UfsContext, UfsError};
 use millpond_write_back::log_of;
 use parking_lot::Mutex;
@@ -27,6 +29,9 @@ use crate::cluster::through_nodes::ThroughNodes;
 /// Owners of a block that are asked before the store.
 // Most blocks have a single copy, at the first owner. The second one only takes its place when it cannot be reached.
 pub(crate) const OWNERS: usize = 2;
+
+/// The factor by which uploads widen in a round trip, and by which they may slow each other.
+const UPLOAD_SLOWDOWN: u32 = 8;
 
 /// Reports whether `mount` is a formatted volume.
 pub(crate) fn is_volume(mount: &Mount) -> bool {
@@ -213,6 +218,7 @@ pub(crate) struct LazyStore {
     opened: OnceCell<Arc<dyn Ufs>>,
     /// The measured speed of the store.
     pub(crate) pace: Arc<Mutex<Pace>>,
+    upload_window: OnceLock<Arc<TransferWindow>>,
 }
 
 impl LazyStore {
@@ -225,7 +231,35 @@ impl LazyStore {
             log: log_of(mount),
             opened: OnceCell::new(),
             pace: Arc::default(),
+            upload_window: OnceLock::new(),
         }
+    }
+
+    /// Returns the window, in MiB, of the parts that a client with `memory` sends to this store.
+    pub(crate) fn upload_window(&self, memory: u64) -> Arc<TransferWindow> {
+        Arc::clone(self.upload_window.get_or_init(|| {
+            let is_set = |name: &str| {
+                self.options
+                    .get(name)
+                    .is_some_and(|value| value != "none" && value != "unlimited")
+            };
+            // All other stores make copies of a part, which the memory limit does not count.
+            let is_plain = StoreKind::of(&self.uri) == StoreKind::Other
+                && self.reached_through.or(self.log).is_none()
+                && !is_set("encryption")
+                && !is_set("compression");
+            // With these, readers would wait behind the further parts.
+            let is_limited = ["ufs_bandwidth", "ufs_requests"].into_iter().any(is_set)
+                || (self.options.get("concurrency"))
+                    .is_some_and(|it| it.parse().is_ok_and(|n: u32| n < Limits::SMALL.requests));
+            let widest = if is_plain && !is_limited {
+                Limits::for_memory(memory)
+            } else {
+                Limits::SMALL
+            };
+            let [least, most] = [Limits::SMALL, widest].map(|it| (it.sending >> 20) as u32);
+            Arc::new(TransferWindow::new(least, most, UPLOAD_SLOWDOWN))
+        }))
     }
 
     /// Reports whether `mount` has this store's URI and options.

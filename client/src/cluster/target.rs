@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use millpond_proto::{ErrorKind, MountId, Refusal, StoreKind};
 use millpond_ufs::inodes::inode_path;
+use millpond_ufs::window::TransferWindow;
 use millpond_ufs::{Abilities, Metadata, Space, Ufs};
 use tokio::time::timeout;
 
@@ -23,6 +24,8 @@ pub(crate) struct Target {
     pub(crate) below: String,
     /// The store behind the mount.
     pub(crate) ufs: Arc<dyn Ufs>,
+    /// The MiB of parts that all uploads have in flight at the store.
+    pub(crate) window: Arc<TransferWindow>,
     /// The operations that the store supports.
     pub(crate) abilities: Abilities,
     /// True if the path is a directory because of the mount table: a mount's root, or a directory above one. It cannot
@@ -115,7 +118,8 @@ impl ClusterService {
             return Ok(None);
         };
         let ufs = self.open_store(&snapshot, mount).await?;
-        Ok(Some(Target {
+        Ok(snapshot.store(mount).map(|store| Target {
+            window: store.upload_window(self.config.memory),
             path: path.to_owned(),
             mount,
             below,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millpond_proto::sizing::Limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::pieces::TRANSFER;
@@ -45,29 +46,22 @@ pub(crate) struct MemoryBudget {
 // If more is waiting, the disk cannot keep up anyway.
 const MOST_SPILLED: u64 = 64 << 20;
 
-/// Most memory for transfers.
-// This fills a 10 Gbit/s link to a store with a latency of 100 ms.
-const MOST_IN_FLIGHT: u64 = 128 << 20;
-
 /// Most memory for short files that are being written.
 // Beyond this they are staged on disk, which is as fast.
 const MOST_DRAFTED: u64 = 64 << 20;
 
-/// Most memory for parts that are being uploaded.
-// These are 16 parts of the usual length.
-const MOST_SENT: u64 = 128 << 20;
-
 impl MemoryBudget {
     /// Divides `memory` bytes. `disk` says whether there is a disk tier.
     ///
-    /// A quarter is for transfers (at least 4 MiB), an eighth (at most 64 MiB) for data that waits for the disk, and
-    /// the rest is the memory tier. The tier lends an eighth of `memory` (at most 64 MiB) to short files that are being
-    /// written, and a quarter (at most 128 MiB) to parts that are being uploaded.
+    /// Transfers get what [`Limits`] allows (at least 4 MiB), data that waits for the disk an eighth
+    /// (at most 64 MiB), and the rest is the memory tier. The tier lends an eighth of `memory` (at
+    /// most 64 MiB) to short files that are being written, and more to the parts of uploads.
     ///
     /// # Errors
     /// The least memory that would do, if `memory` is less.
     pub(crate) fn divide(memory: u64, disk: bool) -> Result<Self, u64> {
-        let in_flight = (memory / 4).clamp(4 * TRANSFER, MOST_IN_FLIGHT);
+        let limits = Limits::for_memory(memory);
+        let in_flight = limits.fetching.max(4 * TRANSFER);
         let spill = if disk {
             (memory / 8).clamp(TRANSFER, MOST_SPILLED)
         } else {
@@ -85,7 +79,7 @@ impl MemoryBudget {
             tier: memory - in_flight - spill,
             writes: WriteBudget {
                 drafts: (memory / 8).min(MOST_DRAFTED),
-                sending: (memory / 4).min(MOST_SENT),
+                sending: limits.sending,
             },
             demand: Pool::new(demand),
             hedge: Pool::new(hedge),

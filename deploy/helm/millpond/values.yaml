@@ -92,7 +92,7 @@ csi:
   # noexec, mounts run the release of their mounter.
   stateDir: /var/lib/millpond/csi
   # Defaults of all volumes: docs/CSI.md.
-  mountOptions: [memory_limit=512MiB]
+  mountOptions: []
   # true: mounts read from cache nodes in their own zone. Each zone then caches its own copy of the data.
   preferOwnZone: true
   # Servers beside the public clouds that inline volumes may name, such as http://minio.minio.svc:9000.
@@ -107,7 +107,8 @@ csi:
   mounter:
     # OpenTelemetry collector for the traces and metrics of mounts, such as http://collector.monitoring.svc:4317.
     otlpEndpoint: ""
-    # For all mounts of a host together. Each takes up to its memory_limit and 100Mi.
+    # For all mounts of a host together. Each takes up to its memory_limit and 100Mi. That is by default
+    # an eighth of this limit, and above 1GiB a mount has more requests in flight.
     resources:
       requests: {cpu: 250m, memory: 1Gi}
       limits: {memory: 8Gi}

@@ -89,7 +89,6 @@ spec:
             - --insecure-plaintext
           args:
             - --upgrade-mounts
-            - "--mount-option=memory_limit=512MiB"
           env:
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}

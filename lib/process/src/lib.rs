@@ -5,7 +5,7 @@
 //! | module | contains |
 //! |---|---|
 //! | [`crypto`] | the TLS provider of the process |
-//! | [`limits`] | the limit on open files |
+//! | [`limits`] | the limit on open files, and the default memory |
 //! | [`logging`] | log flags and log output |
 //! | [`config`] | configuration from defaults, TOML file, environment and flags; [`Size`]; data directories |
 //! | [`memory`] | the allocator, memory limits, and caches that shrink when memory is short |

@@ -1,6 +1,19 @@
 //! Resource limits that the system sets for this process.
 
+use millpond_proto::sizing::{DefaultMemory, Host};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+use crate::memory::SystemMemory;
+
+/// Returns the default memory of processes on this host, or in this container.
+#[doc(hidden)]
+pub fn default_memory() -> DefaultMemory {
+    let host = Host {
+        cpus: std::thread::available_parallelism().map_or(1, usize::from) as u64,
+        memory: SystemMemory::detect().limit().unwrap_or(4 << 30),
+    };
+    host.default_memory()
+}
 
 /// Raises the soft limit on open files to the hard limit.
 pub fn raise_open_files() {

@@ -25,6 +25,7 @@ use tokio::time::{Instant, timeout};
 use super::{CallCost, CallInfo, UfsLayer};
 use crate::error::{UfsError, UfsOp};
 use crate::metrics::UfsMetrics;
+use crate::options::longest_change;
 use crate::ufs::{ByteStream, RangeChooser, Ufs};
 
 use budget::{BudgetCharge, BudgetTurn, RateBudget};
@@ -176,8 +177,21 @@ impl UfsLayer for Limited {
         let len = range.end.saturating_sub(range.start);
         let charge = turn.map(|turn| turn.charge(len.min(SLICE)));
         permit.mark_sent();
-        let opened = self.inner.read(path, version, range.clone()).await;
-        let stream = opened.inspect_err(|error| permit.failed(error.kind()))?;
+        let began = Instant::now();
+        let stream = loop {
+            let error = match self.inner.read(path, version, range.clone()).await {
+                Ok(stream) => break stream,
+                Err(error) => error,
+            };
+            permit.failed(error.kind());
+            // A read that has spent its retries in our own burst waits for a slot again.
+            let has_time = began.elapsed() < self.admission.patience;
+            if !(error.kind() == ErrorKind::Busy && permit.was_excess() && has_time) {
+                return Err(error);
+            }
+            drop(permit);
+            permit = self.admit(UfsOp::Read, path).await?;
+        };
         let under_way = AdmittedRead {
             stream,
             permit,
@@ -210,7 +224,12 @@ impl CallAdmission {
             | UfsOp::SetAttributes
             | UfsOp::Sync => RequestClass::Metadata,
         };
-        let Some(mut permit) = self.limiter.admit(class, self.patience).await else {
+        // A wide upload has many parts waiting here when a store begins to throttle.
+        let patience = match op {
+            UfsOp::Upload => longest_change(self.patience),
+            _ => self.patience,
+        };
+        let Some(mut permit) = self.limiter.admit(class, patience).await else {
             let cause = "too many calls to this store are in flight";
             // Slots may also be held by calls that wait for a budget.
             let option = match (&self.bytes, &self.requests) {
@@ -219,7 +238,7 @@ impl CallAdmission {
                 (None, Some(_)) => "concurrency or ufs_requests",
                 (Some(_), Some(_)) => "concurrency, ufs_bandwidth or ufs_requests",
             };
-            return Err(self.busy(op, uri(), cause, option));
+            return Err(self.busy(op, uri(), cause, option).with_tried(patience));
         };
         if let Some(requests) = &self.requests {
             let cause = "the mount's budget of requests is used up";

@@ -7,17 +7,10 @@ use std::time::Duration;
 use clap::ValueEnum;
 use millpond_client::ClientConfig;
 use millpond_process::Size;
-use millpond_process::memory::SystemMemory;
 use millpond_proto::MetadataMode;
 use serde::{Deserialize, Serialize};
 
 use crate::{LogNames, MountFlags};
-
-/// Lower bound of the default memory limit.
-// A host often has several mounts, and the kernel's page cache keeps what they do not.
-const MIN_DEFAULT_LIMIT: Size = Size::mib(64);
-/// Upper bound of the default memory limit.
-const MAX_DEFAULT_LIMIT: Size = Size::gib(1);
 
 millpond_process::settings! {
     /// The flags that override keys of the same names.
@@ -32,10 +25,10 @@ millpond_process::settings! {
     /// token.
     #[arg(long, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
     token_file: Option<PathBuf> => Option<PathBuf> = None,
-    /// Memory limit of the mount [default: 1/8 of the host's memory, 64MiB to 1GiB]
+    /// Memory limit of the mount [default: 1/8 of the host's memory up to 4GiB, or 1/64]
     ///
     /// The process may exceed the limit by 64MiB for a moment. In a container or another cgroup,
-    /// the default is an eighth of the cgroup's memory limit.
+    /// the default follows the cgroup's limits. More memory allows more requests at a time.
     #[arg(long, value_name = "SIZE")]
     memory_limit: Option<String> => Size = default_memory_limit(),
     /// Directory for a disk cache [default: none]
@@ -249,27 +242,7 @@ impl From<&[MountFlag]> for MountFlags {
     }
 }
 
-/// Returns the default memory limit: an eighth of the memory that this process may use, within bounds.
+/// Returns the default memory limit on this host, or in this container.
 pub fn default_memory_limit() -> Size {
-    eighth_of(SystemMemory::detect().limit())
-}
-
-/// Returns an eighth of `available` bytes, within the bounds of the default limit.
-fn eighth_of(available: Option<u64>) -> Size {
-    let eighth = available.map_or(0, |bytes| bytes / 8);
-    // Whole MiB, so that --print-config shows a readable number.
-    Size((eighth >> 20) << 20).clamp(MIN_DEFAULT_LIMIT, MAX_DEFAULT_LIMIT)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_default_is_an_eighth_within_bounds() {
-        assert_eq!(eighth_of(Some(256 << 20)), MIN_DEFAULT_LIMIT);
-        assert_eq!(eighth_of(Some((4 << 30) + 5)), Size::mib(512));
-        assert_eq!(eighth_of(Some(64 << 30)), MAX_DEFAULT_LIMIT);
-        assert_eq!(eighth_of(None), MIN_DEFAULT_LIMIT);
-    }
+    millpond_process::limits::default_memory().mount
 }

@@ -74,6 +74,8 @@ pub(crate) struct Staging {
 
 /// Least memory for staging files if no directory is writable. One file at a time can be sent through it.
 const LEAST_MEMORY_FILES: u64 = 32 << 20;
+/// Most memory for such files.
+const MOST_MEMORY_FILES: u64 = 128 << 20;
 
 /// Bytes that may be staged whatever the reserve is, so that files can still be streamed to a store.
 const STAGED_DESPITE_RESERVE: u64 = 256 << 20;
@@ -101,7 +103,12 @@ impl Staging {
             unsent: AtomicU64::new(0),
             freeing: Mutex::new(()),
             memory: ByteBudget::new(memory.drafts),
-            memory_files: ByteBudget::new(memory.sending.max(LEAST_MEMORY_FILES).min(limit)),
+            memory_files: ByteBudget::new(
+                memory
+                    .sending
+                    .clamp(LEAST_MEMORY_FILES, MOST_MEMORY_FILES)
+                    .min(limit),
+            ),
             has_warned: AtomicBool::new(false),
             sending: Semaphore::new(sending_kib as usize),
             sending_kib,

@@ -21,12 +21,15 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use millpond_ufs::Upload;
+use millpond_ufs::parts::FIRST;
+use millpond_ufs::window::TransferWindow;
 
 use crate::error::ClientError;
 
 use super::Staging;
 
-/// Parts of one file that are uploaded at a time.
+/// Parts of one file that are uploaded at a time. A client with over 1 GiB of memory goes on to
+/// more if the link and the store keep up.
 // One connection to S3 carries about 85 MB/s, so these fill a link of 10 Gbit/s.
 pub const PARALLEL_PARTS: usize = 16;
 
@@ -57,18 +60,26 @@ pub trait UploadSource: Send + Sync {
     }
 }
 
-/// Waits for memory, and sends `range` of `source` as the part `number`.
+/// Returns the number of parts of the usual length in a window of `mib`.
+const fn parts_in(mib: u32) -> usize {
+    (mib as u64 / (FIRST >> 20)) as usize
+}
+
+/// Waits for room in `window` and for memory, and sends `range` of `source` as the part `number`.
 pub(super) async fn send_part<S: UploadSource>(
     staging: &Staging,
+    window: &TransferWindow,
     upload: &dyn Upload,
     (number, range): (u32, Range<u64>),
     source: &S,
 ) -> Result<(), S::Error> {
     let (offset, len) = (range.start, range.end - range.start);
+    let transfer = window.admit(len.div_ceil(1 << 20)).await;
     let _memory = staging.memory_to_send(len).await;
     let data = source.read(range).await?;
     let sent = upload.part(number, offset, data).await;
     sent.map_err(ClientError::from)?;
+    transfer.arrived();
     source.sent(len);
     Ok(())
 }

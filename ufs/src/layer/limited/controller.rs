@@ -8,6 +8,8 @@
 //! - **The limit falls when the store refuses requests** (429, 503, timeouts), once for all
 //!   requests that were sent before it was lowered. Then it stays, for longer after each refusal in
 //!   a row.
+//! - **A process with much memory has a head start.** No measurement supports that limit, so it
+//!   falls faster, down to the usual first one.
 //! - **The limit stays without demand.** A measurement during which no request waited says nothing
 //!   about it.
 
@@ -18,6 +20,7 @@
 
 use std::time::Duration;
 
+use millpond_proto::sizing::Limits;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
@@ -27,6 +30,8 @@ use tokio::time::Instant;
 pub(super) struct LimitController {
     most: u32,
     limit: u32,
+    /// True until a rise has had a gain.
+    is_unproven: bool,
     state: LimitPhase,
     window: ThroughputWindow,
     /// Average duration of recent requests.
@@ -66,7 +71,7 @@ struct ThroughputWindow {
 }
 
 /// Limit at the start, unless the largest allowed one is smaller.
-const FIRST: u32 = 32;
+pub(super) const FIRST: u32 = Limits::SMALL.first_requests;
 
 /// Lowest limit after refusals: one read and one question.
 const LEAST: u32 = 2;
@@ -109,6 +114,7 @@ impl LimitController {
         Self {
             most,
             limit: FIRST.min(most),
+            is_unproven: true,
             state: LimitPhase::Measuring { factor: DOUBLE },
             window: ThroughputWindow::begin(now, 0),
             request: SHORTEST_WINDOW,
@@ -116,6 +122,11 @@ impl LimitController {
             cuts_in_a_row: 0,
             chance: SmallRng::seed_from_u64(seed),
         }
+    }
+
+    /// Sets the limit before the first request.
+    pub(super) fn start_at(&mut self, limit: u32) {
+        self.limit = limit.clamp(1, self.most);
     }
 
     /// Returns the number of requests that may be in flight.
@@ -167,6 +178,7 @@ impl LimitController {
                 let rise = f64::from(self.limit) / f64::from(from) - 1.0;
                 if rate >= before * (1.0 + PAYS * rise) && rate > 0.0 {
                     self.cuts_in_a_row = 0;
+                    self.is_unproven = false;
                     self.raise(now, rate, factor);
                 // A single measurement without a gain may be an outlier.
                 } else if misses + 1 < MISSES {
@@ -192,7 +204,10 @@ impl LimitController {
             return false;
         }
         self.last_cut = Some(now);
-        let cut = (f64::from(self.limit) * CUT) as u32;
+        let mut cut = (f64::from(self.limit) * CUT) as u32;
+        if self.is_unproven {
+            cut = cut.min((self.limit / 4).max(FIRST));
+        }
         // A mount that may send only one request at a time must not get a higher limit by a
         // refusal.
         self.limit = cut.max(LEAST).min(self.limit);
@@ -291,6 +306,17 @@ mod tests {
         assert_eq!(sim.controller.limit(), 32);
         sim.run(Duration::from_secs(2), true);
         assert_eq!(sim.controller.limit(), 1000);
+    }
+
+    #[test]
+    fn a_head_start_ends_with_two_refusals() {
+        let mut sim = Sim::new(1000, 10);
+        sim.controller.start_at(384);
+        for limit in [96, 32, 22] {
+            sim.run(STEP, true);
+            assert!(sim.refuse(sim.now));
+            assert_eq!(sim.controller.limit(), limit);
+        }
     }
 
     #[test]

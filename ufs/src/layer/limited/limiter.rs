@@ -9,7 +9,7 @@ use millpond_proto::health::StoreState;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::controller::LimitController;
+use super::controller::{FIRST, LimitController};
 use super::slot_pool::{RequestClass, RequestSlot, SlotOffer, SlotPool};
 use crate::context::InFlightLimit;
 use crate::metrics::UfsMetrics;
@@ -45,6 +45,17 @@ impl RequestLimiter {
             work: AtomicU64::new(0),
             metrics,
         })
+    }
+
+    /// Allows `limit` requests from the start, if the mount may have as many.
+    pub(crate) fn start_at(&self, limit: u32) {
+        self.update(|controller| controller.start_at(limit));
+    }
+
+    /// Reports whether `in_flight` requests are more than the store is known to take: more than the
+    /// limit has fallen to, and more than every store gets at first.
+    fn is_excess(&self, in_flight: u32) -> bool {
+        in_flight > self.controller.lock().limit().max(FIRST)
     }
 
     /// Notes that the store refused an attempt that was sent at `sent` (429, 503), or did not
@@ -94,12 +105,17 @@ impl RequestLimiter {
         Some(RequestPermit {
             limiter: Arc::clone(self),
             sent: Instant::now(),
+            in_flight: self.pool.held(),
             _slots: [slot, of_process],
         })
     }
 
     /// Reports a refusal to the controller.
     fn refused(&self, sent: Instant) {
+        // Until a reduction has taken effect, refusals say nothing about the new limit.
+        if self.is_excess(self.pool.held()) {
+            return;
+        }
         let work = self.work.load(Ordering::Relaxed);
         self.update(|controller| {
             let before = controller.limit();
@@ -144,10 +160,17 @@ impl Drop for RequestLimiter {
 pub(super) struct RequestPermit {
     limiter: Arc<RequestLimiter>,
     sent: Instant,
+    /// The mount's requests in flight when this one was admitted.
+    in_flight: u32,
     _slots: [RequestSlot; 2],
 }
 
 impl RequestPermit {
+    /// Reports whether the request was admitted only because the limit was too high.
+    pub(super) fn was_excess(&self) -> bool {
+        self.limiter.is_excess(self.in_flight)
+    }
+
     /// Notes that the request is sent now.
     pub(super) fn mark_sent(&mut self) {
         self.sent = Instant::now();

@@ -95,7 +95,6 @@ impl SlotPool {
     }
 
     /// Returns the number of slots in use.
-    #[cfg(test)]
     pub(super) fn held(&self) -> u32 {
         self.state.lock().held.iter().sum()
     }

@@ -284,3 +284,67 @@ async fn invalid_rates_are_refused() {
         );
     }
 }
+
+/// A store that serves so many reads at a time, and refuses further ones.
+#[derive(Debug)]
+struct Narrow(Arc<dyn Ufs>, tokio::sync::Semaphore);
+
+#[async_trait]
+impl Ufs for Narrow {
+    fn uri(&self) -> &str {
+        self.0.uri()
+    }
+
+    fn object_uri(&self, path: &str) -> String {
+        self.0.object_uri(path)
+    }
+
+    async fn stat(&self, path: &str) -> Result<Metadata, UfsError> {
+        self.0.stat(path).await
+    }
+
+    fn list(&self, dir: &str) -> EntryStream {
+        self.0.list(dir)
+    }
+
+    async fn read(&self, _: &str, _: &FileVersion, _: Range<u64>) -> Result<ByteStream, UfsError> {
+        let slot = self.1.try_acquire();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        slot.map(|_| futures::stream::empty().boxed())
+            .map_err(|_| refusal())
+    }
+
+    async fn read_link(&self, path: &str) -> Result<String, UfsError> {
+        self.0.read_link(path).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_head_start_fails_no_read_of_a_store_that_takes_fewer() {
+    for (capacity, limit) in [(400, 384), (100, 96), (40, 32)] {
+        let metrics = metrics();
+        let limiter = RequestLimiter::new(384, &InFlightLimit::default(), Arc::clone(&metrics));
+        limiter.start_at(384);
+        let store = Arc::new(Narrow(
+            Arc::new(Refusing),
+            tokio::sync::Semaphore::new(capacity),
+        ));
+        let patience = Duration::from_secs(30);
+        let ufs = Limited::new(
+            store,
+            limiter,
+            Rates::default(),
+            patience,
+            Arc::clone(&metrics),
+        );
+        let reads = (0..250).map(|_| async { ufs.read("f", &VERSION, 0..0).await.is_ok() });
+        assert!(
+            !futures::future::join_all(reads).await.contains(&false),
+            "{capacity}"
+        );
+        assert!(
+            (limit..2 * limit).contains(&metrics.in_flight_limit()),
+            "{capacity}"
+        );
+    }
+}

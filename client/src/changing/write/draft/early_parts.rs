@@ -135,20 +135,18 @@ impl Draft {
         for part in parts {
             let draft = Arc::clone(self);
             self.service.cluster.tasks.start(async move {
-                let (staging, bytes) = (&draft.service.staging, DraftBytes(&draft));
-                let mut next = Some(part);
-                while let Some(part) = next {
-                    let place = (part.number, part.range.clone());
-                    let sent = send_part(staging, &*part.upload, place, &bytes).await;
-                    next = draft.end_part(&part, sent);
-                }
+                let bytes = DraftBytes(&draft);
+                let place = (part.number, part.range.clone());
+                let staging = &draft.service.staging;
+                let sent = send_part(staging, &part.window, &*part.upload, place, &bytes).await;
+                draft.start_parts(draft.end_part(&part, sent));
             });
         }
     }
 
     /// Records whether `part` was sent, and wakes callers that wait for parts. Returns the next
-    /// part to send.
-    fn end_part(&self, part: &PartToSend, sent: Result<(), ClientError>) -> Option<PartToSend> {
+    /// parts to send.
+    fn end_part(&self, part: &PartToSend, sent: Result<(), ClientError>) -> Vec<PartToSend> {
         if let Err(error) = &sent {
             tracing::debug!(path = self.path(), number = part.number, %error, "a part was not sent");
         }
@@ -159,7 +157,7 @@ impl Draft {
             }
             // Under the same lock, so that a flush never finds no part in flight before the last
             // one was sent.
-            state.next_part()
+            state.next_parts()
         };
         self.ended.notify_waiters();
         next

@@ -15,7 +15,7 @@ use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 
-use super::{PARALLEL_PARTS, UploadSource, send_part};
+use super::{UploadSource, parts_in, send_part};
 
 impl ChangeService {
     /// Replaces the content of the file `path` by `source`, in one step. Long files are sent in parts.
@@ -128,8 +128,13 @@ impl ChangeService {
         let size = source.size();
         let cut = PartLayout::with_parts_of(part_len, &target.abilities.parts, size);
         let sending = async {
-            let send = |part| send_part(&self.staging, &*upload, part, source);
-            send_parts((0..).zip(cut.parts(size)), PARALLEL_PARTS, send).await?;
+            let send = |part| send_part(&self.staging, &target.window, &*upload, part, source);
+            send_parts(
+                (0..).zip(cut.parts(size)),
+                parts_in(target.window.widest()),
+                send,
+            )
+            .await?;
             source.check().await?;
             let completed = upload.complete(size, condition).await;
             completed.map_err(store_error::<S>)

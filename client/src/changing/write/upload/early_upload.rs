@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use millpond_ufs::parts::{PartLayout, UploadPart, abort};
+use millpond_ufs::window::TransferWindow;
 use millpond_ufs::{Attributes, Upload};
 
 use crate::changing::ChangeService;
@@ -16,7 +17,7 @@ use crate::error::ClientError;
 use crate::tasks::Tasks;
 
 use super::plan::Requests;
-use super::{PARALLEL_PARTS, holes};
+use super::{holes, parts_in};
 
 /// The state of the early upload of a draft.
 #[derive(Debug, Default)]
@@ -67,6 +68,7 @@ pub(crate) struct EarlyUpload {
     attributes: Attributes,
     /// The path below the mount for which it began.
     below: String,
+    window: Arc<TransferWindow>,
     pub(super) cut: PartLayout,
     /// The state of each part that was started.
     pub(super) parts: BTreeMap<u32, PartState>,
@@ -87,6 +89,7 @@ pub(crate) struct EarlyUpload {
 #[derive(Debug)]
 pub(crate) struct PartToSend {
     pub(crate) upload: Arc<dyn Upload>,
+    pub(crate) window: Arc<TransferWindow>,
     pub(crate) number: u32,
     pub(crate) range: Range<u64>,
     /// True if it was started by a flush, which fails with it.
@@ -126,6 +129,7 @@ impl EarlyUpload {
             attributes,
             cut: PartLayout::for_unknown_size(&target.abilities.parts),
             below: target.below,
+            window: target.window,
             parts: BTreeMap::new(),
             next,
             is_whole: false,
@@ -170,13 +174,14 @@ impl EarlyUpload {
         }
         let newest = self.parts.values().rev();
         let mut in_flight = newest.filter(|part| **part == PartState::InFlight);
-        if in_flight.nth(PARALLEL_PARTS - 1).is_some() {
+        if in_flight.nth(parts_in(self.window.width()) - 1).is_some() {
             return None;
         }
         self.next += 1;
         self.parts.insert(number, PartState::InFlight);
         Some(PartToSend {
             upload: Arc::clone(&self.upload),
+            window: Arc::clone(&self.window),
             number,
             range,
             is_awaited: self.is_whole,

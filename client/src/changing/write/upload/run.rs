@@ -11,7 +11,7 @@ use crate::error::ClientError;
 
 use super::early_upload::PartState;
 use super::plan::{FlushPlan, Requests};
-use super::{PARALLEL_PARTS, UploadSource, patch, send_part};
+use super::{PARALLEL_PARTS, UploadSource, parts_in, patch, send_part};
 
 /// A file that is being flushed. It hears of each step, since the flush may be cancelled or die.
 pub(crate) trait FlushSource: UploadSource<Error = ClientError> {
@@ -92,10 +92,15 @@ async fn complete(
         }
         // The part counts as failed until it is known to have arrived, also if this is cancelled.
         source.record_part(number, PartState::Failed);
-        send_part(staging, upload, (number, range), source).await?;
+        send_part(staging, &target.window, upload, (number, range), source).await?;
         source.record_part(number, PartState::Sent);
         Ok(())
     };
-    send_parts(parts.iter().cloned(), PARALLEL_PARTS, send).await?;
+    // Copies within the store do not pass the window.
+    let at_once = match parts.iter().filter(|(_, part)| part.copied).count() {
+        ..=PARALLEL_PARTS => parts_in(target.window.widest()),
+        _ => PARALLEL_PARTS,
+    };
+    send_parts(parts.iter().cloned(), at_once, send).await?;
     Ok(upload.complete(plan.size, &plan.condition).await?)
 }
