@@ -188,6 +188,7 @@ impl Consensus {
         let (published, locks) = (machine.published(), machine.locks());
         let write_logs = machine.write_logs();
         let log = log::LogStore::new(db.clone());
+        let votes = log.votes();
         let network = network::RaftClientFactory(Arc::clone(&transport));
         let raft = Raft::new(id, raft_config(timeouts)?, network, log, machine).await;
         let raft = raft.map_err(ConsensusError::start)?;
@@ -196,6 +197,7 @@ impl Consensus {
             id,
             raft: raft.clone(),
             transport,
+            votes,
             election_timeout: timeouts.election(),
             is_muted: Arc::clone(&is_muted),
         };

@@ -1,4 +1,4 @@
-//! Votes and log entries in the database. They are on disk before any other coordinator hears of them.
+//! Votes and log entries in the database. They are on disk before they count.
 
 use std::fmt::Debug;
 use std::ops::RangeBounds;
@@ -8,6 +8,7 @@ use openraft::{
     Entry, LogId, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError, Vote,
 };
 use redb::ReadableTable as _;
+use tokio::sync::watch;
 
 use super::BYTES_PER_MESSAGE;
 use super::RaftTypes;
@@ -25,11 +26,18 @@ const PURGED: &str = "purged";
 #[derive(Clone)]
 pub(super) struct LogStore {
     db: LogDatabase,
+    latest_vote: watch::Sender<Vote<u64>>,
 }
 
 impl LogStore {
-    pub(super) const fn new(db: LogDatabase) -> Self {
-        Self { db }
+    pub(super) fn new(db: LogDatabase) -> Self {
+        let latest_vote = watch::Sender::default();
+        Self { db, latest_vote }
+    }
+
+    /// Subscribes to the votes that openraft adopts. Each appears before it is on disk.
+    pub(super) fn votes(&self) -> watch::Receiver<Vote<u64>> {
+        self.latest_vote.subscribe()
     }
 }
 
@@ -146,6 +154,7 @@ impl RaftLogStorage<RaftTypes> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> LogResult<()> {
+        self.latest_vote.send_replace(*vote);
         let (vote, sealer) = (*vote, self.db.sealer());
         let put = move |tx: &redb::WriteTransaction| sealer.put_value(tx, VOTE, &vote);
         // A vote that is forgotten in a crash could be given to a second candidate of the same term.

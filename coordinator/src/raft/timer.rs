@@ -13,6 +13,7 @@ use millpond_proto::wire::pb::ConsensusKind;
 use openraft::error::{Fatal, RaftError};
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{LogId, Raft, ServerState, Vote};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -30,6 +31,8 @@ pub(super) struct RaftTimer {
     pub(super) id: u64,
     pub(super) raft: Raft<RaftTypes>,
     pub(super) transport: Arc<dyn RaftTransport>,
+    /// The votes that openraft adopts, before they are on disk.
+    pub(super) votes: watch::Receiver<Vote<u64>>,
     pub(super) election_timeout: Duration,
     /// True while the leader is to send no heartbeats.
     pub(super) is_muted: Arc<AtomicBool>,
@@ -49,7 +52,7 @@ struct Observation {
 
 /// This coordinator's latest attempt to be elected.
 #[derive(Default)]
-struct Campaign {
+pub(super) struct Campaign {
     answers: JoinSet<Option<(u64, VoteResponse<u64>)>>,
     last_log: Option<LogId<u64>>,
     /// The votes for themselves of candidates that lack entries which this coordinator has.
@@ -79,8 +82,7 @@ impl RaftTimer {
                 ServerState::Follower | ServerState::Candidate
                     if left.is_zero() || campaign.has_lost_to_outdated(seen.vote) =>
                 {
-                    campaign = self.announce_campaign(seen.vote);
-                    self.raft.trigger().elect().await?;
+                    campaign = self.stand().await?;
                 }
                 _ => {}
             }
@@ -112,6 +114,7 @@ impl RaftTimer {
 
     /// Sends a leader's heartbeats in place of openraft. They end after an election timeout, so
     /// that a leader whose disk hangs is replaced.
+    // Safe even with an outdated vote: they look like late messages, and no answer is counted.
     async fn send_heartbeats_during_sync(&self) -> Infallible {
         let end = Instant::now() + self.election_timeout;
         let mut sending = JoinSet::new();
@@ -127,15 +130,32 @@ impl RaftTimer {
         std::future::pending().await
     }
 
-    /// Asks the others for their votes in the term after that of `last`. openraft does so only
-    /// after its own sync. This way they connect and sync meanwhile, and then answer it at once.
-    // Safe, because only the answers to openraft's own requests are counted.
-    fn announce_campaign(&self, last: Vote<u64>) -> Campaign {
+    /// Stands for election, unless openraft refuses that: the last campaign may just have won.
+    pub(super) async fn stand(&self) -> Result<Campaign, Fatal<u64>> {
+        let mut votes = self.votes.clone();
+        votes.mark_unchanged();
+        self.raft.trigger().elect().await?;
+        tokio::select! {
+            Ok(()) = votes.changed() => {}
+            handled = self.raft.with_raft_state(|_| ()) => handled?,
+        }
+        let vote = *votes.borrow();
+        let is_candidate = !vote.committed && vote.leader_id.node_id == self.id;
+        Ok(match is_candidate {
+            true => self.announce_campaign(vote),
+            false => Campaign::default(),
+        })
+    }
+
+    /// Asks the other voters to adopt `vote`. openraft does so only after its own sync. This way
+    /// they connect and sync meanwhile, and then answer it at once.
+    // Safe, because only the answers to openraft's own requests are counted. But openraft must
+    // have the vote: a leader that hears of a later vote for itself neither leads nor stands again.
+    fn announce_campaign(&self, vote: Vote<u64>) -> Campaign {
         let mut campaign = Campaign {
             last_log: self.raft.data_metrics().borrow().last_log,
             ..Campaign::default()
         };
-        let vote = Vote::new(last.leader_id.term + 1, self.id);
         let request = serde_json::to_vec(&VoteRequest::new(vote, campaign.last_log));
         let request = request.expect("a vote has only numbers and flags");
         for call in self.call_others(ConsensusKind::Vote, &request) {
@@ -148,7 +168,7 @@ impl RaftTimer {
         campaign
     }
 
-    /// Returns a call to each other member, which ends with that member's id and answer.
+    /// Returns a call to each other voter, which ends with that voter's id and answer.
     fn call_others(
         &self,
         kind: ConsensusKind,
@@ -156,7 +176,9 @@ impl RaftTimer {
     ) -> Vec<impl Future<Output = Option<(u64, Vec<u8>)>> + use<>> {
         let group = Arc::clone(&self.raft.metrics().borrow().membership_config);
         let limit = 2 * self.election_timeout;
-        let others = group.nodes().filter(|(id, _)| **id != self.id);
+        let others = group
+            .nodes()
+            .filter(|(id, _)| **id != self.id && group.voter_ids().any(|voter| voter == **id));
         let calls = others.map(|(&id, node)| {
             let transport = Arc::clone(&self.transport);
             let addr = node.addr.clone();

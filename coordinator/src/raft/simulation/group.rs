@@ -146,7 +146,7 @@ impl SimulatedGroup {
     }
 
     /// Returns the connection of the coordinator at `place` to the network.
-    fn end(&self, place: usize) -> NetworkEndpoint {
+    pub(super) fn end(&self, place: usize) -> NetworkEndpoint {
         NetworkEndpoint {
             network: Arc::clone(&self.network),
             place,

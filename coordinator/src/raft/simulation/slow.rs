@@ -1,13 +1,16 @@
 //! Groups with slow disks and distant members must make progress.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::group::SimulatedGroup;
 use super::{in_simulated_time, seeds};
 use crate::engine::ClusterOp;
+use crate::raft::timer::RaftTimer;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -120,6 +123,36 @@ fn a_candidate_with_an_old_log_and_a_high_term_does_not_prevent_an_election() {
         group.caught_up_leader().await;
         assert!(lost.elapsed() < 8 * SECOND, "{:?}", lost.elapsed());
         group.restart_all().await;
+        group.stop().await;
+    });
+}
+
+#[test]
+fn a_candidate_that_wins_just_as_its_time_is_up_asks_for_no_further_term() {
+    in_simulated_time(async {
+        let group = start(2, 1, 0, 0).await;
+        let winner = group.caught_up_leader().await;
+        let vote = winner.raft.metrics().borrow().vote;
+        let late_timer = RaftTimer {
+            id: winner.id(),
+            raft: winner.raft.clone(),
+            transport: Arc::new(group.end(group.place_of(winner.id()))),
+            votes: watch::channel(vote).1,
+            election_timeout: SECOND,
+            is_muted: Arc::default(),
+        };
+        let standing = async {
+            // As after an election, the follower refuses no candidate, and does not stand yet.
+            sleep(winner.timeouts.raft_answer() + SECOND / 100).await;
+            let _campaign = late_timer.stand().await.unwrap();
+            sleep(SECOND / 100).await;
+        };
+        // The follower's time begins here.
+        winner.catch_up().await.unwrap();
+        winner.pause_heartbeats_during(standing).await;
+        winner.propose(ClusterOp::AuditOnly).await.unwrap();
+        assert_eq!(winner.term(), vote.leader_id.term);
+        drop((winner, late_timer));
         group.stop().await;
     });
 }
