@@ -73,16 +73,15 @@ impl Coordinator {
     }
 
     /// Does the same as [`start`](Self::start) with `timeouts`, which also scale the death timeout
-    /// and the lease of locks. A new cluster keeps them for its nodes and clients.
+    /// and the lease of locks. A new cluster keeps them for its nodes and clients. An existing
+    /// one scales these two times by its own factor, if that is larger.
     ///
     /// # Errors
     /// Like [`start`](Self::start).
     pub fn with_timeouts(
-        mut config: CoordinatorConfig,
+        config: CoordinatorConfig,
         timeouts: Timeouts,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        config.death_timeout = timeouts.scale(config.death_timeout);
-        config.lock_lease = timeouts.scale(config.lock_lease);
         Box::pin(async move {
             // Before everything else, so that a second process with this directory changes nothing.
             let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
@@ -163,7 +162,9 @@ impl Coordinator {
             tasks.spawn(tasks::update_gauges(Arc::clone(&context)));
             match startup::enter_cluster(&context, &config, data_dir.path(), &readiness).await {
                 Ok(cluster) => {
-                    tasks::start_cluster_tasks(&context, &tasks, config.death_timeout);
+                    let death_timeout = context.scale_timeout(config.death_timeout);
+                    context.liveness.lock().set_death_timeout(death_timeout);
+                    tasks::start_cluster_tasks(&context, &tasks, death_timeout);
                     tasks.close();
                     website.open(&context);
                     readiness.set_ready();

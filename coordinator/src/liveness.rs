@@ -66,6 +66,10 @@ impl NodeLiveness {
         }
     }
 
+    pub(crate) const fn set_death_timeout(&mut self, death_timeout: Duration) {
+        self.death_timeout = death_timeout;
+    }
+
     /// Returns the time after the start of listening in which no node is declared dead. Nodes that lost their
     /// connection to a restarted coordinator reconnect with a backoff, so they need longer than the death timeout.
     pub fn grace_period(&self) -> Duration {

@@ -53,7 +53,7 @@ pub struct CoordinatorContext {
     pub pending_activations: Mutex<Vec<ClusterOp>>,
     /// Changes of write-back logs that are proposed together.
     pub log_queue: LogQueue,
-    /// The length of the lease of a client with file locks.
+    /// The length of the lease of a client with file locks, without the factor of `--patience`.
     pub lock_lease: Duration,
     /// Lifetime of certificates.
     pub certificate_ttl: Duration,
@@ -74,6 +74,14 @@ pub struct CoordinatorContext {
 }
 
 impl CoordinatorContext {
+    /// Multiplies the `time` for which a node or client may be silent by this coordinator's
+    /// patience, and at least by the cluster's, which their own leases and calls go by.
+    pub(crate) fn scale_timeout(&self, time: Duration) -> Duration {
+        let own = self.consensus.timeouts.scale(time);
+        let view = self.consensus.view();
+        view.map_or(own, |view| own.max(view.cluster.timeouts().scale(time)))
+    }
+
     /// Returns the certificate and the key of the authority; `None` until the replicated state has them.
     pub fn recorded_authority(&self) -> Option<(Arc<str>, Arc<SecretText>)> {
         let state = self.consensus.state();

@@ -19,7 +19,8 @@ impl ControlService {
         request: pb::OpenLocksRequest,
     ) -> Result<pb::OpenLocksResponse, CallFailure> {
         validation::check_short_text("client", &request.client)?;
-        let lease_ms = self.context.lock_lease.as_millis() as u64;
+        let lease = self.context.scale_timeout(self.context.lock_lease);
+        let lease_ms = lease.as_millis() as u64;
         // Before the proposal: the first lease must not expire while the session is being committed.
         self.renew_lease(request.session);
         let open = ClusterOp::OpenLocks {

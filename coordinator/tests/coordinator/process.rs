@@ -6,8 +6,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::common::{Client, PATIENCE, connect, join, mount, status};
+use super::common::{Client, PATIENCE, connect, join, mount, status, view_where};
 use millpond_net::control::{ControlClient, ViewWatch, WatchConfig};
+use millpond_proto::MemberState;
+use millpond_proto::timeouts::SCALES_TIMEOUTS_HEADER;
 use millpond_proto::wire::pb::WatchRequest;
 use millpond_test_cluster::{ManagedProcess, run_to_end};
 use rand::{Rng, SeedableRng};
@@ -304,7 +306,7 @@ async fn a_cluster_keeps_its_first_patience_and_refuses_programs_that_would_igno
         let process = Process::start(dir.path(), &[&format!("--patience={later}")]);
         let present = ControlClient::new(vec![process.listen.to_string()]).unwrap();
         let lease = present.open_locks(1, "test").await.unwrap();
-        assert_eq!(lease, Duration::from_secs(10 * later));
+        assert_eq!(lease, Duration::from_secs(30));
         let watch = ViewWatch::start(present, WatchConfig::default())
             .await
             .unwrap();
@@ -318,4 +320,24 @@ async fn a_cluster_keeps_its_first_patience_and_refuses_programs_that_would_igno
             assert_eq!(names_flag, (first > 1).then_some(true));
         }
     }
+}
+
+#[tokio::test]
+async fn a_restart_without_patience_does_not_shorten_the_death_timeout() {
+    let dir = tempfile::tempdir().unwrap();
+    Process::start(dir.path(), &["--patience=8"]).kill();
+    let flags = ["--heartbeat-interval=50ms", "--death-timeout=125ms"];
+    let process = Process::start(dir.path(), &flags);
+    let mut client = connect(process.listen).await;
+    let mut request = tonic::Request::new(join(1, 1));
+    request
+        .metadata_mut()
+        .insert(SCALES_TIMEOUTS_HEADER, 1.into());
+    let joined = Instant::now();
+    client.join(request).await.unwrap();
+    view_where(&mut client, "the node dies of silence", |view| {
+        view.members.iter().any(|it| it.state == MemberState::Dead)
+    })
+    .await;
+    assert!(joined.elapsed() >= Duration::from_secs(1));
 }
