@@ -18,6 +18,7 @@ mod leases;
 pub(super) mod network;
 pub(super) mod one_runtime;
 mod seeds;
+mod slow_parties;
 pub(super) mod store;
 mod trees;
 mod waits;

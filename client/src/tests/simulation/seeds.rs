@@ -15,6 +15,7 @@ use super::cluster::{CLIENTS, SimulatedCluster};
 use super::faults::{Fault, READER};
 use super::host::HostState;
 use super::invariants::Invariants;
+use super::slow_parties;
 use super::store::Trouble;
 use crate::ClientConfig;
 use crate::tests::{MIB, small};
@@ -76,6 +77,7 @@ fn run_seed(seed: u64) -> Option<String> {
         reader.abort();
     }
     check_calm(&mut cluster);
+    slow_parties::check(&mut cluster, seed);
     report(&cluster, seed)
 }
 
