@@ -3,6 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `invalidation`, `expiry_queue`, `notifier` | tells the kernel to drop what it has cached |
+//! | `first_use` | holds invalidations back on a new mount |
 //! | `page_cache`, `kernel_readahead` | decides which files bypass the page cache; the kernel's readahead |
 //! | `passthrough` | files that the kernel reads from the cache directory itself |
 //! | `kernel_listings`, `link_targets` | directory listings that the kernel may cache; targets of symbolic links |
@@ -12,6 +13,7 @@
 mod expiry_queue;
 pub(crate) mod failed_lookups;
 pub(crate) mod failed_reads;
+mod first_use;
 pub(crate) mod inode_limit;
 pub(crate) mod invalidation;
 pub(crate) mod kernel_listings;
@@ -30,6 +32,7 @@ use parking_lot::Mutex;
 use expiry_queue::ExpiryQueue;
 use failed_lookups::FailedLookups;
 use failed_reads::FailedReads;
+use first_use::FirstUse;
 use kernel_listings::KernelListings;
 use link_targets::LinkTargets;
 use notifier::KernelNotifier;
@@ -49,6 +52,8 @@ pub(crate) struct KernelCache {
     pub(crate) failed_lookups: FailedLookups,
     /// Recent read failures, for requests that repeat them.
     pub(crate) failed_reads: FailedReads,
+    /// Holds invalidations back on a new mount.
+    pub(crate) first_use: FirstUse,
     /// Decides which files bypass the kernel's page cache.
     pub(crate) page_cache: PageCache,
     /// Files that the kernel reads from the cache directory itself.
@@ -67,6 +72,7 @@ impl KernelCache {
             link_targets: LinkTargets::default(),
             failed_lookups: FailedLookups::default(),
             failed_reads: FailedReads::new(deadline),
+            first_use: FirstUse::default(),
             page_cache: PageCache::new(mode),
             passthrough: PassthroughFiles::new(wants_passthrough),
             notifier: OnceLock::new(),

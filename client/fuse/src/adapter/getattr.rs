@@ -29,7 +29,8 @@ pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
         Resolved::Volume(file) => {
             let timer = start();
             let task = Arc::clone(mount);
-            let may_cache = mount.inodes.lock().count_getattr(ino.0);
+            let may_cache =
+                mount.inodes.lock().count_getattr(ino.0) && !mount.kernel.first_use.is_awaited();
             mount.run(async move {
                 let found = Box::pin(volume::get_attributes(&task, ino.0, &file)).await;
                 send(&task, (timer, FuseOutcome::Miss), found, may_cache, reply);

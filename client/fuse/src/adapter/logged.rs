@@ -41,6 +41,7 @@ impl Adapter {
         reply: D,
     ) -> (Entered<'_>, Reply<D>) {
         let mount = self.enter(request);
+        mount.kernel.first_use.note_request(op);
         if mount.control.access_log.is_on()
             && let Some(record) = self.begin_record(op, subject)
         {

@@ -153,7 +153,8 @@ fn queue_file_names(mount: &Arc<MountState>, change: &PathChange, affected: &[Af
 /// Has the kernel drop the attributes of the `affected` paths, and the listings that have them.
 /// Returns those whose names have to expire too.
 fn drop_attributes_of(mount: &MountState, mut affected: Vec<AffectedPath>) -> Vec<AffectedPath> {
-    let Some(notifier) = mount.kernel.notifier.get().filter(|_| !affected.is_empty()) else {
+    let is_needed = !affected.is_empty() && !mount.kernel.first_use.is_awaited();
+    let Some(notifier) = mount.kernel.notifier.get().filter(|_| is_needed) else {
         return Vec::new();
     };
     let mut directories = HashSet::new();

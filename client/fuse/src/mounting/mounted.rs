@@ -106,6 +106,10 @@ impl MountedFs {
         let saved = options.survives_process.then(SavedState::create);
         let saved = saved.transpose().map_err(failed)?;
         let mount = Arc::new(MountState::new(fs, runtime, &dir, options, saved));
+        // Only in a cluster do changes arrive before the first use.
+        if !mount.fs.config().coordinators.is_empty() {
+            mount.kernel.first_use.expect();
+        }
         let requests = Adapter::new(Arc::clone(&mount));
         let session = Session::new(requests, &dir, &session::config(options))
             .map_err(|source| mount_error(&dir, source))?;

@@ -133,7 +133,12 @@ pub(crate) fn detach(dir: &Path, force: Force) -> Result<(), UnmountError> {
         // MNT_FORCE aborts the FUSE connection, which ends all waiting requests. Open files would
         // still keep the mount busy, so it is detached after that.
         Force::Abort => {
-            let _ = umount2(&dir(), MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW);
+            let forced = umount2(&dir(), MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW);
+            if forced == Err(Errno::EPERM)
+                && let Err(error) = abort_as_owner(&dir())
+            {
+                tracing::warn!(%error, "cannot abort the mount through {CONNECTIONS}, so its users continue");
+            }
             MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW
         }
     };
@@ -149,6 +154,15 @@ pub(crate) fn detach(dir: &Path, force: Force) -> Result<(), UnmountError> {
             source: errno.into(),
         }),
     }
+}
+
+/// The kernel's directory of FUSE connections, where systemd mounts it.
+const CONNECTIONS: &str = "/sys/fs/fuse/connections";
+
+/// Aborts the connection of the mount at `dir` in the way that is open to the user who made it.
+fn abort_as_owner(dir: &Path) -> io::Result<()> {
+    let (_, minor) = find_ours(dir).map_err(io::Error::other)?.1.device;
+    std::fs::write(format!("{CONNECTIONS}/{minor}/abort"), "1")
 }
 
 /// Unmounts with `fusermount3`, the set-user-ID program of libfuse, for users other than root.

@@ -36,7 +36,7 @@ pub(in crate::adapter) fn getattr(
     let may_cache;
     let (known, path) = {
         let mut inodes = mount.inodes.lock();
-        may_cache = inodes.count_getattr(ino);
+        may_cache = inodes.count_getattr(ino) && !mount.kernel.first_use.is_awaited();
         match known {
             Some(_) => (
                 known.filter(|_| is_written || inodes.is_in_use(ino)),
