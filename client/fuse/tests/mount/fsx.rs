@@ -31,6 +31,7 @@ enum Op {
     Seek(u16),
     Direct(u16, u16),
     Mapped(u16, u16),
+    /// Goes on with a mapping that has no page yet.
     MapAgain {
         shared: bool,
     },
@@ -72,7 +73,11 @@ struct Walk<'a> {
     scratch: &'a Path,
     file: File,
     direct: File,
-    map: Map,
+    /// A private and a shared mapping, made while no page is being read. `mmap` can wait for such
+    /// a page with the address space locked, which stops the mount in this process for good.
+    maps: [Map; 2],
+    /// Index of the mapping in use.
+    map: usize,
     /// Position of `file`.
     at: usize,
 }
@@ -82,7 +87,8 @@ impl<'a> Walk<'a> {
         let file = File::open(&path).unwrap();
         let direct = open_direct(&path);
         Self {
-            map: Map::of(&file, content.len(), true),
+            maps: [false, true].map(|shared| Map::of(&file, content.len(), shared)),
+            map: 1,
             path,
             content,
             scratch,
@@ -90,6 +96,13 @@ impl<'a> Walk<'a> {
             direct,
             at: 0,
         }
+    }
+
+    /// Waits for all pages that the kernel is reading ahead, and has it drop them.
+    fn end(self) {
+        assert!(self.maps[self.map].bytes() == self.content, "wrong bytes");
+        drop(self.maps);
+        rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed).unwrap();
     }
 
     fn step(&mut self, op: &Op) {
@@ -132,11 +145,14 @@ impl<'a> Walk<'a> {
             Op::Mapped(at, len) => {
                 let range = range(at, len);
                 assert!(
-                    self.map.bytes()[range.clone()] == content[range],
+                    self.maps[self.map].bytes()[range.clone()] == content[range],
                     "wrong bytes"
                 );
             }
-            Op::MapAgain { shared } => self.map = Map::of(&self.file, content.len(), shared),
+            Op::MapAgain { shared } => {
+                self.maps[self.map].release_pages();
+                self.map = usize::from(shared);
+            }
             Op::Copy(at, len) => {
                 let range = range(at, len);
                 let mut from = File::open(&self.path).unwrap();
@@ -216,6 +232,7 @@ fn walks(cache: Option<&Path>, adjust: impl FnOnce(&mut MountOptions)) {
             for op in &ops {
                 walk.step(op);
             }
+            walk.end();
         }
         store.delete(&name);
         Ok(())

@@ -212,6 +212,13 @@ pub(crate) mod map {
             Self { at, len }
         }
 
+        /// Takes all pages out of the mapping, so that each faults again.
+        pub(crate) fn release_pages(&self) {
+            // SAFETY: mapped until drop, and never written, so its bytes stay the same.
+            let failed = unsafe { libc::madvise(self.at, self.len, libc::MADV_DONTNEED) };
+            assert_eq!(failed, 0, "{}", std::io::Error::last_os_error());
+        }
+
         pub(crate) fn bytes(&self) -> &[u8] {
             // SAFETY: mapped until drop, and the file is not truncated meanwhile.
             unsafe { std::slice::from_raw_parts(self.at.cast(), self.len) }
