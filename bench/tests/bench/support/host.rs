@@ -97,7 +97,8 @@ impl Host {
     /// Starts a shell command in the background, with its output in the file `log`.
     pub(crate) fn spawn(&mut self, script: &str, log: &Path) {
         let log = File::create(log).unwrap();
-        let mut command = self.command(&["bash", "-c", script]);
+        // nsenter stops with its child, but does not continue with it. So that child only waits.
+        let mut command = self.command(&["timeout", "--foreground", "0", "bash", "-c", script]);
         command
             .stdin(Stdio::null())
             .stderr(log.try_clone().unwrap());

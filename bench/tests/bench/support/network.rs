@@ -1,40 +1,54 @@
 //! Networks for the processes of a test: Linux network namespaces behind a bridge.
 
+use std::fs::File;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A bridge with namespaces that reach each other and this host through it. Removed when dropped.
+use nix::sched::{CloneFlags, setns, unshare};
+
+/// A bridge with namespaces that reach each other and the test through it. Removed when dropped.
+///
+/// The bridge is in a namespace too, so the machine gets no device and no route. The test's thread
+/// is there until the drop, with the threads and processes that it starts.
 #[derive(Debug)]
 pub(crate) struct Networks {
-    /// First two parts of all addresses.
-    prefix: String,
+    /// The namespace that the test's thread came from.
+    home: File,
+    /// First three parts of all addresses.
+    subnet: &'static str,
     tag: String,
     count: usize,
 }
 
 impl Networks {
-    /// Creates `count` namespaces. If this machine cannot, prints that the test `test` is skipped and returns `None`.
+    /// Creates `count` namespaces. If this machine cannot, prints that the test is skipped and returns `None`.
     pub(crate) fn new(count: usize) -> Option<Self> {
+        let skip = |why| millpond_s3_fixture::skip(format!("no network namespaces: {why}"));
+        Self::create(count).map_err(skip).ok()
+    }
+
+    fn create(count: usize) -> Result<Self, String> {
         // Several tests of this process may have networks at the same time.
         static MADE: AtomicU32 = AtomicU32::new(0);
         let made = MADE.fetch_add(1, Ordering::Relaxed);
-        let number = (std::process::id() + made * 17) % 60_000;
+        let tag = format!("mp{}-{made}", std::process::id());
+        let home = File::open("/proc/thread-self/ns/net").map_err(|error| error.to_string())?;
+        unshare(CloneFlags::CLONE_NEWNET).map_err(|error| error.to_string())?;
         let networks = Self {
-            prefix: format!("10.{}", 100 + number % 100),
-            tag: format!("mp{number}"),
+            home,
+            subnet: "10.100.0",
+            tag,
             count,
         };
-        if let Err(why) = networks.set_up() {
-            millpond_s3_fixture::skip(format!("no network namespaces: {why}"));
-            return None;
-        }
-        Some(networks)
+        networks.set_up()?;
+        Ok(networks)
     }
 
     fn set_up(&self) -> Result<(), String> {
-        let (bridge, prefix) = (&self.tag, &self.prefix);
+        let bridge = "br0";
+        ip("link set lo up")?;
         ip(&format!("link add {bridge} type bridge"))?;
-        ip(&format!("addr add {prefix}.0.1/24 dev {bridge}"))?;
+        ip(&format!("addr add {}/24 dev {bridge}", self.gateway()))?;
         ip(&format!("link set {bridge} up"))?;
         for index in 0..self.count {
             let (space, link, addr) = (self.namespace(index), self.link(index), self.addr(index));
@@ -56,12 +70,12 @@ impl Networks {
 
     /// Returns the address of a namespace.
     pub(crate) fn addr(&self, index: usize) -> String {
-        format!("{}.0.{}", self.prefix, index + 2)
+        format!("{}.{}", self.subnet, index + 2)
     }
 
-    /// Returns the address of this host on the bridge.
+    /// Returns the address of the test on the bridge.
     pub(crate) fn gateway(&self) -> String {
-        format!("{}.0.1", self.prefix)
+        format!("{}.1", self.subnet)
     }
 
     fn link(&self, index: usize) -> String {
@@ -81,10 +95,9 @@ impl Networks {
 impl Drop for Networks {
     fn drop(&mut self) {
         for index in 0..self.count {
-            let _ = ip(&format!("link del {}", self.link(index)));
             let _ = ip(&format!("netns del {}", self.namespace(index)));
         }
-        let _ = ip(&format!("link del {}", self.tag));
+        let _ = setns(&self.home, CloneFlags::CLONE_NEWNET);
     }
 }
 
