@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use millpond_bench::cluster::{Cluster, ClusterSpec, fuse_or_skip, wait_until};
+use millpond_s3_fixture::{Need, lacks};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -137,7 +138,10 @@ fn a_refresh_shows_a_change_in_the_store_to_all_mounts_and_only_that_change() {
         assert_eq!(read(dir, "d/more"), "new");
     }
 
-    // The command accepts the path of the file on any mount.
+    // The command accepts the path of the file on any mount that takes requests.
+    if lacks(&[Need::Admin]) {
+        return lake.end();
+    }
     lake.replace("e/f", b"changed again");
     for dir in &lake.mounts {
         assert_eq!(read(dir, "e/f"), "changed");

@@ -77,7 +77,9 @@ fn flags_of_mount_8_take_effect() {
     let run = Command::new(&program).status();
     assert_eq!(run.unwrap_err().kind(), ErrorKind::PermissionDenied);
     let flags = || {
-        let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
+        let mounts = fs::read("/proc/self/mounts").unwrap();
+        // Another test has a mount point whose name is no text.
+        let mounts = String::from_utf8_lossy(&mounts);
         let at = format!(" {} ", fixture.dir().display());
         let line = mounts.lines().find(|line| line.contains(&at)).unwrap();
         line.split(' ').nth(3).unwrap().to_owned()
@@ -91,6 +93,9 @@ fn flags_of_mount_8_take_effect() {
     assert_eq!(fs::read(fixture.store().join("new")).unwrap(), b"content");
     drop(file);
 
+    if lacks(&[Need::Admin]) {
+        return;
+    }
     succeeds(&fixture.mount("remount,ro"));
     let error = fs::write(&program, "").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ReadOnlyFilesystem);

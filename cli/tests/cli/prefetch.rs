@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 
+use millpond_s3_fixture::{Need, lacks};
 use serde_json::Value;
 
 use super::support::mount_fixture::{MountFixture, millpond, succeeds, wait_for};
@@ -53,6 +54,10 @@ fn prefetch_takes_a_mount_point_whose_name_is_no_text() {
     let report = succeeds(&millpond(&["fs", "prefetch", "--json"], &dir));
     assert_eq!(serde_json::from_str::<Value>(&report).unwrap()["files"], 20);
 
+    // Only then does a mount accept lists.
+    if lacks(&[Need::Admin]) {
+        return;
+    }
     let list = fixture.root().join("list");
     fs::write(&list, "d/00\n").unwrap();
     let args = ["fs", "prefetch", "--list", list.to_str().unwrap()];

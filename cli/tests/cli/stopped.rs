@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
+use millpond_s3_fixture::{Need, lacks};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -34,6 +35,10 @@ fn stop_while_writing(end: MountEnd) {
     match end {
         MountEnd::Service => drop(succeeds(&fixture.mount(&fixture.options("")))),
         _ => drop(fixture.mount_in_foreground()),
+    }
+    let has_connections = fs::read_dir("/sys/fs/fuse/connections").is_ok_and(|it| it.count() > 0);
+    if matches!(end, MountEnd::Umount("--force")) && !has_connections && lacks(&[Need::Admin]) {
+        return;
     }
     let open: Vec<File> = names
         .iter()

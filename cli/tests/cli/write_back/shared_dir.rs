@@ -172,6 +172,10 @@ fn a_refused_file_holds_up_the_root_only_until_it_is_renamed_or_removed() {
 
 #[test]
 fn other_directories_pass_a_refused_file_and_its_marker_waits_with_it() {
+    // The writer needs more rights than the nodes.
+    if lacks(&[Need::OtherUser]) {
+        return;
+    }
     let Some((pond, store)) = start() else {
         return;
     };

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use millpond_fuse::unmount::{Force, UnmountError, unmount};
 use millpond_fuse::{MountError, MountOptions, MountedFs, Unmounted, mountinfo};
+use millpond_s3_fixture::{Need, lacks};
 
 use crate::mount::support::{Rig, errno, local, memory, wait_for};
 
@@ -108,7 +109,9 @@ fn force_ends_a_mount_in_use() {
     let file = File::open(rig.path("f")).unwrap();
     unmount(rig.dir(), Force::Abort).unwrap();
     assert!(!is_mounted(rig.dir()));
-    assert_ne!(errno(file.metadata()), 0);
+    if is_mounted(Path::new("/sys/fs/fuse/connections")) || !lacks(&[Need::Admin]) {
+        assert_ne!(errno(file.metadata()), 0);
+    }
 }
 
 #[test]
@@ -155,6 +158,10 @@ fn readahead_is_raised_where_permitted() {
 
 #[test]
 fn a_further_mount_of_this_process_uploads_no_file_that_it_is_writing() {
+    // Only then does a mount open its pipes.
+    if lacks(&[Need::Admin]) {
+        return;
+    }
     let (store, uri) = local();
     let mount = || Rig::with(&uri, Default::default(), |mount| mount.read_only = false);
     let Some(first) = mount() else {

@@ -20,6 +20,8 @@ fn all_writes(dir: &Path) -> Vec<(&'static str, io::Result<()>)> {
     let fifo = rustix::fs::FileType::Fifo;
     let mode = Mode::from_raw_mode(0o600);
     let cwd = rustix::fs::CWD;
+    // The kernel lets only root give a file away.
+    let owner = rustix::process::geteuid().as_raw().max(1);
     vec![
         ("create", File::create_new(&new).map(drop)),
         (
@@ -53,7 +55,7 @@ fn all_writes(dir: &Path) -> Vec<(&'static str, io::Result<()>)> {
             "chmod",
             std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)),
         ),
-        ("chown", std::os::unix::fs::chown(&file, Some(1), Some(1))),
+        ("chown", std::os::unix::fs::chown(&file, Some(owner), None)),
         ("utimes", set_times(&file)),
         (
             "setxattr",
