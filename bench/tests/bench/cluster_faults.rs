@@ -17,7 +17,6 @@ const HEALS_WITHIN: Duration = Duration::from_secs(60);
 
 /// Starts `nodes` nodes and a mount over the bucket `lake`.
 fn cluster_over(s3: &S3Fixture, nodes: usize) -> MountedCluster {
-    let _usual = usual_timeouts();
     // The mount has little memory, so that it reads from the nodes.
     let flags = ["--memory-limit", "48MiB"];
     let spec = ClusterSpec::with_nodes(nodes);
@@ -38,6 +37,7 @@ impl ClusterUnderLoad {
         let s3 = S3Fixture::start().await;
         let tree = Tree::uniform(6, 12 << 20);
         tree.put(&s3, "lake", "");
+        let _usual = usual_timeouts();
         let MountedCluster {
             cluster,
             data: root,
@@ -168,7 +168,6 @@ async fn the_coordinator_may_die_hang_and_come_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_starts_from_its_last_view_when_no_coordinator_answers() {
-    let _usual = usual_timeouts();
     if !fuse_or_skip() {
         return;
     }
@@ -192,7 +191,6 @@ async fn a_client_starts_from_its_last_view_when_no_coordinator_answers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flaky_store_is_invisible_to_readers() {
-    let _usual = usual_timeouts();
     if !fuse_or_skip() {
         return;
     }

@@ -67,6 +67,13 @@ fn data_take_tcp_where_packets_are_small_and_small_files_share_requests() {
     let source = tempfile::tempdir().unwrap();
     let tree = Tree::uniform(300, 70_000);
     tree.write(source.path());
+    // Each in a directory of its own, so that none is fetched ahead.
+    let singles = tempfile::tempdir().unwrap();
+    let single = Tree::uniform(1, 70_000);
+    let dirs: Vec<_> = (0..60).map(|n| (n * n * n % 101).to_string()).collect();
+    for dir in &dirs {
+        single.write(&singles.path().join(dir));
+    }
     let read_twice = || {
         // Files are fetched ahead only while their listing is trusted.
         let flags = [
@@ -75,13 +82,13 @@ fn data_take_tcp_where_packets_are_small_and_small_files_share_requests() {
             "--metadata-ttl=1h",
         ];
         let mut mounted = MountedCluster::over_directory(spec(), source.path(), &flags);
+        let uri = format!("file://{}", singles.path().display());
+        mounted.cluster.add_ufs("/singles", &uri, &[].into())?;
         tree.check_sequentially(&mounted.data);
         let second = mounted.cluster.add_mount(&flags)?;
         let second = mounted.cluster.mount(second);
         tree.check_sequentially(&second.path().join("data"));
         let metrics = second.metrics()?;
-        let received = |label| metrics.sum("millpond_client_peer_read_bytes_total", &[label]);
-        assert!(received("transport=\"tcp\"") > 0.9 * tree.bytes() as f64);
         let sent = |op| {
             metrics.sum(
                 "millpond_client_peer_requests_total",
@@ -94,6 +101,21 @@ fn data_take_tcp_where_packets_are_small_and_small_files_share_requests() {
             batches > 0.0 && batches + reads < tree.0.len() as f64,
             "{batches} and {reads}"
         );
+
+        // A request takes QUIC if it needs a new connection, and that is late. So the share is that
+        // of single requests, which find the connections from above.
+        let over_tcp = || {
+            let name = "millpond_client_peer_read_bytes_total";
+            second
+                .metrics()
+                .map(|it| it.sum(name, &["transport=\"tcp\""]))
+        };
+        let before = over_tcp()?;
+        for dir in &dirs {
+            single.check_sequentially(&second.path().join("singles").join(dir));
+        }
+        let share = (over_tcp()? - before) / (single.bytes() as f64 * dirs.len() as f64);
+        assert!(before > 0.0 && share > 0.9, "{before} and {share}");
         mounted.cluster.shutdown()
     };
     host.enter(read_twice).unwrap();

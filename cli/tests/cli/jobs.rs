@@ -5,6 +5,7 @@ use std::fs;
 use millpond_test_cluster::usual_timeouts;
 use serde_json::Value;
 
+use super::support::cluster::Cluster;
 use super::support::lake::{Lake, NODES};
 use super::support::mount_fixture::{can_mount, wait_for};
 
@@ -42,11 +43,13 @@ fn has_ended(job: &Value) -> bool {
 
 #[test]
 fn a_data_set_is_loaded_while_a_node_dies_read_without_the_store_diagnosed_and_freed() {
-    let _usual = usual_timeouts();
     if !can_mount() {
         return;
     }
-    let mut lake = Lake::start(1, 0, &["cache_profile=dataset"]);
+    // Patient, since requests are counted. Yet a node is declared dead after the usual 5 s.
+    let flags = ["--heartbeat-interval=300ms", "--death-timeout=625ms"];
+    let cluster = Cluster::with_flags(1, 20, &flags);
+    let mut lake = Lake::in_cluster(cluster, 0, &["cache_profile=dataset"]);
     let slow = lake.path("slow-disk");
     for name in NODES {
         lake.start_node_with_disk_switch(name);

@@ -33,6 +33,9 @@ struct TestVolume {
     s3: Option<(S3Fixture, Runtime)>,
 }
 
+/// Settings with which the workers are busy, and yet no session ends by a stall of its host.
+const STEADY: &[&str] = &["--lease=6s", "--retention=0s"];
+
 /// A mount without a cluster. Its process is killed when this is dropped.
 struct Host {
     fixture: MountFixture,
@@ -304,7 +307,7 @@ fn kills_lose_nothing_acknowledged_in_s3() {
 
 #[test]
 fn takeovers_fail_no_call_and_keep_a_removed_file_readable() {
-    let Some(volume) = TestVolume::format(false) else {
+    let Some(volume) = TestVolume::with_settings(false, None, STEADY) else {
         return;
     };
     let mount = SupervisedMount::start(&volume.fixture, &volume.uri, &["--page-cache=never"]);

@@ -301,7 +301,7 @@ async fn a_listed_file_is_opened_without_a_request() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn errors_say_why_a_path_is_wrong() {
     let (store, uri) = fresh_store();
     store.put("d/f", "x");

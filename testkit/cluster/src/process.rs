@@ -407,14 +407,19 @@ mod tests {
     fn a_process_that_ends_or_stays_silent_is_an_error_with_its_log() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
-        let start =
-            |script| ManagedProcess::start("x", shell(script), &log, Duration::from_millis(300));
-        let ended = format!("{:#}", start("echo why >&2; exit 3").unwrap_err());
+        let start = |script, limit| ManagedProcess::start("x", shell(script), &log, limit);
+        let ended = format!(
+            "{:#}",
+            start("echo why >&2; exit 3", crate::READY).unwrap_err()
+        );
         assert!(
             ended.contains("why") && ended.contains("exit status: 3"),
             "{ended}"
         );
-        let silent = format!("{:#}", start("exec sleep 60").unwrap_err());
+        let silent = format!(
+            "{:#}",
+            start("exec sleep 60", Duration::from_millis(300)).unwrap_err()
+        );
         assert!(silent.contains("no ready line"), "{silent}");
     }
 

@@ -315,9 +315,10 @@ mod tests {
     #[test]
     fn an_operation_that_nobody_waits_for_is_found_overdue() {
         let (monitor, counters) = (monitor(), DiskCounters::default());
+        let before = Instant::now();
         let read = monitor.start(DiskAccess::Read);
         let now = Instant::now();
-        monitor.check_overdue(now, &counters);
+        monitor.check_overdue(before + Duration::from_secs(1), &counters);
         assert!(monitor.admits(DiskAccess::Read));
         monitor.check_overdue(now + Duration::from_secs(3), &counters);
         assert!(!monitor.admits(DiskAccess::Read) && monitor.admits(DiskAccess::Write));

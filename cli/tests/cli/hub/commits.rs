@@ -33,7 +33,6 @@ fn the_hub_lists_a_commit_once_for_all_nodes_and_clients() {
 
 #[test]
 fn a_pinned_commit_needs_no_hub_after_restarts_and_a_join() {
-    let _usual = millpond_test_cluster::usual_timeouts();
     let mut tier = start();
     let names: Vec<_> = (0..400).map(|n| format!("small/{n:03}")).collect();
     let mut files: Vec<_> = names.iter().map(|it| (&**it, &b""[..])).collect();

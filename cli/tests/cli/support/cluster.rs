@@ -39,14 +39,20 @@ impl Cluster {
 
     /// Starts coordinators.
     pub(crate) fn start(coordinators: usize, lease: u64) -> Self {
+        Self::with_flags(coordinators, lease, &[])
+    }
+
+    /// Starts coordinators with further `flags`.
+    pub(crate) fn with_flags(coordinators: usize, lease: u64, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir_in(std::env::temp_dir().canonicalize().unwrap()).unwrap();
         let places = CoordinatorPlace::on_loopback(coordinators, dir.path());
         let (binaries, flag) = (
             Binaries::of_millpond(MILLPOND),
             format!("--lock-lease={lease}s"),
         );
+        let flags = [&[&*flag], flags].concat();
         let running =
-            millpond_test_cluster::Cluster::start(&binaries, dir, places, &[&flag]).unwrap();
+            millpond_test_cluster::Cluster::start(&binaries, dir, places, &flags).unwrap();
         Self {
             addrs: running.coordinators.addrs(),
             lease: Duration::from_secs(lease),

@@ -23,11 +23,16 @@ pub(crate) struct Lake {
 impl Lake {
     /// Starts `coordinators` and `nodes`, and mounts the store with `options`.
     pub(crate) fn start(coordinators: usize, nodes: usize, options: &[&str]) -> Self {
+        Self::in_cluster(Cluster::start(coordinators, 20), nodes, options)
+    }
+
+    /// Does the same as [`start`](Self::start) with the coordinators of `cluster`.
+    pub(crate) fn in_cluster(cluster: Cluster, nodes: usize, options: &[&str]) -> Self {
         let runtime = Runtime::new().unwrap();
         let store = runtime.block_on(S3Fixture::start());
         store.create_bucket("lake");
         let mut lake = Self {
-            cluster: Cluster::start(coordinators, 20),
+            cluster,
             store,
             _runtime: runtime,
         };

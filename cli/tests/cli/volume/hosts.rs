@@ -14,17 +14,15 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
 
-use super::{TestVolume, Writer, kills, write_until};
+use super::{STEADY, TestVolume, Writer, kills, write_until};
 use crate::cli::support::cluster::Cluster;
 use crate::cli::support::mount_fixture::{MILLPOND, MountFixture, millpond, succeeds, wait_for};
 
 const MIB: usize = 1 << 20;
 
 pub(super) fn shared_volume(in_s3: bool) -> Option<TestVolume> {
-    TestVolume::with_database(
-        in_s3,
-        Some(PostgresFixture::shared()?.new_database().unwrap()),
-    )
+    let url = PostgresFixture::shared()?.new_database().unwrap();
+    TestVolume::with_settings(in_s3, Some(url), STEADY)
 }
 
 /// Makes the change that `seed` chooses below `root`.
@@ -191,8 +189,9 @@ fn an_open_file_that_another_host_has_shortened_ends_without_zeros() {
     for _ in 0..3 {
         assert_eq!(file.metadata().unwrap().len(), 9_000);
     }
-    let shorter = pattern(2, 0, 5_000);
-    fs::write(cluster.path("one/f"), &shorter).unwrap();
+    // In one step: after a look at an emptied file, `fstat` would read, and meet the hold.
+    nix::unistd::truncate(&cluster.path("one/f"), 5_000).unwrap();
+    let shorter = pattern(1, 0, 5_000);
     let hold = s3.faults().hold(Some(S3Op::Get));
     assert_eq!(file.metadata().unwrap().len(), 5_000);
 
