@@ -28,6 +28,8 @@ pub(crate) struct Fill {
 /// The progress of a fill. It only grows: a chosen source stays, and so do published bytes.
 #[derive(Debug, Default)]
 struct FillProgress {
+    /// True once a request for the block has gone to the UFS.
+    is_requested: bool,
     data: Option<FillData>,
     outcome: Option<Result<(), FillError>>,
 }
@@ -97,6 +99,12 @@ impl Fill {
     /// Returns the id of the block.
     pub(crate) const fn block(&self) -> BlockId {
         self.block
+    }
+
+    /// Records that a request for the block goes to the UFS.
+    pub(super) fn mark_requested(&self) {
+        self.progress
+            .send_modify(|progress| progress.is_requested = true);
     }
 
     /// Gives readers the buffer into which the bytes from the UFS are written.
@@ -174,9 +182,10 @@ impl FillReader {
         self.fill.reader()
     }
 
-    /// Waits until the store is being read, a node has sent the block, or the fill has ended.
+    /// Waits until the store has been asked, a node has sent the block, or the fill has ended.
     pub(super) async fn wait_for_source(&mut self) {
-        let has_source = |it: &FillProgress| it.data.is_some() || it.outcome.is_some();
+        let has_source =
+            |it: &FillProgress| it.is_requested || it.data.is_some() || it.outcome.is_some();
         let _ = self.progress.wait_for(has_source).await;
     }
 

@@ -94,6 +94,9 @@ pub(super) async fn read_from_ufs(
         let choose_range = || {
             let read = entry.take_with_neighbours()?;
             let range = read.range();
+            for (queued, _) in &read.blocks {
+                queued.fill.mark_requested();
+            }
             metrics.ufs_reads.inc();
             let _ = chosen.send(read);
             Some(range)

@@ -47,6 +47,8 @@ enum Fault {
     Refuse(ErrorKind),
     /// The body ends with an error after this many chunks.
     BreakAfter(usize, ErrorKind),
+    /// The read gets no answer.
+    Hang,
     /// The body is one chunk too long.
     TooLong,
     /// The body ends after this many chunks.
@@ -141,6 +143,9 @@ impl Ufs for SharedFakeUfs {
         // A real UFS never answers at once.
         tokio::task::yield_now().await;
         let fault = ufs.faults.lock().pop_front();
+        if matches!(fault, Some(Fault::Hang)) {
+            std::future::pending::<()>().await;
+        }
         if let Some(Fault::Refuse(kind)) = fault {
             return Err(ufs_error(kind));
         }
@@ -601,6 +606,8 @@ async fn begin_in_background(rig: &Rig, ufs: &Arc<FakeUfs>) -> usize {
             .join_behind_readers(MountId(0), job(ufs, 2 * index))
     });
     let _ = tokio::time::timeout(Duration::from_secs(1), futures::future::join_all(joins)).await;
+    // The paused clock moves on when the fills have got as far as they can.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     rig.fills.inner.in_flight.lock().len()
 }
 
@@ -609,6 +616,7 @@ async fn background_fills_take_all_free_requests_but_few_places_in_the_queue() {
     for (free, begun) in [(0, 48), (30, 78), (100, 100)] {
         let ufs = FakeUfs::without_permits(64 << 10);
         ufs.read_permits.add_permits(free);
+        ufs.faults.lock().extend([Fault::Hang; 100]);
         assert_eq!(begin_in_background(&rig().await, &ufs).await, begun);
         assert_eq!(ufs.reads(), free);
     }
