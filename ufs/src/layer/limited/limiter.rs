@@ -52,12 +52,6 @@ impl RequestLimiter {
         self.update(|controller| controller.start_at(limit));
     }
 
-    /// Reports whether `in_flight` requests are more than the store is known to take: more than the
-    /// limit has fallen to, and more than every store gets at first.
-    fn is_excess(&self, in_flight: u32) -> bool {
-        in_flight > self.controller.lock().limit().max(FIRST)
-    }
-
     /// Notes that the store refused an attempt that was sent at `sent` (429, 503), or did not
     /// answer it.
     pub(crate) fn attempt_refused(&self, sent: Instant) {
@@ -113,7 +107,7 @@ impl RequestLimiter {
     /// Reports a refusal to the controller.
     fn refused(&self, sent: Instant) {
         // Until a reduction has taken effect, refusals say nothing about the new limit.
-        if self.is_excess(self.pool.held()) {
+        if self.pool.held() > self.controller.lock().limit().max(FIRST) {
             return;
         }
         let work = self.work.load(Ordering::Relaxed);
@@ -166,9 +160,9 @@ pub(super) struct RequestPermit {
 }
 
 impl RequestPermit {
-    /// Reports whether the request was admitted only because the limit was too high.
-    pub(super) fn was_excess(&self) -> bool {
-        self.limiter.is_excess(self.in_flight)
+    /// Reports whether the request went beyond the number that every store gets at first.
+    pub(super) const fn was_excess(&self) -> bool {
+        self.in_flight > FIRST
     }
 
     /// Notes that the request is sent now.
