@@ -67,7 +67,9 @@ const MOUNTS: [(&str, &[&str]); 4] = [
 /// and are compared with JuiceFS.
 ///
 /// The cases `far` need no other product. A new mount reads a model of 384 MiB, with dd or as its library does: across a
-/// link of 1.6 Gbit/s with a round trip of 6 ms, or from a store as slow as S3.
+/// link of 1.6 Gbit/s with a round trip of 6 ms, or from a store as slow as S3. In `far/flows` three
+/// nodes serve it, and each flow gets a twentieth of the link. In `far/slow-store` the store has a
+/// tenth of the speed of S3, and the loader is compared with parallel GETs.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
   millpond-bench hosts

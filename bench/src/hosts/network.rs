@@ -42,14 +42,14 @@ impl TwoHosts {
     }
 
     /// Creates the hosts, with a [link that has a rate and a delay](slow_link) between them.
-    pub(super) fn far_apart() -> Result<Self> {
+    pub(super) fn far_apart(flow_rate: f64) -> Result<Self> {
         let server = Host::new()?;
         let reader = Host::new()?;
         let one = server.enter(slow_link::open_device)?;
         let other = reader.enter(slow_link::open_device)?;
         let hosts = Self::bring_up(server, reader)?;
-        slow_link::forward(Arc::clone(&one), Arc::clone(&other));
-        slow_link::forward(other, one);
+        slow_link::forward(Arc::clone(&one), Arc::clone(&other), flow_rate);
+        slow_link::forward(other, one, flow_rate);
         Ok(hosts)
     }
 

@@ -1,9 +1,12 @@
 //! A link with a rate, a delay and a queue, between two TUN devices. Many kernels lack `netem`.
 #![allow(unsafe_code, reason = "TUN devices are set up by ioctl")]
 
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
+use std::ops::Range;
 use std::os::fd::AsRawFd as _;
+use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -11,6 +14,15 @@ use anyhow::{Context as _, Result};
 
 /// Bytes per second: 1.6 Gbit/s, which two CPUs can fill.
 pub(super) const RATE: f64 = 200e6;
+
+/// Bytes per second of a limited flow: a twentieth of the link, as EC2 gives 5 of 100 Gbit/s.
+pub(super) const FLOW_RATE: f64 = RATE / 20.0;
+
+/// Longest wait in the queue of a flow.
+const MAX_QUEUED_IN_FLOW: Duration = Duration::from_millis(100);
+
+/// The two ports of a packet, after the headers of the device and of IPv4.
+const PORTS: Range<usize> = 30..34;
 
 /// Delay in each direction. So 1.2 MB are in flight, as with 100 Gbit/s and a round trip of 0.1 ms.
 const DELAY: Duration = Duration::from_millis(3);
@@ -43,26 +55,95 @@ pub(super) fn open_device() -> Result<Arc<File>> {
     }
 }
 
-/// Starts threads that pass the packets of `from` on to `to`. They end when `from` is deleted.
-pub(super) fn forward(from: Arc<File>, to: Arc<File>) {
+/// The queues of one direction: that of the link, and behind it one for each flow.
+struct Queues {
+    flow_rate: f64,
+    busy_until: Instant,
+    flows_busy_until: HashMap<[u8; 4], Instant>,
+}
+
+impl Queues {
+    fn new(flow_rate: f64, now: Instant) -> Self {
+        Self {
+            flow_rate,
+            busy_until: now,
+            flows_busy_until: HashMap::new(),
+        }
+    }
+
+    /// Returns the time at which `packet` arrives; `None` if it is dropped.
+    fn pass(&mut self, packet: &[u8], now: Instant) -> Option<Instant> {
+        let ports = packet.get(PORTS)?.try_into().ok()?;
+        let flow = self.flows_busy_until.entry(ports).or_insert(now);
+        if self.busy_until > now + MAX_QUEUED || *flow > now + MAX_QUEUED_IN_FLOW {
+            return None;
+        }
+        let time_at = |rate| Duration::from_secs_f64(packet.len() as f64 / rate);
+        self.busy_until = self.busy_until.max(now) + time_at(RATE);
+        let leaves = self.busy_until.max(*flow);
+        *flow = leaves + time_at(self.flow_rate);
+        Some(leaves + DELAY)
+    }
+}
+
+/// Starts threads that pass the packets of `from` on to `to`, each flow at up to `flow_rate`. They
+/// end when `from` is deleted.
+pub(super) fn forward(from: Arc<File>, to: Arc<File>, flow_rate: f64) {
     let (queue, arrivals) = mpsc::channel::<(Instant, Vec<u8>)>();
     std::thread::spawn(move || {
         let mut packet = vec![0; MAX_PACKET];
-        let mut busy_until = Instant::now();
+        let mut queues = Queues::new(flow_rate, Instant::now());
         while let Ok(len) = (&*from).read(&mut packet) {
-            let now = Instant::now();
-            if busy_until <= now + MAX_QUEUED {
-                busy_until = busy_until.max(now) + Duration::from_secs_f64(len as f64 / RATE);
-                let _ = queue.send((busy_until + DELAY, packet[..len].to_vec()));
+            if let Some(due) = queues.pass(&packet[..len], Instant::now()) {
+                let _ = queue.send((due, packet[..len].to_vec()));
             }
         }
     });
     std::thread::spawn(move || {
-        for (due, packet) in arrivals {
-            #[expect(clippy::disallowed_methods, reason = "the delay is what is simulated")]
-            std::thread::sleep(due.saturating_duration_since(Instant::now()));
-            // A device that is down loses the packet.
-            let _ = (&*to).write(&packet);
+        let mut on_the_way = BTreeMap::<(Instant, u64), Vec<u8>>::new();
+        for number in 0.. {
+            while let Some(first) = on_the_way.first_entry()
+                && first.key().0 <= Instant::now()
+            {
+                // A device that is down loses the packet.
+                let _ = (&*to).write(&first.remove());
+            }
+            let next = on_the_way.keys().next();
+            let wait = next.map_or(Duration::MAX, |(due, _)| {
+                due.saturating_duration_since(Instant::now())
+            });
+            match arrivals.recv_timeout(wait) {
+                Ok((due, packet)) => drop(on_the_way.insert((due, number), packet)),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn twenty_limited_flows_fill_the_link() {
+        for (flow_rate, flows, share) in [
+            (f64::INFINITY, 1, 1.0),
+            (FLOW_RATE, 1, 0.05),
+            (FLOW_RATE, 10, 0.5),
+            (FLOW_RATE, 20, 1.0),
+        ] {
+            let start = Instant::now();
+            let mut queues = Queues::new(flow_rate, start);
+            let arrivals = (0..20_000_u32).filter_map(|n| {
+                queues.pass(
+                    &[(n % flows) as u8; 10_000],
+                    start + Duration::from_micros(50) * n,
+                )
+            });
+            let in_time = arrivals.filter(|due| *due <= start + Duration::from_secs(1));
+            let found = in_time.count() as f64 / 20_000.0;
+            assert!((found - share).abs() < 0.01, "{found} with {flows}");
+        }
+    }
 }

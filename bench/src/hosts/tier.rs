@@ -30,13 +30,23 @@ impl<'a> WarmNode<'a> {
         hosts: &'a TwoHosts,
         data: &SeededFiles,
     ) -> Result<Self> {
+        Self::start_several(context, hosts, data, 1)
+    }
+
+    /// Does the same with `nodes` that share the data.
+    pub(super) fn start_several(
+        context: &Context,
+        hosts: &'a TwoHosts,
+        data: &SeededFiles,
+        nodes: usize,
+    ) -> Result<Self> {
         let bytes = total_bytes(data.files());
         let memory = Size((bytes / 4).max(64 << 20));
         let spec = ClusterSpec {
             public_ip: Some(SERVER.to_owned()),
             // It permits reads without encryption, and encrypts all others.
             encryption: "off".to_owned(),
-            ..ClusterSpec::measured(1, memory).with_disk(Size(4 * bytes))
+            ..ClusterSpec::measured(nodes, memory).with_disk(Size(4 * bytes))
         };
         let cluster = hosts.server.enter(|| {
             let (cluster, path) = (Cluster::start_in(context, spec)?, format!("/{DATA}"));
