@@ -33,8 +33,8 @@ const FILLS_PER_NODE: u32 = 256;
 /// Slots with which the window of a node begins. A small block takes one.
 const FIRST_SLOTS: u32 = 64;
 /// The factor by which a window widens in a round trip, and by which it may slow a fill.
-// Readers share the link with the job, so this is low.
-const SLOWDOWN: u32 = 3;
+// Readers share the link with the job. With less, a model is loaded before the window is wide.
+const SLOWDOWN: u32 = 6;
 /// A block takes one more slot for so many bytes.
 const BYTES_PER_SLOT: u64 = 1 << 20;
 /// Most times that the blocks are loaded, if the ring changes each time.
