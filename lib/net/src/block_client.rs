@@ -47,6 +47,8 @@ use crate::tls::TlsIdentity;
 use crate::{NetError, quic, tls};
 
 pub use choice::{Transport, TransportChoice};
+#[doc(hidden)]
+pub use depth::QUEUED_ROUND_TRIPS;
 #[doc(inline)]
 pub use health::{LONGEST_STALL, Presence, SignsOfLife};
 use local::LocalSockets;
@@ -249,16 +251,19 @@ impl BlockClient {
             return fetched;
         }
         let is_spread = !takes_tcp && request.op == NodeOp::Read;
-        let flow = is_spread
-            .then(|| state.choose_flow(shared, request.len))
-            .flatten();
+        let flow = match is_spread {
+            true => state.choose_flow(shared, request.len).await,
+            false => None,
+        };
         let route = flow.as_ref().and_then(|flow| flow.route.as_ref());
         let connection = route.map(|route| route.connection.clone());
         let (in_task, asked) = (Arc::clone(shared), Arc::clone(&state));
         let fetching = async move {
             let response =
                 in_task.ask_network(&asked, &request, connection.as_ref(), local_wait, deadline);
-            response.await?.fetch(started).await
+            let fetched = response.await?.fetch(started).await?;
+            asked.times.record_data(&fetched, started.elapsed());
+            Ok(fetched)
         };
         if takes_tcp {
             return fetching.await;

@@ -47,9 +47,9 @@ const MAX_ACK_DELAY: Duration = Duration::from_millis(1);
 /// The most endpoints that [`endpoint_count`] suggests.
 const MAX_ENDPOINTS: usize = 16;
 
-/// A busy client has a connection to a peer from each of its endpoints, within these limits.
-const MIN_FLOWS: usize = 4;
-pub(crate) const MAX_FLOWS: usize = 8;
+/// The most connections of a busy client to one peer. Each comes from another endpoint.
+// EC2 gives a flow a twentieth of a card with 100 Gbit/s.
+pub(crate) const MAX_FLOWS: usize = 32;
 
 /// The most unread bytes of one stream: two blocks of the default size.
 const STREAM_WINDOW: u32 = 8 << 20;
@@ -87,7 +87,7 @@ pub struct QuicEndpoint {
     /// The endpoints that [`spread`](Self::spread) has added.
     others: Vec<Self>,
     /// Endpoints that are opened when a peer needs more flows than there are others.
-    spare: Arc<[OnceLock<Option<Self>>; MIN_FLOWS]>,
+    spare: Arc<[OnceLock<Option<Self>>; MAX_FLOWS]>,
 }
 
 /// Returns the number of endpoints that this host can keep busy. Each uses at most one CPU.

@@ -13,16 +13,17 @@ use quinn::Connection;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-use super::depth::{PIECE, PieceTime, RoundTrip};
+use super::depth::{PIECE, PathTimes, PieceTime};
 use super::idle::MAX_IDLE;
 use super::peer::PeerState;
 use super::response::FetchedData;
+use super::tcp::DIAL_PATIENCE;
 use super::{CLOSE_CODE, ClientState};
 use crate::quic::{MAX_FLOWS, QuicEndpoint};
 
 /// The flows to one peer. Number 0 is its first connection, which is not kept here.
-#[derive(Debug, Default)]
-pub(super) struct Flows([Flow; MAX_FLOWS]);
+#[derive(Debug)]
+pub(super) struct Flows(Vec<Flow>);
 
 #[derive(Debug, Default)]
 struct Flow {
@@ -55,6 +56,12 @@ pub(super) struct FlowUse {
     len: u64,
 }
 
+impl Default for Flows {
+    fn default() -> Self {
+        Self(vec![Flow::default()])
+    }
+}
+
 impl Flows {
     /// Returns the further connections.
     pub(super) fn connections(&self) -> impl Iterator<Item = &Connection> {
@@ -81,9 +88,9 @@ impl Flows {
         }
     }
 
-    /// Puts a request for `len` bytes on the fastest flow that has room. If all are busy, takes the
-    /// one with least to do, and also returns the number of a flow that the caller has to connect.
-    fn choose(&mut self, len: u64, round_trip: &RoundTrip) -> (FlowUse, Option<usize>) {
+    /// Returns the number of the fastest open flow that has room, or else of the one with least to
+    /// do. Also returns whether it has room.
+    fn best(&self, times: &PathTimes) -> (usize, bool) {
         let is_open = |number: &usize| {
             let route = self.0[*number].route.as_ref();
             *number == 0 || route.is_some_and(|it| it.connection.close_reason().is_none())
@@ -91,30 +98,38 @@ impl Flows {
         let rank = |number: usize| {
             let load = &self.0[number].load;
             let in_flight = load.in_flight.load(Ordering::Relaxed);
-            match in_flight < u64::from(round_trip.depth(&load.piece_time) * PIECE) {
+            match in_flight < u64::from(times.depth(&load.piece_time) * PIECE) {
                 // A flow that has carried nothing still has a small congestion window.
                 true if load.piece_time.micros() == 0 => (false, u64::MAX, number),
                 true => (false, load.piece_time.micros().into(), number),
                 false => (true, in_flight, number),
             }
         };
-        let (is_busy, _, best) = (0..MAX_FLOWS)
-            .filter(is_open)
-            .map(rank)
-            .min()
-            .unwrap_or_default();
-        let flow = &mut self.0[best];
-        flow.load.in_flight.fetch_add(len, Ordering::Relaxed);
-        let taken = FlowUse {
+        let ranks = (0..self.0.len()).filter(is_open).map(rank);
+        let (is_busy, _, best) = ranks.min().unwrap_or_default();
+        (best, !is_busy)
+    }
+
+    /// Returns the number of a flow that is neither open nor was tried lately.
+    fn unused(&mut self) -> Option<usize> {
+        let number =
+            (1..MAX_FLOWS).find(|it| self.0.get(*it).is_none_or(|it| it.used.is_none()))?;
+        if number == self.0.len() {
+            self.0.push(Flow::default());
+        }
+        Some(number)
+    }
+
+    /// Puts a request for `len` bytes on the flow `number`.
+    fn take(&mut self, number: usize, len: u32) -> FlowUse {
+        let flow = &mut self.0[number];
+        flow.used = Some(Instant::now());
+        flow.load.in_flight.fetch_add(len.into(), Ordering::Relaxed);
+        FlowUse {
             route: flow.route.clone(),
             load: Arc::clone(&flow.load),
-            len,
-        };
-        let new = (1..MAX_FLOWS).find(|number| is_busy && self.0[*number].used.is_none());
-        for number in new.into_iter().chain([best]) {
-            self.0[number].used = Some(Instant::now());
+            len: len.into(),
         }
-        (taken, new)
     }
 }
 
@@ -134,34 +149,49 @@ impl Drop for FlowUse {
 }
 
 impl PeerState {
-    /// Chooses the flow for a read of `len` bytes. If all are busy, opens one for later reads.
-    pub(super) fn choose_flow(
+    /// Chooses the flow for a read of `len` bytes. If all are busy, opens another one and waits a
+    /// moment for it. Returns `None` if the peer has no connection yet.
+    pub(super) async fn choose_flow(
         self: &Arc<Self>,
         shared: &Arc<ClientState>,
         len: u32,
     ) -> Option<FlowUse> {
-        let mut link = self.link.lock();
-        let first = link.usable(&self.metrics)?.stable_id();
-        let (taken, new) = link.flows.choose(len.into(), &self.round_trip);
-        drop(link);
-        if let Some(number) = new {
-            let peer = Arc::clone(self);
-            let client = Arc::clone(shared);
-            shared.tasks.spawn(async move {
-                let Some(route) = peer.dial_flow(&client, number).await else {
-                    return debug!(node = %peer.node, "a further connection failed");
-                };
-                let mut link = peer.link.lock();
-                // The flows end with the first connection.
-                if link
-                    .usable(&peer.metrics)
-                    .is_some_and(|it| it.stable_id() == first)
-                {
-                    link.flows.0[number].route = Some(route);
-                }
-            });
+        let (mut taken, opening) = {
+            let mut link = self.link.lock();
+            let first = link.usable(&self.metrics)?.stable_id();
+            let (best, has_room) = link.flows.best(&self.times);
+            // Reads that wait for the store leave their flows idle.
+            let needs_more = !has_room && !self.is_filling.load(Ordering::Relaxed);
+            let Some(new) = needs_more.then(|| link.flows.unused()).flatten() else {
+                return Some(link.flows.take(best, len));
+            };
+            let opening = Arc::clone(self).open_flow(Arc::clone(shared), new, first);
+            (link.flows.take(new, len), shared.tasks.spawn(opening))
+        };
+        if let Ok(Ok(Some(route))) = timeout(DIAL_PATIENCE, opening).await {
+            taken.route = Some(route);
+            return Some(taken);
         }
-        Some(taken)
+        let flows = &mut self.link.lock().flows;
+        Some(flows.take(flows.best(&self.times).0, len))
+    }
+
+    /// Connects the flow `number`, and keeps it if the connection with the id `first` is still open.
+    async fn open_flow(
+        self: Arc<Self>,
+        shared: Arc<ClientState>,
+        number: usize,
+        first: usize,
+    ) -> Option<FlowRoute> {
+        let Some(route) = self.dial_flow(&shared, number).await else {
+            debug!(node = %self.node, "a further connection failed");
+            return None;
+        };
+        let mut link = self.link.lock();
+        link.usable(&self.metrics)
+            .filter(|it| it.stable_id() == first)?;
+        link.flows.0.get_mut(number)?.route = Some(route.clone());
+        Some(route)
     }
 
     async fn dial_flow(&self, shared: &ClientState, number: usize) -> Option<FlowRoute> {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use millpond_proto::NodeId;
 use millpond_proto::timeouts::Timeouts;
@@ -16,7 +17,7 @@ use quinn::Connection;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::depth::RoundTrip;
+use super::depth::PathTimes;
 use super::health::NodeHealth;
 use super::link::PeerLink;
 use super::liveness::{PeerLiveness, WaitFailure};
@@ -49,7 +50,9 @@ pub(super) struct PeerState {
     /// The TCP connections on which the client has asked for data without encryption. The peer may have refused that.
     pub(super) clear_pool: Arc<TcpPool>,
     pub(super) pipelines: Pipelines,
-    pub(super) round_trip: RoundTrip,
+    pub(super) times: PathTimes,
+    /// True if the last read had to wait for the store. The next one probably will, too.
+    pub(super) is_filling: AtomicBool,
     /// The time at which a batch last failed.
     pub(super) batch_failed: Mutex<Option<Instant>>,
 }
@@ -115,7 +118,8 @@ impl PeerState {
             pool: Arc::new(TcpPool::new()),
             clear_pool: Arc::new(TcpPool::new()),
             pipelines: Pipelines::default(),
-            round_trip: RoundTrip::default(),
+            times: PathTimes::default(),
+            is_filling: AtomicBool::new(false),
             batch_failed: Mutex::new(None),
         }
     }

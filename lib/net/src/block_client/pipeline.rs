@@ -8,7 +8,7 @@
 //! and the client repeats it on a connection of its own.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::ClientState;
-use super::depth::{PieceTime, RoundTrip};
+use super::depth::{PathTimes, PieceTime};
 use super::idle::MAX_IDLE;
 use super::peer::{PeerState, ResponseInput, encode_with_deadline};
 use super::response::FetchedData;
@@ -38,8 +38,6 @@ const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct Pipelines {
     /// The connections with the times of their last use.
     open: Mutex<Vec<(Arc<Pipeline>, Instant)>>,
-    /// True if the last read had to wait for the store. The next one would probably be refused.
-    is_filling: AtomicBool,
 }
 
 /// A connection that reads share. Each of them has a reference, and so has the list of open ones.
@@ -74,12 +72,12 @@ impl Pipelines {
     }
 
     /// Returns the fastest connection that has room for a read.
-    fn join(&self, round_trip: &RoundTrip) -> Option<Arc<Pipeline>> {
+    fn join(&self, times: &PathTimes) -> Option<Arc<Pipeline>> {
         let mut open = self.open.lock();
         open.retain(|(pipeline, _)| !pipeline.broken.is_cancelled());
         let (pipeline, used) = open
             .iter_mut()
-            .filter(|(it, _)| Arc::strong_count(it) <= round_trip.depth(&it.piece_time) as usize)
+            .filter(|(it, _)| Arc::strong_count(it) <= times.depth(&it.piece_time) as usize)
             .min_by_key(|(it, _)| it.piece_time.micros())?;
         *used = Instant::now();
         Some(Arc::clone(pipeline))
@@ -103,12 +101,10 @@ impl Pipelines {
 impl PeerState {
     /// Records that the `head` of an answer `took` so long after a request for `op` was sent.
     pub(super) fn record_head(&self, op: NodeOp, head: &ResponseHead, took: Duration) {
-        self.round_trip.record(took, head.effort.busy_us);
+        self.times.record_head(took, head.effort.busy_us);
         if op == NodeOp::Read {
             let is_cached = matches!(head.tier, Tier::Memory | Tier::Disk);
-            self.pipelines
-                .is_filling
-                .store(!is_cached, Ordering::Relaxed);
+            self.is_filling.store(!is_cached, Ordering::Relaxed);
         }
     }
 
@@ -116,8 +112,8 @@ impl PeerState {
     pub(super) fn is_worth_pipelining(&self, request: &NodeRequest) -> bool {
         request.op == NodeOp::Read
             && request.len >= MIN_LEN
-            && self.round_trip.is_long()
-            && !self.pipelines.is_filling.load(Ordering::Relaxed)
+            && self.times.depth(&PieceTime::default()) > 1
+            && !self.is_filling.load(Ordering::Relaxed)
     }
 
     /// Reads through a shared connection. Returns `None` if there is none, if it breaks before the
@@ -128,7 +124,7 @@ impl PeerState {
         request: &NodeRequest,
         deadline: Instant,
     ) -> Outcome {
-        let pipeline = self.pipelines.join(&self.round_trip).or_else(|| {
+        let pipeline = self.pipelines.join(&self.times).or_else(|| {
             let pool = self.pool_for(shared.encryption_of(request.op));
             let (connection, permit) = pool.take_for_pipeline()?;
             Some(self.pipelines.add(connection, permit))
@@ -194,6 +190,7 @@ impl Pipeline {
             None
         };
         if let Some(Ok(fetched)) = &outcome {
+            peer.times.record_data(fetched, started.elapsed());
             self.piece_time.record(fetched, started.elapsed());
         }
         if !matches!(outcome, Some(Err(_))) {

@@ -29,8 +29,8 @@ use crate::tcp::{self, Encryption, TcpConnection, configure_socket};
 /// The most connections to one peer. Further requests wait, or take QUIC if they may.
 const MAX_CONNECTIONS: usize = 128;
 
-/// Longest wait for a new connection, if the request may take QUIC instead.
-const DIAL_PATIENCE: Duration = Duration::from_millis(100);
+/// Longest wait for a new connection, if the request may take an open one over QUIC instead.
+pub(super) const DIAL_PATIENCE: Duration = Duration::from_millis(100);
 
 /// The connections to one peer.
 pub(super) struct TcpPool {

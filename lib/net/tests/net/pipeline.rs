@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use super::support::{Behaviour, NODE, Node, TestClient, ca, content, deadline_in, read};
 use super::tcp::{connects, over_tcp};
 
-const LEN: u32 = 100_000;
+const LEN: u32 = 300_000;
 
 /// Far longer than even a busy machine takes for an answer, so that the node counts as far.
 const DELAY: Duration = Duration::from_millis(200);
@@ -47,7 +47,10 @@ impl FarNode {
             cut,
             _relay: relay,
         };
-        far.read(1).await.unwrap();
+        // The first read connects, and the others show how fast the connection is.
+        for _ in 0..3 {
+            far.read(1).await.unwrap();
+        }
         far
     }
 
