@@ -3,15 +3,17 @@
 //! | module | holds |
 //! |---|---|
 //! | `open`, `file` | from a path to the version that is read; a handle on it |
-//! | `large_file`, `next_shard` | read-ahead for all readers of a large file, and into the next one |
+//! | `large_file`, `plan_run` | read-ahead for all readers of a large file, or of a model |
+//! | `next_opens` | look-ups ahead of the opens of a model's shards |
 //! | `cached_object` | short objects in memory, read without a handle |
 //! | `prefetch` | hint lists, and the next files of a directory that is read in order |
 
 pub(crate) mod cached_object;
 pub(crate) mod file;
 mod large_file;
-mod next_shard;
+mod next_opens;
 pub(crate) mod open;
+mod plan_run;
 pub(crate) mod prefetch;
 pub(crate) mod saved_version;
 
@@ -24,6 +26,7 @@ use crate::metadata::MetadataService;
 use crate::shareable::shareable;
 use file::HashChecks;
 use large_file::LargeFiles;
+use next_opens::NextOpens;
 use prefetch::Prefetch;
 
 /// The open files of one client, and its prefetching.
@@ -36,6 +39,7 @@ pub(crate) struct ReadService {
     handles: AtomicU64,
     hash_checks: HashChecks,
     large_files: LargeFiles,
+    next_opens: Arc<NextOpens>,
     pub(crate) prefetch: Arc<Prefetch>,
 }
 
@@ -46,6 +50,7 @@ shareable!(ReadService {
     handles,
     hash_checks,
     large_files,
+    next_opens,
     prefetch
 });
 
@@ -64,6 +69,7 @@ impl ReadService {
             handles: AtomicU64::new(0),
             hash_checks: HashChecks::new(),
             large_files: LargeFiles::default(),
+            next_opens: Arc::default(),
             prefetch,
         })
     }

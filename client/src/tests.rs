@@ -16,6 +16,7 @@ mod overload;
 mod own_buffers;
 mod owners;
 mod prefetch;
+mod read_costs;
 mod real_node;
 mod recall;
 mod simulation;

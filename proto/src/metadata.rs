@@ -14,7 +14,7 @@ use crate::mount::MountTableError;
 use crate::price::PRICE_OPTIONS;
 use crate::profile::{
     CACHE_IDLE_OPTION, CACHE_QUOTA_OPTION, CACHE_TTL_OPTION, CACHE_WRITES_OPTION,
-    COPY_ON_LINK_OPTION, PROFILE_OPTION, Profile,
+    COPY_ON_LINK_OPTION, PREFETCH_MODELS_OPTION, PROFILE_OPTION, Profile,
 };
 use crate::schedule::{LOAD_PATH_OPTION, LOAD_SCHEDULE_OPTION};
 
@@ -158,6 +158,7 @@ impl MetadataOptions {
             LOAD_PATH_OPTION,
             CACHE_WRITES_OPTION,
             COPY_ON_LINK_OPTION,
+            PREFETCH_MODELS_OPTION,
             CACHE_QUOTA_OPTION,
             HEDGE_BUDGET_OPTION,
             NODES_ONLY_OPTION,

@@ -11,7 +11,9 @@ use crate::hedge::HedgeLimit;
 use crate::id::MountId;
 use crate::metadata::MetadataOptions;
 use crate::price::Prices;
-use crate::profile::{Profile, cache_idle, cache_quota, cache_ttl, caches_writes, copies_on_link};
+use crate::profile::{
+    Profile, cache_idle, cache_quota, cache_ttl, caches_writes, copies_on_link, prefetches_models,
+};
 use crate::schedule::LoadSchedule;
 
 /// An absolute, normalized path of the Millpond namespace.
@@ -182,6 +184,7 @@ pub fn check_options(options: &BTreeMap<String, String>) -> Result<(), MountTabl
     cache_quota(options)?;
     caches_writes(options)?;
     copies_on_link(options)?;
+    prefetches_models(options)?;
     HedgeLimit::from_options(options)?;
     is_nodes_only(options)?;
     allows_anonymous_read(options)?;

@@ -72,6 +72,17 @@ pub fn copies_on_link(options: &BTreeMap<String, String>) -> Result<bool, MountT
     flag(options, COPY_ON_LINK_OPTION)
 }
 
+/// Mount option that lets clients fetch a whole model once its tensors are read.
+pub const PREFETCH_MODELS_OPTION: &str = "prefetch_models";
+
+/// Returns the value of [`PREFETCH_MODELS_OPTION`]; true if it is not set.
+///
+/// # Errors
+/// [`MountTableError::BadOption`] for a value that is neither true nor false.
+pub fn prefetches_models(options: &BTreeMap<String, String>) -> Result<bool, MountTableError> {
+    Ok(!options.contains_key(PREFETCH_MODELS_OPTION) || flag(options, PREFETCH_MODELS_OPTION)?)
+}
+
 /// Returns the value of the boolean `option`; false if it is not set.
 pub(crate) fn flag(
     options: &BTreeMap<String, String>,

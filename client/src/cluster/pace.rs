@@ -55,6 +55,9 @@ const UNKNOWN: u64 = 64 << 20;
 // A distant source needs half a second to show its rate, and many files are read by then.
 const ASSUMED_RATE: f64 = 1.25e9;
 
+/// The same for readers that are known to want everything: 100 Gbit/s.
+const FULL_RATE: f64 = 12.5e9;
+
 /// Fewest bytes in flight.
 // A source that answers at once needs no more.
 const LEAST: u64 = 8 << 20;
@@ -154,6 +157,12 @@ impl Pace {
         };
         let product = rate * self.lead_time().as_secs_f64() * GAIN;
         (product as u64).max(least).min(most)
+    }
+
+    /// Returns the window for a fast link, whatever rate was measured, at most `most`.
+    pub(crate) fn full_width(&self, most: u64) -> u64 {
+        let product = FULL_RATE * self.lead_time().as_secs_f64() * GAIN;
+        (product as u64).max(UNKNOWN).min(most)
     }
 
     /// Returns how many bytes one request should ask for if `window` bytes are to be in flight.

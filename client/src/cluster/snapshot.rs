@@ -10,7 +10,7 @@ use millpond_proto::credentials::is_nodes_only;
 use millpond_proto::hedge::HedgeLimit;
 use millpond_proto::metadata::DEFAULT_STALE_IF_ERROR;
 use millpond_proto::overlap::PathAliases;
-use millpond_proto::profile::{caches_writes, copies_on_link};
+use millpond_proto::profile::{caches_writes, copies_on_link, prefetches_models};
 use millpond_proto::sizing::Limits;
 use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch, StoreKind};
 use millpond_proto::{MetadataOptions, MetadataTrust, Mount, MountId, MountTable, NodeId};
@@ -31,7 +31,7 @@ use crate::cluster::through_nodes::ThroughNodes;
 pub(crate) const OWNERS: usize = 2;
 
 /// The factor by which uploads widen in a round trip, and by which they may slow each other.
-const UPLOAD_SLOWDOWN: u32 = 8;
+const UPLOAD_SLOWDOWN: u32 = 12;
 
 /// Reports whether `mount` is a formatted volume.
 pub(crate) fn is_volume(mount: &Mount) -> bool {
@@ -150,6 +150,12 @@ impl Snapshot {
     pub(crate) fn copies_on_link(&self, mount: MountId) -> bool {
         let mount = self.view().mounts.by_id(mount);
         mount.is_some_and(|mount| copies_on_link(&mount.options).unwrap_or_default())
+    }
+
+    /// Reports whether a model in `mount` is fetched whole once its tensors are read.
+    pub(crate) fn prefetches_models(&self, mount: MountId) -> bool {
+        let mount = self.view().mounts.by_id(mount);
+        mount.is_some_and(|mount| prefetches_models(&mount.options).unwrap_or_default())
     }
 
     /// Reports whether files written to `mount` are also put into the cache nodes.

@@ -3,6 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `in_flight` | the fetches in flight, by which each byte is fetched once |
+//! | `ahead`, `ahead_limits` | the start of all read-ahead, and its wait for memory; how much each source calls for |
 //! | `ahead_queue`, `link_limit`, `fill_ahead` | the turn of read-ahead on the link; how much fills it; nodes that fill its blocks meanwhile |
 //! | `race` | the race of the sources of one range: owner, next replica, store |
 //! | `race_timing` | the hops at which a race spent its time |
@@ -12,12 +13,14 @@
 //! | `beginning` | the first bytes of a range, ahead of the others |
 //! | `retained` | versions that their store has lost |
 
+mod ahead;
+mod ahead_limits;
 pub(crate) mod ahead_queue;
 mod batch;
 mod beginning;
 mod bypass;
 mod combined;
-mod fill_ahead;
+pub(crate) mod fill_ahead;
 pub(crate) mod in_flight;
 mod link_limit;
 mod race;
@@ -41,9 +44,8 @@ use crate::accounts::ReadAccount;
 use crate::cluster::pace::Pace;
 use crate::data::DataService;
 use crate::data::block_names::BlockNames;
-use crate::data::disk::LocalDisk;
-use crate::data::memory::{Extent, PieceData, StreamId, TierReservation};
-use crate::data::readahead::{PAGE, WindowLimits};
+use crate::data::memory::{Extent, PieceData, StreamId};
+use crate::data::readahead::PAGE;
 use crate::error::ClientError;
 use crate::metadata::change_of;
 use crate::pieces::Piece;
@@ -51,7 +53,6 @@ use crate::read_times::Hop;
 use crate::retry::StoreRetries;
 use crate::sources::Origin;
 use ahead_queue::LinkShare;
-use combined::CombinedFetch;
 use in_flight::{FetchPlan, FetchPurpose, FetchTicket};
 use retained::RetainedVersion;
 
@@ -245,110 +246,6 @@ impl DataService {
             .await
     }
 
-    /// Starts to fetch the parts of `range` that are neither in memory nor in flight, as far as memory can be reserved
-    /// for them. Returns the position in the file at which it stopped.
-    pub(crate) fn fetch_ahead(
-        self: &Arc<Self>,
-        file: &Arc<OpenFile>,
-        range: Range<u64>,
-        mode: FetchMode,
-    ) -> u64 {
-        // Where no node is asked, consecutive parts share a request of several MiB. Fewer requests cost less, and each
-        // piece is still available as soon as its last byte has arrived.
-        let range = match self.disk {
-            // It stores no page that arrives in two parts.
-            Some(_) => {
-                let page = u64::from(DISK_PAGE);
-                range.start / page * page..range.end.next_multiple_of(page).min(file.size)
-            }
-            None => range,
-        };
-        let len = range.end.saturating_sub(range.start);
-        let by = FetchPurpose {
-            holder: mode.holder,
-            ahead: true,
-        };
-        let direct = self.reads_directly();
-        let request_len = self.window_limits(file).request_len;
-        let mut run: Vec<(PieceRange, FetchTicket)> = Vec::new();
-        let mut reached = range.start;
-        for span in self.layout.plan(file.id, file.size, range.start, len) {
-            let piece = span.piece;
-            let wanted = span.from..span.from + span.len;
-            let on_disk = |disk: &LocalDisk| disk.holds(file.id, &piece.range());
-            if self.disk.as_ref().is_some_and(on_disk) {
-                let begun = std::mem::take(&mut run);
-                if let Err(stopped) = self.start_combined(file, begun, mode) {
-                    return stopped;
-                }
-                reached = piece.range().end.min(range.end);
-                continue;
-            }
-            let look = || self.memory.find_exact_gaps(&piece.id, wanted.clone());
-            for ticket in self.fetches.plan(piece.id, by, look).tickets {
-                let range = ticket.range();
-                let part = PieceRange { piece, range };
-                if !direct {
-                    let Some(room) = self.memory.reserve(u64::from(part.len())) else {
-                        return self
-                            .start_combined(file, run, mode)
-                            .err()
-                            .unwrap_or(reached);
-                    };
-                    self.cluster
-                        .metrics
-                        .readahead_bytes
-                        .inc_by(u64::from(part.len()));
-                    self.start_ahead(file, part, ticket, mode, room);
-                    continue;
-                }
-                let continues = run.last().is_none_or(|(last, _)| {
-                    // Requests end at multiples of the request size in the file, wherever they begin, so that those of
-                    // several readers coincide.
-                    last.in_file().end == part.in_file().start
-                        && !part.in_file().start.is_multiple_of(request_len)
-                });
-                if !continues {
-                    let begun = std::mem::take(&mut run);
-                    if let Err(stopped) = self.start_combined(file, begun, mode) {
-                        return stopped;
-                    }
-                }
-                run.push((part, ticket));
-            }
-            if run.is_empty() {
-                reached = piece.start + u64::from(span.from + span.len);
-            }
-        }
-        match self.start_combined(file, run, mode) {
-            Ok(()) => range.end,
-            Err(stopped) => stopped,
-        }
-    }
-
-    /// Starts one request for consecutive parts. If there is no memory for them, returns the position of the first as
-    /// an error.
-    fn start_combined(
-        self: &Arc<Self>,
-        file: &Arc<OpenFile>,
-        parts: Vec<(PieceRange, FetchTicket)>,
-        mode: FetchMode,
-    ) -> Result<(), u64> {
-        let Some((first, _)) = parts.first() else {
-            return Ok(());
-        };
-        let bytes = parts.iter().map(|(part, _)| u64::from(part.len())).sum();
-        let Some(room) = self.memory.reserve(bytes) else {
-            return Err(first.in_file().start);
-        };
-        self.cluster.metrics.readahead_bytes.inc_by(bytes);
-        let run = CombinedFetch { parts, room, mode };
-        self.cluster
-            .tasks
-            .start(run.fetch(Arc::clone(self), Arc::clone(file)));
-        Ok(())
-    }
-
     /// Fetches the range of `ticket` for a reader, in a task of its own.
     fn start(
         self: &Arc<Self>,
@@ -374,50 +271,6 @@ impl DataService {
         self.cluster.tasks.start_here(fetching);
     }
 
-    /// Fetches `part` from a node into the reserved `room`, in a task of its own. The pieces of
-    /// streams wait for their turn on the link.
-    fn start_ahead(
-        self: &Arc<Self>,
-        file: &Arc<OpenFile>,
-        part: PieceRange,
-        ticket: FetchTicket,
-        mode: FetchMode,
-        mut room: TierReservation,
-    ) {
-        let service = Arc::clone(self);
-        let file = Arc::clone(file);
-        let queue = &self.ahead_queue;
-        let begins_block = mode.is_streaming() && part.in_block() == 0;
-        let owner = begins_block
-            .then(|| self.cluster.first_owner(&part.block()))
-            .flatten();
-        let turn = mode
-            .is_streaming()
-            .then(|| queue.enqueue(queue.next_place(owner.map(|it| it.id)), part.len().into()));
-        self.cluster.tasks.start(async move {
-            let share = match turn {
-                Some(turn) => tokio::select! {
-                    share = service.wait_for_turn(&file, &part, &ticket, turn) => share,
-                    () = ticket.cancelled() => return,
-                },
-                None => None,
-            };
-            room.prepare(room.bytes());
-            hold_share(
-                share,
-                pin!(fetch_ticket(&service, &file, part, ticket, mode, true)),
-            )
-            .await;
-        });
-    }
-
-    /// Cancels the read-ahead that only `streams` need.
-    pub(crate) fn cancel_read_ahead(&self, streams: &[StreamId]) {
-        // When a file is closed, its read-ahead is useless, and the memory and bandwidth are free for other readers.
-        let bytes = self.fetches.cancel(streams);
-        self.cluster.metrics.recalled_bytes.inc_by(bytes);
-    }
-
     /// Reports whether `part` of `file` may be read from the store in place of a slow node, and counts it if so.
     fn try_spend_hedge(&self, file: &OpenFile, part: &PieceRange) -> bool {
         let limit = self.cluster.snapshot().hedge_limit(file.mount);
@@ -433,23 +286,6 @@ impl DataService {
     /// Reports whether file data comes from the store itself, since no node is in service.
     pub(crate) fn reads_directly(&self) -> bool {
         self.cluster.peers.is_none() || self.cluster.snapshot().has_no_nodes()
-    }
-
-    /// Returns the read-ahead that the speed of the source of `file` calls for.
-    pub(crate) fn window_limits(&self, file: &OpenFile) -> WindowLimits {
-        let most = self.cluster.config.readahead;
-        if !self.reads_directly() {
-            return WindowLimits {
-                request_len: self.layout.piece_len(),
-                window: self.peer_pace.lock().window(most),
-            };
-        }
-        let pace = file.pace.lock();
-        let window = pace.window(most);
-        WindowLimits {
-            request_len: pace.request_len(window),
-            window,
-        }
     }
 
     /// Returns the parts of pieces that have these `bytes` of `file`.
@@ -476,25 +312,6 @@ impl DataService {
         Some(copy.into())
     }
 
-    /// Waits until the fetches that are in flight for `range` have ended.
-    ///
-    /// # Errors
-    /// The error of the first one that failed.
-    pub(crate) async fn wait_for_fetches(
-        &self,
-        file: &OpenFile,
-        range: Range<u64>,
-    ) -> Result<(), ClientError> {
-        for part in self.parts_of(file, &range) {
-            for flight in self.fetches.find(&part.piece.id, &part.range) {
-                if let Some(fetched) = flight.outcome().await {
-                    fetched?;
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the range that is fetched for a read of `part`. It is widened to whole pages, or to the whole file if
     /// that is short or is read from its start and has a single piece.
     fn fetch_range(&self, file: &OpenFile, part: &PieceRange) -> Range<u32> {
@@ -513,10 +330,6 @@ impl DataService {
     }
 }
 
-/// Longest time for which a piece counts as on the link. A later one waits for something else, such
-/// as a frozen node, and must not hold up the others.
-const MAX_SHARE_TIME: Duration = Duration::from_millis(250);
-
 /// Pause between two attempts of one read.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -530,9 +343,12 @@ const SMALL_FILE: u64 = 256 << 10;
 /// Smallest range that the disk tier stores.
 const DISK_PAGE: u32 = 64 << 10;
 
-/// Runs `fetching`, and keeps `share` meanwhile, but no longer than [`MAX_SHARE_TIME`].
+/// Runs `fetching`, and keeps `share` meanwhile, but no longer than it lasts.
 async fn hold_share(share: Option<LinkShare>, mut fetching: Pin<&mut impl Future<Output = ()>>) {
-    if share.is_none() || timeout(MAX_SHARE_TIME, &mut fetching).await.is_err() {
+    let Some(share) = share else {
+        return fetching.await;
+    };
+    if timeout(share.lasts, &mut fetching).await.is_err() {
         drop(share);
         fetching.await;
     }

@@ -3,9 +3,11 @@
 //! | module | holds |
 //! |---|---|
 //! | `extent` | a contiguous part of a piece; several that cover a range |
+//! | `room_queue` | read-ahead that waits for memory |
 //! | `tier` | the cached pieces, and the order in which they are evicted: pure |
 
 mod extent;
+mod room_queue;
 mod tier;
 
 use std::ops::Range;
@@ -20,6 +22,7 @@ use crate::pieces::{Piece, PieceId};
 use crate::sources::Origin;
 
 pub(crate) use extent::{Extent, PieceData};
+use room_queue::RoomQueue;
 use tier::PieceCache;
 pub(crate) use tier::StreamId;
 
@@ -33,6 +36,7 @@ pub(crate) struct LocalMemory {
     /// The tier's capacity, readable without the lock.
     capacity: AtomicU64,
     live: Arc<AtomicU64>,
+    waiting: RoomQueue,
 }
 
 /// The extents of a piece in memory, and the gaps in a range.
@@ -61,12 +65,15 @@ impl LocalMemory {
             tier: Mutex::new(PieceCache::new(capacity)),
             capacity: AtomicU64::new(capacity),
             live: Arc::new(AtomicU64::new(0)),
+            waiting: RoomQueue::default(),
         })
     }
 
     /// Returns the range of the piece if all of it is in memory. Does not wait.
     pub(crate) fn read(&self, id: &PieceId, range: Range<u32>) -> Option<PieceData> {
-        self.tier.lock().read(id, range)
+        let data = self.tier.lock().read(id, range);
+        self.waiting.wake();
+        data
     }
 
     /// Does the same as [`read`](Self::read), without marking the piece as used.
@@ -154,6 +161,11 @@ impl LocalMemory {
         Some(room)
     }
 
+    /// Repeats `attempt`, which reserves memory, whenever some may have become free.
+    pub(crate) async fn when_room<T>(&self, attempt: impl FnMut() -> Option<T>) -> T {
+        self.waiting.until(attempt).await
+    }
+
     /// Lends `bytes` of the tier to written data, until the returned value is dropped. Cached data is evicted for it.
     pub(crate) fn lend(self: &Arc<Self>, bytes: u64) -> TierReservation {
         let mut room = TierReservation {
@@ -170,6 +182,7 @@ impl LocalMemory {
         let mut gone = Vec::new();
         self.capacity.store(bytes, Ordering::Relaxed);
         self.tier.lock().set_capacity(bytes, &mut gone);
+        self.waiting.wake();
         drop(gone);
     }
 
@@ -191,6 +204,7 @@ impl LocalMemory {
     /// Ends the claim of any stream to the piece `id`.
     pub(crate) fn release_piece(&self, id: &PieceId) {
         self.tier.lock().release_piece(id);
+        self.waiting.wake();
     }
 
     /// Evicts `piece` if all of it has come from a node, and was handed out.
@@ -210,6 +224,7 @@ impl LocalMemory {
     /// Ends the claim of a stream: its data may be evicted like any other.
     pub(crate) fn release(&self, holder: StreamId) {
         self.tier.lock().release(holder);
+        self.waiting.wake();
     }
 
     /// Evicts everything.
@@ -282,6 +297,7 @@ impl TierReservation {
         self.prepare(bytes);
         self.left -= bytes;
         self.tier.tier.lock().reserved -= bytes;
+        self.tier.waiting.wake();
     }
 }
 

@@ -12,12 +12,15 @@
 //! Readahead is earned. A long read arrives as several requests, and looks like a stream until it ends. So a forward
 //! stream is expected to end where those before it have, and gets a wide window only by going further.
 //!
-//! A model is read in many short streams. [`file_plan`] and [`tensor_starts`] look ahead for its whole file.
+//! A model is read in many short streams. [`file_plan`] looks ahead for all of them, and [`allowance`] limits
+//! what streams and plans may fetch.
 
+pub(crate) mod allowance;
 pub(crate) mod file_plan;
 mod forward;
+pub(crate) mod model_names;
 mod strided;
-pub(crate) mod tensor_starts;
+mod tensor_starts;
 
 use std::ops::Range;
 

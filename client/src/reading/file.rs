@@ -22,13 +22,14 @@ use crate::attr::Attr;
 use crate::data::disk::{Backing, DiskReader};
 use crate::data::fetch::{FetchMode, OpenFile, PieceRange};
 use crate::data::memory::{PieceData, StreamId};
+use crate::data::readahead::allowance::MAX_HEAD_START;
 use crate::data::readahead::{PAGE, Streams, WindowLimits};
 use crate::error::ClientError;
 use crate::pieces::{PieceSpan, TRANSFER};
 use crate::read_times::Hop;
 use crate::reading::ReadService;
 use crate::reading::large_file::LargeFile;
-use crate::reading::prefetch::usual_reads::{DirectorySlot, WHOLE_FILE};
+use crate::reading::prefetch::usual_reads::{DirectorySlot, UsualRead};
 use crate::sources::{Origin, OriginBytes};
 
 /// Pieces that one read fetches at a time.
@@ -37,9 +38,6 @@ const PARALLEL_PIECES: usize = 8;
 /// Longest read that is answered without waiting, in bytes.
 // Copying more would occupy a thread that also serves other readers.
 const LONGEST_TRY: u32 = 2 * TRANSFER as u32;
-
-/// Most bytes that the first read of a file fetches ahead because the last file was read to its end.
-const MAX_HEAD_START: u64 = 8 << 20;
 
 /// Stream numbers that are reserved for each handle.
 // The memory tier tells streams apart by these numbers alone, so no two handles may share any.
@@ -53,7 +51,7 @@ pub struct FileHandle {
     attr: Arc<Attr>,
     streams: Mutex<Streams>,
     /// The read-ahead that all handles of a large file share.
-    large: Option<Arc<LargeFile>>,
+    large: Option<LargeFile>,
     /// End of the last [`read_into`](Self::read_into) that had to fetch bytes; `u64::MAX` before the first.
     fetched_to: AtomicU64,
     /// The file's directory, if a program has opened the handle. Its next readers will do as this one.
@@ -95,24 +93,15 @@ impl FileHandle {
     /// Makes this the handle of a program: it is expected to read as much as the last one in its directory.
     pub(crate) fn for_program(mut self) -> Self {
         let directory = DirectorySlot::of(&self.file.path);
-        let usual = self.service.prefetch.usual_reads.get(directory);
-        if usual != WHOLE_FILE {
-            self.streams.get_mut().expect(usual);
-        } else if self.file.size > TRANSFER {
-            let last = self.service.prefetch.whole_reads.get(directory);
-            self.streams
-                .get_mut()
-                .give_head_start(last.min(MAX_HEAD_START));
+        match self.service.prefetch.usual_reads.get(directory) {
+            UsualRead::Part(bytes) => self.streams.get_mut().expect(bytes),
+            UsualRead::Whole { head_start } if self.file.size > TRANSFER => {
+                self.streams.get_mut().give_head_start(head_start)
+            }
+            UsualRead::Whole { .. } => {}
         }
         self.directory = Some(directory);
         self
-    }
-
-    /// Tells the next readers of the directory that this one reads `bytes` of its file.
-    fn record_usual_read(&self, bytes: u64) {
-        if let Some(directory) = self.directory {
-            self.service.prefetch.usual_reads.record(directory, bytes);
-        }
     }
 
     /// Returns the attributes as of `open`.
@@ -395,12 +384,14 @@ impl FileHandle {
             large.note_read(
                 &self.service,
                 &self.file,
-                &self.range(offset, len),
+                self.range(offset, len),
                 &mut noted.ahead,
             );
         }
-        if streams.seems_to_read_all(self.file.size) {
-            self.record_usual_read(WHOLE_FILE);
+        if let Some(directory) = self.directory
+            && streams.seems_to_read_all(self.file.size)
+        {
+            self.service.prefetch.usual_reads.record_going_on(directory);
         }
         if let Some(ended) = noted.ended {
             self.service.data.memory.release(StreamId(ended));
@@ -461,16 +452,18 @@ const fn part(span: PieceSpan) -> PieceRange {
 impl Drop for FileHandle {
     fn drop(&mut self) {
         let read = self.streams.get_mut().bytes_read();
-        // Readers skip headers and padding, and a file of one piece is fetched whole.
-        let has_read_all =
-            read >= self.file.size / 8 * 7 || (read > 0 && self.file.size <= TRANSFER);
-        self.record_usual_read(if has_read_all { WHOLE_FILE } else { read });
-        if let Some(directory) = self
-            .directory
-            .filter(|_| read > 0 && self.file.size > TRANSFER)
-        {
-            let whole = if has_read_all { self.file.size } else { 0 };
-            self.service.prefetch.whole_reads.record(directory, whole);
+        if let Some(directory) = self.directory {
+            let usual = &self.service.prefetch.usual_reads;
+            let size = self.file.size;
+            // A file of one piece is fetched whole, and readers of others skip headers and padding.
+            if size <= TRANSFER && (read > 0 || size == 0) {
+                usual.record_going_on(directory);
+            } else if size > TRANSFER && read >= size / 8 * 7 {
+                let head_start = size.min(MAX_HEAD_START);
+                usual.record(directory, UsualRead::Whole { head_start });
+            } else {
+                usual.record(directory, UsualRead::Part(read));
+            }
         }
         if let Some(large) = &self.large {
             large.close(&self.service);

@@ -9,7 +9,7 @@
 //! | `usual_reads` | how much of each file is read |
 //! | `subdirectories` | listings ahead of a program that walks through a tree |
 //! | `list_run` | the task that fetches a list |
-//! | `fetch_ahead` | the fetch of files, or of a part of one |
+//! | `fetch_ahead` | the fetch of the next files of a directory |
 //! | `record` | records of the files that were opened |
 //!
 //! Prefetching is best effort. A failure is counted, and the file is left to its reader. Prefetched data only uses
@@ -44,7 +44,7 @@ use list_run::ListRun;
 pub use record::Trace;
 pub(crate) use record::TraceRecorder;
 use siblings::{Advice, SiblingPredictor};
-use usual_reads::{DirectorySlot, UsualReads, WHOLE_FILE};
+use usual_reads::{DirectorySlot, UsualRead, UsualReads};
 
 /// The state of prefetching.
 #[derive(Debug)]
@@ -56,8 +56,6 @@ pub(crate) struct Prefetch {
     /// The same for directories that are listed.
     subdirectories: Mutex<SiblingPredictor>,
     pub(crate) usual_reads: UsualReads,
-    /// The size of the last file, if it was read to its end; otherwise 0.
-    pub(crate) whole_reads: UsualReads,
     /// Records which files are opened, for a later hint list.
     pub(crate) recorder: TraceRecorder,
     /// Limits how many files are looked up or fetched at a time.
@@ -133,8 +131,7 @@ impl Default for Prefetch {
             watch: AtomicU8::new(NONE),
             siblings: Mutex::default(),
             subdirectories: Mutex::default(),
-            usual_reads: UsualReads::new(WHOLE_FILE),
-            whole_reads: UsualReads::new(0),
+            usual_reads: UsualReads::default(),
             recorder: TraceRecorder::default(),
             gate: Arc::new(Semaphore::new(PARALLEL_FILES)),
             sibling_slots: Arc::new(Semaphore::new(4 * MOST_SIBLINGS as usize)),
@@ -224,8 +221,10 @@ impl ReadService {
         let Some((dir, name)) = path.rsplit_once('/') else {
             return;
         };
-        let usual = self.prefetch.usual_reads.get(DirectorySlot::of(path));
-        let len = usual.min(fetch_ahead::MOST_OF_A_SIBLING);
+        let len = match self.prefetch.usual_reads.get(DirectorySlot::of(path)) {
+            UsualRead::Part(bytes) => bytes.min(fetch_ahead::MOST_OF_A_SIBLING),
+            UsualRead::Whole { .. } => fetch_ahead::MOST_OF_A_SIBLING,
+        };
         // They may take an eighth of the tier, assuming that they are as large as this file.
         let room = self.data.memory.capacity() / 8 / size.min(len).max(1);
         // Nothing is read of files whose pages the kernel has.

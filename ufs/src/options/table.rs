@@ -65,7 +65,7 @@ pub(super) const COMMON: &[OptionSpec] = &[
     ),
     plain(
         "concurrency",
-        "128",
+        "128 to 1024, by the memory of the process",
         "Maximum number of concurrent requests to the store, 1 to 65536. Below this limit, \
          Millpond adapts the number to what the store serves best.",
     ),
@@ -133,6 +133,13 @@ pub(super) const COMMON: &[OptionSpec] = &[
         "Imitates hard links in a store that has none, as Lance and zarr need: true or false. \
          Linking to a small file that the mount has just written then stores a copy. The link \
          fails if the new name exists.",
+    ),
+    plain(
+        "prefetch_models",
+        "true",
+        "Fetches a whole model, with its next shards, once a program reads its tensors: true or \
+         false. Set it to false if the store bills bytes and programs read only a part of each \
+         model.",
     ),
     plain(
         "hedge_budget",

@@ -14,10 +14,13 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::link_limit::{LinkLimit, PieceSample};
-use crate::pieces::TRANSFER;
 
 /// Fewest pieces in flight. Hosts with more CPUs get one for each two of them.
 const MIN_PIECES: u64 = 3;
+
+/// Multiple of the link's limit that a reader has requested. It takes the pieces in order, and
+/// those behind a late one must keep the link busy.
+const WINDOW_GAIN: u64 = 5;
 
 /// Time without read-ahead from a node after which its connections have been closed.
 const IDLE_AFTER: Duration = Duration::from_secs(10);
@@ -33,16 +36,15 @@ const COLD_FOR: Duration = Duration::from_secs(1);
 pub(crate) struct AheadQueue {
     state: Mutex<QueueState>,
     next_place: AtomicU64,
-    /// The lowest limit, in bytes.
-    min_limit: u64,
+    /// The limit of the link in bytes, readable without the lock.
+    limit: AtomicU64,
     turned_cold: Notify,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct QueueState {
-    /// Bytes in flight, and the most that may be.
+    /// Bytes in flight.
     in_flight: u64,
-    limit: u64,
     /// The lengths of the waiting requests, by their places.
     waiting: BTreeMap<u64, (u64, oneshot::Sender<LinkShare>)>,
     link: LinkLimit,
@@ -59,6 +61,8 @@ struct QueueState {
 pub(super) struct LinkShare {
     queue: Arc<AheadQueue>,
     len: u64,
+    /// The time after which its piece is overdue, and must no longer hold up the others.
+    pub(super) lasts: Duration,
     /// True until the task that waits for it has woken.
     is_waking: bool,
 }
@@ -83,12 +87,25 @@ impl Turn {
 impl AheadQueue {
     pub(crate) fn new() -> Arc<Self> {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
+        let link = LinkLimit::new(MIN_PIECES.max(cpus / 2));
         Arc::new(Self {
-            state: Mutex::default(),
+            limit: link.bytes().into(),
+            state: Mutex::new(QueueState {
+                in_flight: 0,
+                waiting: BTreeMap::new(),
+                link,
+                last_used: HashMap::new(),
+                cold_until: None,
+                is_waking: false,
+            }),
             next_place: AtomicU64::new(0),
-            min_limit: MIN_PIECES.max(cpus / 2) * TRANSFER,
             turned_cold: Notify::new(),
         })
+    }
+
+    /// Returns the bytes ahead of one reader that fill the link.
+    pub(super) fn window(&self) -> u64 {
+        WINDOW_GAIN * self.limit.load(Ordering::Relaxed)
     }
 
     /// Returns a place behind all that were given out. Only the first block of an idle `owner` gets
@@ -104,11 +121,13 @@ impl AheadQueue {
 
     /// Counts `len` bytes as in flight, whatever the limit.
     pub(super) fn take_now(self: &Arc<Self>, len: u64) -> LinkShare {
-        self.state.lock().in_flight += len;
+        let mut state = self.state.lock();
+        state.in_flight += len;
         let queue = Arc::clone(self);
         LinkShare {
             queue,
             len,
+            lasts: state.link.overdue(),
             is_waking: false,
         }
     }
@@ -128,13 +147,14 @@ impl AheadQueue {
         state.is_waking &= !has_woken;
         while !state.is_waking
             && let Some(first) = state.waiting.first_entry()
-            && state.in_flight + first.get().0 <= state.limit.max(self.min_limit)
+            && state.in_flight + first.get().0 <= state.link.bytes()
         {
             let (len, sender) = first.remove();
             let queue = Arc::clone(self);
             match sender.send(LinkShare {
                 queue,
                 len,
+                lasts: state.link.overdue(),
                 is_waking: true,
             }) {
                 Ok(()) => {
@@ -149,11 +169,10 @@ impl AheadQueue {
     /// Adapts the limit to the arrival of a whole piece.
     pub(super) fn record_piece(&self, sample: PieceSample) {
         let state = &mut *self.state.lock();
-        let limit = state.link.record(sample, state.in_flight, Instant::now());
-        // While nothing waits, the readers set the pace and not the link.
-        if !state.waiting.is_empty() {
-            state.limit = limit;
-        }
+        state
+            .link
+            .record(sample, !state.waiting.is_empty(), Instant::now());
+        self.limit.store(state.link.bytes(), Ordering::Relaxed);
     }
 
     /// Records that a node had to fetch a block.
@@ -193,11 +212,12 @@ mod tests {
     use futures::{FutureExt as _, poll};
 
     use super::*;
+    use crate::pieces::TRANSFER;
 
     #[tokio::test]
     async fn requests_go_in_the_order_of_their_places_and_a_cancelled_one_takes_nothing() {
         let queue = AheadQueue::new();
-        let _others = queue.take_now(queue.min_limit - TRANSFER);
+        let _others = queue.take_now(queue.limit.load(Ordering::Relaxed) - TRANSFER);
         let running = queue.take_now(TRANSFER);
         let mut later = queue.enqueue(3, TRANSFER).wait().boxed();
         let mut sooner = queue.enqueue(2, TRANSFER).wait().boxed();

@@ -18,29 +18,37 @@ use super::in_flight::FetchTicket;
 use super::{OpenFile, PieceRange};
 use crate::data::DataService;
 
+/// The end of a request to fill blocks, from the best to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FillOutcome {
+    Filled,
+    /// The owner has no room for unread blocks, fills this one for a reader, or is of an earlier release.
+    Declined,
+    Failed,
+}
+
 impl DataService {
-    /// Has the blocks with these `bytes` of `file` filled. Reports whether all their owners agreed.
-    pub(crate) async fn fill_blocks(&self, file: &OpenFile, bytes: &Range<u64>) -> bool {
+    /// Has the blocks with these `bytes` of `file` filled. Returns the worst outcome.
+    pub(crate) async fn fill_blocks(&self, file: &OpenFile, bytes: &Range<u64>) -> FillOutcome {
         let mut parts: Vec<_> = self.parts_of(file, bytes).collect();
         if let Some(disk) = &self.disk {
             parts.retain(|part| !disk.holds(file.id, &part.in_file()));
         }
         parts.dedup_by_key(|part| part.block());
         let filled = join_all(parts.iter().map(|part| self.fill_ahead(file, part))).await;
-        !filled.contains(&false)
+        filled.into_iter().max().unwrap_or(FillOutcome::Filled)
     }
 
-    /// Asks the owner of `part` to fill its block. Returns true once the owner has the part, and
-    /// false if it has no room, is of an earlier release, or fails.
-    async fn fill_ahead(&self, file: &OpenFile, part: &PieceRange) -> bool {
+    /// Asks the owner of `part` to fill its block, and waits until it has the part.
+    async fn fill_ahead(&self, file: &OpenFile, part: &PieceRange) -> FillOutcome {
         let block_size = self.layout.block_size();
         let name = file.block_name(block_size, part.block().index).await;
         let (Some(peers), Some(owner)) = (&self.cluster.peers, self.cluster.first_owner(&name.id))
         else {
-            return false;
+            return FillOutcome::Failed;
         };
         if peers.client.is_suspect(owner.id) {
-            return false;
+            return FillOutcome::Failed;
         }
         let request = NodeRequest {
             offset: part.in_block(),
@@ -53,7 +61,7 @@ impl DataService {
         let asked = Instant::now();
         let deadline = asked + self.cluster.inner_deadline();
         let Ok(answer) = peers.client.fetch(&owner, request, deadline).await else {
-            return false;
+            return FillOutcome::Failed;
         };
         let head = answer.head;
         if head.effort.started_fill {
@@ -70,7 +78,10 @@ impl DataService {
                 Instant::now().into_std(),
             );
         }
-        head.tier != Tier::None
+        match head.tier {
+            Tier::None => FillOutcome::Declined,
+            _ => FillOutcome::Filled,
+        }
     }
 
     /// Waits until `part`, which has this `turn` in the queue of read-ahead, may be requested from
@@ -114,7 +125,7 @@ impl DataService {
         let service = Arc::clone(self);
         let file = Arc::clone(file);
         self.cluster.tasks.start(async move {
-            let _ = done.send(service.fill_ahead(&file, &part).await);
+            let _ = done.send(service.fill_ahead(&file, &part).await == FillOutcome::Filled);
         });
         outcome
     }

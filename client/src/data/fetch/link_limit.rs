@@ -1,18 +1,27 @@
 //! Finds the bytes in flight that fill the link to the nodes. Pure: time is an argument.
 //!
-//! As in TCP Vegas, the limit is what the link carries while a piece would be under way alone, and a
-//! little more. So it grows as long as pieces take no longer for it, and queues stay short.
+//! The limit grows with each round of pieces for as long as they take no longer for it, and so the
+//! rate grows. It shrinks when they queue, as in TCP Vegas. More pieces in flight take more flows,
+//! so this also finds the number of flows where the network limits each.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
+use millpond_net::block_client::QUEUED_ROUND_TRIPS;
 use millpond_proto::NodeId;
 use tokio::time::Instant;
 
 use crate::pieces::TRANSFER;
 
-/// Factor by which the limit exceeds what the link carries, beside one more piece.
-const GAIN: f64 = 1.125;
+/// Share of its time alone by which other flows may delay a piece.
+const QUEUED_SHARE: f64 = 0.25;
+
+/// Most growth for each piece where several share a flow. One flow may fill such a link, and it
+/// needs some rounds to show that.
+const SHARED_FLOW_STEP: f64 = 0.25;
+
+/// Least time after which a piece seems to wait for something else, such as a frozen node.
+const MIN_OVERDUE: Duration = Duration::from_millis(250);
 
 /// Bytes per second that any link is offered. Over a long distance, connections start too slowly to
 /// show their rate.
@@ -20,9 +29,6 @@ const MIN_RATE: f64 = 300e6;
 
 /// Most bytes that are in flight for that reason.
 const MAX_UNPROVEN: f64 = 32e6;
-
-/// Weight of a new sample in the averages.
-const WEIGHT: f64 = 0.125;
 
 /// Time after which the shortest time of a node is measured anew.
 const SHORTEST_TIME_LIFE: Duration = Duration::from_secs(60);
@@ -33,37 +39,71 @@ pub(super) struct PieceSample {
     pub(super) node: NodeId,
     /// The time since its request, without that for which the node has waited for the store.
     pub(super) took: Duration,
-    /// The part of it in which the node was busy with its disk.
+    /// The part of it before its first byte.
+    pub(super) first: Duration,
+    /// The part of that in which the node was busy with its disk.
     pub(super) busy: Duration,
     /// The shortest round trip to the node.
     pub(super) round_trip: Duration,
 }
 
 /// The measurements of one client's link.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct LinkLimit {
     /// The shortest time in which a piece has come from each node, and when that was.
     shortest: HashMap<NodeId, (Duration, Instant)>,
-    /// The average seconds that a piece takes.
-    took: f64,
-    /// The average product of the bytes in flight and the seconds that they have to cover.
-    needed: f64,
+    /// The most pieces in flight, and the lowest that this gets.
+    pieces: f64,
+    min_pieces: f64,
+    overdue: Duration,
 }
 
 impl LinkLimit {
-    /// Records a piece that has arrived with so many bytes `in_flight`, and returns the new limit.
-    pub(super) fn record(&mut self, sample: PieceSample, in_flight: u64, now: Instant) -> u64 {
+    pub(super) fn new(min_pieces: u64) -> Self {
+        Self {
+            shortest: HashMap::new(),
+            pieces: min_pieces as f64,
+            min_pieces: min_pieces as f64,
+            overdue: MIN_OVERDUE,
+        }
+    }
+
+    /// Returns the most bytes in flight.
+    pub(super) fn bytes(&self) -> u64 {
+        (self.pieces * TRANSFER as f64) as u64
+    }
+
+    /// Returns the time after which a piece no longer counts as in flight.
+    pub(super) const fn overdue(&self) -> Duration {
+        self.overdue
+    }
+
+    /// Records a piece that has arrived. The limit grows only while it `holds_back` others: else
+    /// the readers set the pace, and not the link.
+    pub(super) fn record(&mut self, sample: PieceSample, holds_back: bool, now: Instant) {
         let on_link = (sample.took.saturating_sub(sample.busy), now);
         let shortest = self.shortest.entry(sample.node).or_insert(on_link);
         if on_link.0 < shortest.0 || now > shortest.1 + SHORTEST_TIME_LIFE {
             *shortest = on_link;
         }
+        self.overdue = MIN_OVERDUE.max(4 * shortest.0);
         let round_trip = sample.round_trip.as_secs_f64();
-        let covered = (GAIN * (shortest.0 + sample.busy).as_secs_f64()).max(2.0 * round_trip);
-        self.took += WEIGHT * (sample.took.as_secs_f64() - self.took);
-        self.needed += WEIGHT * (in_flight as f64 * covered - self.needed);
-        let measured = self.needed / self.took + TRANSFER as f64;
-        measured.max((MIN_RATE * round_trip).min(MAX_UNPROVEN)) as u64
+        let alone = (shortest.0 + sample.busy).as_secs_f64();
+        // A wait behind others on its own flow shows a busy flow and not a full link, so it must
+        // not keep a further flow from getting work.
+        let flow_queue = QUEUED_ROUND_TRIPS * sample.round_trip;
+        let waited = sample.first.saturating_sub(sample.busy + sample.round_trip);
+        let queued = (on_link.0 - shortest.0).saturating_sub(waited.min(flow_queue));
+        let most = match holds_back {
+            true if shortest.0 > flow_queue => 1.0,
+            true => SHARED_FLOW_STEP,
+            false => 0.0,
+        };
+        // A round of late pieces halves the limit at most.
+        let allowed = (QUEUED_SHARE * alone).max(f64::EPSILON);
+        let step = (1.0 - queued.as_secs_f64() / allowed).clamp(-0.5, most);
+        let unproven = (MIN_RATE * round_trip).min(MAX_UNPROVEN) / TRANSFER as f64;
+        self.pieces = (self.pieces + step).max(self.min_pieces).max(unproven);
     }
 }
 
@@ -71,24 +111,39 @@ impl LinkLimit {
 mod tests {
     use super::*;
 
-    /// Returns the pieces in flight at which the limit settles, if the link carries one in 5 ms.
-    fn settled_pieces(round_trip_ms: u64, busy_ms: u64) -> u64 {
-        let mut limit = LinkLimit::default();
-        (0..1000).fold(1, |pieces, _| {
-            let sample = PieceSample {
-                node: NodeId(1),
-                took: Duration::from_millis((5 * pieces).max(round_trip_ms + busy_ms + 5)),
-                busy: Duration::from_millis(busy_ms),
-                round_trip: Duration::from_millis(round_trip_ms),
-            };
-            limit.record(sample, pieces * TRANSFER, Instant::now()) / TRANSFER
-        })
+    /// Returns the pieces in flight after some `rounds`. All times are microseconds for one piece:
+    /// on the whole link, on one flow, and at the node's disk.
+    fn pieces_after(rounds: u32, round_trip: u64, [link, flow, busy]: [u64; 3]) -> u64 {
+        let mut limit = LinkLimit::new(1);
+        for _ in 0..rounds {
+            for _ in 0..limit.bytes() / TRANSFER {
+                let shared = link * (limit.bytes() / TRANSFER);
+                let sample = PieceSample {
+                    node: NodeId(1),
+                    took: Duration::from_micros(shared.max(round_trip + busy + flow)),
+                    first: Duration::from_micros(round_trip + busy),
+                    busy: Duration::from_micros(busy),
+                    round_trip: Duration::from_micros(round_trip),
+                };
+                limit.record(sample, true, Instant::now());
+            }
+        }
+        limit.bytes() / TRANSFER
     }
 
     #[test]
     fn distance_and_slow_disks_raise_the_limit_but_queueing_does_not() {
-        assert_eq!(settled_pieces(6, 0), 3);
-        assert!((11..=22).contains(&settled_pieces(50, 0)));
-        assert!((11..=14).contains(&settled_pieces(1, 50)));
+        assert!(pieces_after(100, 300, [5000, 5000, 0]) <= 3);
+        assert!((11..=22).contains(&pieces_after(100, 50_000, [5000, 5000, 0])));
+        assert!((11..=22).contains(&pieces_after(100, 1000, [5000, 5000, 50_000])));
+    }
+
+    #[test]
+    fn limited_flows_fill_a_link_within_a_few_rounds() {
+        // Flows of 5 Gbit/s on a card of 400.
+        for rounds in [7, 100] {
+            let pieces = pieces_after(rounds, 100, [21, 1680, 0]);
+            assert!((85..=170).contains(&pieces), "{pieces}");
+        }
     }
 }

@@ -380,6 +380,7 @@ impl<'a> Race<'a> {
                     queue.record_piece(PieceSample {
                         node: end.node,
                         took: end.took.saturating_sub(filling),
+                        first: first.saturating_sub(filling),
                         busy,
                         round_trip,
                     });

@@ -329,3 +329,18 @@ fn evicted_buffers_are_freed_as_their_reservation_is_used() {
     drop(room);
     assert_eq!(freed(), 4);
 }
+
+#[tokio::test]
+async fn read_ahead_that_waits_for_memory_gets_it_in_order_when_it_is_freed() {
+    let memory = LocalMemory::new(4 << 20);
+    let reserve = || memory.reserve(memory.most_held());
+    let taken = reserve();
+    let mut first = Box::pin(memory.when_room(reserve));
+    let mut second = Box::pin(memory.when_room(reserve));
+    assert!(futures::poll!(&mut first).is_pending());
+    assert!(futures::poll!(&mut second).is_pending());
+    drop(taken);
+    assert!(futures::poll!(&mut second).is_pending());
+    assert!(futures::poll!(&mut first).is_ready());
+    assert!(futures::poll!(&mut second).is_ready());
+}

@@ -1,49 +1,42 @@
-//! Decides what to fetch ahead for all readers of a large file, in whatever order they read it. Pure.
+//! Decides what to fetch ahead for all readers of a large file, or of the shards of a model. Pure.
 //!
-//! The loader of a model copies hundreds of tensors, each in several threads. All these streams are
-//! too short to earn a window, but together they read the whole file. So the file earns **credit**:
-//! for each piece that was read in a long run, one may be fetched that nobody has read yet. A reader
-//! that stops anywhere has then cost at most twice its bytes, and scattered reads earn nothing.
-//! Readers that take their parts [from all over the file](spread) earn three quarters more.
+//! A loader copies hundreds of tensors, each in several threads. All these streams are too short to
+//! earn a window, but together they read everything. So the plan keeps one account of the pieces
+//! that were requested and not read, and spends its [`allowance`] on those nearest to the readers.
+//! As many as fit come into memory, and nodes fill those beyond.
 //!
-//! The credit goes to the pieces nearest to the readers. As many as fit come into memory, and nodes
-//! fill those beyond. Positions and amounts count pieces of [`TRANSFER`] bytes.
+//! Shard `n` begins at byte `n * SHARD_SPAN` of the plan, so the next shard is simply further ahead.
+//! Positions and amounts count pieces of [`TRANSFER`] bytes, unless they are called bytes.
 
-mod spread;
+mod piece_set;
+mod read_map;
+mod tensors;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
+use bytes::Bytes;
 use hashlink::LinkedHashMap;
-use rangemap::RangeSet;
 
+use super::allowance::{Evidence, allowance};
 use crate::pieces::TRANSFER;
-use spread::Spread;
+use piece_set::PieceSet;
+use read_map::ReadMap;
+use tensors::TensorReads;
 
-/// Bytes for which a piece has one bit that says whether they were read.
-const CELL: u64 = TRANSFER / u16::BITS as u64;
+/// The size in bytes that every file of a plan stays below: 64 TiB.
+pub(crate) const SHARD_SPAN: u64 = 1 << 46;
+const SHARD_PIECES: u64 = SHARD_SPAN / TRANSFER;
 
-/// Credit counts once long runs have covered one part in this many of the file, or [`SURE_START`].
+/// Long runs count once they have covered one part in this many of the file, or [`SURE_START`].
 const START_DIVISOR: u64 = 64;
 const SURE_START: u64 = 128;
-
-/// Bytes at the start of a tensor that show that it is being copied. A mere visit reads fewer.
-const COPY_EVIDENCE: u64 = 256 << 10;
-
-/// Most pieces of the first tensors of a mapped model that count as read when their copy begins.
-const FIRST_ADVANCE: u64 = 64;
-
-/// Readers in random order earn more once they have read one part in this many.
-const SHUFFLED_DIVISOR: u64 = 8;
-
-/// Most credit: 8 GiB.
-const MAX_CREDIT: u64 = 8 << 10;
 
 /// Most readers whose positions are followed, and the reads of others after which one is forgotten.
 const MAX_CURSORS: usize = 32;
 const CURSOR_LIFE: u64 = 64;
 
-/// Distance up to which a piece counts as needed next. Farther ones leave some credit for those.
+/// Distance up to which a piece counts as needed next. Farther ones leave some room for those.
 const NEAR: u64 = 8;
 
 /// Smallest growth of the window when a reader jumps to a piece that was not fetched.
@@ -52,58 +45,44 @@ const WINDOW_STEP: u64 = 16;
 /// Bytes that are read again in a row before that counts as a new pass over the file.
 const NEW_PASS: u64 = 2 * TRANSFER;
 
-/// Most pieces of which anything is recorded. Beyond them the plan begins anew.
-const MAX_RECORDED: usize = 1 << 16;
+/// Most records of what was read. Beyond them the plan begins anew.
+const MAX_RECORDS: usize = 1 << 16;
 
-/// The read-ahead of one file.
-#[derive(Debug, Default)]
-pub(crate) struct FilePlan {
-    size: u64,
-    /// The cells that were read, by piece.
-    cells: HashMap<u64, u16>,
-    /// The pieces that were read whole.
-    read: RangeSet<u64>,
-    /// These, and those that were requested for memory.
-    fetched: RangeSet<u64>,
-    /// These, and all others on which credit was spent.
-    requested: RangeSet<u64>,
-    /// The unread pieces in memory, the oldest first.
-    held: LinkedHashMap<u64, HeldPiece>,
-    cursors: Vec<Cursor>,
-    reads: u64,
-    /// Number of reads that continued no other.
-    jumps: u64,
-    reread_bytes: u64,
-    /// Number of pieces that were read whole, as was a neighbour.
-    earned: u64,
-    /// Credit from other evidence than long runs in this file.
-    granted: u64,
-    /// The unread pieces of the tensor that is being copied, as far as they count as read already.
-    advance: u64,
-    /// The first piece of any long run or copied tensor. Pieces before it are fetched last.
-    first_used: Option<u64>,
-    /// The pieces that `advance` stands for. They are fetched first.
-    tensor: Range<u64>,
-    /// The pieces behind the last jump, if its reader is expected to go on. Nodes fill them even
-    /// a little beyond the credit, since its stream would have them filled a moment later.
-    after_jump: Range<u64>,
-    spread: Spread,
-    /// The value of `earned` up to which there is no credit.
-    threshold: u64,
-    /// Number of pieces on which credit was spent, and that were not read since.
-    spent: u64,
-    /// Most unread pieces in memory. It is 0 until the streams' own read-ahead has missed.
-    window: u64,
-    /// Numbers of held pieces that were read after a jump, and that were given up.
-    useful: u64,
-    wasted: u64,
+/// Bytes of one file of a plan. A file by itself is shard 0.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ShardRange {
+    pub(crate) shard: u64,
+    pub(crate) bytes: Range<u64>,
 }
 
-/// The values of `earned` and `jumps` when a piece was requested.
-#[derive(Debug, Clone, Copy)]
-struct HeldPiece {
-    earned: u64,
-    jumps: u64,
+/// The read-ahead of one file or model.
+#[derive(Debug, Default)]
+pub(crate) struct FilePlan {
+    files: BTreeMap<u64, TensorReads>,
+    prefetches_models: bool,
+    /// True once the tensors of a model are read.
+    is_loading: bool,
+    read: ReadMap,
+    reread_bytes: u64,
+    /// The pieces that were neither read whole nor requested for memory.
+    unfetched: PieceSet,
+    /// Those of them that neither a stream nor a node was asked for.
+    unrequested: PieceSet,
+    /// Number of pieces that were requested and not read.
+    unread: u64,
+    /// The unread pieces in memory, the oldest first, with the long runs at their request.
+    held: LinkedHashMap<u64, u64>,
+    cursors: Vec<Cursor>,
+    reads: u64,
+    /// The tensor of a model that is being copied. It is fetched first.
+    tensor: Range<u64>,
+    /// The long runs up to which there is no allowance.
+    threshold: u64,
+    /// The unread pieces in memory that the jumps of the readers call for.
+    window: u64,
+    /// Numbers of held pieces that were read, and that were given up.
+    useful: u64,
+    wasted: u64,
 }
 
 /// The position of one reader.
@@ -114,260 +93,299 @@ struct Cursor {
     used: u64,
 }
 
-/// The meaning of a read for the plan.
-#[derive(Debug, Default, Clone, Copy)]
+/// The consequences of a read.
+#[derive(Debug, Default)]
 pub(crate) struct NotedRead {
-    /// True if its bytes were read before.
-    pub(crate) is_repeated: bool,
-    /// True if it continues no other read.
-    pub(crate) is_jump: bool,
-    /// True if it has completed a piece.
-    pub(crate) ends_piece: bool,
+    /// Short ranges of the same file to fetch at once.
+    pub(crate) next_visits: Vec<Range<u64>>,
+    /// True if the plan may want more than before.
+    pub(crate) has_moved: bool,
+}
+
+impl ShardRange {
+    fn pieces(&self) -> Range<u64> {
+        let first = self.shard * SHARD_PIECES;
+        first + self.bytes.start / TRANSFER..first + self.bytes.end.div_ceil(TRANSFER)
+    }
 }
 
 impl FilePlan {
-    /// Returns the plan for a file of `size` bytes. No credit is given before `usual_bytes` are read,
-    /// after which the readers of similar files have stopped.
-    pub(crate) fn new(size: u64, usual_bytes: u64) -> Self {
+    /// Returns a plan for files of about `size` bytes. Long runs earn nothing before `usual_bytes`
+    /// are read, after which the readers of similar files have stopped.
+    pub(crate) fn new(size: u64, usual_bytes: u64, prefetches_models: bool) -> Self {
         let start = (size / TRANSFER / START_DIVISOR).min(SURE_START);
         Self {
-            size,
             threshold: start.max(usual_bytes / TRANSFER),
+            prefetches_models,
             ..Self::default()
         }
     }
 
-    /// Raises the credit that the first long run gets to `bytes`.
-    pub(crate) fn grant(&mut self, bytes: u64) {
-        self.granted = self.granted.max(bytes / TRANSFER);
+    /// Adds the file `path` of `size` bytes, which is not empty, as a new `shard`.
+    pub(crate) fn add_file(&mut self, shard: u64, path: &str, size: u64) {
+        let place = shard * SHARD_SPAN..shard * SHARD_SPAN + size;
+        self.unfetched.insert(pieces_of(&place));
+        self.unrequested.insert(pieces_of(&place));
+        self.files.insert(shard, TensorReads::new(path, place));
     }
 
-    /// Expects the readers to jump about from the start, as those do that have mapped tensors.
-    pub(crate) const fn expect_jumps(&mut self) {
-        self.threshold = 0;
-        self.window = u64::MAX;
+    pub(crate) const fn is_loading(&self) -> bool {
+        self.is_loading
     }
 
-    /// Records that the last read lies in `tensor`. If that is being copied from its start, its rest
-    /// counts as read already: up to the pieces read so far, or more if the model `is_mapped` whole.
-    /// Returns true if that has raised the credit.
-    pub(crate) fn note_tensor(&mut self, tensor: &Range<u64>, is_mapped: bool) -> bool {
-        let mut first_cells = tensor.start / CELL..=(tensor.start + COPY_EVIDENCE) / CELL;
-        let pieces = tensor.start / TRANSFER..tensor.end / TRANSFER;
-        if tensor.end - tensor.start < TRANSFER || !first_cells.all(|cell| self.has_cell(cell)) {
-            return false;
-        }
-        self.note_use(pieces.start);
-        let unread: u64 = self.read.gaps(&pieces).map(|gap| gap.end - gap.start).sum();
-        let limit = self.earned.max(if is_mapped { FIRST_ADVANCE } else { 0 });
-        self.tensor = pieces.start..tensor.end.div_ceil(TRANSFER).min(pieces.start + 2 * limit);
-        std::mem::replace(&mut self.advance, unread.min(limit)) < self.advance
-    }
-
-    fn note_use(&mut self, piece: u64) {
-        self.first_used = Some(self.first_used.map_or(piece, |first| first.min(piece)));
-    }
-
-    /// Forgets the positions of the readers, because they have only visited them.
-    pub(crate) fn forget_positions(&mut self) {
-        self.cursors.clear();
-    }
-
-    /// Returns the bytes that were read in long runs.
-    pub(crate) const fn earned_bytes(&self) -> u64 {
-        self.earned * TRANSFER
-    }
-
-    /// Records a read of `bytes`, which lie in the file and are not empty.
-    pub(crate) fn note(&mut self, bytes: &Range<u64>) -> NotedRead {
-        let is_repeated =
-            self.has_cell(bytes.start / CELL) && self.has_cell((bytes.end - 1) / CELL);
+    /// Records a `read` that lies in its file and is not empty. `ahead` is what its stream proposes,
+    /// and afterwards what is to be fetched of that. `peek` returns bytes of the file that are at hand.
+    pub(crate) fn on_read(
+        &mut self,
+        read: &ShardRange,
+        ahead: &mut Vec<Range<u64>>,
+        peek: impl Fn(Range<u64>) -> Option<Bytes>,
+    ) -> NotedRead {
+        let base = read.shard * SHARD_SPAN;
+        let bytes = base + read.bytes.start..base + read.bytes.end;
+        let is_repeated = self.read.covers(&bytes);
         self.reread_bytes = match is_repeated {
             true => self.reread_bytes + (bytes.end - bytes.start),
             false => 0,
         };
-        if self.reread_bytes > NEW_PASS || self.cells.len() > MAX_RECORDED {
-            *self = Self::new(self.size, 0);
+        if self.reread_bytes > NEW_PASS || self.read.records() > MAX_RECORDS {
+            self.begin_anew();
         }
-        let is_jump = self.move_cursor(bytes);
-        if is_jump && self.credit() > 0 && !self.fetched.contains(&(bytes.start / TRANSFER)) {
-            self.window = self.window.saturating_add(self.window.max(WINDOW_STEP));
+        let is_miss = self.unfetched.contains(bytes.start / TRANSFER);
+        let mut has_moved = self.mark(read.shard, bytes.clone());
+        if !is_repeated {
+            self.charge_stream(read.shard, ahead);
         }
-        if is_jump && 2 * self.earned >= self.jumps {
-            let piece = bytes.start / TRANSFER;
-            self.after_jump = piece..piece + (2 * self.earned / self.jumps).min(NEAR);
+        let file = self
+            .files
+            .get_mut(&read.shard)
+            .expect("a file is added before it is read");
+        let seen = file.note(&read.bytes, &self.read, self.is_loading, peek);
+        if seen.shows_load && self.prefetches_models && !self.is_loading {
+            self.is_loading = true;
+            // Streams may have lacked the memory for what they proposed, so the plan asks for it all.
+            self.unrequested = self.unfetched.clone();
+            self.unread = self.held.len() as u64;
+            self.cursors.clear();
+            // After the visits, the copies begin at the first tensor.
+            self.move_cursor(&if seen.is_visit {
+                base..base + 1
+            } else {
+                bytes.clone()
+            });
+            has_moved = true;
         }
-        // A cell counts with its last byte, and the end of the file completes its piece.
-        let end = match bytes.end == self.size {
-            true => bytes.end.next_multiple_of(TRANSFER),
-            false => bytes.end,
-        };
-        let mut ends_piece = false;
-        for piece in bytes.start / TRANSFER..end.div_ceil(TRANSFER) {
-            let bits_before =
-                |at: u64| (1_u32 << (at.saturating_sub(piece * TRANSFER).min(TRANSFER) / CELL)) - 1;
-            ends_piece |= self.mark(piece, (bits_before(end) - bits_before(bytes.start)) as u16);
+        if let Some(tensor) = seen.copied.filter(|_| self.is_loading) {
+            has_moved |= std::mem::replace(&mut self.tensor, pieces_of(&tensor)) != self.tensor;
+        }
+        if !seen.is_visit && self.move_cursor(&bytes) {
+            has_moved = true;
+            if is_miss && self.allowance() > 0 {
+                self.window = self.window.saturating_add(self.window.max(WINDOW_STEP));
+            }
         }
         NotedRead {
-            is_repeated,
-            is_jump,
-            ends_piece,
+            next_visits: seen.next_visits,
+            has_moved,
         }
-    }
-
-    /// Returns the parts of `bytes` that do not lie in pieces that were read.
-    pub(crate) fn unread_parts(&self, bytes: &Range<u64>) -> Vec<Range<u64>> {
-        let pieces = bytes.start / TRANSFER..bytes.end.div_ceil(TRANSFER);
-        let cut = |gap: Range<u64>| {
-            bytes.start.max(gap.start * TRANSFER)..bytes.end.min(gap.end * TRANSFER)
-        };
-        self.read.gaps(&pieces).map(cut).collect()
     }
 
     /// Reports whether pieces are to be fetched into memory, beside those of the streams.
     pub(crate) fn wants_memory(&self) -> bool {
-        self.window > 0 && self.credit() > 0
+        self.is_loading || (self.window > 0 && self.allowance() > 0)
     }
 
     /// Returns the next bytes to fetch into memory: one aligned request of up to `request_len`. The
-    /// file may hold `memory` unread bytes. The caller passes what it fetches to [`hold`](Self::hold).
-    pub(crate) fn next_for_memory(&self, memory: u64, request_len: u64) -> Option<Range<u64>> {
-        let (distance, pieces) = self.nearest_gap(&self.fetched, request_len)?;
+    /// plan may hold `memory` unread bytes, and keeps the source busy with `lead` of them. The
+    /// caller passes what it fetches to [`hold`](Self::hold).
+    pub(crate) fn next_for_memory(
+        &self,
+        memory: u64,
+        lead: u64,
+        request_len: u64,
+    ) -> Option<ShardRange> {
+        let (distance, pieces) = self.nearest(&self.unfetched, request_len)?;
+        let is_copied = self.tensor.contains(&(pieces.end - 1));
+        // Memory that is used again and again is faster than new memory, so no more is taken than helps.
+        let window = self
+            .window
+            .max(if self.is_loading { lead / TRANSFER } else { 0 });
         let held = self.held.len() as u64 + (pieces.end - pieces.start);
-        let fits = held <= usable(self.window.min(memory / TRANSFER), distance);
+        let fits = held <= usable(window.min(memory / TRANSFER), distance);
         // Guesses that fail may go on only at a small share of what is read.
         let is_worth_it =
-            overlap(&pieces, &self.tensor) || self.wasted <= self.useful + self.earned / 16;
-        (fits && is_worth_it && self.can_afford(&pieces, distance)).then(|| self.bytes_of(&pieces))
+            is_copied || self.wasted <= self.useful / 2 + self.read.in_long_runs() / 16;
+        (fits && is_worth_it && self.can_afford(&pieces, usable(self.allowance(), distance)))
+            .then(|| self.bytes_of(&pieces))
     }
 
-    /// Records that `bytes` are on their way into memory.
-    pub(crate) fn hold(&mut self, bytes: &Range<u64>) {
-        let pieces = bytes.start / TRANSFER..bytes.end.div_ceil(TRANSFER);
-        self.spend(&pieces);
-        let held = HeldPiece {
-            earned: self.earned,
-            jumps: self.jumps,
-        };
-        for piece in pieces.clone() {
-            if !self.is_used(piece) {
-                self.held.insert(piece, held);
+    /// Records that `range` is on its way into memory.
+    pub(crate) fn hold(&mut self, range: &ShardRange) {
+        self.charge(range.pieces());
+        for piece in range.pieces().filter(|piece| !self.read.is_used(*piece)) {
+            self.held.insert(piece, self.read.in_long_runs());
+        }
+        self.unfetched.remove(range.pieces());
+    }
+
+    /// Returns the next bytes that a node is to fill, within one block. The nodes have `room` for
+    /// so many unread bytes. The caller passes what it asks for to [`request`](Self::request).
+    pub(crate) fn next_for_nodes(&self, block_len: u64, room: u64) -> Option<ShardRange> {
+        let (distance, pieces) = self.nearest(&self.unrequested, block_len)?;
+        let limit = usable(self.allowance().min(room / TRANSFER), distance);
+        self.can_afford(&pieces, limit)
+            .then(|| self.bytes_of(&pieces))
+    }
+
+    /// Records that a node was asked to fill `range`.
+    pub(crate) fn request(&mut self, range: &ShardRange) {
+        self.charge(range.pieces());
+    }
+
+    /// Records that a node has declined to fill `range`. Returns true if the plan will ask again,
+    /// which it does unless the range is on its way into memory.
+    pub(crate) fn decline(&mut self, range: &ShardRange) -> bool {
+        let mut asks_again = false;
+        for piece in range.pieces() {
+            if self.unfetched.contains(piece) && !self.unrequested.contains(piece) {
+                self.unread -= u64::from(!self.read.is_used(piece));
+                self.unrequested.insert(piece..piece + 1);
+                asks_again = true;
             }
         }
-        self.fetched.insert(pieces);
-    }
-
-    /// Returns the next bytes that a node is to fill, within one block, and spends credit on them.
-    pub(crate) fn take_for_nodes(&mut self, block_len: u64) -> Option<Range<u64>> {
-        let (distance, pieces) = self.nearest_gap(&self.requested, block_len)?;
-        let is_due = self.credit() > 0
-            && self.spent <= self.credit() + NEAR
-            && overlap(&pieces, &self.after_jump);
-        (is_due || self.can_afford(&pieces, distance)).then(|| {
-            self.spend(&pieces);
-            self.bytes_of(&pieces)
-        })
-    }
-
-    /// Returns the credit in bytes that is left when the whole file is requested; 0 before that.
-    pub(crate) fn spare_bytes(&self) -> u64 {
-        match self.requested.gaps(&(0..self.pieces())).next() {
-            Some(_) => 0,
-            None => self.earned.saturating_sub(self.spent) * TRANSFER,
-        }
+        asks_again
     }
 
     /// Gives up a held piece, and returns its bytes: the oldest if twice `memory` bytes were read
-    /// while it was not, or else the farthest if the tensor that is being copied needs its room.
-    pub(crate) fn take_overdue(&mut self, memory: u64) -> Option<Range<u64>> {
-        let (&oldest, held) = self.held.front()?;
+    /// while it was not, or else the latest if the tensor that is being copied needs its room.
+    pub(crate) fn take_overdue(&mut self, memory: u64) -> Option<ShardRange> {
+        let (&oldest, requested_at) = self.held.front()?;
         let lacking = self
-            .fetched
-            .gaps(&self.tensor)
-            .map(|gap| gap.end - gap.start)
+            .unfetched
+            .within(&self.tensor)
+            .map(|it| it.end - it.start)
             .sum::<u64>();
-        let piece = if self.earned - held.earned > 2 * memory / TRANSFER {
+        let piece = if self.read.in_long_runs() - requested_at > 2 * memory / TRANSFER {
             oldest
         } else if lacking > 0 && self.held.len() as u64 + lacking > memory / TRANSFER {
-            let others = self.held.keys().filter(|it| !self.tensor.contains(it));
-            *others.max_by_key(|it| it.abs_diff(self.tensor.start))?
+            *self.held.keys().rfind(|it| !self.tensor.contains(it))?
         } else {
             return None;
         };
         self.held.remove(&piece);
         self.wasted += 1;
-        self.fetched.remove(piece..piece + 1);
+        self.unfetched.insert(piece..piece + 1);
         Some(self.bytes_of(&(piece..piece + 1)))
     }
 
-    /// Forgets the readers and the held pieces, because the file is closed. Their credit stays spent.
-    pub(crate) fn close(&mut self) {
-        self.cursors.clear();
-        self.wasted += self.held.len() as u64;
+    /// Forgets the held pieces, because their fetches were cancelled. They stay in the account.
+    pub(crate) fn drop_held(&mut self) {
+        if !self.is_loading {
+            self.cursors.clear();
+            self.wasted += self.held.len() as u64;
+        }
         for (piece, _) in self.held.drain() {
-            self.fetched.remove(piece..piece + 1);
+            self.unfetched.insert(piece..piece + 1);
         }
     }
 
-    /// Returns the most pieces on which credit may be spent.
-    fn credit(&self) -> u64 {
-        let is_shuffled =
-            self.spread.is_shuffled() && self.earned >= self.pieces() / SHUFFLED_DIVISOR;
-        let bonus = if is_shuffled { self.earned * 3 / 4 } else { 0 };
-        let threshold = if self.granted > self.threshold {
-            0
-        } else {
-            self.threshold
+    /// Returns the shard of the latest reader.
+    pub(crate) fn present_shard(&self) -> Option<u64> {
+        Some(self.cursors.last()?.piece / SHARD_PIECES)
+    }
+
+    fn begin_anew(&mut self) {
+        let mut all = PieceSet::default();
+        self.files
+            .values()
+            .for_each(|it| all.insert(pieces_of(&it.place)));
+        *self = Self {
+            files: std::mem::take(&mut self.files),
+            prefetches_models: self.prefetches_models,
+            threshold: self.threshold.min(SURE_START),
+            unfetched: all.clone(),
+            unrequested: all,
+            ..Self::default()
         };
-        match self.earned + self.advance > threshold {
-            // Each piece of the advance pays for itself, and earns another.
-            true => (self.earned + bonus + self.granted + 2 * self.advance).min(MAX_CREDIT),
-            false => 0,
-        }
     }
 
-    fn can_afford(&self, pieces: &Range<u64>, distance: u64) -> bool {
+    /// Returns the most pieces that may be requested and not read.
+    fn allowance(&self) -> u64 {
+        let evidence = match self.is_loading {
+            true => Evidence::Model,
+            false if self.read.in_long_runs() > self.threshold => Evidence::LongRuns,
+            false => return 0,
+        };
+        allowance(evidence, self.read.in_long_runs() * TRANSFER) / TRANSFER
+    }
+
+    fn can_afford(&self, pieces: &Range<u64>, limit: u64) -> bool {
         let cost = self.cost(pieces);
-        self.credit() > 0 && (cost == 0 || self.spent + cost <= usable(self.credit(), distance))
+        limit > 0 && (cost == 0 || self.unread + cost <= limit)
     }
 
     fn cost(&self, pieces: &Range<u64>) -> u64 {
-        let new = self.requested.gaps(pieces).flatten();
-        new.filter(|piece| !self.is_used(*piece)).count() as u64
+        let new = self.unrequested.within(pieces).flatten();
+        new.filter(|piece| !self.read.is_used(*piece)).count() as u64
     }
 
-    fn spend(&mut self, pieces: &Range<u64>) {
-        self.spent += self.cost(pieces);
-        self.requested.insert(pieces.clone());
+    fn charge(&mut self, pieces: Range<u64>) {
+        if !pieces.is_empty() {
+            self.unread += self.cost(&pieces);
+            self.unrequested.remove(pieces);
+        }
     }
 
-    /// Returns the pieces outside of `covered` that are nearest to a reader, within one aligned
-    /// request of `request_len` bytes, and their distance. Pieces behind a reader count as farther.
-    fn nearest_gap(&self, covered: &RangeSet<u64>, request_len: u64) -> Option<(u64, Range<u64>)> {
+    /// Counts the read-ahead of a stream as requested. Removes from it what was read already: the
+    /// kernel has those pages, and will not ask again.
+    fn charge_stream(&mut self, shard: u64, ahead: &mut Vec<Range<u64>>) {
+        for bytes in std::mem::take(ahead) {
+            let proposed = ShardRange { shard, bytes };
+            for pieces in self.read.unread(&proposed.pieces()) {
+                let unread = self.bytes_of(&pieces).bytes;
+                let part =
+                    unread.start.max(proposed.bytes.start)..unread.end.min(proposed.bytes.end);
+                let first = shard * SHARD_PIECES;
+                if !self.is_loading {
+                    self.charge(first + part.start.div_ceil(TRANSFER)..first + part.end / TRANSFER);
+                }
+                ahead.push(part);
+            }
+        }
+    }
+
+    /// Returns the pieces of `wanted` that are nearest to a reader, within one aligned request of
+    /// `request_len` bytes, and their distance. Pieces behind a reader count as farther, those
+    /// before the first long run come last in their file, and earlier shards never.
+    fn nearest(&self, wanted: &PieceSet, request_len: u64) -> Option<(u64, Range<u64>)> {
         let candidates = self.cursors.iter().flat_map(|&Cursor { piece, .. }| {
-            let around = covered.get(&piece).cloned().unwrap_or(piece..piece);
-            let after = (around.end < self.pieces()).then(|| (around.end - piece, around.end));
-            let before = around
-                .start
-                .checked_sub(1)
-                .filter(|it| !covered.contains(it));
-            let distance_back = |it| match self.first_used.is_some_and(|first| it < first) {
-                true => self.pieces() + piece - it,
+            let first = piece - piece % SHARD_PIECES;
+            let end = if self.is_loading {
+                u64::MAX
+            } else {
+                first + SHARD_PIECES
+            };
+            let after = wanted.first_from(piece).filter(|it| *it < end);
+            let before = wanted.last_before(piece).filter(|it| *it >= first);
+            let distance_back = |it| match self.read.span().is_none_or(|runs| it < runs.start) {
+                true => SHARD_PIECES / 2 + piece - it,
                 false => NEAR + 2 * (piece - it),
             };
-            after
-                .into_iter()
-                .chain(before.map(|it| (distance_back(it), it)))
+            [
+                after.map(|it| (it - piece, it)),
+                before.map(|it| (distance_back(it), it)),
+            ]
         });
-        let is_next = |piece: &u64| self.tensor.contains(piece) || self.after_jump.contains(piece);
-        let (distance, nearest) =
-            candidates.min_by_key(|(distance, piece)| (!is_next(piece), *distance))?;
-        let distance = if is_next(&nearest) { 0 } else { distance };
+        let (is_later, distance, nearest) = candidates
+            .flatten()
+            .map(|(distance, piece)| (!self.tensor.contains(&piece), distance, piece))
+            .min()?;
         let count = 1 << (request_len / TRANSFER).max(1).ilog2();
         let first = nearest - nearest % count;
-        let request = first..self.pieces().min(first + count);
-        let gap = covered.gaps(&request).find(|gap| gap.contains(&nearest))?;
-        Some((distance, gap))
+        let pieces = wanted
+            .within(&(first..first + count))
+            .find(|it| it.contains(&nearest))?;
+        Some((if is_later { distance } else { 0 }, pieces))
     }
 
     /// Moves the cursor that the read of `bytes` continues. Returns true if it needs a new one.
@@ -386,68 +404,41 @@ impl FilePlan {
             self.cursors.remove(0);
         }
         self.cursors.push(moved);
-        self.jumps += u64::from(is_jump);
         is_jump
     }
 
-    /// Records that these `cells` of `piece` were read. Returns true if they complete it.
-    fn mark(&mut self, piece: u64, cells: u16) -> bool {
-        if cells == 0 {
-            return false;
+    /// Records that these `bytes` of the plan were read. Returns true if they complete a piece.
+    fn mark(&mut self, shard: u64, mut bytes: Range<u64>) -> bool {
+        if bytes.end == self.files[&shard].place.end {
+            bytes.end = bytes.end.next_multiple_of(TRANSFER);
         }
-        let known = self.cells.entry(piece).or_default();
-        let before = *known;
-        *known |= cells;
-        if is_half(before | cells) && !is_half(before) {
-            self.spent -= u64::from(self.requested.contains(&piece));
-            let held = self.held.remove(&piece);
-            self.useful += u64::from(held.is_some_and(|it| it.jumps < self.jumps));
+        let mut ends_piece = false;
+        for piece in pieces_of(&bytes) {
+            let marked = self.read.mark(piece, &bytes);
+            if marked.became_used {
+                self.unread -= u64::from(!self.unrequested.contains(piece));
+                self.useful += u64::from(self.held.remove(&piece).is_some());
+            }
+            if marked.became_whole {
+                self.unfetched.remove(piece..piece + 1);
+                self.unrequested.remove(piece..piece + 1);
+                ends_piece = true;
+            }
         }
-        if before == u16::MAX || before | cells != u16::MAX {
-            return false;
-        }
-        // A neighbour that was alone so far counts now, too.
-        let run_at = |piece| self.read.get(&piece).map_or(0, |run| run.end - run.start);
-        let runs = [run_at(piece.wrapping_sub(1)), run_at(piece + 1)];
-        self.earned +=
-            u64::from(runs != [0, 0]) + runs.iter().filter(|len| **len == 1).count() as u64;
-        if runs != [0, 0] {
-            self.note_use(piece - runs[0]);
-            self.spread.note(piece, self.pieces());
-        }
-        for set in [&mut self.read, &mut self.fetched, &mut self.requested] {
-            set.insert(piece..piece + 1);
-        }
-        true
+        ends_piece
     }
 
-    fn has_cell(&self, cell: u64) -> bool {
-        let per_piece = u64::from(u16::BITS);
-        self.cells
-            .get(&(cell / per_piece))
-            .is_some_and(|cells| cells >> (cell % per_piece) & 1 == 1)
-    }
-
-    /// Reports whether enough of `piece` was read to pay for its fetch.
-    fn is_used(&self, piece: u64) -> bool {
-        self.cells.get(&piece).copied().is_some_and(is_half)
-    }
-
-    const fn pieces(&self) -> u64 {
-        self.size.div_ceil(TRANSFER)
-    }
-
-    fn bytes_of(&self, pieces: &Range<u64>) -> Range<u64> {
-        pieces.start * TRANSFER..self.size.min(pieces.end * TRANSFER)
+    fn bytes_of(&self, pieces: &Range<u64>) -> ShardRange {
+        let shard = pieces.start / SHARD_PIECES;
+        let place = &self.files[&shard].place;
+        let bytes = pieces.start * TRANSFER - place.start
+            ..place.end.min(pieces.end * TRANSFER) - place.start;
+        ShardRange { shard, bytes }
     }
 }
 
-fn overlap(a: &Range<u64>, b: &Range<u64>) -> bool {
-    a.start.max(b.start) < a.end.min(b.end)
-}
-
-const fn is_half(cells: u16) -> bool {
-    cells.count_ones() >= u16::BITS / 2
+const fn pieces_of(bytes: &Range<u64>) -> Range<u64> {
+    bytes.start / TRANSFER..bytes.end.div_ceil(TRANSFER)
 }
 
 /// Returns the part of `limit` that a piece at this `distance` from its reader may use.

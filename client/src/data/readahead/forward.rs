@@ -2,22 +2,11 @@
 
 use std::ops::Range;
 
+use super::allowance::{CONVINCING, Evidence, allowance};
 use super::{FileLimits, PAGE, WindowLimits};
 
 /// A first read of this length, at the start of a file, counts as the beginning of a stream.
 const PROMISING: u64 = 64 << 10;
-
-/// A first read of this length, at the start of a file, says as much as two reads do.
-const CONVINCING: u64 = 1 << 20;
-
-/// Most bytes of read-ahead, as a multiple of the bytes read so far. The first few reads get less.
-// A program that reads little gets little fetched, and two adjacent reads may be a coincidence.
-const RAMP: u64 = 8;
-
-/// The same multiple for a reader that began at the start of the file.
-// Such a reader nearly always reads the whole file, and a distant store answers each small window only after its
-// latency.
-const RAMP_OF_FILE: u64 = 64;
 
 /// Most bytes by which the kernel's own readahead exceeds the end of a read: one request.
 const OVERSHOOT: u64 = 1 << 20;
@@ -179,28 +168,20 @@ impl ForwardStream {
 
     /// Returns the most bytes that may be fetched ahead, by what was read.
     fn earned_window(&self) -> u64 {
-        let Some(beyond) = self.len().checked_sub(self.expected) else {
-            // If it ends earlier, a quarter of the usual length is wasted at most.
-            let rest = self.expected.saturating_sub(self.len() + OVERSHOOT);
-            return rest.min(self.expected / 4).min(self.ramp() * self.len());
+        let reads = self.reads;
+        let beyond = self.len().checked_sub(self.expected);
+        let evidence = match beyond {
+            _ if self.start == 0 || self.is_announced => Evidence::FromStart { reads },
+            Some(_) => Evidence::InOrder { reads },
+            None => Evidence::ShorterThanUsual { reads },
         };
-        let window = self.ramp() * beyond;
-        match self.start == 0 || self.is_announced {
-            true => window,
-            // It may be a single long read, which then costs twice its bytes at most.
-            false => window.min(beyond.max(CONVINCING)),
+        if let Some(beyond) = beyond {
+            return allowance(evidence, beyond);
         }
-    }
-
-    /// Returns the present multiple of the bytes read that may be fetched ahead.
-    const fn ramp(&self) -> u64 {
-        match (self.start == 0 || self.is_announced, self.reads) {
-            (true, 2..) => RAMP_OF_FILE,
-            (true, _) if self.next - self.start >= CONVINCING => RAMP_OF_FILE,
-            (true, _) | (_, 4..) => RAMP,
-            (_, 3) => RAMP / 2,
-            (_, _) => RAMP / 4,
-        }
+        // If it ends earlier, a quarter of the usual length is wasted at most.
+        let rest = self.expected.saturating_sub(self.len() + OVERSHOOT);
+        rest.min(self.expected / 4)
+            .min(allowance(evidence, self.len()))
     }
 
     /// Records that everything from `from` on was not fetched.

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::allowance::{Evidence, allowance};
 use super::{FileLimits, WindowLimits};
 
 /// Recent reads in which a progression is looked for.
@@ -9,9 +10,6 @@ const RECENT: usize = 8;
 
 /// Most reads that are fetched ahead.
 const FURTHEST: u64 = 64;
-
-/// Most reads that are fetched ahead, as a multiple of those that fitted the pattern.
-const RAMP: u64 = 2;
 
 /// Longest stride in bytes, for a file of large records.
 const LONGEST: u64 = 1 << 30;
@@ -101,8 +99,9 @@ impl StridedStream {
         self.len = self.len.max(read.end - read.start);
         self.fitted += 1;
         self.ahead = self.ahead.saturating_sub(1);
-        let fit = (limits.bounds)(self.serial).window / self.len;
-        let count = fit.min(FURTHEST).min(RAMP * self.fitted);
+        let allowed = allowance(Evidence::Strided, self.fitted.saturating_mul(self.len));
+        let window = (limits.bounds)(self.serial).window.min(allowed);
+        let count = (window / self.len).min(FURTHEST);
         // Several reads are requested together: adjacent ones take one request, others at least go out at the same
         // time.
         if self.ahead * 2 > count {

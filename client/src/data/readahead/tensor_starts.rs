@@ -40,12 +40,12 @@ pub(crate) struct TensorStarts {
     /// Index of the start that was visited last.
     last: usize,
     steps: usize,
+    /// True once more than the first bytes of the file were read.
     has_reads: bool,
     /// Index of the first start that was not fetched ahead.
     ahead: usize,
-    visited_bytes: u64,
-    /// True once a walk has led over most of the starts.
-    are_all_mapped: bool,
+    /// True if the table is the directory of a ZIP archive, which may hold anything.
+    pub(super) is_zip: bool,
 }
 
 impl TensorStarts {
@@ -57,29 +57,29 @@ impl TensorStarts {
                 .filter(|end| *end <= size && len <= MAX_TABLE_LEN)?;
             peek(start..end)
         };
-        let mut starts = safetensors_starts(read).or_else(|| zip_starts(size, read))?;
+        let header = safetensors_starts(read);
+        let is_zip = header.is_none();
+        let mut starts = header.or_else(|| zip_starts(size, read))?;
         starts.retain(|start| *start < size);
         starts.sort_unstable();
         starts.dedup_by(|next, kept| *next - *kept < MIN_DISTANCE);
         Some(Self {
             starts,
+            is_zip,
             ..Self::default()
         })
     }
 
     /// Records a read of `bytes`, and returns the ranges to fetch ahead. They may exceed the file.
     pub(crate) fn note(&mut self, bytes: &Range<u64>) -> Vec<Range<u64>> {
-        let is_first_read = !std::mem::replace(&mut self.has_reads, true);
-        let index = self.starts.partition_point(|start| *start < bytes.start);
+        let is_first_read = !self.has_reads;
+        self.has_reads |= bytes.end > MAX_VISIT_LEN || self.visited_by(bytes).is_some();
         let len = bytes.end - bytes.start;
-        let start = self
-            .starts
-            .get(index)
-            .filter(|it| bytes.contains(it) && len <= MAX_VISIT_LEN);
-        let Some(&start) = start else {
+        let Some(index) = self.visited_by(bytes) else {
             self.steps = 0;
             return Vec::new();
         };
+        let start = self.starts[index];
         if (self.last + 1..=self.last + 1 + MAX_SKIPPED).contains(&index) {
             // Straight from the table to the first tensors, a library hardly goes for another reason.
             self.steps += if is_first_read { MIN_STEPS } else { 1 };
@@ -91,8 +91,6 @@ impl TensorStarts {
         if self.steps < MIN_STEPS {
             return Vec::new();
         }
-        self.visited_bytes += len;
-        self.are_all_mapped |= self.steps > self.starts.len() / 2;
         let end = self
             .starts
             .len()
@@ -120,14 +118,11 @@ impl TensorStarts {
         self.steps >= MIN_STEPS
     }
 
-    /// Reports whether a library has mapped the whole model.
-    pub(crate) const fn are_all_mapped(&self) -> bool {
-        self.are_all_mapped
-    }
-
-    /// Returns the bytes that walks have read.
-    pub(crate) const fn visited_bytes(&self) -> u64 {
-        self.visited_bytes
+    /// Returns the index of the first start in `bytes`, if they are few enough for a visit.
+    pub(super) fn visited_by(&self, bytes: &Range<u64>) -> Option<usize> {
+        let index = self.starts.partition_point(|start| *start < bytes.start);
+        let is_short = bytes.end - bytes.start <= MAX_VISIT_LEN;
+        (is_short && bytes.contains(self.starts.get(index)?)).then_some(index)
     }
 }
 

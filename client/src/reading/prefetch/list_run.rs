@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::PrefetchProgress;
 use super::list::HintList;
 use super::schedule::{AheadLimits, Schedule};
-use super::{PrefetchProgress, fetch_ahead};
 use crate::data::fetch::{FetchMode, OpenFile};
 use crate::error::ClientError;
 use crate::reading::ReadService;
@@ -211,5 +211,10 @@ async fn look_up(service: Arc<ReadService>, path: String, index: u32) -> RunEven
 /// Fetches a range of an entry's file.
 async fn fetch(service: Arc<ReadService>, file: Arc<OpenFile>, range: Range<u64>) -> RunEvent {
     let _turn = service.prefetch.gate.acquire().await;
-    RunEvent::Fetched(fetch_ahead::fetch(&service, &file, range, FetchMode::default()).await)
+    RunEvent::Fetched(
+        service
+            .data
+            .fetch_ahead_in_turn(&file, range, FetchMode::default())
+            .await,
+    )
 }

@@ -11,6 +11,7 @@ use super::faults::READER;
 use super::host::HostState;
 use crate::ClientConfig;
 use crate::tests::node::BLOCK;
+use crate::tests::read_costs::files::safetensors;
 use crate::tests::{pattern, small};
 
 const FILES: u64 = 8;
@@ -110,4 +111,29 @@ fn only_the_first_long_stall_of_a_node_costs_the_store_anything() {
         read_all(&mut cluster)
     });
     assert_eq!(bytes, [0; 3]);
+}
+
+#[test]
+fn nodes_fill_the_next_shards_of_a_model_beyond_the_memory_of_its_reader() {
+    let fetched_mib = ["true", "false"].map(|value| {
+        let options = [("prefetch_models", value)];
+        let mut cluster = SimulatedCluster::start_with(6, &options, &small());
+        // The third shard is missing, which only its own reader may notice.
+        for shard in [1, 2, 4] {
+            let path = format!("/model-{shard}-of-4.safetensors");
+            safetensors(&cluster.store, path, &[2, 2]);
+        }
+        let fs = cluster.programs[2].fs.clone();
+        let _open = cluster.call(READER, async move {
+            let file = fs.open("/data/model-1-of-4.safetensors").await.unwrap();
+            for step in 0..8 {
+                file.read(step << 18, 1 << 18).await.unwrap();
+            }
+            file
+        });
+        cluster.run_ms(1000);
+        cluster.store.bytes_read() >> 20
+    });
+    // Two shards have 8 MiB. Near the end of the last one, these small nodes have no more room.
+    assert!(matches!(fetched_mib, [9..=12, ..=4]), "{fetched_mib:?}");
 }

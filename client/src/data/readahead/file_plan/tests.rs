@@ -2,6 +2,10 @@
 
 use proptest::prelude::*;
 
+use rangemap::RangeSet;
+
+use super::super::allowance::MAX_UNREAD;
+use super::super::{Streams, WindowLimits};
 use super::*;
 
 const MIB: u64 = 1 << 20;
@@ -18,20 +22,26 @@ struct Reader {
     from_store: RangeSet<u64>,
     read: u64,
     missed: u64,
-    /// True if the plan has ever seen random order. A new pass makes it forget that.
-    was_shuffled: bool,
+    /// `None` to see the plan alone.
+    streams: Option<Streams>,
 }
 
 impl Reader {
     fn new(size: u64, memory: u64) -> Self {
+        Self::of_shards("/array.npy", 1, size, memory)
+    }
+
+    fn of_shards(path: &str, count: u64, size: u64, memory: u64) -> Self {
+        let mut plan = FilePlan::new(size, 0, true);
+        (0..count).for_each(|shard| plan.add_file(shard, path, size));
         Self {
-            plan: FilePlan::new(size, 0),
+            plan,
             memory,
             in_memory: RangeSet::new(),
             from_store: RangeSet::new(),
             read: 0,
             missed: 0,
-            was_shuffled: false,
+            streams: None,
         }
     }
 
@@ -51,20 +61,40 @@ impl Reader {
             READ
         };
         self.from_store.insert(offset..offset + READ);
-        self.plan.note(&(offset..offset + READ));
-        self.was_shuffled |= self.plan.spread.is_shuffled();
+        let start = offset % SHARD_SPAN;
+        let read = ShardRange {
+            shard: offset / SHARD_SPAN,
+            bytes: start..start + READ,
+        };
+        let limits = |_| WindowLimits {
+            request_len: MIB,
+            window: u64::MAX / 2,
+        };
+        let size = self.plan.files[&0].place.end;
+        let advice = self
+            .streams
+            .as_mut()
+            .map(|it| it.note(start, READ, size, limits));
+        let mut ahead = advice.unwrap_or_default().ahead;
+        self.plan.on_read(&read, &mut ahead, |_| None);
+        self.from_store.extend(ahead);
+        let in_plan = |it: &ShardRange| {
+            it.shard * SHARD_SPAN + it.bytes.start..it.shard * SHARD_SPAN + it.bytes.end
+        };
         while let Some(overdue) = self.plan.take_overdue(self.memory) {
-            self.in_memory.remove(overdue);
+            self.in_memory.remove(in_plan(&overdue));
         }
         while self.plan.wants_memory()
-            && let Some(bytes) = self.plan.next_for_memory(self.memory, MIB)
+            && let Some(range) = self.plan.next_for_memory(self.memory, self.memory, MIB)
         {
-            self.plan.hold(&bytes);
-            self.in_memory.insert(bytes.clone());
-            self.from_store.insert(bytes);
+            self.plan.hold(&range);
+            self.in_memory.insert(in_plan(&range));
+            self.from_store.insert(in_plan(&range));
         }
-        self.from_store
-            .extend(std::iter::from_fn(|| self.plan.take_for_nodes(4 * MIB)));
+        while let Some(range) = self.plan.next_for_nodes(4 * MIB, u64::MAX) {
+            self.plan.request(&range);
+            self.from_store.insert(in_plan(&range));
+        }
         assert!(self.plan.held.len() as u64 * MIB <= self.memory);
     }
 
@@ -84,7 +114,6 @@ fn a_loader_finds_its_tensors_in_memory_and_nodes_fill_beyond_that() {
             assert!(layer < 8 || loader.store_bytes() == 1024 * MIB);
         }
         assert!(loader.missed < loader.read / 10, "{} bytes", loader.missed);
-        assert_eq!(loader.plan.spare_bytes(), 1024 * MIB);
     }
 }
 
@@ -102,59 +131,83 @@ fn one_stream_takes_no_memory_beside_its_own_window_and_a_second_pass_begins_ane
     let mut reader = Reader::new(64 * MIB, 256 * MIB);
     reader.copy(0, 64 * MIB, 1);
     assert!(reader.in_memory.is_empty());
-    let rest = 8 * MIB..64 * MIB;
-    assert!(reader.plan.unread_parts(&rest).is_empty());
+    let rest = 8..64;
+    assert!(reader.plan.read.unread(&rest).is_empty());
     reader.copy(0, 4 * MIB, 1);
-    assert_eq!(reader.plan.unread_parts(&rest), std::slice::from_ref(&rest));
+    assert_eq!(reader.plan.read.unread(&rest), std::slice::from_ref(&rest));
 }
 
 #[test]
-fn only_a_reader_in_random_order_all_over_the_file_earns_more() {
-    let store_mib = |starts: [u64; 9]| {
-        let mut reader = Reader::new(512 * MIB, 128 * MIB);
-        starts
-            .iter()
-            .for_each(|start| reader.copy(start * MIB, 8 * MIB, 1));
-        reader.store_bytes() / MIB
-    };
-    let mut starts = [240, 48, 432, 144, 336, 0, 192, 384, 96];
-    assert!((2 * 72 + 2 * NEAR + 1..3 * 72).contains(&store_mib(starts)));
+fn a_model_is_fetched_into_its_next_shards_up_to_the_bound_but_not_into_earlier_ones() {
+    let mut loader = Reader::of_shards("/model.gguf", 30, 5000 * MIB, 128 * MIB);
+    loader.copy(3 * SHARD_SPAN, 12 * MIB, 1);
+    assert_eq!(loader.store_bytes(), loader.read, "this may be its header");
+    loader.copy(3 * SHARD_SPAN + 12 * MIB, 20 * MIB, 1);
+    let shards: Vec<_> = loader
+        .from_store
+        .iter()
+        .map(|it| it.start / SHARD_SPAN)
+        .collect();
+    assert_eq!(shards, [3, 4]);
+    let unread = loader.store_bytes() - loader.read;
     assert!(
-        store_mib(starts.map(|start| start / 3)) <= 2 * 72 + 2 * NEAR,
-        "one stage"
+        (MAX_UNREAD - 32 * MIB..=MAX_UNREAD).contains(&unread),
+        "{unread}"
     );
-    starts.sort_unstable();
-    assert!(store_mib(starts) <= 2 * 72 + 2 * NEAR, "one column");
 }
 
 #[test]
-fn a_mapped_tensor_is_fetched_whole_when_its_copy_begins_but_not_for_rows() {
-    let tensor = 100 * MIB..132 * MIB;
-    for (start, is_mapped, is_fetched) in
-        [(100, true, true), (110, true, false), (100, false, false)]
-    {
-        let mut reader = Reader::new(512 * MIB, 128 * MIB);
-        reader.plan.expect_jumps();
-        reader.copy(start * MIB, 2 * READ, 1);
-        reader.plan.note_tensor(&tensor, is_mapped);
-        reader.read(start * MIB + 2 * READ);
-        assert_eq!(reader.in_memory.gaps(&tensor).next().is_none(), is_fetched);
-        assert!(reader.store_bytes() <= 65 * MIB);
-    }
+fn a_tensor_that_is_copied_backwards_shows_a_load_and_adjacent_rows_do_not() {
+    let is_loading = |places: &[u64]| {
+        let mut reader = Reader::of_shards("/model.gguf", 1, 512 * MIB, 128 * MIB);
+        places.iter().for_each(|place| reader.read(place * READ));
+        reader.plan.is_loading()
+    };
+    assert!(is_loading(&[0, 32, 31, 30]));
+    assert!(!is_loading(&[0, 32, 700, 31, 90, 30]));
+}
+
+#[test]
+fn a_block_that_a_node_declines_is_asked_for_again_before_farther_ones() {
+    let mut loader = Reader::of_shards("/model.gguf", 3, 5000 * MIB, 32 * MIB);
+    loader.copy(0, 20 * MIB, 1);
+    let block = |mib| ShardRange {
+        shard: 0,
+        bytes: mib * MIB..(mib + 4) * MIB,
+    };
+    assert!(!loader.plan.decline(&block(24)), "it is in memory");
+    assert!(loader.plan.decline(&block(400)));
+    assert_eq!(
+        loader.plan.next_for_nodes(4 * MIB, u64::MAX),
+        Some(block(400))
+    );
 }
 
 proptest! {
+    /// TUNING.md states this bound.
     #[test]
-    fn any_reader_costs_a_small_multiple_of_its_bytes(
+    fn streams_and_plan_together_keep_to_the_bound_of_the_manual(
+        runs in proptest::collection::vec((prop_oneof![Just(0), 0_u64..15_000], 1_u64..200), 1..10),
+    ) {
+        let mut reader = Reader::new(4096 * MIB, 1024 * MIB);
+        reader.streams = Some(Streams::new(1));
+        for (start, reads) in runs {
+            reader.copy(start * READ, reads * READ, 1);
+            let unread = reader.store_bytes().saturating_sub(reader.read);
+            prop_assert!(unread <= (64 * reader.read).min(256 * MIB + 8 * reader.read));
+        }
+    }
+
+    #[test]
+    fn the_plan_of_a_file_that_is_no_model_fetches_twice_the_bytes_read(
         runs in proptest::collection::vec((0_u64..1900, 1_u64..100, any::<bool>()), 1..20),
     ) {
         let mut reader = Reader::new(2000 * READ + 17, 32 * MIB);
         for (start, reads, is_closed) in runs {
             reader.copy(start * READ, reads * READ, 1);
-            let factor = if reader.was_shuffled { 3 } else { 2 };
-            prop_assert!(reader.store_bytes() <= factor * reader.read + 2 * NEAR * MIB);
+            prop_assert!(reader.store_bytes() <= 2 * reader.read + 2 * NEAR * MIB);
             if is_closed {
-                reader.plan.close();
+                reader.plan.drop_held();
             }
         }
     }

@@ -1,0 +1,354 @@
+//! Carries out the [plan](crate::data::readahead::file_plan) of a large file or a model.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use millpond_proto::FileId;
+use parking_lot::Mutex;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::ReadService;
+use super::prefetch::usual_reads::{DirectorySlot, UsualRead};
+use crate::data::DataService;
+use crate::data::fetch::fill_ahead::FillOutcome;
+use crate::data::fetch::{FetchMode, OpenFile};
+use crate::data::memory::StreamId;
+use crate::data::readahead::allowance::MAX_UNREAD;
+use crate::data::readahead::file_plan::{FilePlan, SHARD_SPAN, ShardRange};
+use crate::data::readahead::model_names::ShardNames;
+
+/// Time for which a plan outlasts its last handle. Loaders close a shard before they open the next
+/// one, and some open it again for each tensor.
+const KEPT_FOR: Duration = Duration::from_secs(3);
+
+/// Most shards that are looked up ahead of their readers.
+const MAX_SHARDS_AHEAD: u64 = 32;
+
+/// A plan with its fetches and fills.
+#[derive(Debug)]
+pub(super) struct PlanRun {
+    /// The stream for which its pieces are held.
+    holder: StreamId,
+    names: Option<ShardNames>,
+    /// Number of shards into which the plan may reach.
+    shards_ahead: u64,
+    state: Mutex<RunState>,
+}
+
+#[derive(Debug, Default)]
+struct RunState {
+    plan: FilePlan,
+    /// The version of each shard in the plan.
+    versions: BTreeMap<u64, FileId>,
+    /// The open shards; `None` for one that is being looked up, or was not found.
+    files: BTreeMap<u64, Option<Arc<OpenFile>>>,
+    handles: u32,
+    closed_at: Option<Instant>,
+    /// Bytes on their way into memory, and to the nodes.
+    fetching: u64,
+    filling: u64,
+    /// Most bytes on their way to the nodes since one has declined. Each fill widens this again.
+    fill_width: Option<u64>,
+    /// Bytes that are fetched at full width before the measured rate of the store counts.
+    unmeasured: u64,
+    /// True from a failed or refused fill until the readers have got further.
+    is_filling_paused: bool,
+    /// True after a fetch has failed. The readers then find the error themselves.
+    has_failed: bool,
+}
+
+impl RunState {
+    fn has_ended(&self) -> bool {
+        self.closed_at.is_some_and(|at| at.elapsed() >= KEPT_FOR)
+    }
+
+    /// Takes `file` as `shard`. Returns false if the plan has another version of it.
+    fn add_file(&mut self, shard: u64, file: &Arc<OpenFile>) -> bool {
+        let version = self.versions.entry(shard).or_insert_with(|| {
+            self.plan.add_file(shard, &file.path, file.size);
+            file.id
+        });
+        let is_same = *version == file.id;
+        if is_same {
+            self.files.insert(shard, Some(Arc::clone(file)));
+        }
+        is_same
+    }
+
+    fn file(&self, shard: u64) -> Option<Arc<OpenFile>> {
+        self.files.get(&shard)?.clone()
+    }
+}
+
+impl PlanRun {
+    /// Returns a new plan with one handle, that of `file`.
+    pub(super) fn start(
+        service: &ReadService,
+        holder: StreamId,
+        names: Option<ShardNames>,
+        shard: u64,
+        file: &Arc<OpenFile>,
+    ) -> Arc<Self> {
+        let usual_bytes = match service
+            .prefetch
+            .usual_reads
+            .get(DirectorySlot::of(&file.path))
+        {
+            UsualRead::Part(bytes) => bytes,
+            UsualRead::Whole { .. } => 0,
+        };
+        let prefetches_models = service.cluster.snapshot().prefetches_models(file.mount);
+        let mut state = RunState {
+            plan: FilePlan::new(file.size, usual_bytes, prefetches_models),
+            handles: 1,
+            unmeasured: service.cluster.config.readahead,
+            ..RunState::default()
+        };
+        state.add_file(shard, file);
+        Arc::new(Self {
+            holder,
+            names,
+            shards_ahead: MAX_UNREAD.div_ceil(file.size).min(MAX_SHARDS_AHEAD),
+            state: Mutex::new(state),
+        })
+    }
+
+    /// Returns the names of the shards if `shard` is the first, or follows one in the plan.
+    pub(super) fn shards_in_order(&self, shard: u64) -> Option<&ShardNames> {
+        let is_in_order = || shard <= 1 || self.state.lock().versions.contains_key(&(shard - 1));
+        self.names.as_ref().filter(|_| is_in_order())
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.state.lock().has_ended()
+    }
+
+    /// Counts a further handle. Returns false if the plan has ended, or is for another version.
+    pub(super) fn join(&self, shard: u64, file: &Arc<OpenFile>) -> bool {
+        let mut state = self.state.lock();
+        if state.has_ended() || !state.add_file(shard, file) {
+            return false;
+        }
+        state.handles += 1;
+        state.closed_at = None;
+        true
+    }
+
+    /// Takes a handle off the count. After the last one, nothing more is requested. What is in
+    /// flight is cancelled, for a model only when the plan ends.
+    pub(super) fn leave(self: &Arc<Self>, data: &Arc<DataService>) {
+        let state = &mut *self.state.lock();
+        state.handles -= 1;
+        if state.handles > 0 {
+            return;
+        }
+        state.closed_at = Some(Instant::now());
+        state.has_failed = false;
+        if !state.plan.is_loading() {
+            state.files.clear();
+            return self.cancel(data, state);
+        }
+        let run = Arc::clone(self);
+        let in_task = Arc::clone(data);
+        data.cluster.tasks.start(async move {
+            sleep(KEPT_FOR).await;
+            let state = &mut *run.state.lock();
+            if state.has_ended() {
+                state.files.clear();
+                run.cancel(&in_task, state);
+            }
+        });
+    }
+
+    fn cancel(&self, data: &DataService, state: &mut RunState) {
+        state.plan.drop_held();
+        data.memory.release(self.holder);
+        data.cancel_read_ahead(&[self.holder]);
+    }
+
+    /// Records a `read` of `file`, and fetches what the plan then wants.
+    pub(super) fn note_read(
+        self: &Arc<Self>,
+        service: &Arc<ReadService>,
+        file: &Arc<OpenFile>,
+        read: &ShardRange,
+        ahead: &mut Vec<Range<u64>>,
+    ) {
+        let state = &mut *self.state.lock();
+        let was_loading = state.plan.is_loading();
+        let noted = state
+            .plan
+            .on_read(read, ahead, |range| service.data.peek(file, range));
+        for range in noted.next_visits {
+            let mode = FetchMode {
+                isolated: true,
+                holder: None,
+            };
+            service.data.fetch_ahead(file, range, mode);
+        }
+        if state.plan.is_loading() && !was_loading {
+            // This read's own request must not queue behind the hundreds that follow.
+            self.advance_after(service, yield_now(), |_, ()| {});
+        } else if noted.has_moved {
+            state.is_filling_paused = false;
+            self.advance(service, state);
+        }
+    }
+
+    /// Starts all look-ups, fetches and fills that the plan allows now.
+    fn advance(self: &Arc<Self>, service: &Arc<ReadService>, state: &mut RunState) {
+        let is_running = !state.has_failed && state.handles > 0;
+        let Some(shard) = state.plan.present_shard().filter(|_| is_running) else {
+            return;
+        };
+        if state.plan.is_loading() {
+            self.look_up_shards(service, state, shard);
+        }
+        // A model may be cached in part, so its first blocks say nothing about the others.
+        let may_be_cold = state.plan.is_loading() || service.data.ahead_queue.is_cold();
+        if may_be_cold && !state.is_filling_paused && !service.data.reads_directly() {
+            self.fill_nodes(service, state);
+        }
+        if state.plan.wants_memory()
+            && let Some(file) = state.file(shard)
+        {
+            self.fetch_into_memory(service, state, &file);
+        }
+    }
+
+    /// Starts to look up the shards behind the `present` one.
+    fn look_up_shards(
+        self: &Arc<Self>,
+        service: &Arc<ReadService>,
+        state: &mut RunState,
+        present: u64,
+    ) {
+        let Some(names) = &self.names else { return };
+        for shard in present + 1..=names.last.min(present + self.shards_ahead) {
+            state.files.entry(shard).or_insert_with(|| {
+                let path = names.path(shard);
+                let reading = Arc::clone(service);
+                let opening = async move { reading.open_file(&path).await };
+                self.advance_after(service, opening, move |state, opened| {
+                    if let Ok((file, _)) = opened
+                        && (1..SHARD_SPAN).contains(&file.size)
+                        && !state.has_ended()
+                    {
+                        state.add_file(shard, &Arc::new(file));
+                    }
+                });
+                None
+            });
+        }
+    }
+
+    fn fetch_into_memory(
+        self: &Arc<Self>,
+        service: &Arc<ReadService>,
+        state: &mut RunState,
+        present: &OpenFile,
+    ) {
+        let data = &service.data;
+        let memory = data.memory.join_as_file(self.holder);
+        while let Some(overdue) = state.plan.take_overdue(memory)
+            && let Some(file) = state.file(overdue.shard)
+        {
+            for part in data.parts_of(&file, &overdue.bytes) {
+                data.memory.release_piece(&part.piece.id);
+            }
+        }
+        let limits = data.plan_limits(present, state.unmeasured > 0, state.plan.is_loading());
+        let mode = FetchMode {
+            isolated: false,
+            holder: Some(self.holder),
+        };
+        while state.fetching < limits.fetching
+            && let Some(range) =
+                state
+                    .plan
+                    .next_for_memory(memory, limits.lead, limits.request_len.min(memory / 16))
+            && let Some(file) = state.file(range.shard)
+            && data.fetch_ahead_in_requests(&file, range.bytes.clone(), mode, limits.request_len)
+                >= range.bytes.end
+        {
+            state.plan.hold(&range);
+            let len = range.bytes.end - range.bytes.start;
+            state.fetching += len;
+            let fetching = Arc::clone(self).await_fetch(Arc::clone(data), file, range.bytes);
+            self.advance_after(service, fetching, move |state, has_failed| {
+                state.fetching -= len;
+                state.unmeasured = state.unmeasured.saturating_sub(len);
+                state.has_failed |= has_failed;
+            });
+        }
+    }
+
+    /// Waits for these `bytes` of `file`, and reports whether they have failed. If the link is so
+    /// narrow that the full width would make reads miss their deadline, begins anew at its rate.
+    async fn await_fetch(
+        self: Arc<Self>,
+        data: Arc<DataService>,
+        file: Arc<OpenFile>,
+        bytes: Range<u64>,
+    ) -> bool {
+        let mut fetching = std::pin::pin!(data.wait_for_fetches(&file, bytes));
+        if let Ok(outcome) = timeout(data.cluster.config.deadline / 3, &mut fetching).await {
+            return outcome.is_err();
+        }
+        {
+            let state = &mut *self.state.lock();
+            if std::mem::take(&mut state.unmeasured) > 0 {
+                self.cancel(&data, state);
+            }
+        }
+        fetching.await.is_err()
+    }
+
+    fn fill_nodes(self: &Arc<Self>, service: &Arc<ReadService>, state: &mut RunState) {
+        let block_len = service.data.layout.block_size().bytes();
+        let limits = service.data.fill_limits();
+        while state.filling < limits.filling.min(state.fill_width.unwrap_or(u64::MAX))
+            && let Some(range) = state.plan.next_for_nodes(block_len, limits.room)
+            && let Some(file) = state.file(range.shard)
+        {
+            state.plan.request(&range);
+            let len = range.bytes.end - range.bytes.start;
+            state.filling += len;
+            let data = Arc::clone(&service.data);
+            let bytes = range.bytes.clone();
+            let filling = async move { data.fill_blocks(&file, &bytes).await };
+            self.advance_after(service, filling, move |state, outcome| {
+                state.filling -= len;
+                match outcome {
+                    FillOutcome::Filled => state.fill_width = state.fill_width.map(|it| it + len),
+                    FillOutcome::Declined if state.plan.decline(&range) => {
+                        state.fill_width = Some(state.filling + len);
+                        state.is_filling_paused = true;
+                    }
+                    FillOutcome::Declined => {}
+                    FillOutcome::Failed => state.is_filling_paused = true,
+                }
+            });
+        }
+    }
+
+    /// Runs `work` in a task. Then has `record` note its outcome, and starts what follows.
+    fn advance_after<T>(
+        self: &Arc<Self>,
+        service: &Arc<ReadService>,
+        work: impl Future<Output = T> + Send + 'static,
+        record: impl FnOnce(&mut RunState, T) + Send + 'static,
+    ) {
+        let run = Arc::clone(self);
+        let reading = Arc::clone(service);
+        service.cluster.tasks.start(async move {
+            let outcome = work.await;
+            let state = &mut *run.state.lock();
+            record(state, outcome);
+            run.advance(&reading, state);
+        });
+    }
+}
