@@ -8,7 +8,7 @@ use std::time::Duration;
 use millpond_proto::FileId;
 use parking_lot::Mutex;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::ReadService;
 use super::prefetch::usual_reads::{DirectorySlot, UsualRead};
@@ -19,6 +19,7 @@ use crate::data::memory::StreamId;
 use crate::data::readahead::allowance::MAX_UNREAD;
 use crate::data::readahead::file_plan::{FilePlan, SHARD_SPAN, ShardRange};
 use crate::data::readahead::model_names::ShardNames;
+use crate::data::readahead::store_width::StoreWidth;
 
 /// Time for which a plan outlasts its last handle. Loaders close a shard before they open the next
 /// one, and some open it again for each tensor.
@@ -50,6 +51,9 @@ struct RunState {
     /// Bytes on their way into memory, and to the nodes.
     fetching: u64,
     filling: u64,
+    /// Bytes that nodes have fetched from the store for it.
+    filled: u64,
+    store_width: StoreWidth,
     /// Most bytes on their way to the nodes since one has declined. Each fill widens this again.
     fill_width: Option<u64>,
     /// Bytes that are fetched at full width before the measured rate of the store counts.
@@ -132,6 +136,7 @@ impl PlanRun {
         if state.has_ended() || !state.add_file(shard, file) {
             return false;
         }
+        state.plan.note_open(shard);
         state.handles += 1;
         state.closed_at = None;
         true
@@ -265,7 +270,9 @@ impl PlanRun {
             isolated: false,
             holder: Some(self.holder),
         };
+        let is_direct = data.reads_directly();
         while state.fetching < limits.fetching
+            && (!is_direct || state.fetching < state.store_width.bytes())
             && let Some(range) =
                 state
                     .plan
@@ -277,8 +284,17 @@ impl PlanRun {
             state.plan.hold(&range);
             let len = range.bytes.end - range.bytes.start;
             state.fetching += len;
-            let fetching = Arc::clone(self).await_fetch(Arc::clone(data), file, range.bytes);
+            let began = Instant::now();
+            let delivered = data.cluster.metrics.ufs_read_bytes.clone();
+            let before = delivered.get();
+            let data = Arc::clone(data);
+            let fetching = async move { data.wait_for_fetches(&file, range.bytes).await.is_err() };
             self.advance_after(service, fetching, move |state, has_failed| {
+                if is_direct {
+                    state
+                        .store_width
+                        .record(delivered.get() - before, began.elapsed());
+                }
                 state.fetching -= len;
                 state.unmeasured = state.unmeasured.saturating_sub(len);
                 state.has_failed |= has_failed;
@@ -286,44 +302,34 @@ impl PlanRun {
         }
     }
 
-    /// Waits for these `bytes` of `file`, and reports whether they have failed. If the link is so
-    /// narrow that the full width would make reads miss their deadline, begins anew at its rate.
-    async fn await_fetch(
-        self: Arc<Self>,
-        data: Arc<DataService>,
-        file: Arc<OpenFile>,
-        bytes: Range<u64>,
-    ) -> bool {
-        let mut fetching = std::pin::pin!(data.wait_for_fetches(&file, bytes));
-        if let Ok(outcome) = timeout(data.cluster.config.deadline / 3, &mut fetching).await {
-            return outcome.is_err();
-        }
-        {
-            let state = &mut *self.state.lock();
-            if std::mem::take(&mut state.unmeasured) > 0 {
-                self.cancel(&data, state);
-            }
-        }
-        fetching.await.is_err()
-    }
-
     fn fill_nodes(self: &Arc<Self>, service: &Arc<ReadService>, state: &mut RunState) {
         let block_len = service.data.layout.block_size().bytes();
         let limits = service.data.fill_limits();
         while state.filling < limits.filling.min(state.fill_width.unwrap_or(u64::MAX))
+            && state.filling < state.store_width.bytes()
             && let Some(range) = state.plan.next_for_nodes(block_len, limits.room)
             && let Some(file) = state.file(range.shard)
         {
             state.plan.request(&range);
             let len = range.bytes.end - range.bytes.start;
             state.filling += len;
+            let began = Instant::now();
+            let before = state.filled;
             let data = Arc::clone(&service.data);
             let bytes = range.bytes.clone();
             let filling = async move { data.fill_blocks(&file, &bytes).await };
             self.advance_after(service, filling, move |state, outcome| {
                 state.filling -= len;
+                if outcome == FillOutcome::Filled {
+                    state.filled += len;
+                    state
+                        .store_width
+                        .record(state.filled - before, began.elapsed());
+                }
                 match outcome {
-                    FillOutcome::Filled => state.fill_width = state.fill_width.map(|it| it + len),
+                    FillOutcome::Cached | FillOutcome::Filled => {
+                        state.fill_width = state.fill_width.map(|it| it + len)
+                    }
                     FillOutcome::Declined if state.plan.decline(&range) => {
                         state.fill_width = Some(state.filling + len);
                         state.is_filling_paused = true;

@@ -36,7 +36,7 @@ costs! {
     dd: 129 GETs, 512 MiB, 369 ms;
     first_two_mib: 32 GETs, 124 MiB, 98 ms;
     safetensors: 137 GETs, 514 MiB, 386 ms;
-    from_pretrained: 130 GETs, 390 MiB, 418 ms;
+    from_pretrained: 163 GETs, 386 MiB, 422 ms;
     from_pretrained_beyond_memory: 183 GETs, 393 MiB, 1169 ms;
     shuffled_tensors: 190 GETs, 443 MiB, 3855 ms;
     torch_load: 100 GETs, 385 MiB, 384 ms;
@@ -172,4 +172,16 @@ impl Host {
             "the table has {row:?}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scan_that_reads_beyond_each_header_fetches_no_model() {
+    let host = Host::start(&[]).await;
+    for shard in files::model(&host.objects, 8, 2) {
+        let file = host.fs.open(&shard.path).await.unwrap();
+        for step in 0..4 {
+            file.read(step << 18, 1 << 18).await.unwrap();
+        }
+    }
+    assert!(host.fetched_mib().await < 128);
 }

@@ -21,6 +21,7 @@ use crate::data::DataService;
 /// The end of a request to fill blocks, from the best to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FillOutcome {
+    Cached,
     Filled,
     /// The owner has no room for unread blocks, fills this one for a reader, or is of an earlier release.
     Declined,
@@ -36,7 +37,7 @@ impl DataService {
         }
         parts.dedup_by_key(|part| part.block());
         let filled = join_all(parts.iter().map(|part| self.fill_ahead(file, part))).await;
-        filled.into_iter().max().unwrap_or(FillOutcome::Filled)
+        filled.into_iter().max().unwrap_or(FillOutcome::Cached)
     }
 
     /// Asks the owner of `part` to fill its block, and waits until it has the part.
@@ -80,6 +81,7 @@ impl DataService {
         }
         match head.tier {
             Tier::None => FillOutcome::Declined,
+            Tier::Memory | Tier::Disk => FillOutcome::Cached,
             _ => FillOutcome::Filled,
         }
     }
@@ -125,7 +127,7 @@ impl DataService {
         let service = Arc::clone(self);
         let file = Arc::clone(file);
         self.cluster.tasks.start(async move {
-            let _ = done.send(service.fill_ahead(&file, &part).await == FillOutcome::Filled);
+            let _ = done.send(service.fill_ahead(&file, &part).await <= FillOutcome::Filled);
         });
         outcome
     }

@@ -129,6 +129,13 @@ impl FilePlan {
         self.files.insert(shard, TensorReads::new(path, place));
     }
 
+    /// Records that `shard` has got a further handle.
+    pub(crate) fn note_open(&mut self, shard: u64) {
+        if let Some(file) = self.files.get_mut(&shard) {
+            file.note_open();
+        }
+    }
+
     pub(crate) const fn is_loading(&self) -> bool {
         self.is_loading
     }
@@ -152,6 +159,7 @@ impl FilePlan {
             self.begin_anew();
         }
         let is_miss = self.unfetched.contains(bytes.start / TRANSFER);
+        let long_runs = self.read.in_long_runs();
         let mut has_moved = self.mark(read.shard, bytes.clone());
         if !is_repeated {
             self.charge_stream(read.shard, ahead);
@@ -160,6 +168,7 @@ impl FilePlan {
             .files
             .get_mut(&read.shard)
             .expect("a file is added before it is read");
+        file.note_long_run(read.bytes.start, self.read.in_long_runs() - long_runs);
         let seen = file.note(&read.bytes, &self.read, self.is_loading, peek);
         if seen.shows_load && self.prefetches_models && !self.is_loading {
             self.is_loading = true;

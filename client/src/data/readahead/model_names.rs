@@ -20,7 +20,7 @@ pub(crate) struct ShardNames {
     pub(crate) last: u64,
 }
 
-fn is_named_weights(path: &str) -> bool {
+pub(super) fn is_named_weights(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or(path);
     name.ends_with(".gguf") || WORDS.iter().any(|word| name.contains(word))
 }

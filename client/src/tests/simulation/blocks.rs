@@ -126,7 +126,9 @@ fn nodes_fill_the_next_shards_of_a_model_beyond_the_memory_of_its_reader() {
         let fs = cluster.programs[2].fs.clone();
         let _open = cluster.call(READER, async move {
             let file = fs.open("/data/model-1-of-4.safetensors").await.unwrap();
-            for step in 0..8 {
+            file.read(0, 1 << 18).await.unwrap();
+            let file = fs.open("/data/model-1-of-4.safetensors").await.unwrap();
+            for step in 1..8 {
                 file.read(step << 18, 1 << 18).await.unwrap();
             }
             file

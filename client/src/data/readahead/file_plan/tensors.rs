@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::read_map::ReadMap;
-use crate::data::readahead::model_names::{ShardNames, has_tensors};
+use crate::data::readahead::model_names::{ShardNames, has_tensors, is_named_weights};
 use crate::data::readahead::tensor_starts::TensorStarts;
 use crate::pieces::TRANSFER;
 
@@ -20,6 +20,9 @@ const NEXT_COPY_BYTES: u64 = 256 << 10;
 /// Pieces in long runs that show a load, wherever they lie. The header of a GGUF file is shorter.
 const LOADED_PIECES: u64 = 16;
 
+/// Bytes at the end of a file that a scan may read for a footer.
+const FOOTER_LEN: u64 = 2 << 20;
+
 /// The last read at which the table of a file's tensors is looked for.
 const MAX_TABLE_SEARCHES: u32 = 64;
 
@@ -30,6 +33,13 @@ pub(super) struct TensorReads {
     pub(super) place: Range<u64>,
     is_named_so: bool,
     is_shard: bool,
+    is_weights: bool,
+    has_long_header: bool,
+    /// True if it was opened again after a read, as libraries do to map it once they have its header.
+    is_reopened: bool,
+    /// The pieces of this file in long runs, and the first and the last byte that added to them.
+    in_long_runs: u64,
+    long_runs: Option<(u64, u64)>,
     table: Option<TensorStarts>,
     reads: u32,
     longest_read: u64,
@@ -55,10 +65,28 @@ impl TensorReads {
             place,
             is_named_so: has_tensors(path),
             is_shard: ShardNames::of(path).is_some(),
+            is_weights: has_tensors(path) && is_named_weights(path),
+            has_long_header: path.ends_with(".gguf"),
+            is_reopened: false,
+            in_long_runs: 0,
+            long_runs: None,
             table: None,
             reads: 0,
             longest_read: 0,
             run: 0..0,
+        }
+    }
+
+    pub(super) const fn note_open(&mut self) {
+        self.is_reopened = self.reads > 0;
+    }
+
+    /// Records that the read at `offset` has added so many `pieces` to the long runs.
+    pub(super) fn note_long_run(&mut self, offset: u64, pieces: u64) {
+        if pieces > 0 {
+            let (first, last) = self.long_runs.unwrap_or((offset, offset));
+            self.long_runs = Some((first.min(offset), last.max(offset)));
+            self.in_long_runs += pieces;
         }
     }
 
@@ -78,7 +106,9 @@ impl TensorReads {
         if self.table.is_none() && self.reads <= MAX_TABLE_SEARCHES && bytes.start > 0 {
             self.table = TensorStarts::parse(size, peek);
         }
-        let long_runs = map.span().filter(|_| map.in_long_runs() >= LOADED_PIECES);
+        let long_runs = self
+            .long_runs
+            .filter(|_| self.in_long_runs >= LOADED_PIECES);
         let copy_len = match is_loading {
             true => NEXT_COPY_BYTES,
             false => COPY_BYTES.max(COPY_READS * self.longest_read),
@@ -95,12 +125,14 @@ impl TensorReads {
                 .start
                 .saturating_sub(TRANSFER)
                 .min(LOADED_PIECES * TRANSFER);
-            let is_copy = self.is_named_so
+            let is_copy = self.is_weights
+                && (!self.has_long_header || before == LOADED_PIECES * TRANSFER)
+                && self.run.start + FOOTER_LEN < size
                 && self.run.end - self.run.start >= copy_len
                 && !map.covers(&(base..base + before));
             return TensorRead {
                 is_visit: bytes.start == 0,
-                shows_load: is_copy || (self.is_named_so && long_runs.is_some()),
+                shows_load: is_copy || (self.is_weights && long_runs.is_some()),
                 ..TensorRead::default()
             };
         };
@@ -121,14 +153,21 @@ impl TensorReads {
             tensor.start,
             tensor.end.saturating_sub(copy_len).max(tensor.start),
         ];
-        let is_copied = has_tensors && ends.iter().any(|at| map.covers(&(*at..at + copy_len)));
-        let is_beyond_one_tensor = long_runs.is_some_and(|runs| {
-            let first = (runs.start + 1) * TRANSFER;
-            let last = (runs.end - 1) * TRANSFER;
-            let in_file = first
-                .checked_sub(base)
-                .and_then(|at| table.tensor_at(at, size));
-            in_file.is_none_or(|tensor| base + tensor.end < last)
+        // Scans read beyond a header or footer, and a tensor that fills most of its file is a table.
+        let header_len = if self.is_reopened {
+            0
+        } else {
+            LOADED_PIECES * TRANSFER
+        };
+        let body = base + header_len..base + size.saturating_sub(FOOTER_LEN);
+        let is_table = !self.is_shard && tensor.end - tensor.start > size / 2;
+        let counts = |at: &u64| is_loading || (body.contains(at) && !is_table);
+        let is_copied = has_tensors
+            && ends
+                .iter()
+                .any(|at| counts(at) && map.covers(&(*at..at + copy_len)));
+        let is_beyond_one_tensor = long_runs.is_some_and(|(first, last)| {
+            table.tensor_at(first, size) != table.tensor_at(last, size)
         });
         // A single file is also mapped whole by those who want a few rows of it.
         let maps_model = self.is_shard && table.is_walking();

@@ -159,7 +159,7 @@ fn a_model_is_fetched_into_its_next_shards_up_to_the_bound_but_not_into_earlier_
 #[test]
 fn a_tensor_that_is_copied_backwards_shows_a_load_and_adjacent_rows_do_not() {
     let is_loading = |places: &[u64]| {
-        let mut reader = Reader::of_shards("/model.gguf", 1, 512 * MIB, 128 * MIB);
+        let mut reader = Reader::of_shards("/model.safetensors", 1, 512 * MIB, 128 * MIB);
         places.iter().for_each(|place| reader.read(place * READ));
         reader.plan.is_loading()
     };
