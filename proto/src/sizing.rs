@@ -14,7 +14,7 @@ const SMALL_MEMORY: u64 = GIB;
 /// Most bytes in flight for one purpose: 400 Gbit/s for 85 ms.
 const MAX_IN_FLIGHT: u64 = 4 * GIB;
 
-/// What a host or a container lets a process use.
+/// The CPUs and memory that a host or a container lets a process use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Host {
     /// The number of CPUs.
@@ -56,7 +56,7 @@ impl Host {
     }
 }
 
-/// What one process may have in flight. The amounts of bytes are parts of its memory.
+/// The requests and bytes that one process may have in flight. The bytes are parts of its memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Limits {

@@ -69,7 +69,7 @@ pub(super) struct Loader<'a> {
     ring: Mutex<RingState>,
 }
 
-/// What a job may have in flight at one node. The node keeps that within its memory.
+/// The limit of a job's transfers at one node. The node keeps them within its memory.
 struct NodeRoom {
     requests: Semaphore,
     window: TransferWindow,

@@ -1,6 +1,6 @@
 //! The table of what each kind of reader costs, from a store as slow as S3 and in simulated time.
 //!
-//! Each rule of read-ahead has a row that gets dearer without it; decision 67 names them. A test
+//! Decision 67 names the rules of read-ahead, and the rows that get dearer without them. A test
 //! fails if a figure is exceeded by a tenth, and prints its row with `--nocapture`.
 
 pub(super) mod files;

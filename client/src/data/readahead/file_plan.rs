@@ -66,7 +66,7 @@ pub(crate) struct FilePlan {
     reread_bytes: u64,
     /// The pieces that were neither read whole nor requested for memory.
     unfetched: PieceSet,
-    /// Those of them that neither a stream nor a node was asked for.
+    /// The unfetched pieces that neither a stream nor a node was asked for.
     unrequested: PieceSet,
     /// Number of pieces that were requested and not read.
     unread: u64,
