@@ -60,6 +60,8 @@ struct GateState {
     /// The last time at which a change of each host was waiting.
     held_changes: HashMap<HostId, Duration>,
     has_latency: bool,
+    /// The time of each request without random latency.
+    round_trip: Duration,
     has_changed: bool,
     rng: StdRng,
 }
@@ -75,6 +77,7 @@ impl SimulatedStore {
                 trouble: None,
                 held_changes: HashMap::new(),
                 has_latency: false,
+                round_trip: Duration::ZERO,
                 has_changed: false,
                 rng: StdRng::seed_from_u64(seed),
             }),
@@ -91,6 +94,11 @@ impl SimulatedStore {
     /// Lets each request, and each answer, take a random time.
     pub(super) fn add_latency(&self) {
         self.gate.state.lock().has_latency = true;
+    }
+
+    /// Lets each request take `millis`.
+    pub(super) fn set_round_trip_ms(&self, millis: u64) {
+        self.gate.state.lock().round_trip = Duration::from_millis(millis);
     }
 
     pub(crate) fn set_trouble(&self, trouble: Option<Trouble>) {
@@ -133,13 +141,15 @@ impl Gate {
     /// Waits for as long as one way takes. Some take long enough for a whole change to pass them.
     async fn travel(&self) {
         let millis = match &mut *self.state.lock() {
-            state if !state.has_latency => return,
+            state if !state.has_latency => state.round_trip.as_millis() as u64 / 2,
             state => match state.rng.random_bool(0.02) {
                 true => state.rng.random_range(20..300),
                 false => state.rng.random_range(1..20),
             },
         };
-        sleep(Duration::from_millis(millis)).await;
+        if millis > 0 {
+            sleep(Duration::from_millis(millis)).await;
+        }
     }
 }
 
