@@ -77,11 +77,17 @@ fn program_version(program: &str) -> Result<String, String> {
             Ok(text.lines().next().unwrap_or_default().trim().to_owned())
         }
         Ok(output) => Err(format!("`{program} --version` fails: {}", output.status)),
-        Err(error) if error.kind() == ErrorKind::NotFound => {
+        // The error is "permission denied" if PATH has a directory that this user may not search.
+        Err(error) if error.kind() == ErrorKind::NotFound || !is_in_path(program) => {
             Err(format!("{program} is not installed"))
         }
         Err(error) => Err(format!("{program} does not start: {error}")),
     }
+}
+
+fn is_in_path(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|dir| dir.join(program).exists())
 }
 
 #[cfg(test)]

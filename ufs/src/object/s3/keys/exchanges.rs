@@ -321,7 +321,7 @@ async fn a_program_prints_keys_or_fails_with_its_error_output() {
             r"printf 'log in\nfirst' >&2; exit 3",
             "(exit status: 3): log in first",
         ),
-        ("no-such-program-at-all", "not found"),
+        ("/no-such-program-at-all", "not found"),
         ("echo hush", "failed to print JSON"),
         (
             r#"echo '{"Version":2,"AccessKeyId":"A","SecretAccessKey":"hush"}'"#,
