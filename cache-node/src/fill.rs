@@ -194,7 +194,10 @@ impl Fills {
         let why = "other fills use all that the store and the memory allow";
         let permit = admitted.await.ok_or(FillError::Busy { block, why })?;
         let joined = self.join(job)?;
-        if let JoinedFill::Filling(reader) = &joined {
+        // Several requests may have waited for this block, and it counts once.
+        if let JoinedFill::Filling(reader) = &joined
+            && reader.is_starter()
+        {
             // In a task, because the fill goes on if its caller is cancelled.
             inner.tasks.spawn(permit.hold_during(reader.another()));
         }

@@ -66,6 +66,8 @@
 //! checked on the open descriptor before bytes are returned. The `local` module describes the
 //! changes that it cannot detect.
 
+#[doc(hidden)]
+pub mod ahead_gate;
 mod checksum;
 pub mod context;
 pub mod digest;

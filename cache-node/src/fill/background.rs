@@ -5,12 +5,15 @@
 //! a reader that wants one of their blocks does not wait with them.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_proto::MountId;
 use millpond_store::Demand;
+use millpond_ufs::ahead_gate::{AheadGate, AheadRequest};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
 
 use super::budget::FillBudget;
 use super::{FillJob, FillReader};
@@ -27,6 +30,8 @@ pub(super) struct BackgroundGate {
     memory: FillBudget,
     /// For each mount, a lane for jobs (`true`) and one for fills ahead.
     lanes: Mutex<HashMap<(MountId, bool), FillBudget>>,
+    /// For each mount, the limit of its fills ahead. Each job has a window of its own.
+    links: Mutex<HashMap<MountId, Arc<AheadGate>>>,
 }
 
 /// The permission for one such fill.
@@ -34,6 +39,7 @@ pub(super) struct BackgroundGate {
 pub(super) struct BackgroundPermit {
     unsent: OwnedSemaphorePermit,
     _memory: OwnedSemaphorePermit,
+    on_link: Option<AheadRequest>,
 }
 
 impl BackgroundGate {
@@ -42,6 +48,7 @@ impl BackgroundGate {
         Self {
             memory: FillBudget::new(bytes - bytes / 4),
             lanes: Mutex::default(),
+            links: Mutex::default(),
         }
     }
 
@@ -61,10 +68,23 @@ impl BackgroundGate {
             .or_insert_with(new_lane)
             .clone();
         let len = job.block_len();
+        let enqueue = || {
+            self.links
+                .lock()
+                .entry(mount)
+                .or_default()
+                .enqueue(len.into())
+        };
+        let mut on_link = (job.demand != Demand::Load).then(enqueue);
+        if let Some(request) = &mut on_link {
+            // The other half is for the block to arrive.
+            timeout(patience / 2, request.admitted()).await.ok()?;
+        }
         // The lane comes first, so that the queue of a slow store holds no memory.
         Some(BackgroundPermit {
             unsent: lane.reserve(len.max(MIN_COUNTED_LEN), patience).await?,
             _memory: self.memory.reserve(len, patience).await?,
+            on_link,
         })
     }
 }
@@ -74,6 +94,13 @@ impl BackgroundPermit {
     pub(super) async fn hold_during(self, mut fill: FillReader) {
         fill.wait_for_source().await;
         drop(self.unsent);
+        if let Some(request) = &self.on_link {
+            let mut counted = 0;
+            while let Some(arrived) = fill.arrived_beyond(counted).await {
+                request.gate().record_arrival((arrived - counted).into());
+                counted = arrived;
+            }
+        }
         let _ = fill.finished().await;
     }
 }

@@ -177,6 +177,10 @@ impl FillReader {
         self
     }
 
+    pub(super) const fn is_starter(&self) -> bool {
+        self.is_starter
+    }
+
     /// Returns another reader of the same fill.
     pub(super) fn another(&self) -> Self {
         self.fill.reader()
@@ -187,6 +191,15 @@ impl FillReader {
         let has_source =
             |it: &FillProgress| it.is_requested || it.data.is_some() || it.outcome.is_some();
         let _ = self.progress.wait_for(has_source).await;
+    }
+
+    /// Waits until more than `known` bytes have come from the store, and returns their number.
+    /// Returns `None` if the fill has ended without more, or has another source.
+    pub(super) async fn arrived_beyond(&mut self, known: u32) -> Option<u32> {
+        let arrived = |it: &FillProgress| it.data.as_ref().map_or(0, |data| data.published());
+        let has_news = |it: &FillProgress| arrived(it) > known || it.outcome.is_some();
+        let arrived = arrived(&*self.progress.wait_for(has_news).await.ok()?);
+        (arrived > known && self.fill.reads_ufs()).then_some(arrived)
     }
 
     /// Reports whether this reader's request started the fill, and the fill reads the store. One reader of a fill does so.

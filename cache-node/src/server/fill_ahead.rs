@@ -9,11 +9,12 @@ use millpond_store::Policy;
 
 use super::validation::BlockRange;
 use super::{NodeService, RequestRefusal, send_answer};
-use crate::fill::{FillJob, JoinedFill};
+use crate::fill::{FillError, FillJob, JoinedFill};
 
 impl NodeService {
     /// Fills the request's block, and answers with its source once the range is here. Answers
-    /// [`Tier::None`] at once if the block might not stay, because the store would be read twice.
+    /// [`Tier::None`] at once if the block might not stay, because the store would be read twice,
+    /// and later if other fills leave no room for it.
     pub(super) async fn fill_ahead(
         &self,
         request: &NodeRequest,
@@ -36,7 +37,10 @@ impl NodeService {
             return Ok(Tier::None);
         }
         let mount = request.source.as_ref().map_or(MountId(0), |it| it.mount);
-        let joined = self.fills.join_behind_readers(mount, job).await?;
+        let joined = match self.fills.join_behind_readers(mount, job).await {
+            Err(FillError::Busy { .. }) => return Ok(Tier::None),
+            joined => joined?,
+        };
         let JoinedFill::Filling(mut reader) = joined else {
             return Ok(self.store.locate(&request.block));
         };

@@ -141,6 +141,7 @@ pub(crate) async fn start(
 ) -> Result<Arc<ClusterService>, ClientError> {
     // Receiving takes more CPU time than sending, so one endpoint would limit even a small host.
     let endpoint = quic::QuicEndpoint::client(identity)?.spread(quic::endpoint_count().max(2))?;
+    endpoint.limit_flows(config.memory);
     start_on(config, endpoint, watch, registry).await
 }
 

@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use millpond_ufs::ahead_gate::HORIZON;
+
 use crate::cluster::bypass::ResponseTimes;
 use crate::cluster::hedge_budget::HedgeBudget;
 
@@ -155,7 +157,7 @@ impl Pace {
             true => (ASSUMED_RATE, UNKNOWN),
             false => (self.rate.best(), LEAST),
         };
-        let product = rate * self.lead_time().as_secs_f64() * GAIN;
+        let product = rate * self.lead_time().mul_f64(GAIN).min(HORIZON).as_secs_f64();
         (product as u64).max(least).min(most)
     }
 

@@ -15,6 +15,7 @@ use millpond_proto::sizing::Limits;
 use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch, StoreKind};
 use millpond_proto::{MetadataOptions, MetadataTrust, Mount, MountId, MountTable, NodeId};
 use millpond_stack::{ClusterFiles, Role, open_in_cluster};
+use millpond_ufs::ahead_gate::AheadGate;
 use millpond_ufs::remote::RemoteUfs;
 use millpond_ufs::window::TransferWindow;
 use millpond_ufs::{Ufs, UfsContext, UfsError};
@@ -224,6 +225,7 @@ pub(crate) struct LazyStore {
     opened: OnceCell<Arc<dyn Ufs>>,
     /// The measured speed of the store.
     pub(crate) pace: Arc<Mutex<Pace>>,
+    pub(crate) ahead_gate: Arc<AheadGate>,
     upload_window: OnceLock<Arc<TransferWindow>>,
 }
 
@@ -237,6 +239,7 @@ impl LazyStore {
             log: log_of(mount),
             opened: OnceCell::new(),
             pace: Arc::default(),
+            ahead_gate: Arc::default(),
             upload_window: OnceLock::new(),
         }
     }

@@ -36,6 +36,7 @@ use std::time::Duration;
 use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::{BlockId, ErrorKind, FileId, FileVersion, MountId};
 use millpond_ufs::Ufs;
+use millpond_ufs::ahead_gate::AheadGate;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -75,6 +76,7 @@ pub(crate) struct OpenFile {
     pub(crate) account: Arc<ReadAccount>,
     /// The measured speed of the store.
     pub(crate) pace: Arc<Mutex<Pace>>,
+    pub(crate) ahead_gate: Arc<AheadGate>,
     /// The bytes of this version on local disk, if the store was about to lose them.
     pub(crate) retained: OnceLock<Arc<dyn RetainedVersion>>,
     /// Asked for when the first block is, if earlier versions may have some.

@@ -19,7 +19,6 @@ pub(crate) mod allowance;
 pub(crate) mod file_plan;
 mod forward;
 pub(crate) mod model_names;
-pub(crate) mod store_width;
 mod strided;
 mod tensor_starts;
 

@@ -11,6 +11,7 @@ use millpond_proto::FileId;
 use parking_lot::Mutex;
 
 use super::ReadService;
+use super::next_opens::fetch_headers;
 use super::plan_run::PlanRun;
 use crate::data::fetch::OpenFile;
 use crate::data::memory::StreamId;
@@ -81,6 +82,11 @@ impl LargeFile {
         ahead: &mut Vec<Range<u64>>,
     ) {
         let shard = self.shard;
+        if bytes.start == 0
+            && let Some(names) = self.run.shards_in_order(shard)
+        {
+            fetch_headers(service, names, shard, bytes.end);
+        }
         self.run
             .note_read(service, file, &ShardRange { shard, bytes }, ahead);
     }

@@ -1,4 +1,4 @@
-//! Keeps the names of a model's next shards looked up while a program opens one after the other.
+//! Has the names and headers of a model's next shards ready while a program opens them in order.
 //!
 //! Loaders open each shard several times, and their reads take long enough for its attributes to
 //! expire. Each open would then wait for the store twice: for the directory, and for the file. The
@@ -15,12 +15,16 @@ use tokio::time::{Instant, sleep};
 
 use super::ReadService;
 use crate::LookupAnswer;
+use crate::data::fetch::FetchMode;
 use crate::data::readahead::model_names::ShardNames;
 use crate::metadata::MetadataService;
 
 /// Number of shards behind the opened one, and the time within which their opens are expected.
 const NEXT_SHARDS: u64 = 3;
 const EXPECTED_WITHIN: Duration = Duration::from_secs(4);
+
+/// Longest read at the start of a shard that counts as that of its header.
+const MAX_HEADER_LEN: u64 = 256 << 10;
 
 /// Shortest lifetime of attributes that is worth a look-up ahead.
 const MIN_TTL: Duration = Duration::from_millis(500);
@@ -67,5 +71,27 @@ impl NextOpens {
                 return;
             }
         }
+    }
+}
+
+/// Fetches the first `len` bytes of the shards behind `shard`, of which a program reads as many.
+pub(super) fn fetch_headers(service: &Arc<ReadService>, names: &ShardNames, shard: u64, len: u64) {
+    // From the second file on, the predictor of siblings knows the order.
+    if shard > 1 || len > MAX_HEADER_LEN {
+        return;
+    }
+    let mode = FetchMode {
+        isolated: true,
+        holder: None,
+    };
+    for next in shard + 1..=names.last.min(shard + NEXT_SHARDS) {
+        let path = names.path(next);
+        let reading = Arc::clone(service);
+        service.cluster.tasks.start(async move {
+            if let Ok((file, _)) = reading.open_file(&path).await {
+                let header = 0..len.min(file.size);
+                reading.data.fetch_ahead(&Arc::new(file), header, mode);
+            }
+        });
     }
 }

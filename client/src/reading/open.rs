@@ -240,11 +240,13 @@ impl ReadService {
             return Err(ClientError::not_a_file(path));
         }
         let store = self.cluster.snapshot().store(mount);
+        let ahead_gate = store.as_ref().map(|store| Arc::clone(&store.ahead_gate));
         let pace = store.map(|store| Arc::clone(&store.pace));
         Ok(OpenFile {
             account: self.cluster.accounts.of_file(mount, path, &below),
             path: path.to_owned(),
             pace: pace.unwrap_or_default(),
+            ahead_gate: ahead_gate.unwrap_or_default(),
             ufs,
             size: attr.size,
             below,

@@ -5,6 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use millpond_proto::FileId;
 use parking_lot::Mutex;
 use tokio::task::yield_now;
@@ -19,7 +22,6 @@ use crate::data::memory::StreamId;
 use crate::data::readahead::allowance::MAX_UNREAD;
 use crate::data::readahead::file_plan::{FilePlan, SHARD_SPAN, ShardRange};
 use crate::data::readahead::model_names::ShardNames;
-use crate::data::readahead::store_width::StoreWidth;
 
 /// Time for which a plan outlasts its last handle. Loaders close a shard before they open the next
 /// one, and some open it again for each tensor.
@@ -51,16 +53,13 @@ struct RunState {
     /// Bytes on their way into memory, and to the nodes.
     fetching: u64,
     filling: u64,
-    /// Bytes that nodes have fetched from the store for it.
-    filled: u64,
-    store_width: StoreWidth,
     /// Most bytes on their way to the nodes since one has declined. Each fill widens this again.
     fill_width: Option<u64>,
     /// Bytes that are fetched at full width before the measured rate of the store counts.
     unmeasured: u64,
     /// True from a failed or refused fill until the readers have got further.
     is_filling_paused: bool,
-    /// True after a fetch has failed. The readers then find the error themselves.
+    /// True from a failed fetch until the readers have got further. They find the error themselves.
     has_failed: bool,
 }
 
@@ -105,6 +104,7 @@ impl PlanRun {
             UsualRead::Whole { .. } => 0,
         };
         let prefetches_models = service.cluster.snapshot().prefetches_models(file.mount);
+        let names = names.filter(|_| prefetches_models);
         let mut state = RunState {
             plan: FilePlan::new(file.size, usual_bytes, prefetches_models),
             handles: 1,
@@ -120,7 +120,8 @@ impl PlanRun {
         })
     }
 
-    /// Returns the names of the shards if `shard` is the first, or follows one in the plan.
+    /// Returns the names of the shards if models are prefetched, and `shard` is the first or follows
+    /// one in the plan.
     pub(super) fn shards_in_order(&self, shard: u64) -> Option<&ShardNames> {
         let is_in_order = || shard <= 1 || self.state.lock().versions.contains_key(&(shard - 1));
         self.names.as_ref().filter(|_| is_in_order())
@@ -187,6 +188,9 @@ impl PlanRun {
         let noted = state
             .plan
             .on_read(read, ahead, |range| service.data.peek(file, range));
+        if noted.begins_anew {
+            service.data.memory.release(self.holder);
+        }
         for range in noted.next_visits {
             let mode = FetchMode {
                 isolated: true,
@@ -199,6 +203,7 @@ impl PlanRun {
             self.advance_after(service, yield_now(), |_, ()| {});
         } else if noted.has_moved {
             state.is_filling_paused = false;
+            state.has_failed = false;
             self.advance(service, state);
         }
     }
@@ -270,9 +275,7 @@ impl PlanRun {
             isolated: false,
             holder: Some(self.holder),
         };
-        let is_direct = data.reads_directly();
         while state.fetching < limits.fetching
-            && (!is_direct || state.fetching < state.store_width.bytes())
             && let Some(range) =
                 state
                     .plan
@@ -284,17 +287,9 @@ impl PlanRun {
             state.plan.hold(&range);
             let len = range.bytes.end - range.bytes.start;
             state.fetching += len;
-            let began = Instant::now();
-            let delivered = data.cluster.metrics.ufs_read_bytes.clone();
-            let before = delivered.get();
             let data = Arc::clone(data);
             let fetching = async move { data.wait_for_fetches(&file, range.bytes).await.is_err() };
             self.advance_after(service, fetching, move |state, has_failed| {
-                if is_direct {
-                    state
-                        .store_width
-                        .record(delivered.get() - before, began.elapsed());
-                }
                 state.fetching -= len;
                 state.unmeasured = state.unmeasured.saturating_sub(len);
                 state.has_failed |= has_failed;
@@ -305,27 +300,20 @@ impl PlanRun {
     fn fill_nodes(self: &Arc<Self>, service: &Arc<ReadService>, state: &mut RunState) {
         let block_len = service.data.layout.block_size().bytes();
         let limits = service.data.fill_limits();
+        // In one task, so that the nearest blocks are asked for first. Tasks begin in any order.
+        let fills = FuturesUnordered::new();
         while state.filling < limits.filling.min(state.fill_width.unwrap_or(u64::MAX))
-            && state.filling < state.store_width.bytes()
             && let Some(range) = state.plan.next_for_nodes(block_len, limits.room)
             && let Some(file) = state.file(range.shard)
         {
             state.plan.request(&range);
             let len = range.bytes.end - range.bytes.start;
             state.filling += len;
-            let began = Instant::now();
-            let before = state.filled;
             let data = Arc::clone(&service.data);
             let bytes = range.bytes.clone();
             let filling = async move { data.fill_blocks(&file, &bytes).await };
-            self.advance_after(service, filling, move |state, outcome| {
+            fills.push(self.then_advance(service, filling, move |state, outcome| {
                 state.filling -= len;
-                if outcome == FillOutcome::Filled {
-                    state.filled += len;
-                    state
-                        .store_width
-                        .record(state.filled - before, began.elapsed());
-                }
                 match outcome {
                     FillOutcome::Cached | FillOutcome::Filled => {
                         state.fill_width = state.fill_width.map(|it| it + len)
@@ -337,24 +325,40 @@ impl PlanRun {
                     FillOutcome::Declined => {}
                     FillOutcome::Failed => state.is_filling_paused = true,
                 }
-            });
+            }));
+        }
+        if !fills.is_empty() {
+            service.cluster.tasks.start(fills.collect::<()>());
         }
     }
 
-    /// Runs `work` in a task. Then has `record` note its outcome, and starts what follows.
+    /// Runs [`then_advance`](Self::then_advance) in a task.
     fn advance_after<T>(
         self: &Arc<Self>,
         service: &Arc<ReadService>,
         work: impl Future<Output = T> + Send + 'static,
         record: impl FnOnce(&mut RunState, T) + Send + 'static,
     ) {
+        service
+            .cluster
+            .tasks
+            .start(self.then_advance(service, work, record));
+    }
+
+    /// Awaits `work`, has `record` note its outcome, and starts what follows.
+    fn then_advance<T>(
+        self: &Arc<Self>,
+        service: &Arc<ReadService>,
+        work: impl Future<Output = T> + Send + 'static,
+        record: impl FnOnce(&mut RunState, T) + Send + 'static,
+    ) -> BoxFuture<'static, ()> {
         let run = Arc::clone(self);
         let reading = Arc::clone(service);
-        service.cluster.tasks.start(async move {
+        Box::pin(async move {
             let outcome = work.await;
             let state = &mut *run.state.lock();
             record(state, outcome);
             run.advance(&reading, state);
-        });
+        })
     }
 }

@@ -35,14 +35,14 @@ macro_rules! costs {
 costs! {
     dd: 129 GETs, 512 MiB, 369 ms;
     first_two_mib: 32 GETs, 124 MiB, 98 ms;
-    safetensors: 137 GETs, 514 MiB, 386 ms;
-    from_pretrained: 163 GETs, 386 MiB, 422 ms;
-    from_pretrained_beyond_memory: 183 GETs, 393 MiB, 1169 ms;
-    shuffled_tensors: 190 GETs, 443 MiB, 3855 ms;
+    safetensors: 140 GETs, 514 MiB, 463 ms;
+    from_pretrained: 130 GETs, 390 MiB, 340 ms;
+    from_pretrained_beyond_memory: 183 GETs, 393 MiB, 1115 ms;
+    shuffled_tensors: 199 GETs, 458 MiB, 3942 ms;
     torch_load: 100 GETs, 385 MiB, 384 ms;
     torch_load_mapped: 184 GETs, 393 MiB, 399 ms;
     one_pipeline_stage: 98 GETs, 358 MiB, 235 ms;
-    model_headers: 16 GETs, 9 MiB, 286 ms;
+    model_headers: 15 GETs, 8 MiB, 220 ms;
     video_headers: 30 GETs, 59 MiB, 305 ms;
     rows_of_a_table: 356 GETs, 77 MiB, 9577 ms;
     batches_of_a_table: 104 GETs, 82 MiB, 1841 ms;
@@ -105,6 +105,26 @@ async fn the_next_shards_open_at_once_and_are_looked_up_only_for_a_while() {
     assert_eq!(host.store.requests.load(Ordering::Relaxed), requests);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_model_on_a_narrow_link_leaves_other_readers_half_of_their_deadline() {
+    let host = Host::with_memory(&[], 4096 * MIB).await;
+    *host.store.link.lock().await = Some(25);
+    host.objects.put("other", vec![7]);
+    let other = host.fs.open("/other").await.unwrap();
+    let path = files::model(&host.objects, 1, 16).remove(0).path;
+    let model = host.fs.open(&path).await.unwrap();
+    for piece in 0..32 {
+        model.read(piece * MIB, MIB as u32).await.unwrap();
+    }
+    let began = Instant::now();
+    other.read(0, 1).await.unwrap();
+    assert!(
+        began.elapsed() < Duration::from_secs(15),
+        "{:?}",
+        began.elapsed()
+    );
+}
+
 /// A store that answers after 30 ms, and then sends 85 MB/s for each request.
 #[derive(Debug, Default)]
 struct SlowStore {
@@ -112,6 +132,8 @@ struct SlowStore {
     gets: AtomicU64,
     /// The bytes that were asked for, also by requests that were cancelled.
     bytes: AtomicU64,
+    /// The link that all answers cross in turn, with its bytes per microsecond if it is narrow.
+    link: tokio::sync::Mutex<Option<u64>>,
 }
 
 #[async_trait]
@@ -122,6 +144,10 @@ impl RequestGate for SlowStore {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(len, Ordering::Relaxed);
         sleep(Duration::from_micros(30_000 + len / 85)).await;
+        let link = self.link.lock().await;
+        if let Some(rate) = *link {
+            sleep(Duration::from_micros(len / rate)).await;
+        }
         Ok(())
     }
 
@@ -130,7 +156,7 @@ impl RequestGate for SlowStore {
     }
 }
 
-/// A client without nodes that has 1 GiB of memory, and its store.
+/// A client without nodes that usually has 1 GiB of memory, and its store.
 struct Host {
     fs: FileSystem,
     objects: Arc<MemoryStore>,
@@ -139,12 +165,16 @@ struct Host {
 
 impl Host {
     async fn start(options: &[(&str, &str)]) -> Self {
+        Self::with_memory(options, 1024 * MIB).await
+    }
+
+    async fn with_memory(options: &[(&str, &str)], memory: u64) -> Self {
         let (objects, uri) = fresh_store();
         let store = Arc::new(SlowStore::default());
         objects.set_gate(Arc::<SlowStore>::clone(&store));
         let config = ClientConfig {
-            memory: 1024 * MIB,
-            readahead: 256 * MIB,
+            memory,
+            readahead: memory / 4,
             ..ClientConfig::default()
         };
         let options = options

@@ -51,6 +51,11 @@ const MAX_ENDPOINTS: usize = 16;
 // EC2 gives a flow a twentieth of a card with 100 Gbit/s.
 pub(crate) const MAX_FLOWS: usize = 32;
 
+/// A client may have one flow for so many bytes of its memory, and at least [`MIN_FLOWS`].
+// An endpoint takes up to 2 MiB for the packets that it receives.
+const MEMORY_PER_FLOW: u64 = 32 << 20;
+const MIN_FLOWS: usize = 8;
+
 /// The most unread bytes of one stream: two blocks of the default size.
 const STREAM_WINDOW: u32 = 8 << 20;
 
@@ -141,6 +146,15 @@ impl QuicEndpoint {
             });
         }
         Ok(self)
+    }
+
+    /// Keeps the endpoints for further flows to as many as a process with `memory` bytes can afford.
+    #[doc(hidden)]
+    pub fn limit_flows(&self, memory: u64) {
+        let flows = (memory / MEMORY_PER_FLOW) as usize;
+        for spare in self.spare.iter().skip(flows.max(MIN_FLOWS)) {
+            let _ = spare.set(None);
+        }
     }
 
     /// Uses `identity` for connections that are accepted from here on.

@@ -151,7 +151,14 @@ impl DataService {
             return Err(first.in_file().start);
         };
         self.cluster.metrics.readahead_bytes.inc_by(bytes);
-        let run = CombinedFetch { parts, room, mode };
+        // Scattered ranges are short and needed soon, so they do not queue behind streams.
+        let turn = (!mode.isolated).then(|| file.ahead_gate.enqueue(bytes));
+        let run = CombinedFetch {
+            parts,
+            room,
+            mode,
+            turn,
+        };
         self.cluster
             .tasks
             .start(run.fetch(Arc::clone(self), Arc::clone(file)));

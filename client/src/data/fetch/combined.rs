@@ -4,6 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::select_all;
+use millpond_ufs::ahead_gate::AheadRequest;
 use tokio::time::Instant;
 
 use super::in_flight::{FetchTicket, RangeFetch};
@@ -19,6 +21,8 @@ pub(super) struct CombinedFetch {
     pub(super) parts: Vec<(PieceRange, FetchTicket)>,
     pub(super) room: TierReservation,
     pub(super) mode: FetchMode,
+    /// Its place among the read-ahead from the store.
+    pub(super) turn: Option<AheadRequest>,
 }
 
 impl CombinedFetch {
@@ -61,6 +65,18 @@ impl CombinedFetch {
         }
     }
 
+    /// Waits until the link to the store has room, or a reader wants one of the parts.
+    async fn wait_for_turn(&mut self) {
+        let Some(turn) = &mut self.turn else { return };
+        let readers = self.parts.iter().map(|(_, ticket)| ticket.reader_waits());
+        let readers: Vec<_> = readers.map(Box::pin).collect();
+        tokio::select! {
+            biased;
+            () = turn.admitted() => {}
+            _ = select_all(readers) => turn.overtake(),
+        }
+    }
+
     /// Reads the parts from the store with one request, and delivers each when it is complete. Undelivered ones remain
     /// in `parts`.
     async fn deliver(
@@ -68,6 +84,7 @@ impl CombinedFetch {
         service: &Arc<DataService>,
         file: &Arc<OpenFile>,
     ) -> Result<(), ClientError> {
+        self.wait_for_turn().await;
         let (Some((first, ticket)), Some((last, _))) = (self.parts.first(), self.parts.last())
         else {
             return Ok(());

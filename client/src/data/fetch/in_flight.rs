@@ -176,8 +176,8 @@ impl RangeFetch {
     pub(crate) async fn outcome_for_reader(&self) -> Option<Fetched> {
         if self.outcome.get().is_none() {
             // This is remembered until the fetch looks for it, which it does only once it is late.
-            self.wanted.notify_one();
             self.is_wanted.store(true, Ordering::Relaxed);
+            self.wanted.notify_one();
         }
         self.outcome().await
     }
@@ -196,7 +196,9 @@ impl FetchTicket {
 
     /// Waits until a reader waits for the range.
     pub(crate) async fn reader_waits(&self) {
-        self.flight.wanted.notified().await;
+        if !self.is_wanted() {
+            self.flight.wanted.notified().await;
+        }
     }
 
     /// Reports whether a reader has begun to wait for the range.

@@ -83,17 +83,17 @@ pub(super) async fn begin<'a>(
     let mut failed = None;
     let (first, stream) = loop {
         tokio::select! {
-                    answer = asked.next() => match (answer, failed.take()) {
-                        (Some(Ok(answer)), _) => break answer,
-                        (Some(Err(error)), _) => failed = Some(error),
-                        (None, Some(error)) => return Err(ClientError::of_ufs(error, &file.path)),
-                        (None, None) => return Err(ClientError::ShutDown),
-                    },
-                    () = &mut alarm, if armed => {
-                        armed = false;
-        asked.push(ask());
-                    }
-                }
+            answer = asked.next() => match (answer, failed.take()) {
+                (Some(Ok(answer)), _) => break answer,
+                (Some(Err(error)), _) => failed = Some(error),
+                (None, Some(error)) => return Err(ClientError::of_ufs(error, &file.path)),
+                (None, None) => return Err(ClientError::ShutDown),
+            },
+            () = &mut alarm, if armed => {
+                armed = false;
+                asked.push(ask());
+            }
+        }
     };
     let since = Instant::now();
     file.pace.lock().record_first_byte(since - started);
@@ -172,6 +172,7 @@ impl StoreRead<'_> {
         self.service.cluster.metrics.ufs_read_bytes.inc_by(len);
         let now = clock::now();
         self.file.pace.lock().record_arrival(len, now);
+        self.file.ahead_gate.record_arrival(len);
         Ok(Some(bytes))
     }
 

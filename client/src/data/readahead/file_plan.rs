@@ -68,8 +68,8 @@ pub(crate) struct FilePlan {
     unfetched: PieceSet,
     /// The unfetched pieces that neither a stream nor a node was asked for.
     unrequested: PieceSet,
-    /// Number of pieces that were requested and not read.
-    unread: u64,
+    /// For each shard, the number of pieces that were requested and not read.
+    unread: BTreeMap<u64, u64>,
     /// The unread pieces in memory, the oldest first, with the long runs at their request.
     held: LinkedHashMap<u64, u64>,
     cursors: Vec<Cursor>,
@@ -80,9 +80,6 @@ pub(crate) struct FilePlan {
     threshold: u64,
     /// The unread pieces in memory that the jumps of the readers call for.
     window: u64,
-    /// Numbers of held pieces that were read, and that were given up.
-    useful: u64,
-    wasted: u64,
 }
 
 /// The position of one reader.
@@ -100,6 +97,8 @@ pub(crate) struct NotedRead {
     pub(crate) next_visits: Vec<Range<u64>>,
     /// True if the plan may want more than before.
     pub(crate) has_moved: bool,
+    /// True if the plan has forgotten what it held, because a new pass begins.
+    pub(crate) begins_anew: bool,
 }
 
 impl ShardRange {
@@ -155,7 +154,8 @@ impl FilePlan {
             true => self.reread_bytes + (bytes.end - bytes.start),
             false => 0,
         };
-        if self.reread_bytes > NEW_PASS || self.read.records() > MAX_RECORDS {
+        let begins_anew = self.reread_bytes > NEW_PASS || self.read.records() > MAX_RECORDS;
+        if begins_anew {
             self.begin_anew();
         }
         let is_miss = self.unfetched.contains(bytes.start / TRANSFER);
@@ -174,7 +174,10 @@ impl FilePlan {
             self.is_loading = true;
             // Streams may have lacked the memory for what they proposed, so the plan asks for it all.
             self.unrequested = self.unfetched.clone();
-            self.unread = self.held.len() as u64;
+            self.unread.clear();
+            for piece in self.held.keys() {
+                *self.unread.entry(piece / SHARD_PIECES).or_default() += 1;
+            }
             self.cursors.clear();
             // After the visits, the copies begin at the first tensor.
             self.move_cursor(&if seen.is_visit {
@@ -195,6 +198,7 @@ impl FilePlan {
         }
         NotedRead {
             next_visits: seen.next_visits,
+            begins_anew,
             has_moved,
         }
     }
@@ -214,17 +218,13 @@ impl FilePlan {
         request_len: u64,
     ) -> Option<ShardRange> {
         let (distance, pieces) = self.nearest(&self.unfetched, request_len)?;
-        let is_copied = self.tensor.contains(&(pieces.end - 1));
         // Memory that is used again and again is faster than new memory, so no more is taken than helps.
         let window = self
             .window
             .max(if self.is_loading { lead / TRANSFER } else { 0 });
         let held = self.held.len() as u64 + (pieces.end - pieces.start);
         let fits = held <= usable(window.min(memory / TRANSFER), distance);
-        // Guesses that fail may go on only at a small share of what is read.
-        let is_worth_it =
-            is_copied || self.wasted <= self.useful / 2 + self.read.in_long_runs() / 16;
-        (fits && is_worth_it && self.can_afford(&pieces, usable(self.allowance(), distance)))
+        (fits && self.can_afford(&pieces, usable(self.allowance(), distance)))
             .then(|| self.bytes_of(&pieces))
     }
 
@@ -257,7 +257,7 @@ impl FilePlan {
         let mut asks_again = false;
         for piece in range.pieces() {
             if self.unfetched.contains(piece) && !self.unrequested.contains(piece) {
-                self.unread -= u64::from(!self.read.is_used(piece));
+                *self.unread_at(piece) -= u64::from(!self.read.is_used(piece));
                 self.unrequested.insert(piece..piece + 1);
                 asks_again = true;
             }
@@ -282,18 +282,16 @@ impl FilePlan {
             return None;
         };
         self.held.remove(&piece);
-        self.wasted += 1;
         self.unfetched.insert(piece..piece + 1);
         Some(self.bytes_of(&(piece..piece + 1)))
     }
 
-    /// Forgets the held pieces, because their fetches were cancelled. They stay in the account.
+    /// Forgets the held pieces, because their fetches were cancelled. They stay in the account, and
+    /// count again if they are requested again.
     pub(crate) fn drop_held(&mut self) {
-        if !self.is_loading {
-            self.cursors.clear();
-            self.wasted += self.held.len() as u64;
-        }
+        self.cursors.clear();
         for (piece, _) in self.held.drain() {
+            self.unrequested.insert(piece..piece + 1);
             self.unfetched.insert(piece..piece + 1);
         }
     }
@@ -305,9 +303,10 @@ impl FilePlan {
 
     fn begin_anew(&mut self) {
         let mut all = PieceSet::default();
-        self.files
-            .values()
-            .for_each(|it| all.insert(pieces_of(&it.place)));
+        for file in self.files.values_mut() {
+            file.forget_runs();
+            all.insert(pieces_of(&file.place));
+        }
         *self = Self {
             files: std::mem::take(&mut self.files),
             prefetches_models: self.prefetches_models,
@@ -330,7 +329,19 @@ impl FilePlan {
 
     fn can_afford(&self, pieces: &Range<u64>, limit: u64) -> bool {
         let cost = self.cost(pieces);
-        limit > 0 && (cost == 0 || self.unread + cost <= limit)
+        limit > 0 && (cost == 0 || self.unread_ahead() + cost <= limit)
+    }
+
+    /// Returns the number of unread pieces, without those of the shards that all loaders have left.
+    fn unread_ahead(&self) -> u64 {
+        let hindmost = self.cursors.iter().map(|it| it.piece / SHARD_PIECES).min();
+        let first = hindmost.filter(|_| self.is_loading).unwrap_or(0);
+        self.unread.range(first..).map(|(_, pieces)| pieces).sum()
+    }
+
+    /// Returns the account of the shard that has `piece`.
+    fn unread_at(&mut self, piece: u64) -> &mut u64 {
+        self.unread.entry(piece / SHARD_PIECES).or_default()
     }
 
     fn cost(&self, pieces: &Range<u64>) -> u64 {
@@ -340,7 +351,7 @@ impl FilePlan {
 
     fn charge(&mut self, pieces: Range<u64>) {
         if !pieces.is_empty() {
-            self.unread += self.cost(&pieces);
+            *self.unread_at(pieces.start) += self.cost(&pieces);
             self.unrequested.remove(pieces);
         }
     }
@@ -425,8 +436,8 @@ impl FilePlan {
         for piece in pieces_of(&bytes) {
             let marked = self.read.mark(piece, &bytes);
             if marked.became_used {
-                self.unread -= u64::from(!self.unrequested.contains(piece));
-                self.useful += u64::from(self.held.remove(&piece).is_some());
+                *self.unread_at(piece) -= u64::from(!self.unrequested.contains(piece));
+                self.held.remove(&piece);
             }
             if marked.became_whole {
                 self.unfetched.remove(piece..piece + 1);

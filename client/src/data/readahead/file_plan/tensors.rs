@@ -81,6 +81,11 @@ impl TensorReads {
         self.is_reopened = self.reads > 0;
     }
 
+    pub(super) const fn forget_runs(&mut self) {
+        self.in_long_runs = 0;
+        self.long_runs = None;
+    }
+
     /// Records that the read at `offset` has added so many `pieces` to the long runs.
     pub(super) fn note_long_run(&mut self, offset: u64, pieces: u64) {
         if pieces > 0 {

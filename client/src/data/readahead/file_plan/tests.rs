@@ -157,6 +157,27 @@ fn a_model_is_fetched_into_its_next_shards_up_to_the_bound_but_not_into_earlier_
 }
 
 #[test]
+fn a_loader_that_skips_most_of_each_shard_still_has_the_next_one_filled() {
+    let mut loader = Reader::of_shards("/model.gguf", 8, 5000 * MIB, 128 * MIB);
+    for shard in 0..7 {
+        loader.copy(shard * SHARD_SPAN, 32 * MIB, 1);
+        assert!(
+            loader.from_store.contains(&((shard + 1) * SHARD_SPAN)),
+            "{shard}"
+        );
+    }
+}
+
+#[test]
+fn a_look_at_the_header_of_a_loaded_model_does_not_load_it_again() {
+    let mut loader = Reader::of_shards("/model.gguf", 1, 64 * MIB, 128 * MIB);
+    loader.copy(0, 64 * MIB, 1);
+    assert!(loader.plan.is_loading());
+    loader.copy(0, 6 * MIB, 1);
+    assert!(!loader.plan.is_loading());
+}
+
+#[test]
 fn a_tensor_that_is_copied_backwards_shows_a_load_and_adjacent_rows_do_not() {
     let is_loading = |places: &[u64]| {
         let mut reader = Reader::of_shards("/model.safetensors", 1, 512 * MIB, 128 * MIB);
