@@ -60,6 +60,9 @@ pub(crate) struct StorePath {
     pub(crate) path: String,
 }
 
+/// Longest wait for a coordinator that answers pings. A change that is sent again may be made twice.
+const CALL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(70);
+
 /// The file system client of one command.
 #[derive(Debug)]
 pub(crate) struct FileSystemSession {
@@ -75,7 +78,10 @@ impl ClusterArgs {
     /// # Errors
     /// [`UsageError`] for a malformed address or an unreadable token file.
     pub(crate) fn control(&self) -> Result<ControlClient, UsageError> {
-        let control = self.control_with(ControlConfig::default())?;
+        let control = self.control_with(ControlConfig {
+            call_timeout: CALL_TIMEOUT,
+            ..ControlConfig::default()
+        })?;
         Ok(control.waiting_for_elections(crate::status::ELECTION_TIMEOUT))
     }
 

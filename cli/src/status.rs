@@ -53,7 +53,8 @@ pub(crate) struct StatusArgs {
 const USAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time that coordinators have to elect a leader, before its absence is an error.
-pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
+// Commands do not know `--patience`. With its largest value, an election begins after 13 s.
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Time without a heartbeat after which a live node is shown as silent, in milliseconds: three heartbeats.
 const SILENT_MS: u64 = 3000;

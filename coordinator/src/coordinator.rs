@@ -162,9 +162,8 @@ impl Coordinator {
             tasks.spawn(tasks::update_gauges(Arc::clone(&context)));
             match startup::enter_cluster(&context, &config, data_dir.path(), &readiness).await {
                 Ok(cluster) => {
-                    let death_timeout = context.scale_timeout(config.death_timeout);
-                    context.liveness.lock().set_death_timeout(death_timeout);
-                    tasks::start_cluster_tasks(&context, &tasks, death_timeout);
+                    startup::warn_of_short_leases(&context);
+                    tasks::start_cluster_tasks(&context, &tasks, config.death_timeout);
                     tasks.close();
                     website.open(&context);
                     readiness.set_ready();

@@ -119,7 +119,8 @@ pub struct Consensus {
     locks: watch::Receiver<Arc<LockRegistry>>,
     write_logs: watch::Receiver<WriteLogs>,
     _tasks: JoinSet<()>,
-    timer: AbortHandle,
+    timer: timer::RaftTimer,
+    timer_task: AbortHandle,
     proposals: Semaphore,
     /// Locked while a command is written to this coordinator's log.
     appending: tokio::sync::Mutex<()>,
@@ -203,7 +204,8 @@ impl Consensus {
         };
         let mut tasks = JoinSet::new();
         // `failed` reports the reason for its end.
-        let timer = tasks.spawn(async { drop(timer.run().await) });
+        let running = timer.clone().run();
+        let timer_task = tasks.spawn(async { drop(running.await) });
         tasks.spawn(make_snapshots(raft.clone(), write_logs.clone()));
         Ok(Self {
             id,
@@ -219,6 +221,7 @@ impl Consensus {
             proposals: Semaphore::new(MAX_PROPOSALS),
             has_founded: AtomicBool::new(false),
             timer,
+            timer_task,
             membership_change: tokio::sync::Mutex::default(),
             entering: AtomicBool::new(entering.unwrap_or(false)),
         })
@@ -261,12 +264,14 @@ impl Consensus {
         command: impl Into<ClusterCommand>,
     ) -> Result<AppliedCommand, CommitError> {
         // Refused at once and not queued: a caller that gives up in a queue cannot know whether its change was made.
-        let permit = self.proposals.try_acquire();
-        let _permit = permit.map_err(|_| CommitError::Busy {
-            limit: MAX_PROPOSALS,
-        })?;
-        let write = self.write_in_turn(command.into());
-        let written = tokio::time::timeout(PROPOSAL_DEADLINE, write).await;
+        let busy = || CommitError::Busy {
+            limit: MAX_PROPOSALS - self.proposals.available_permits(),
+        };
+        let _permit = self.proposals.try_acquire().map_err(|_| busy())?;
+        let limit = self.proposal_deadline();
+        let turn = tokio::time::timeout(limit, self.appending.lock()).await;
+        let write = self.write_in_turn(command.into(), turn.map_err(|_| busy())?);
+        let written = tokio::time::timeout(limit, write).await;
         match written.map_err(|_| CommitError::Timeout)? {
             Ok(written) => Ok(written.data),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
@@ -277,14 +282,19 @@ impl Consensus {
         }
     }
 
-    /// Passes `command` to openraft once the one before is on disk, and waits for its result.
+    /// Returns the time for which a command may wait for its turn, and then for its commit.
+    pub(crate) const fn proposal_deadline(&self) -> Duration {
+        self.timeouts.scale(PROPOSAL_DEADLINE)
+    }
+
+    /// Passes `command` to openraft, ends its `turn` when it is on disk, and waits for its result.
     // openraft syncs all commands in its queue, one by one, before it does anything else.
     async fn write_in_turn(
         &self,
         command: ClusterCommand,
+        turn: tokio::sync::MutexGuard<'_, ()>,
     ) -> Result<ClientWriteResponse<RaftTypes>, RaftError<u64, ClientWriteError<u64, BasicNode>>>
     {
-        let turn = self.appending.lock().await;
         let result = self.raft.client_write_ff(command).await?;
         self.raft.with_raft_state(|_| ()).await?;
         drop(turn);
@@ -320,7 +330,7 @@ impl Consensus {
                 }
             }
         };
-        let confirmed = tokio::time::timeout(PROPOSAL_DEADLINE, confirmed).await;
+        let confirmed = tokio::time::timeout(self.proposal_deadline(), confirmed).await;
         confirmed.map_err(|_| CommitError::Timeout)?
     }
 
@@ -387,7 +397,7 @@ impl Consensus {
     /// Stops the consensus and closes the database. Every acknowledged change is on disk already.
     pub async fn shutdown(&self) {
         // openraft logs an error for each call after its end.
-        self.timer.abort();
+        self.timer_task.abort();
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%error, "consensus did not stop cleanly");
         }
@@ -523,17 +533,14 @@ impl ConsensusError {
 /// The reason why a command was not committed.
 #[derive(Debug, thiserror::Error)]
 pub enum CommitError {
-    /// The limit of commands in flight is reached.
+    /// Too many commands are in flight. This one is not applied.
     #[error("{limit} changes are in flight already; try again in a moment")]
     Busy {
-        /// The limit.
+        /// Their number.
         limit: usize,
     },
     /// The commit took too long. It may still happen.
-    #[error(
-        "the change was not committed within {}s; it may still take effect",
-        PROPOSAL_DEADLINE.as_secs()
-    )]
+    #[error("the change was not committed in time; it may still take effect")]
     Timeout,
     /// Another coordinator leads.
     #[error("this coordinator does not lead; {}", leader_hint(leader.as_deref()))]

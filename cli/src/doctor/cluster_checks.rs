@@ -61,6 +61,13 @@ pub(super) fn check(cluster: &ClusterFacts, now: SystemTime) -> Vec<DoctorFindin
     findings.extend(node_reports(status, cluster.clock_ahead_ms));
     findings.extend(cluster.authority_end.map(|end| authority(end, now)));
     findings.extend(cluster.tokens.as_deref().and_then(|all| tokens(all, now)));
+    if cluster.is_incomplete {
+        let message = "the health of stores and clients is unknown, because no leader has answered";
+        findings.push(Check("store health").warning(
+            message.to_owned(),
+            "run `millpond doctor` again when a coordinator leads",
+        ));
+    }
     findings.extend(stores(&cluster.stores, status.clock_ms.unwrap_or_default()));
     let mounts = &status.view.mounts;
     findings.extend(mounts.iter().filter_map(|mount| {

@@ -49,6 +49,8 @@ pub(crate) struct ClusterFacts {
     pub(super) usage: UsageTables,
     /// The state of each store; empty if the caller may not see it.
     pub(super) stores: Vec<StoreHealth>,
+    /// True if the question for `usage` or `stores` got no answer.
+    pub(super) is_incomplete: bool,
     /// The end of the authority's certificate.
     pub(super) authority_end: Option<SystemTime>,
     /// The reason why this command has no certificate, without which no node answers.
@@ -168,6 +170,8 @@ impl ClusterFacts {
             control.store_health(),
             identity
         );
+        let errors = [usage.as_ref().err(), stores.as_ref().err()];
+        self.is_incomplete = errors.iter().flatten().any(|it| it.kind().is_transient());
         self.usage = usage.unwrap_or_default();
         self.stores = stores.unwrap_or_default();
         (self.group, self.tokens) = (group.unwrap_or_default(), tokens.ok());
@@ -203,7 +207,11 @@ impl ClusterFacts {
 /// Asks one coordinator for the status, and compares the clocks.
 async fn ask_status(control: ControlClient) -> Result<StatusAnswer, ContactError> {
     let before = unix_ms(SystemTime::now()) as i64;
-    let status = control.status().await.map_err(|error| match error {
+    // A follower whose leader has just died is not unreachable.
+    let waiting = control
+        .clone()
+        .waiting_for_elections(crate::status::ELECTION_TIMEOUT);
+    let status = waiting.status().await.map_err(|error| match error {
         NetError::NoCoordinator { last, .. } => ContactError::Unreachable(last),
         error if error.kind() == ErrorKind::Denied => ContactError::Refused(error_chain(&error)),
         error => ContactError::Unreachable(error_chain(&error)),

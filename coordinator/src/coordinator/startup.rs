@@ -210,3 +210,21 @@ async fn record_missing_identity(
     tracing::info!("the cluster's certificate authority is recorded");
     Ok(())
 }
+
+/// Logs the clients whose lease of locks dates from a smaller `--patience`, and may not outlast an election.
+pub(super) fn warn_of_short_leases(context: &CoordinatorContext) {
+    let lease_ms = context.scale_timeout(context.lock_lease).as_millis() as u64;
+    let needed_ms = lease_ms.min(3 * context.consensus.timeouts.election().as_millis() as u64);
+    let locks = context.consensus.locks().borrow().clone();
+    let short = locks
+        .sessions()
+        .values()
+        .filter(|it| it.lease_ms < needed_ms);
+    let clients: Vec<_> = short.map(|it| &it.client).collect();
+    if !clients.is_empty() {
+        tracing::warn!(
+            ?clients,
+            "these clients would lose their locks in an election with this --patience: restart them once the leader has it"
+        );
+    }
+}

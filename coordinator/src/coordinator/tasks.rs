@@ -180,7 +180,8 @@ pub(super) async fn update_gauges(context: Arc<CoordinatorContext>) {
 /// Declares nodes dead that sent no heartbeat for `death_timeout`, while this coordinator leads.
 async fn declare_dead_nodes(context: Arc<CoordinatorContext>, death_timeout: Duration) {
     // Well below half the timeout: `NodeLiveness::sweep` takes a longer gap for a stall of this process.
-    let period = (death_timeout / 10).clamp(Duration::from_millis(5), Duration::from_millis(500));
+    let period = (context.scale_timeout(death_timeout) / 10)
+        .clamp(Duration::from_millis(5), Duration::from_millis(500));
     let mut ticks = tokio::time::interval(period);
     // The sweeps that a stalled process missed need not be made up for.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -189,6 +190,9 @@ async fn declare_dead_nodes(context: Arc<CoordinatorContext>, death_timeout: Dur
         let Ok(view) = context.consensus.view() else {
             continue;
         };
+        // A restored backup brings the factor of its cluster.
+        let death_timeout = context.scale_timeout(death_timeout);
+        context.liveness.lock().set_death_timeout(death_timeout);
         if !context.consensus.is_leader() {
             context.liveness.lock().reset();
             continue;

@@ -10,9 +10,10 @@ use std::time::Duration;
 use millpond_proto::ErrorKind;
 use openraft::error::{ClientWriteError, InitializeError, RaftError};
 use openraft::{BasicNode, ChangeMembers, EffectiveMembership, MembershipState};
-use tokio::time::{Instant, timeout};
+use tokio::time::{sleep, timeout};
 
-use super::{Consensus, ConsensusError, ENTERING, PROPOSAL_DEADLINE};
+use super::timer::TICK;
+use super::{Consensus, ConsensusError, ENTERING};
 
 // Shorter than `ENTER_TIMEOUT`, after which the caller gives up, so that the caller learns the reason.
 /// Time limit for a new coordinator to receive the log.
@@ -20,7 +21,7 @@ const ENTRY_DEADLINE: Duration = Duration::from_secs(50);
 
 // Shorter than the time for which the caller waits, for the same reason.
 /// Time limit for a coordinator to win an election.
-const ELECTION_DEADLINE: Duration = Duration::from_secs(8);
+const ELECTION_DEADLINE: Duration = Duration::from_secs(12);
 
 /// A coordinator of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -202,7 +203,8 @@ impl Consensus {
         let node = BasicNode::new(addr);
         if known.as_ref().is_some_and(|known| known.addr != addr) {
             let moved = ChangeMembers::SetNodes([(id, node.clone())].into());
-            self.change_membership(moved, PROPOSAL_DEADLINE).await?;
+            self.change_membership(moved, self.proposal_deadline())
+                .await?;
         }
         // An earlier call may have stopped between the two steps.
         let is_voter = self
@@ -240,7 +242,8 @@ impl Consensus {
             .map_err(|error| GroupError::Failed(error.to_string()))?;
         let stay = voters.iter().filter(|voter| !former.contains(voter));
         let promoted = ChangeMembers::ReplaceAllVoters(stay.copied().chain([id]).collect());
-        self.change_membership(promoted, PROPOSAL_DEADLINE).await?;
+        self.change_membership(promoted, self.proposal_deadline())
+            .await?;
         // The change above removes only voters.
         let learners: BTreeSet<u64> = former
             .iter()
@@ -249,7 +252,8 @@ impl Consensus {
             .collect();
         if !learners.is_empty() {
             let forgotten = ChangeMembers::RemoveNodes(learners);
-            self.change_membership(forgotten, PROPOSAL_DEADLINE).await?;
+            self.change_membership(forgotten, self.proposal_deadline())
+                .await?;
         }
         if !former.is_empty() {
             tracing::warn!(
@@ -282,7 +286,8 @@ impl Consensus {
             true => ChangeMembers::RemoveVoters([id].into()),
             false => ChangeMembers::RemoveNodes([id].into()),
         };
-        self.change_membership(change, PROPOSAL_DEADLINE).await
+        self.change_membership(change, self.proposal_deadline())
+            .await
     }
 
     /// Sends no heartbeats as the leader while `other` runs, so that another coordinator can win an election. openraft
@@ -293,6 +298,30 @@ impl Consensus {
         other.await
     }
 
+    /// Runs the `election` of the coordinator `id` once that has the whole log, without which it
+    /// could only disturb the group. Commands wait meanwhile.
+    pub(crate) async fn give_way_to<T>(
+        &self,
+        id: u64,
+        election: impl Future<Output = T>,
+    ) -> Result<T, GroupError> {
+        let _turn = self.appending.lock().await;
+        let has_log = |member: &GroupMember| member.id == id && member.behind == Some(0);
+        let caught_up = async {
+            loop {
+                sleep(TICK).await;
+                if self.group_members().iter().any(has_log) {
+                    break;
+                }
+            }
+        };
+        let limit = 3 * self.timeouts.raft_answer();
+        timeout(limit, caught_up)
+            .await
+            .map_err(|_| GroupError::Late(limit))?;
+        Ok(self.pause_heartbeats_during(election).await)
+    }
+
     /// Stands for election until this coordinator leads. Followers refuse a candidate while they hear from a leader, so
     /// this takes at least one election timeout.
     ///
@@ -300,22 +329,13 @@ impl Consensus {
     /// [`GroupError::Late`] when it does not lead in time.
     pub async fn stand_for_election(&self) -> Result<(), GroupError> {
         let limit = self.timeouts.scale(ELECTION_DEADLINE).min(ENTRY_DEADLINE);
-        let deadline = Instant::now() + limit;
         let mut metrics = self.raft.metrics();
-        while Instant::now() < deadline {
-            if metrics.borrow().current_leader == Some(self.id) {
-                return Ok(());
-            }
-            if let Err(error) = self.raft.trigger().elect().await {
-                return Err(GroupError::Failed(error.to_string()));
-            }
-            // The votes are asked for after this coordinator's own sync.
-            let _ = self.raft.with_raft_state(|_| ()).await;
-            let led = metrics.wait_for(|m| m.current_leader == Some(self.id));
-            // Candidates stand again after this pause.
-            let _ = timeout(self.timeouts.election(), led).await;
+        tokio::select! {
+            biased;
+            Ok(_) = metrics.wait_for(|now| now.current_leader == Some(self.id)) => Ok(()),
+            Err(error) = self.timer.take_over() => Err(GroupError::Failed(error.to_string())),
+            () = sleep(limit) => Err(GroupError::Late(limit)),
         }
-        Err(GroupError::Late(limit))
     }
 
     /// Has openraft change the group's membership, within `limit`.

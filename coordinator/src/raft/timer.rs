@@ -13,7 +13,7 @@ use millpond_proto::wire::pb::ConsensusKind;
 use openraft::error::{Fatal, RaftError};
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{LogId, Raft, ServerState, Vote};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -27,6 +27,7 @@ pub(super) const TICK: Duration = Duration::from_millis(150);
 const STAGGER: Duration = Duration::from_millis(600);
 
 /// The timer of one coordinator.
+#[derive(Clone)]
 pub(super) struct RaftTimer {
     pub(super) id: u64,
     pub(super) raft: Raft<RaftTypes>,
@@ -135,23 +136,41 @@ impl RaftTimer {
         let mut votes = self.votes.clone();
         votes.mark_unchanged();
         self.raft.trigger().elect().await?;
+        // `with_raft_state` would log an error if its answer is not awaited.
+        let (waiting, handled) = oneshot::channel::<()>();
+        self.raft.external_request(|_| drop(waiting));
         tokio::select! {
             Ok(()) = votes.changed() => {}
-            handled = self.raft.with_raft_state(|_| ()) => handled?,
+            _ = handled => {}
         }
         let vote = *votes.borrow();
-        let is_candidate = !vote.committed && vote.leader_id.node_id == self.id;
-        Ok(match is_candidate {
-            true => self.announce_campaign(vote),
-            false => Campaign::default(),
-        })
+        Ok(self.announce_campaign(vote))
     }
 
-    /// Asks the other voters to adopt `vote`. openraft does so only after its own sync. This way
-    /// they connect and sync meanwhile, and then answer it at once.
+    /// Stands for election until this is dropped, although the group has a leader.
+    // Followers refuse a candidate until just before they would stand themselves. So they are asked
+    // often, and a group that needs their votes elects in the second round.
+    pub(super) async fn take_over(&self) -> Result<Infallible, Fatal<u64>> {
+        loop {
+            let mut announcements = vec![self.stand().await?];
+            // Announced after a win too, because the first heartbeat waits for two syncs.
+            let vote = *self.votes.borrow();
+            let end = Instant::now() + self.election_timeout + STAGGER;
+            while Instant::now() < end {
+                sleep(self.election_timeout / 32).await;
+                announcements.push(self.announce_campaign(vote));
+            }
+        }
+    }
+
+    /// Asks the others to adopt a candidate's vote. openraft does so only after its own sync. This
+    /// way they connect and sync meanwhile, and then answer it at once.
     // Safe, because only the answers to openraft's own requests are counted. But openraft must
     // have the vote: a leader that hears of a later vote for itself neither leads nor stands again.
     fn announce_campaign(&self, vote: Vote<u64>) -> Campaign {
+        if vote.committed || vote.leader_id.node_id != self.id {
+            return Campaign::default();
+        }
         let mut campaign = Campaign {
             last_log: self.raft.data_metrics().borrow().last_log,
             ..Campaign::default()

@@ -15,9 +15,6 @@ use super::rights::bearer;
 use crate::group::{Caller, call_within};
 use crate::raft::PeerError;
 
-/// Time limit for the leader's answer to a forwarded call.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// A client for the `Control` service of another coordinator.
 pub(super) type LeaderClient = ControlClient<Channel>;
 
@@ -52,7 +49,8 @@ impl ControlService {
             Some((id, addr)) if id != consensus.id() => Ok(Some(RemoteLeader {
                 client: self.context.peers.control_client(&addr)?,
                 addr,
-                limit: FORWARD_TIMEOUT,
+                // The caller would repeat a change that the leader is still making.
+                limit: 2 * consensus.proposal_deadline() + consensus.timeouts.raft_answer(),
             })),
             _ => unavailable("no coordinator leads at the moment; try again"),
         }

@@ -90,10 +90,12 @@ pub(super) async fn transfer(
         return Err(GroupError::Unknown(id).into());
     };
     if id != consensus.id() {
+        // A coordinator that is down must not hold up other changes.
+        context.peers.introduce(&target.addr).await?;
         // Recorded before the change, because this coordinator cannot propose commands afterwards.
         record_in_audit(context, by, format!("coordinator {id} is to lead")).await;
-        let led = consensus.pause_heartbeats_during(context.peers.request_lead(&target.addr));
-        led.await?;
+        let election = context.peers.request_lead(&target.addr);
+        consensus.give_way_to(id, election).await??;
     }
     let mut answer = members(context).await;
     for coordinator in &mut answer.coordinators {

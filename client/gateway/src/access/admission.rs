@@ -126,8 +126,7 @@ impl S3Auth for Admission {
             .await;
         self.known_secret(id).ok_or_else(|| {
             if !has_answer {
-                let message = "No coordinator answers, so the access key cannot be checked. Try again.";
-                return S3Error::with_message(S3ErrorCode::ServiceUnavailable, message);
+                return unchecked_key();
             }
             unknown_key(match self.has_keys() {
                 true => "The access key is not one of this gateway, or it expired or was revoked.",
@@ -135,6 +134,12 @@ impl S3Auth for Admission {
             })
         })
     }
+}
+
+/// Returns the answer for a key that may be newer than the gateway's list.
+pub(super) fn unchecked_key() -> S3Error {
+    let message = "No coordinator answers, so the access key cannot be checked. Try again.";
+    S3Error::with_message(S3ErrorCode::ServiceUnavailable, message)
 }
 
 /// Makes the checks of a verified signature that S3 makes, and the S3 library does not.

@@ -104,16 +104,20 @@ impl ClusterKeys {
     }
 
     /// Finds out whether `id` is the first key of a cluster that seems to have none. Asks once for each id.
-    pub(crate) async fn check_first(&self, id: &str) {
+    /// Returns false if it `needs_answer` and has got none.
+    pub(crate) async fn check_first(&self, id: &str, needs_answer: bool) -> bool {
         if id.len() > MAX_ID_LEN || self.foreign.read().contains(id) {
-            return;
+            return true;
         }
-        self.wait_until(|| self.are_required()).await;
+        if !self.wait_until(|| self.are_required()).await && needs_answer {
+            return false;
+        }
         let mut foreign = self.foreign.write();
         if foreign.len() == MAX_FOREIGN {
             foreign.clear();
         }
         foreign.insert(id.to_owned());
+        true
     }
 
     /// Follows changes of the keys. Never returns.

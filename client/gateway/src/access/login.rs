@@ -5,7 +5,7 @@ use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{HeaderMap, Request, Uri};
 use s3s::S3Result;
 
-use super::admission::Admission;
+use super::admission::{Admission, unchecked_key};
 use super::rights::denied;
 use crate::objects::headers::header_text;
 
@@ -35,7 +35,8 @@ pub(crate) fn is_needed<B>(admission: &Admission, request: &Request<B>) -> bool 
 /// bearer token. A gateway without keys can verify nothing, and removes what the request shows.
 ///
 /// # Errors
-/// `AccessDenied` for a login that is incomplete or not `is_private`; `InvalidAccessKeyId`.
+/// `AccessDenied` for a login that is incomplete or not `is_private`; `InvalidAccessKeyId`;
+/// `ServiceUnavailable`.
 pub(crate) async fn settle<B>(
     admission: &Admission,
     request: &mut Request<B>,
@@ -44,7 +45,11 @@ pub(crate) async fn settle<B>(
     if !admission.has_keys()
         && let Some(id) = shown_key(request.headers(), request.uri())
     {
-        admission.cluster.check_first(id).await;
+        // On the loopback device, a request is served without its key too.
+        let needs_answer = !admission.is_loopback;
+        if !admission.cluster.check_first(id, needs_answer).await {
+            return Err(unchecked_key());
+        }
     }
     if !admission.has_keys() {
         remove_signature(request);

@@ -156,3 +156,48 @@ fn a_candidate_that_wins_just_as_its_time_is_up_asks_for_no_further_term() {
         group.stop().await;
     });
 }
+
+#[test]
+fn a_busy_and_slow_group_hands_its_lead_to_any_member_within_the_lease_of_locks() {
+    for seed in seeds() {
+        let (trip, sync) =
+            [(300, 1000), (0, 1000), (300, 0), (140, 450), (0, 0)][seed as usize % 5];
+        in_simulated_time(async {
+            let group = start([3, 5][seed as usize % 2], seed, trip, sync).await;
+            let leader = group.caught_up_leader().await;
+            let place = (group.place_of(leader.id()) + 1 + seed as usize / 10 % 2) % group.len();
+            let next = group.network.coordinator_at(place).unwrap();
+            let election = async {
+                let began = Instant::now();
+                next.stand_for_election().await.unwrap();
+                next.catch_up().await.unwrap();
+                began.elapsed()
+            };
+            let change = || leader.propose(ClusterOp::AuditOnly);
+            let (_, took, _) =
+                tokio::join!(change(), leader.give_way_to(next.id(), election), change());
+            let took = took.unwrap();
+            assert!(took < 8 * SECOND, "seed {seed}: {took:?}");
+            sleep(10 * SECOND).await;
+            assert!(next.is_leader(), "seed {seed}");
+            drop((leader, next));
+            group.stop().await;
+        });
+    }
+}
+
+#[test]
+fn each_change_of_a_long_queue_is_made_or_refused_and_none_stays_in_doubt() {
+    in_simulated_time(async {
+        let group = start(3, 1, 300, 1000).await;
+        let leader = group.caught_up_leader().await;
+        let before = leader.last_applied_index();
+        let changes = join_all((0..20).map(|_| leader.propose(ClusterOp::AuditOnly))).await;
+        sleep(20 * SECOND).await;
+        let made = changes.iter().flatten().count() as u64;
+        assert!(made >= 8, "{made}");
+        assert_eq!(leader.last_applied_index() - before, made);
+        drop(leader);
+        group.stop().await;
+    });
+}
