@@ -367,13 +367,17 @@ impl ClusterReport {
         if !counts.is_empty() {
             output::line(format!("\nStores: {}.", counts.join(", ")))?;
         }
-        print_troubles(&self.stores, self.now_ms)
+        print_troubles(&self.stores, self.now_ms, true)
     }
 }
 
 /// Prints what is wrong with each of `stores` at `now_ms`, the remedy, and the last error.
-fn print_troubles(stores: &[StoreHealth], now_ms: u64) -> anyhow::Result<()> {
+fn print_troubles(stores: &[StoreHealth], now_ms: u64, is_in_cluster: bool) -> anyhow::Result<()> {
     for store in stores {
+        if let Some((finding, remedy)) = store.advice(is_in_cluster) {
+            let sentence = format!("The {finding}: {remedy}.");
+            output::line(output::printable(&sentence))?;
+        }
         let (Some(trouble), Some(remedy)) = (store.describe(now_ms), store.state.remedy()) else {
             continue;
         };

@@ -27,6 +27,7 @@ interface Cluster extends Capacity {
   block_size: number;
   healthy: boolean;
   problems: string[];
+  advice: string[];
   coordinators: Coordinator[];
   nodes: number;
   serving_nodes: number;
@@ -178,6 +179,7 @@ interface StoreHealth {
   nodes: number[];
   clients: number;
   last_error: string | null;
+  slow_opens: boolean;
 }
 
 interface Graph {

@@ -98,7 +98,8 @@ impl StoreErrors {
 pub struct StoreComplaint {
     /// The mount of the store.
     pub mount: MountId,
-    /// One of [`StoreState::FAULTS`], or [`StoreState::Bypassed`].
+    /// One of [`StoreState::FAULTS`], or [`StoreState::Bypassed`]. [`StoreState::Ok`] says that
+    /// readers mostly wait for the store to confirm their files.
     pub state: StoreState,
     /// Time since the first error. Durations need no agreement of clocks.
     pub duration: Duration,
@@ -145,9 +146,29 @@ pub struct StoreHealth {
     pub clients: u64,
     /// The last error; `None` without trouble.
     pub last_error: Option<String>,
+    /// True if the readers of some client mostly wait for the store to confirm their files.
+    pub slow_opens: bool,
 }
 
 impl StoreHealth {
+    /// Returns the finding of [`slow_opens`](Self::slow_opens) and its remedy, for the mount of a
+    /// cluster or one without any.
+    pub fn advice(&self, is_in_cluster: bool) -> Option<(String, String)> {
+        let mount = self.slow_opens.then_some(&self.mount)?;
+        let command = match is_in_cluster {
+            true => format!("run `millpond mounts update {mount} --option metadata_ttl=1h`"),
+            false => "mount it with `--option metadata_ttl=1h`".to_owned(),
+        };
+        Some((
+            format!(
+                "readers of {mount} spend most of their time asking its store whether files have changed"
+            ),
+            format!(
+                "{command}; changes that other tools make in the store then take up to an hour to show"
+            ),
+        ))
+    }
+
     /// Says what is wrong at `now_ms`, for how long, and where; `None` if nothing is. The words
     /// have no names of files or clients, so everybody may see them.
     pub fn describe(&self, now_ms: u64) -> Option<String> {

@@ -69,12 +69,22 @@ pub(super) fn check(cluster: &ClusterFacts, now: SystemTime) -> Vec<DoctorFindin
         ));
     }
     findings.extend(stores(&cluster.stores, status.clock_ms.unwrap_or_default()));
+    findings.extend(slow_opens(&cluster.stores, true));
     let mounts = &status.view.mounts;
     findings.extend(mounts.iter().filter_map(|mount| {
         let cost = LookUpCost::of(mount)?;
         Some(Check("look-ups").warning(cost.measured(&cluster.usage, mounts)?, &cost.remedy()))
     }));
     findings
+}
+
+/// Warns of the `stores` for whose confirmations readers wait most of the time.
+pub(super) fn slow_opens(stores: &[StoreHealth], is_in_cluster: bool) -> Vec<DoctorFinding> {
+    let advice = stores
+        .iter()
+        .filter_map(|store| store.advice(is_in_cluster));
+    let warn = |(finding, remedy): (String, String)| Check("look-ups").warning(finding, &remedy);
+    advice.map(warn).collect()
 }
 
 /// Judges the stores as nodes and clients see them. `now_ms` is the time by their reporter's clock.

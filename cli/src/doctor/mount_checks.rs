@@ -28,6 +28,7 @@ pub(super) fn check(mount: &MountFacts, now: SystemTime) -> Vec<DoctorFinding> {
                     .iter_mut()
                     .for_each(|it| it.mount = dir.to_string());
                 findings.extend(super::cluster_checks::stores(&troubles, now_ms));
+                findings.extend(super::cluster_checks::slow_opens(&troubles, false));
             }
             findings.extend(local_files(&dir, config, stats, mount.files.as_ref(), now));
             return findings;

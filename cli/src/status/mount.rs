@@ -62,7 +62,11 @@ pub(super) fn show(path: &Path, output: PrintArgs) -> anyhow::Result<()> {
             }
         }
     }
-    super::print_troubles(stores_in_trouble, unix_ms(SystemTime::now()))
+    super::print_troubles(
+        stores_in_trouble,
+        unix_ms(SystemTime::now()),
+        config.cluster.is_some(),
+    )
 }
 
 /// Returns the output lines as names and values.

@@ -48,7 +48,7 @@ export const overview = {
 };
 
 /** @param {Cluster} cluster */
-function health({ healthy, problems }) {
+function health({ healthy, problems, advice = [] }) {
   /** @param {string[]} some */
   const list = (some) =>
     h(
@@ -67,6 +67,7 @@ function health({ healthy, problems }) {
     ),
     !healthy && list(problems.slice(0, FIRST_PROBLEMS)),
     rest.length > 0 && h("details", {}, h("summary", {}, `${rest.length} more`), list(rest)),
+    advice.length > 0 && list(advice),
   );
 }
 

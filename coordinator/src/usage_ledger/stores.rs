@@ -85,6 +85,9 @@ impl StoreStates {
 /// Returns the worst state in `complaints` about one store, with those who see it.
 fn summarize(mut complaints: Vec<HeardComplaint<'_>>, now_ms: u64) -> StoreHealth {
     let mut health = StoreHealth::default();
+    let is_advice = |it: &HeardComplaint<'_>| it.complaint.state == StoreState::Ok;
+    health.slow_opens = complaints.iter().any(is_advice);
+    complaints.retain(|it| !is_advice(it));
     let worst = complaints.iter().map(|it| it.complaint.state).max();
     health.state = worst.unwrap_or_default();
     complaints.retain(|it| it.complaint.state == health.state);

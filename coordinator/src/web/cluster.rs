@@ -47,6 +47,8 @@ pub(super) struct Cluster {
     healthy: bool,
     /// A sentence for each fault that an operator should look into.
     problems: Vec<String>,
+    /// A sentence for each setting that makes the cache slow.
+    advice: Vec<String>,
     coordinators: Vec<Coordinator>,
     /// Number of cache nodes, in any state.
     nodes: usize,
@@ -165,7 +167,10 @@ pub(super) async fn overview(caller: WebCaller) -> ApiResult {
         silent: member.silent,
         release: member.release.clone(),
     });
-    let mut problems = store_problems(&caller, &status).await;
+    let stores = store_health(&caller, &status).await;
+    let advice = stores.iter().filter_map(|store| store.advice(true));
+    let advice = advice.map(|(finding, remedy)| format!("The {finding}: {remedy}."));
+    let mut problems = store_problems(&stores, &status);
     problems.extend(cluster_problems(&status, &group));
     json(&Cluster {
         cluster: view.cluster.to_string(),
@@ -174,6 +179,7 @@ pub(super) async fn overview(caller: WebCaller) -> ApiResult {
         block_size: view.block_size.bytes(),
         healthy: problems.is_empty(),
         problems,
+        advice: advice.collect(),
         coordinators: coordinators.collect(),
         nodes: view.members.len(),
         serving_nodes: view.serving().count(),
@@ -277,18 +283,25 @@ fn node_list(status: &ClusterStatus) -> Vec<Node> {
     nodes.collect()
 }
 
-/// Returns a sentence for each store that is in trouble. Only a leader knows of any.
-async fn store_problems(caller: &WebCaller, status: &ClusterStatus) -> Vec<String> {
+/// Returns the state of each store. Only a leader knows it.
+async fn store_health(caller: &WebCaller, status: &ClusterStatus) -> Vec<StoreHealth> {
     if status.leader.is_empty() {
         return Vec::new();
     }
     let request = caller.as_coordinator(pb::UsageRequest {});
     // A leader of an earlier release has no such call.
     let answer = caller.service.stores(request).await.ok();
-    let stores: Option<Vec<StoreHealth>> = answer.and_then(|answer| parse(&answer).ok());
+    answer
+        .and_then(|answer| parse(&answer).ok())
+        .unwrap_or_default()
+}
+
+/// Returns a sentence for each of `stores` that is in trouble.
+fn store_problems(stores: &[StoreHealth], status: &ClusterStatus) -> Vec<String> {
     // A user's private model goes past the cache of a sound cluster too.
-    let stores = stores.into_iter().flatten();
-    let faulty = stores.filter(|store| StoreState::FAULTS.contains(&store.state));
+    let faulty = stores
+        .iter()
+        .filter(|store| StoreState::FAULTS.contains(&store.state));
     let sentences = faulty.filter_map(|store| {
         let trouble = store.describe(status.clock_ms?)?;
         Some(format!("The {trouble}: {}.", store.state.remedy()?))
