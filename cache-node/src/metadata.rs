@@ -4,13 +4,16 @@
 //! accepts, and each answer says how old it is.
 
 mod absences;
+mod catch_up;
 mod change_broadcast;
 mod coalesce;
+mod coherence;
 pub(crate) mod digests;
 mod leases;
 mod listings;
 mod lookups;
 mod names;
+mod new_keys;
 mod pending;
 mod standing;
 mod trees;
@@ -28,6 +31,8 @@ use millpond_proto::{MountId, PathChange};
 use millpond_store::BlockStore;
 use millpond_ufs::info_cache::InfoCache;
 use millpond_ufs::{Metadata, Ufs};
+use parking_lot::RwLock;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -35,9 +40,9 @@ use tokio_util::task::TaskTracker;
 use crate::memory::MemoryPlan;
 use crate::metrics::NodeMetrics;
 
-use self::absences::Absences;
 use self::change_broadcast::ChangeBroadcast;
 use self::coalesce::RequestCoalescer;
+use self::coherence::Coherence;
 use self::digests::ListingDigests;
 pub(crate) use self::leases::LeaseHolder;
 use self::leases::{Confirmations, Leases};
@@ -46,7 +51,7 @@ use self::listings::RunningListings;
 pub(crate) use self::lookups::LookUpRules;
 use self::lookups::StoreAnswer;
 use self::names::NodeNames;
-use self::pending::PendingChanges;
+use self::new_keys::NewKeys;
 use self::standing::Standing;
 pub(crate) use self::trees::{NO_MOUNT, TreeLinks};
 use self::trees::{TreeHolder, Trees};
@@ -117,10 +122,12 @@ pub struct NodeMetadata {
     pub(crate) digests: Arc<ListingDigests>,
     /// Headers of objects, which gateways ask for.
     pub(crate) infos: InfoCache,
+    new_keys: NewKeys,
     changes: ChangeBroadcast,
     leases: Leases,
-    pending: parking_lot::RwLock<PendingChanges>,
-    absences: parking_lot::Mutex<Absences>,
+    coherence: Arc<RwLock<Coherence>>,
+    /// Wakes the task that catches up after an absence.
+    gap_changed: Notify,
     pub(crate) standing: Standing,
     metrics: Arc<NodeMetrics>,
 }
@@ -163,7 +170,13 @@ impl NodeMetadata {
         let limits = NameLimits::new(own_memory + borrowable, own_memory / 2 + borrowable / 8);
         let names = Arc::new(NodeNames::new(limits, blocks));
         let tasks = BackgroundTasks::default();
-        let holder = TreeHolder::new(Arc::clone(&names), tasks.clone(), Arc::clone(&metrics));
+        let coherence = Arc::new(RwLock::new(Coherence::new(timeouts)));
+        let holder = TreeHolder::new(
+            Arc::clone(&names),
+            Arc::clone(&coherence),
+            tasks.clone(),
+            Arc::clone(&metrics),
+        );
         Arc::new(Self {
             names,
             trees: Trees::new(holder),
@@ -172,11 +185,12 @@ impl NodeMetadata {
             running: RunningListings::default(),
             tasks,
             digests: Arc::new(ListingDigests::new(own_memory / 8)),
-            infos: InfoCache::new(own_memory / 2),
+            infos: InfoCache::new(own_memory / 4),
+            new_keys: NewKeys::new(own_memory / 4),
             changes: ChangeBroadcast::new(),
             leases: Leases::new(timeouts),
-            pending: PendingChanges::new(timeouts).into(),
-            absences: Absences::new(timeouts).into(),
+            coherence,
+            gap_changed: Notify::new(),
             standing: Standing::new(timeouts),
             metrics,
         })
@@ -195,25 +209,34 @@ impl NodeMetadata {
         origin: u64,
         publish: bool,
     ) {
+        self.coherence
+            .write()
+            .record_finished(changes, BootTime::now());
         // A client has all nodes forget, and only then has them publish. In between, the holder of
         // a flat listing may still have the old state.
-        if !publish || !self.trees.settle(changes, origin) {
-            self.trees.unsettle(changes, origin);
-            self.forget_call(changes, origin, false);
+        if !publish || !self.coherence.write().settle(changes, origin) {
+            self.coherence
+                .write()
+                .unsettle(changes, origin, clock::now());
+            self.forget_call(changes, origin);
             if !publish {
                 return;
             }
             // A reader that has found its file changed tells only the owners of its directory.
             self.trees.pass_on(changes, origin).await;
-            self.trees.settle(changes, origin);
+            self.coherence.write().settle(changes, origin);
         }
-        self.forget_call(changes, origin, true);
-        self.wake_clients(changes, origin).wait().await;
+        self.forget_call(changes, origin);
+        self.publish(changes, origin).wait().await;
         self.standing.outwait_earlier_leases().await;
     }
 
-    /// Has the clients other than `origin` that watch the published `changes` told of them at once.
-    fn wake_clients(&self, changes: &[PathChange], origin: u64) -> Confirmations {
+    /// Tells the clients other than `origin` of `changes`, at once if they watch them. The caches
+    /// must have forgotten these, since clients ask again.
+    fn publish(&self, changes: &[PathChange], origin: u64) -> Confirmations {
+        for change in changes {
+            self.changes.publish(change.clone(), origin);
+        }
         self.leases
             .wake(changes, self.changes.position().seq, origin)
     }
@@ -228,27 +251,28 @@ impl NodeMetadata {
         for call in changes.chunk_by(|a, b| a.0 == b.0) {
             let first = all.len();
             for (number, change) in call {
-                let mut pending = self.pending.write();
+                let pending = &mut self.coherence.write().pending;
                 pending.begin(origin, *number, change, clock::now());
                 all.push(change.clone());
             }
-            self.forget_call(&all[first..], origin, true);
+            self.forget_call(&all[first..], origin);
         }
-        self.wake_clients(&all, origin).wait().await;
+        self.publish(&all, origin).wait().await;
         self.standing.outwait_earlier_leases().await;
     }
 
     /// Ends the pending changes of the call `number` of the client `origin`.
     pub(crate) fn end_changes(&self, origin: u64, number: u64) {
-        let mut pending = self.pending.write();
-        // With the table locked: whoever finds a change gone from it must find it in the log.
-        let changes = pending.end(origin, number);
-        if changes.is_empty() {
+        let Some(call) = self.coherence.read().pending.of_call(origin, number) else {
             return;
-        }
-        self.forget_call(&changes, origin, true);
-        drop(pending);
-        self.wake_clients(&changes, origin);
+        };
+        // Forgotten while it is still pending, so that no ticket is valid in between.
+        self.forget_call(&call, origin);
+        let mut coherence = self.coherence.write();
+        let ended = coherence.pending.end(origin, number);
+        coherence.record_finished(&ended, BootTime::now());
+        drop(coherence);
+        self.publish(&ended, origin);
     }
 
     /// Ends the pending changes whose writers have died, and frees outdated listings.
@@ -256,11 +280,11 @@ impl NodeMetadata {
         if let Some(removal) = self.names.sweep() {
             self.tasks.spawn(removal);
         }
-        self.trees.sweep();
+        self.coherence.write().settle_expired(clock::now());
         self.metrics
             .name_bytes
             .set(self.names.lock().bytes() as i64);
-        let expired = self.pending.read().expired(clock::now());
+        let expired = self.coherence.read().pending.expired(clock::now());
         for (origin, number) in expired {
             self.end_changes(origin, number);
         }
@@ -269,28 +293,29 @@ impl NodeMetadata {
     /// Waits until each change that is pending now has ended, or its writer has begun it again.
     pub(crate) async fn wait_for_pending(&self) {
         let since = clock::now();
-        while self.pending.read().has_begun_by(since) {
+        while self.coherence.read().pending.has_begun_by(since) {
             tokio::time::sleep(RENEWAL / 10).await;
         }
     }
 
-    /// Reports whether a pending change fulfils `concerned`.
+    /// Reports whether a pending change fulfils `concerned`, so that no answer may be cached.
     pub(crate) fn is_pending(&self, concerned: impl Fn(&PathChange) -> bool) -> bool {
-        self.pending.read().all().any(concerned)
+        let coherence = self.coherence.read();
+        !coherence.may_cache(coherence.ticket(), concerned)
     }
 
-    /// Records that this node runs and can be reached. After an absence, the node and its clients forget everything.
-    pub(crate) fn record_presence(&self) {
-        if self.absences.lock().record_presence(BootTime::now()) {
-            tracing::info!("this node stood still or was cut off, so it forgets its metadata");
-            self.forget(&PathChange::everything(), 0, true);
-        }
+    /// Removes the pages of names that an earlier process has left pinned.
+    pub(crate) async fn remove_old_pages(self: Arc<Self>) {
+        self.names.remove_old_pages().await;
     }
 
     /// Reports whether writers may be going on without this node, so that it must not answer for metadata.
     #[doc(hidden)]
     pub fn may_miss_changes(&self) -> bool {
-        self.absences.lock().may_miss_changes(BootTime::now())
+        self.coherence
+            .read()
+            .absences
+            .may_miss_changes(BootTime::now())
     }
 
     /// For tests: returns how long writers would wait for the client `origin`; `None` if its
@@ -303,8 +328,9 @@ impl NodeMetadata {
     /// For tests: returns how long the latest change of the client `origin` stays pending.
     #[doc(hidden)]
     pub fn pending_left(&self, origin: u64) -> Duration {
-        self.pending
+        self.coherence
             .read()
+            .pending
             .last_expiry(origin)
             .map_or(Duration::ZERO, |at| {
                 at.saturating_duration_since(clock::now())
@@ -330,7 +356,7 @@ impl NodeMetadata {
         }
         let news = self.watch(seen, origin, Duration::ZERO).await;
         let among = seen.and(news.changes.as_deref());
-        let pending = self.pending.read().of_others(origin, among);
+        let pending = self.coherence.read().pending.of_others(origin, among);
         LeaseAnswer { news, pending }
     }
 
@@ -352,38 +378,34 @@ impl NodeMetadata {
         Some(news.seen.seq)
     }
 
-    /// Removes everything that `change` concerns from the cache. With `publish`, also reports the change to all clients
-    /// that watch, except the client `origin`.
-    pub(crate) fn forget(&self, change: &PathChange, origin: u64, publish: bool) {
-        let changes = std::slice::from_ref(change);
-        self.forget_call(changes, origin, publish);
-        if publish {
-            self.wake_clients(changes, origin);
-        }
+    /// Removes everything that `change` concerns from the cache. Clients are not told.
+    pub(crate) fn forget(&self, change: &PathChange) {
+        self.forget_call(std::slice::from_ref(change), 0);
+    }
+
+    /// Does the same as [`forget`](Self::forget), and tells this node's clients without waiting for them.
+    pub(crate) fn forget_with_clients(&self, change: PathChange) {
+        self.forget(&change);
+        self.publish(&[change], 0);
     }
 
     /// Does the same as [`forget`](Self::forget) for all changes of one `call`.
-    fn forget_call(&self, call: &[PathChange], origin: u64, publish: bool) {
+    fn forget_call(&self, call: &[PathChange], origin: u64) {
         // First, so that nothing old comes back from there once the change is logged.
         self.trees.holder.forget(call, origin);
         for change in call {
-            // Logged before the caches are emptied. An answer that arrives in between then sees the
-            // change and is not cached.
-            self.changes.record(change.clone());
+            self.coherence.write().log(change.clone());
             match change.only_sets_times(call) {
                 true => self.names.lock().forget_attributes(&change.path),
                 false => self.names.lock().forget(change),
             }
             self.infos.forget(change);
+            self.new_keys.forget(change);
             let is_directory =
                 |state: &NameState| state.metadata().is_some_and(Metadata::is_directory);
             self.names
                 .lock()
                 .forget_missing_parents(&change.path, is_directory);
-            // Published last, since clients ask again at once.
-            if publish {
-                self.changes.publish(change.clone(), origin);
-            }
         }
     }
 

@@ -63,10 +63,13 @@ impl Pace {
     }
 }
 
-/// Returns all blocks in the store: pinned ones, held ones, and then the others. Of each kind, the
+/// Returns all blocks of files: pinned ones, held ones, and then the others. Of each kind, the
 /// most read ones come first, and then those in memory.
 pub(crate) async fn blocks_by_priority(service: &Arc<NodeService>) -> Vec<BlockId> {
-    let (stored, service) = (service.store.list().await, Arc::clone(service));
+    let mut stored = service.store.list().await;
+    // Only this process can use them.
+    stored.retain(|id| !millpond_store::is_name_page(id));
+    let service = Arc::clone(service);
     let sorted = spawn_blocking(move || {
         let mut unlisted: HashSet<BlockId> = stored.iter().copied().collect();
         let hottest = service.heat.hottest(clock::now());

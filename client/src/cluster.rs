@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `connect` | how a client joins a cluster: its certificate, and the views that it follows |
 //! | `snapshot`, `namespace` | one view with its ring and stores; which mount holds a path |
+//! | `slow_opens` | the finding that readers mostly wait for a store to confirm files |
 //! | `target`, `caveats` | the store in which a path is changed; what programs cannot rely on there |
 //! | `peers`, `replicas` | the cache nodes; which owner of a block is asked first |
 //! | `pace`, `bypass` | how fast each source answers; when a slow node is bypassed |
@@ -23,6 +24,7 @@ pub(crate) mod namespace;
 pub(crate) mod pace;
 pub(crate) mod peers;
 pub(crate) mod replicas;
+mod slow_opens;
 pub(crate) mod snapshot;
 pub(crate) mod target;
 pub(crate) mod through_nodes;
@@ -62,6 +64,7 @@ pub(crate) struct ClusterService {
     pub(crate) accounts: Accounts,
     pub(crate) hops: HopClock,
     pub(crate) hub_pauses: HubPauses,
+    slow_opens: slow_opens::SlowOpens,
     /// Held during a report, so that the last one cannot overtake another.
     usage_reporter: tokio::sync::Mutex<UsageReporter>,
     pub(crate) tasks: Tasks,
@@ -78,6 +81,7 @@ shareable!(ClusterService {
     accounts,
     hops,
     hub_pauses,
+    slow_opens,
     usage_reporter,
     tasks,
     peers,
@@ -99,6 +103,7 @@ impl ClusterService {
             accounts: Accounts::default(),
             hops: HopClock::default(),
             hub_pauses: HubPauses::new(),
+            slow_opens: Default::default(),
             usage_reporter: usage_reports::reporter(&config).into(),
             ufs_context: ufs_context.with_memory(config.memory),
             config,

@@ -5,10 +5,10 @@
 //! | `cache` | attributes and pages of listings, for a limited time |
 //! | `lookup`, `listing` | questions to the stores, each asked once for all waiting callers |
 //! | `owner`, `late_owner` | the same questions to the cache node that owns a directory; when the store is asked in its place |
-//! | `flat_trees` | requests to a node that it list a whole tree |
+//! | `flat_trees` | requests to a node that it list a tree, or a page of it |
 //! | `path_proofs` | directories that are not looked up, because their files prove them |
 //! | `outage`, `last_known` | stores that are down; the expired answers that serve meanwhile |
-//! | `object_info` | headers and user metadata of objects |
+//! | `object_info`, `new_keys` | headers and user metadata of objects; objects that a HEAD finds without a look-up |
 //! | `name_search` | look-ups of new names, many of which one request answers |
 //! | `own_changes`, `change_batches`, `node_notices` | changes of this client: forgotten here, and reported to the nodes in batches |
 //! | `remote_changes`, `change_feed` | changes of other clients: received with a lease, and passed on to followers |
@@ -25,6 +25,7 @@ mod late_owner;
 pub(crate) mod listing;
 pub(crate) mod lookup;
 pub(crate) mod name_search;
+mod new_keys;
 pub(crate) mod node_notices;
 pub(crate) mod object_info;
 pub(crate) mod outage;
@@ -50,7 +51,7 @@ use crate::shareable::shareable;
 use cache::MetadataCache;
 use change_batches::ChangeBatches;
 use change_feed::ChangeFeed;
-use listing::{ListingObserver, Listings, Walks};
+use listing::{ListingObserver, Listings, NextDirectories, Walks};
 use lookup::{LookupKey, LookupOutcome};
 use name_search::GroupKey;
 
@@ -65,6 +66,11 @@ pub(crate) struct MetadataService {
     /// Listings in flight.
     pub(crate) listings: Arc<Listings>,
     walks: Walks,
+    next_directories: NextDirectories,
+    /// Listings in flight that look-ups have earned, by path.
+    earned_listings: Arc<SharedCalls<String, ()>>,
+    /// First requests in flight for objects of gateways, by path.
+    new_keys: Arc<SharedCalls<String, Option<()>>>,
     proofs: parking_lot::Mutex<path_proofs::ProofLedger>,
     /// Groups of names that are being listed.
     groups: Arc<SharedCalls<GroupKey, ()>>,
@@ -93,6 +99,9 @@ shareable!(MetadataService {
     lookups,
     listings,
     walks,
+    next_directories,
+    earned_listings,
+    new_keys,
     proofs,
     groups,
     feed,
@@ -127,6 +136,9 @@ impl MetadataService {
             lookups: SharedCalls::new(),
             listings: Listings::new(observer),
             walks: Walks::default(),
+            next_directories: NextDirectories::new(),
+            earned_listings: SharedCalls::new(),
+            new_keys: SharedCalls::new(),
             proofs: Default::default(),
             groups: SharedCalls::new(),
             feed: ChangeFeed::new(),

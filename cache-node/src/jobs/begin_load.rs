@@ -15,6 +15,8 @@ use super::nodes::JobNodes;
 
 /// Longest wait for a node. It goes on with its check while the blocks are loaded.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait for a node that only has to take a note.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most directories outside of a job's own paths that are checked.
 const MAX_OTHER_DIRS: usize = 10_000;
 
@@ -36,6 +38,14 @@ impl<'a> ListedPaths<'a> {
             trees,
             other_dirs: BTreeSet::new(),
             listed_trees: BTreeSet::new(),
+        }
+    }
+
+    /// Tells all nodes that the names which are now listed outrank cached data.
+    pub(super) async fn announce(&self, nodes: &JobNodes) {
+        for paths in split_for_calls(self.trees.iter().map(ToString::to_string)) {
+            let call = TreeCall::Loading(paths);
+            nodes.ask_about_trees::<()>(&call, NOTICE_TIMEOUT).await;
         }
     }
 

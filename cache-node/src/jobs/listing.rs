@@ -32,6 +32,9 @@ impl JobRun {
         };
         let (mut steps, mut missing) = (self.files.find_files(roots, purpose), Vec::new());
         let mut listed = ListedPaths::new(&self.spec.paths);
+        if purpose == FindPurpose::Load {
+            listed.announce(&self.nodes).await;
+        }
         let takes_missing = matches!(self.spec.kind, JobKind::Free | JobKind::Unpin);
         let other_pins: Vec<_> = self.other_pins().cloned().collect();
         while let Some(step) = steps.next().await {

@@ -14,13 +14,11 @@ use millpond_proto::{ChangeLog, PathChange};
 /// Number of changes that are remembered. A client that has missed more of them must distrust all that it has cached.
 const REMEMBERED: usize = 4096;
 
-/// The changes that this node knows about.
+/// The changes that this node has published.
 #[derive(Debug)]
 pub(super) struct ChangeBroadcast {
     /// Random id of this process's broadcast. It changes with each start, when the numbers begin at 0 again.
     id: u64,
-    /// All changes. They invalidate this node's own answers.
-    all: Mutex<ChangeLog>,
     /// The changes that clients are told.
     published: Mutex<PublishedChanges>,
     /// Number of the latest published change.
@@ -41,26 +39,12 @@ impl ChangeBroadcast {
     pub(super) fn new() -> Self {
         Self {
             id: rand::random(),
-            all: Mutex::new(ChangeLog::new(REMEMBERED)),
             published: Mutex::new(PublishedChanges {
                 log: ChangeLog::new(REMEMBERED),
                 origins: VecDeque::new(),
             }),
             latest: watch::Sender::new(0),
             closed: CancellationToken::new(),
-        }
-    }
-
-    /// Returns the number of all changes so far, including those that clients are not told.
-    pub(super) fn seq(&self) -> u64 {
-        self.all.lock().seq()
-    }
-
-    /// Reports whether a change after number `seq` satisfies `concerned`. Returns `true` if that is no longer known.
-    pub(super) fn changed_since(&self, seq: u64, concerned: impl Fn(&PathChange) -> bool) -> bool {
-        match self.all.lock().since(seq) {
-            Some(mut changes) => changes.any(concerned),
-            None => true,
         }
     }
 
@@ -72,12 +56,7 @@ impl ChangeBroadcast {
         }
     }
 
-    /// Records a change for this node's own answers.
-    pub(super) fn record(&self, change: PathChange) {
-        self.all.lock().push(change);
-    }
-
-    /// Tells the clients of a recorded change that `origin` made.
+    /// Tells the clients of a change that `origin` made.
     pub(super) fn publish(&self, change: PathChange, origin: u64) {
         let mut published = self.published.lock();
         let seq = published.log.push(change);
@@ -164,7 +143,6 @@ mod tests {
         assert_eq!(start.changes, Some(vec![]));
         broadcast.publish(change("/own"), 7);
         broadcast.publish(change("/other"), 8);
-        broadcast.record(change("/not published"));
         let news = broadcast.watch(Some(start.seen), 7, NOW).await;
         assert_eq!(news.changes, Some(vec![change("/other")]));
         let none = broadcast.watch(Some(news.seen), 7, NOW).await;

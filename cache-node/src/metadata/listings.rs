@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
+use super::coherence::is_near;
 use super::trees::{CopiedListing, HeldDirectory};
 use super::{NodeMetadata, ResolvedPath, drop_local_times};
 use crate::metrics::AnswerSource;
@@ -153,6 +154,7 @@ impl NodeMetadata {
         let mut known = names.whole_listing(&at.path).into_iter().chain(unfinished);
         let usable = known.find(|listing| {
             oldest.allows(true, listing.asked_at.age())
+                && self.coherence.read().trusts(listing.asked_at)
                 && refused_at.is_none_or(|refused_at| refused_at < listing.asked_at)
         });
         usable.map(|listing| listing.id)
@@ -167,22 +169,19 @@ impl NodeMetadata {
     ) -> Option<(Arc<RunningListing>, u32)> {
         let mut running = self.running.lock();
         let mut names = self.names.lock();
-        let listings: Vec<_> = names.listings(&dir.path).collect();
-        let known_pages = listings.iter().find(|it| it.is_complete).map(|it| it.pages);
-        let demand = *names.demand(&dir.path)?;
+        let earned = names.earned_listing(&dir.path, lifetime, clock::now())?;
+        let begun = names
+            .listings(&dir.path)
+            .find(|it| running.contains_key(&it.id));
         drop(names);
-        let earned = demand.earned_pages(known_pages, lifetime, clock::now());
-        // A listing that was given up is only repeated for twice its length.
-        let is_worth_it = || listings.iter().all(|it| earned / 2 >= it.pages);
-        let id = match listings.iter().find(|it| running.contains_key(&it.id)) {
-            _ if earned == 0 => return None,
+        let id = match begun {
             Some(listing) => listing.id,
-            None if is_worth_it() => self.begin_listing(dir, &mut running, None).ok()?,
+            None if earned.may_begin => self.begin_listing(dir, &mut running, None).ok()?,
             None => return None,
         };
         // One more, because only the request for that shows where a directory ends.
-        running[&id].want(earned.saturating_add(1));
-        Some((Arc::clone(&running[&id]), known_pages.unwrap_or(earned)))
+        running[&id].want(earned.pages.saturating_add(1));
+        Some((Arc::clone(&running[&id]), earned.expected_pages))
     }
 
     /// Starts the task of a new listing. It takes the pages of `copy`, or else asks the store, once
@@ -208,16 +207,7 @@ impl NodeMetadata {
         if self.trees.loaded.covers(at) {
             self.names.lock().set_requested(id);
         }
-        if copy
-            .as_ref()
-            .is_some_and(|copy| self.outdates_holder(copy.seq, &at.path))
-        {
-            self.names.lock().exclude_listing(id);
-        }
-        // Later changes find the listing in the cache.
-        for change in self.pending.read().all() {
-            self.exclude_change(id, &at.path, change);
-        }
+        self.exclude_changes(id, &at.path, copy.as_ref());
         let (wanted, wishes) = watch::channel(0);
         let (reports, progress) = watch::channel(Ok(0));
         let listing = RunningListing {
@@ -238,12 +228,22 @@ impl NodeMetadata {
         Ok(id)
     }
 
-    /// Keeps the listing `id` of `dir` from answering for what `change` concerns.
-    fn exclude_change(&self, id: ListingId, dir: &str, change: &PathChange) {
-        match split(&change.path) {
-            Some((parent, name)) if parent == dir => self.names.lock().exclude_name(id, name),
-            _ if change.recursive && change.concerns(dir) => self.names.lock().exclude_listing(id),
-            _ => {}
+    /// Keeps the new listing `id` of `dir`, which may be a `copy`, from answering for the changes
+    /// so far. Later ones find it in the cache.
+    fn exclude_changes(&self, id: ListingId, dir: &str, copy: Option<&CopiedListing>) {
+        let mut names = self.names.lock();
+        let coherence = self.coherence.read();
+        let ticket = copy.map_or_else(|| coherence.ticket(), |copy| copy.ticket);
+        let outdates = |change: &PathChange| match split(&change.path) {
+            _ if copy.is_some() => is_near(change, dir),
+            Some((parent, name)) if parent == dir => {
+                names.exclude_name(id, name);
+                false
+            }
+            _ => change.recursive && change.concerns(dir),
+        };
+        if !coherence.may_cache(ticket, outdates) {
+            names.exclude_listing(id);
         }
     }
 
@@ -257,6 +257,9 @@ impl NodeMetadata {
         reports: &watch::Sender<Progress>,
     ) -> Result<(), UfsError> {
         let copied_at = copy.as_ref().map(|copy| copy.asked_at);
+        // The holder keeps the names of a copy.
+        let is_loaded =
+            copy.is_none() && (self.trees.is_loading(at) || self.trees.loaded.covers(at));
         let pages = copy.map_or_else(|| at.ufs.list(&at.below), |copy| copy.pages);
         let listed_at = copied_at.unwrap_or_else(clock::now);
         let mut source = self.digests.follow(at, pages, listed_at);
@@ -289,7 +292,11 @@ impl NodeMetadata {
             (entries.iter_mut()).for_each(|entry| drop_local_times(&mut entry.metadata));
             let asked_at = copied_at.unwrap_or(asked_at);
             for page in NamesPage::encode(&entries) {
-                if !self.names.append((id, count), &page, asked_at).await {
+                if !self
+                    .names
+                    .append((id, count), &page, asked_at, is_loaded)
+                    .await
+                {
                     self.forget_demand(&at.path);
                     return Ok(());
                 }

@@ -4,15 +4,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use millpond_names::{
-    Answer, LONG_LIFETIME, LookUpAnswer, Miss, NameState, PageContent, Search, lacks_version,
+    Answer, LONG_LIFETIME, LookUpAnswer, NameCache, NameState, PageContent, Search, lacks_version,
 };
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::parent;
 use millpond_proto::wire::query::MaxAge;
 use millpond_proto::{ErrorKind, PathChange};
 use millpond_ufs::UfsError;
+use parking_lot::MutexGuard;
 use tokio::time::timeout;
 
+use super::coherence::{Ticket, is_near};
 use super::{NodeMetadata, ResolvedPath, drop_local_times};
 use crate::metrics::AnswerSource;
 
@@ -25,6 +27,9 @@ const MAX_AWAITED_AGE: Duration = Duration::from_secs(10);
 /// Number of names that are looked up in a flat listing before their directory is copied from it.
 /// If that fails, it is tried again at twice the number.
 const LOOK_UPS_TO_COPY: usize = 16;
+
+/// Time by which the copy of a flat listing can seem later than that, since nodes tell ages.
+const COPY_TIME_ERROR: Duration = Duration::from_secs(1);
 
 /// Bytes of a cached state, with the text of a usual version.
 const STATE_LEN: usize = size_of::<NameState>() + 64;
@@ -49,8 +54,8 @@ impl LookUpRules {
     }
 }
 
-/// The answer of a store, and the number of changes that were known before it was asked.
-pub(super) type StoreAnswer = (Result<LookUpAnswer, UfsError>, u64);
+/// The answer of a store, and the ticket of its question.
+pub(super) type StoreAnswer = (Result<LookUpAnswer, UfsError>, Ticket);
 
 impl NodeMetadata {
     /// Returns the state of a path, from the cache or from its store.
@@ -78,10 +83,33 @@ impl NodeMetadata {
         &self,
         at: &ResolvedPath,
     ) -> Option<(NameState, Instant)> {
-        match self.last_known(&at.path).await {
-            None => self.state_at_holder(at, 0).await,
-            known => known,
+        let known = self.last_known_name(at).await;
+        known.or_else(|| self.new_keys.last_known(&at.path))
+    }
+
+    /// Does the same without the objects that only gateways have asked for.
+    pub(super) async fn last_known_name(&self, at: &ResolvedPath) -> Option<(NameState, Instant)> {
+        let own = self.last_known(&at.path).await;
+        if own
+            .as_ref()
+            .is_some_and(|(own, _)| !self.is_lost(own, &at.path))
+        {
+            return own;
         }
+        let held = self.state_at_holder(at, 0).await.map(|(_, held)| held);
+        let own_at = own.as_ref().map(|(_, own_at)| *own_at);
+        held.filter(|(_, at)| own_at <= Some(*at + COPY_TIME_ERROR))
+            .or(own)
+    }
+
+    /// Reports whether `own`, the last known state of `path`, is in doubt only because its page is gone.
+    fn is_lost(&self, own: &NameState, path: &str) -> bool {
+        let mut names = self.names.lock();
+        let dir = parent(path).and_then(|dir| names.answer(dir));
+        *own == NameState::Doubtful
+            && dir.is_none_or(|dir| dir.value != NameState::Doubtful)
+            && names.answer(path).is_none()
+            && matches!(names.search(path, &[], clock::now()), Search::Unknown)
     }
 
     /// Returns the last state of `path` that this node has cached, and the time of that.
@@ -99,11 +127,12 @@ impl NodeMetadata {
         at: &ResolvedPath,
         rules: LookUpRules,
     ) -> Option<LookUpAnswer> {
-        let seq = self.changes.seq();
-        if !self.trees.loaded.covers(at) || self.is_pending(|it| it.concerns(&at.path)) {
+        if !self.trees.may_be_held(at) {
             return None;
         }
         let own = self.last_known(&at.path).await;
+        let mut own = own.filter(|(_, own_at)| self.coherence.read().trusts(*own_at));
+        let lost = own.take_if(|(own, _)| self.is_lost(own, &at.path));
         // Only absence lasts longer in a listing than in a single answer.
         if own
             .as_ref()
@@ -111,16 +140,16 @@ impl NodeMetadata {
         {
             return None;
         }
-        let (state, asked_at) = self.state_at_holder(at, rules.oldest.presence_ms).await?;
-        if own.is_some_and(|(own, own_at)| own != state && own_at > asked_at) {
+        // An age of zero would ask for the last known state, which may be in doubt.
+        let max_age_ms = rules.oldest.presence_ms.max(1);
+        let (ticket, (state, asked_at)) = self.state_at_holder(at, max_age_ms).await?;
+        if own.is_some_and(|(own, own_at)| own != state && own_at > asked_at)
+            || lost.is_some_and(|(_, lost_at)| lost_at > asked_at + COPY_TIME_ERROR)
+        {
             return None;
         }
         let dir = at.directory()?;
-        let mut names = self.names.lock();
-        // With the cache locked: a change that is logged later also forgets the answer later.
-        if self.outdates_holder(seq, &at.path) {
-            return None;
-        }
+        let mut names = self.names_for(ticket, |it| is_near(it, &at.path))?;
         let is_new = names.answer(&at.path).is_none();
         names.put(
             &at.path,
@@ -144,6 +173,18 @@ impl NodeMetadata {
         ))
     }
 
+    /// Locks the names to add the answer to the question with `ticket`; `None` if a change that
+    /// `outdates` it forbids that.
+    fn names_for(
+        &self,
+        ticket: Ticket,
+        outdates: impl FnMut(&PathChange) -> bool,
+    ) -> Option<MutexGuard<'_, NameCache<NameState>>> {
+        let names = self.names.lock();
+        let may_cache = self.coherence.read().may_cache(ticket, outdates);
+        may_cache.then_some(names)
+    }
+
     async fn look_up_uncached(
         self: &Arc<Self>,
         at: ResolvedPath,
@@ -160,7 +201,8 @@ impl NodeMetadata {
             let (metadata, at) = (Arc::clone(self), at.clone());
             async move {
                 // An earlier request may have ended since the caller looked into the cache.
-                let (seq, wants_page) = (metadata.changes.seq(), false);
+                let ticket = metadata.coherence.read().ticket();
+                let wants_page = false;
                 match metadata
                     .cached(
                         &at.path,
@@ -171,15 +213,17 @@ impl NodeMetadata {
                     )
                     .await
                 {
-                    Some(answer) => (Ok(answer), seq),
+                    Some(answer) => (Ok(answer), ticket),
                     None => metadata.ask_store(&at, rules).await,
                 }
             }
         });
-        let arrived = self.changes.seq();
+        let arrived = self.coherence.read().ticket();
         match request.await {
             // The request began before a change that this caller must see.
-            (_, seq) if seq < arrived && self.changes.changed_since(seq, concerned) => {
+            (_, ticket)
+                if ticket < arrived && !self.coherence.read().may_cache(ticket, concerned) =>
+            {
                 self.ask_store(&at, rules).await.0
             }
             (answer, _) => answer,
@@ -190,7 +234,10 @@ impl NodeMetadata {
     async fn cached(&self, path: &str, rules: LookUpRules) -> Option<LookUpAnswer> {
         let search = self.names.with_pages(|cache, loaded| {
             let now = clock::now();
-            let is_young = |is_present, at: Instant| rules.oldest.allows(is_present, now - at);
+            let is_trusted = |at| self.coherence.read().trusts(at);
+            let is_young = |is_present, at: Instant| {
+                rules.oldest.allows(is_present, now - at) && is_trusted(at)
+            };
             if let Some(Answer {
                 value, asked_at, ..
             }) = cache.answer(path)
@@ -207,6 +254,7 @@ impl NodeMetadata {
             };
             let Some((found, id)) = listed.found else {
                 let holds = listed.is_requested
+                    && is_trusted(listed.asked_at)
                     && rules.accepts_listed(&NameState::Absent, now - listed.asked_at);
                 let known = (NameState::Absent, listed.asked_at);
                 return Ok(holds.then(|| LookUpAnswer::at(now, Some(known), None)));
@@ -260,7 +308,7 @@ impl NodeMetadata {
 
     /// Asks the store for the state of `at`, and caches it unless the path has changed meanwhile.
     async fn ask_store(&self, at: &ResolvedPath, rules: LookUpRules) -> StoreAnswer {
-        let seq = self.changes.seq();
+        let ticket = self.coherence.read().ticket();
         let known = self.last_known(&at.path).await.map(|(known, _)| known);
         let (listed, asked_at) = (known.as_ref().and_then(NameState::metadata), clock::now());
         self.metrics.metadata_requests.inc();
@@ -269,38 +317,28 @@ impl NodeMetadata {
         let state = match &found {
             Ok(found) => NameState::from(found.clone()),
             Err(error) if error.kind() == ErrorKind::Denied => NameState::Doubtful,
-            Err(error) => return (Err(error.clone()), seq),
+            Err(error) => return (Err(error.clone()), ticket),
         };
         let concerned = |change: &PathChange| change.concerns(&at.path);
+        self.new_keys.remove(&at.path);
         let is_news = known.as_ref().is_some_and(|known| state.contradicts(known));
         if is_news {
             Box::pin(self.correct_holders(&at.path)).await;
         }
-        if !self.is_pending(concerned) {
-            // Where absence lasts, the listing of a loaded tree saves the look-ups of absent names too.
-            let lasts = Duration::from_millis(rules.listed_absence_ms) >= LONG_LIFETIME;
-            let earns_listing =
-                state.metadata().is_some() || (lasts && self.trees.loaded.covers(at));
-            let mut names = self.names.lock();
-            // With the cache locked: a change that is logged later also forgets the answer later.
-            if !self.changes.changed_since(seq, concerned) {
-                let was_changed = matches!(names.search(&at.path, &[], asked_at), Search::Changed);
-                let answer = Answer::new(state.clone(), asked_at);
-                names.put(&at.path, answer, STATE_LEN, is_news);
-                // No listing would have saved the look-ups of new and changed names.
-                if let Some(dir) = parent(&at.path).filter(|_| !was_changed)
-                    && let Some(demand) = names.demand(dir)
-                    && earns_listing
-                {
-                    let is_file = listed.is_some_and(|listed| listed.version.is_some());
-                    let miss = if is_file { Miss::Head } else { Miss::List };
-                    let lifetime = Duration::from_millis(rules.oldest.presence_ms);
-                    demand.count(miss, lifetime, clock::now());
-                }
+        // Where absence lasts, the listing of a loaded tree saves the look-ups of absent names too.
+        let lasts = Duration::from_millis(rules.listed_absence_ms) >= LONG_LIFETIME;
+        let earns_listing = state.metadata().is_some() || (lasts && self.trees.loaded.covers(at));
+        if let Some(mut names) = self.names_for(ticket, concerned) {
+            let miss = names.miss_of(&at.path, listed, asked_at);
+            let answer = Answer::new(state.clone(), asked_at);
+            names.put(&at.path, answer, STATE_LEN, is_news);
+            if let Some(miss) = miss.filter(|_| earns_listing) {
+                let lifetime = Duration::from_millis(rules.oldest.presence_ms);
+                names.count_miss(&at.path, miss, lifetime, clock::now());
             }
         }
         let answer = found.map(|_| LookUpAnswer::at(clock::now(), Some((state, asked_at)), None));
-        (answer, seq)
+        (answer, ticket)
     }
 
     /// Keeps flat listings from answering for `path`, of which the store has told another state.

@@ -72,6 +72,16 @@ impl PendingChanges {
         own.map(|(_, call)| call.expires).max()
     }
 
+    /// Returns the changes of the call `number` of the client `origin`.
+    pub(super) fn of_call(&self, origin: u64, number: u64) -> Option<Vec<PathChange>> {
+        Some(self.calls.get(&(origin, number))?.changes.clone())
+    }
+
+    /// Returns the changes of each call.
+    pub(super) fn calls(&self) -> impl Iterator<Item = &Vec<PathChange>> {
+        self.calls.values().map(|call| &call.changes)
+    }
+
     /// Returns all pending changes.
     pub(super) fn all(&self) -> impl Iterator<Item = &PathChange> {
         self.calls.values().flat_map(|call| &call.changes)

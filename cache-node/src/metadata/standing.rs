@@ -33,7 +33,7 @@ impl Standing {
         }
     }
 
-    pub(crate) fn set_admitted(&self, is_admitted: bool) {
+    pub(super) fn set_admitted(&self, is_admitted: bool) {
         self.is_outside.send_replace(!is_admitted);
     }
 

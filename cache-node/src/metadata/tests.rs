@@ -179,3 +179,25 @@ async fn new_times_of_a_directory_keep_its_listing_and_a_refresh_does_not() {
     assert!(node.exists("d/00003").await);
     assert_eq!(node.requests(), listed + 1);
 }
+
+#[tokio::test]
+async fn only_loaded_pages_are_pinned_and_the_next_process_removes_them() {
+    let (_store, uri) = files("pinned", 8000);
+    let disk = tempfile::tempdir().unwrap();
+    let config = StoreConfig::new(0, Some((disk.path().into(), 64 << 20)), None);
+    let blocks = BlockStore::open(config).await.unwrap();
+    for is_loaded in [true, false] {
+        let node = TestNode::new(&uri, 128 << 10, Some(blocks.clone())).await;
+        let tree = is_loaded.then(|| millpond_names::LoadedTree {
+            mount: MountId(1),
+            path: "/d".to_owned(),
+            is_flat: false,
+        });
+        node.metadata.remember_trees(Vec::from_iter(tree));
+        node.list("d").await;
+        blocks.flush().await;
+        node.metadata.names.remove_old_pages().await;
+        assert!(blocks.stats().disk_used > 0);
+        assert_eq!(blocks.stats().disk_held > 0, is_loaded);
+    }
+}

@@ -6,6 +6,7 @@
 //! | `loaded` | the paths of these trees, which every node knows and keeps on disk |
 //! | `holder` | the flat listings of this node, and the tasks that make them |
 //! | `hand_over` | the calls that move these to another node before this one stops |
+//! | `directory_keys` | listings of directories as keys, so that they can be handed over too |
 //! | `links` | calls to other nodes |
 //! | `asking` | the side of a directory's owner |
 //!
@@ -13,31 +14,32 @@
 //! node gives a client, and an owner caches them by the same rule as those of the store.
 
 mod asking;
+mod directory_keys;
 mod hand_over;
 mod holder;
 mod links;
 mod loaded;
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
 use millpond_names::{
-    FlatProgress, LoadedTree, TreeAnswer, TreeCall, TreeQuestion, WantedListing, instant_before,
+    FlatProgress, KeyQuestion, LoadedTree, TreeAnswer, TreeCall, TreeQuestion, WantedListing,
+    instant_before,
 };
 use millpond_net::clock;
-use millpond_proto::PathChange;
 use millpond_proto::change::is_below;
-use parking_lot::Mutex;
+use millpond_proto::{MountTable, PathChange};
+use millpond_ufs::{SortedKeys, UfsError};
 use tokio::time::timeout;
 
 pub(super) use self::asking::{CopiedListing, HeldDirectory};
+use self::holder::ListingUse;
 pub(super) use self::holder::TreeHolder;
 pub(crate) use self::links::{NO_MOUNT, TreeLinks};
 use self::loaded::LoadedTrees;
-use super::pending::PendingChanges;
 use super::{NodeMetadata, ResolvedPath};
 
 /// Pause between two questions to other nodes for the loaded trees, of which this one may have
@@ -57,8 +59,10 @@ pub(super) struct Trees {
     pub(super) holder: Arc<TreeHolder>,
     /// Unset in a node without a cluster.
     links: OnceLock<TreeLinks>,
-    /// Changes that this node has forgotten, but the holder perhaps not yet.
-    unsettled: Mutex<PendingChanges>,
+    /// The trees of which a holder has some keys, from a walk or a node that has stopped.
+    parts: LoadedTrees,
+    /// The trees that load jobs have begun to list.
+    loading: LoadedTrees,
 }
 
 impl Trees {
@@ -67,32 +71,19 @@ impl Trees {
             loaded: LoadedTrees::default(),
             holder: Arc::new(holder),
             links: OnceLock::new(),
-            unsettled: Mutex::default(),
+            parts: LoadedTrees::default(),
+            loading: LoadedTrees::default(),
         }
     }
 
-    /// Keeps this node from asking the holder about `changes` of the client `origin`, until they
-    /// are [settled](Self::settle).
-    pub(super) fn unsettle(&self, changes: &[PathChange], origin: u64) {
-        let number = call_number(changes);
-        let mut unsettled = self.unsettled.lock();
-        for change in changes {
-            unsettled.begin(origin, number, change, clock::now());
-        }
+    /// Reports whether a holder may have keys around `at`.
+    pub(super) fn may_be_held(&self, at: &ResolvedPath) -> bool {
+        self.loaded.flat_tree_of(at).is_some() || self.parts.covers(at)
     }
 
-    /// Records that all nodes have forgotten `changes`. Returns false if they were not unsettled.
-    pub(super) fn settle(&self, changes: &[PathChange], origin: u64) -> bool {
-        let ended = self.unsettled.lock().end(origin, call_number(changes));
-        !ended.is_empty()
-    }
-
-    /// Settles the changes whose clients have died.
-    pub(super) fn sweep(&self) {
-        let mut unsettled = self.unsettled.lock();
-        for (origin, number) in unsettled.expired(clock::now()) {
-            unsettled.end(origin, number);
-        }
+    /// Reports whether a load job has named a tree around `at`.
+    pub(super) fn is_loading(&self, at: &ResolvedPath) -> bool {
+        self.loading.covers(at)
     }
 
     /// Has the holders forget `changes`, of which they hear from nobody else.
@@ -104,7 +95,8 @@ impl Trees {
             changes: changes.to_vec(),
             origin,
         };
-        let mounts = self.loaded.flat_mounts_near(changes);
+        let mut mounts = self.loaded.flat_mounts_near(changes);
+        mounts.extend(self.parts.flat_mounts_near(changes));
         let holders = mounts.into_iter().flat_map(|mount| links.holders(mount));
         join_all(holders.map(|node| links.tell(node, call))).await;
     }
@@ -115,11 +107,13 @@ fn pays_to_relist(max_age_ms: u64) -> bool {
     Duration::from_millis(max_age_ms) >= RELIST_LIFETIME
 }
 
-/// Returns the same number for both rounds in which a client announces `changes`.
-fn call_number(changes: &[PathChange]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    changes.hash(&mut hasher);
-    hasher.finish()
+/// Returns the record that `tree` was listed flat.
+fn flat_tree(tree: &ResolvedPath) -> LoadedTree {
+    LoadedTree {
+        mount: tree.mount,
+        path: tree.path.clone(),
+        is_flat: true,
+    }
 }
 
 impl NodeMetadata {
@@ -135,9 +129,14 @@ impl NodeMetadata {
         let metadata = Arc::clone(self);
         self.trees.links.get_or_init(|| links.clone());
         async move {
-            let loaded = &metadata.trees.loaded;
+            let Trees { loaded, parts, .. } = &metadata.trees;
             loop {
-                let recalled = links.recall().await;
+                let (recalled, recalled_parts) = tokio::join!(
+                    links.recall(&TreeCall::Recall),
+                    links.recall(&TreeCall::RecallParts)
+                );
+                parts.add(recalled_parts.unwrap_or_default());
+                parts.retain(|tree| links.is_mounted(tree.mount));
                 let pause = recalled.as_ref().map_or(RECALL_RETRY, |_| RECALL_INTERVAL);
                 loaded.add(recalled.unwrap_or_default());
                 loaded.retain(|tree| links.is_mounted(tree.mount));
@@ -147,13 +146,64 @@ impl NodeMetadata {
     }
 
     /// Records that `trees` were loaded.
-    pub(crate) fn remember_trees(&self, trees: Vec<LoadedTree>) {
+    #[doc(hidden)]
+    pub fn remember_trees(&self, trees: Vec<LoadedTree>) {
         self.trees.loaded.add(trees);
     }
 
     /// Returns the trees that were loaded.
     pub(crate) fn loaded_trees(&self) -> Vec<LoadedTree> {
         self.trees.loaded.all()
+    }
+
+    /// Answers [`TreeCall::RememberParts`].
+    pub(crate) fn remember_parts(&self, trees: Vec<LoadedTree>) {
+        self.trees.parts.add(trees);
+    }
+
+    /// Answers [`TreeCall::RecallParts`].
+    pub(crate) fn partly_held_trees(&self) -> Vec<LoadedTree> {
+        self.trees.parts.all()
+    }
+
+    /// Answers [`TreeCall::Loading`]. Each of `paths` may reach into several `mounts`.
+    pub(crate) fn expect_load(&self, paths: &[String], mounts: &MountTable) {
+        for path in paths {
+            let around = mounts.resolve(path).map(|(mount, _)| mount);
+            let within = mounts.iter().filter(|it| is_below(it.path.as_str(), path));
+            let trees = within.chain(around).map(|mount| LoadedTree {
+                mount: mount.id,
+                path: path.clone(),
+                is_flat: false,
+            });
+            self.trees.loading.add(trees.collect());
+        }
+    }
+
+    /// Answers [`TreeCall::Keys`].
+    pub(crate) async fn list_keys(
+        &self,
+        tree: &ResolvedPath,
+        question: KeyQuestion,
+    ) -> Result<SortedKeys, UfsError> {
+        let keys = self.trees.holder.list_page(tree, question).await?;
+        self.announce_part(tree);
+        Ok(keys)
+    }
+
+    /// Has all owners ask the holders about `tree`, of which this node has some keys.
+    fn announce_part(&self, tree: &ResolvedPath) {
+        if let Some(links) = self
+            .trees
+            .links
+            .get()
+            .filter(|_| !self.trees.may_be_held(tree))
+        {
+            self.trees.parts.add(vec![flat_tree(tree)]);
+            let links = links.clone();
+            let call = TreeCall::RememberParts(vec![flat_tree(tree)]);
+            self.tasks.spawn(async move { links.tell_all(&call).await });
+        }
     }
 
     /// Keeps this node's flat listings from answering for `changes`.
@@ -172,19 +222,19 @@ impl NodeMetadata {
         if is_renewal && !loaded.covers(&tree) {
             return FlatProgress::Stopped;
         }
-        let id = holder.open(&tree, wanted, self.pending.read().all());
+        let usage = ListingUse {
+            is_part: false,
+            is_loaded: is_renewal || self.trees.is_loading(&tree),
+        };
+        let id = holder.open(&tree, wanted, usage);
         let wants_all = !matches!(wanted, WantedListing::YoungerThan(_));
         let progress = holder.continue_listing(id, wants_all).await;
         let has_pages = matches!(progress, FlatProgress::Running | FlatProgress::Complete);
         if has_pages && loaded.flat_tree_of(&tree).is_none() {
-            let tree = LoadedTree {
-                mount: tree.mount,
-                path: tree.path,
-                is_flat: true,
-            };
+            let tree = flat_tree(&tree);
             loaded.add(vec![tree.clone()]);
             if let Some(links) = self.trees.links.get() {
-                links.announce(vec![tree]).await;
+                links.tell_all(&TreeCall::Remember(vec![tree])).await;
             }
         }
         progress
@@ -234,7 +284,11 @@ impl NodeMetadata {
         };
         if let Some(tree) = lost {
             let any = WantedListing::YoungerThan(u64::MAX);
-            holder.open(&tree, any, self.pending.read().all());
+            let usage = ListingUse {
+                is_part: false,
+                is_loaded: true,
+            };
+            holder.open(&tree, any, usage);
         }
         holder.answer(at, question).await
     }

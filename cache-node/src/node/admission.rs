@@ -22,13 +22,18 @@ const WITNESSES: usize = 3;
 /// Admits the node each time that it enters service, until it leaves it. Never ends.
 pub(super) async fn follow(service: Arc<NodeService>, peers: BlockClient) {
     let metadata = &service.metadata;
+    let mut has_left_while_absent = false;
     loop {
         wait_for_service(&service, true).await;
         ask_witnesses(&service, &peers).await;
-        metadata.forget(&PathChange::everything(), 0, false);
-        metadata.standing.set_admitted(true);
+        // Such a node catches up with all changes since its absence began.
+        if !has_left_while_absent {
+            metadata.forget(&PathChange::everything());
+        }
+        metadata.set_admitted(true);
         wait_for_service(&service, false).await;
-        metadata.standing.set_admitted(false);
+        metadata.set_admitted(false);
+        has_left_while_absent = metadata.may_miss_changes();
     }
 }
 

@@ -131,7 +131,10 @@ impl ServingNode {
             me,
             view: Arc::clone(&service.view),
             peers: peers.clone(),
+            stores: Arc::clone(&service.ufs),
         };
+        node.spawn(Arc::clone(&metadata).keep_catching_up(links.clone()));
+        node.spawn(Arc::clone(&metadata).remove_old_pages());
         node.spawn(metadata.share_trees(links, &parts.data_dir));
         node.spawn(share_memory(store, metadata, plan.tier));
         node.spawn(admission::follow(Arc::clone(&service), peers.clone()));
@@ -219,9 +222,7 @@ impl ViewApplier {
             let differing = before.view().mounts.differing_paths(&view.mounts);
             for path in differing {
                 let (path, recursive) = (path.to_string(), true);
-                service
-                    .metadata
-                    .forget(&PathChange { path, recursive }, 0, false);
+                service.metadata.forget(&PathChange { path, recursive });
             }
         }
     }

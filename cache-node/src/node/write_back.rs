@@ -45,6 +45,6 @@ impl NodeHooks for NodeService {
 
     fn forget(&self, path: String, recursive: bool) {
         self.metadata
-            .forget(&PathChange { path, recursive }, 0, true);
+            .forget_with_clients(PathChange { path, recursive });
     }
 }

@@ -1,6 +1,6 @@
 //! Answers calls about trees that are listed as a whole.
 
-use millpond_names::TreeCall;
+use millpond_names::{NamesPage, TreeCall};
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::wire::query::{PathInMount, decode};
 use millpond_proto::{ErrorKind, MountId};
@@ -21,11 +21,18 @@ impl NodeService {
         let unknown =
             || RequestRefusal::new(ErrorKind::Invalid, "this call about trees is unknown");
         let call = decode(call).map_err(|_| unknown())?;
-        let is_for_clients = matches!(call, TreeCall::ListFlat { .. } | TreeCall::CachedCommits(_));
+        let is_for_clients = matches!(
+            call,
+            TreeCall::ListFlat { .. }
+                | TreeCall::CachedCommits(_)
+                | TreeCall::Keys(_)
+                | TreeCall::NewKey { .. }
+        );
         if !is_for_clients && !matches!(caller.role, PeerRole::Node(_)) {
             let message = format!("only nodes may make this call about trees, and not {caller}");
             return Err(RequestRefusal::new(ErrorKind::Denied, message));
         }
+        let is_part = matches!(call, TreeCall::TakeOverPart { .. });
         match call {
             TreeCall::ListFlat { below, wanted } => {
                 self.check_hears_changes().await?;
@@ -47,7 +54,37 @@ impl NodeService {
                 encode_answer(&())
             }
             TreeCall::Recall => encode_answer(&self.metadata.loaded_trees()),
-            TreeCall::TakeOver {
+            TreeCall::RememberParts(trees) => {
+                self.metadata.remember_parts(trees);
+                encode_answer(&())
+            }
+            TreeCall::RecallParts => encode_answer(&self.metadata.partly_held_trees()),
+            TreeCall::Loading(paths) => {
+                let placement = self.view.load();
+                self.metadata.expect_load(&paths, &placement.view().mounts);
+                encode_answer(&())
+            }
+            TreeCall::ChangesSince(age_ms) => encode_answer(&self.metadata.changes_since(age_ms)),
+            TreeCall::NewKey { below, max_age_ms } => {
+                self.check_hears_changes().await?;
+                let at = self.resolve(caller, &PathInMount { mount, below }).await?;
+                encode_answer(&self.metadata.describe_new_key(at, max_age_ms).await)
+            }
+            TreeCall::Keys(question) => {
+                self.check_hears_changes().await?;
+                let below = question.below.clone();
+                let tree = self.resolve(caller, &PathInMount { mount, below }).await?;
+                match self.metadata.list_keys(&tree, question).await {
+                    Ok(keys) => encode_answer(&(NamesPage::encode(&keys.entries), keys.next)),
+                    Err(error) => Err(RequestRefusal::new(error.kind(), error.to_string())),
+                }
+            }
+            TreeCall::TakeOverPart {
+                below,
+                listing,
+                age_ms,
+            }
+            | TreeCall::TakeOver {
                 below,
                 listing,
                 age_ms,
@@ -59,7 +96,7 @@ impl NodeService {
                 let tree = self.resolve(caller, &PathInMount { mount, below }).await?;
                 let metadata = &self.metadata;
                 metadata
-                    .take_over_tree(source, &tree, listing, age_ms)
+                    .take_over_tree(source, &tree, listing, age_ms, is_part)
                     .await;
                 encode_answer(&())
             }

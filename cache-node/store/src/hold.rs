@@ -14,6 +14,7 @@ use millpond_disk::Room;
 use millpond_proto::BlockId;
 
 use self::idle::IdleRule;
+use crate::name_pages::is_name_page;
 use crate::policy::Demand;
 
 /// The held and the pinned blocks of one cache, each with a value of type `V`.
@@ -23,7 +24,8 @@ use crate::policy::Demand;
 pub(crate) struct HeldBlocks<V> {
     /// Held blocks, least recently used first.
     blocks: LinkedHashMap<BlockId, HeldBlock<V>>,
-    /// Pinned blocks, least recently used first. They are evicted only when no held block is left.
+    /// Pinned blocks: pages of names, and then the least recently used first.
+    /// They are evicted only when no held block is left.
     pinned: LinkedHashMap<BlockId, HeldBlock<V>>,
     bytes: u64,
     /// The part of `bytes` that is pinned.
@@ -52,6 +54,9 @@ impl<V> HeldBlocks<V> {
 
     /// Returns the block's value and counts that as a use. Returns `None` if the block is neither held nor pinned.
     pub(crate) fn get(&mut self, id: &BlockId) -> Option<&V> {
+        if is_name_page(id) {
+            return self.peek(id);
+        }
         // Pinned blocks have no part in the reuse distances, because they are never idle.
         if self.pinned.to_back(id).is_some() {
             return self.pinned.back().map(|(_, held)| &held.value);
@@ -124,6 +129,14 @@ impl<V> HeldBlocks<V> {
         self.insert_into(id, weight, value, room, false)
     }
 
+    /// Reports whether the block `id` of `weight` bytes may be pinned within `room`.
+    pub(crate) fn admits_pin(&self, id: &BlockId, weight: u64, room: u64) -> bool {
+        match is_name_page(id) {
+            true => self.fits_beside_pinned(weight, room),
+            false => weight <= room,
+        }
+    }
+
     /// Pins a block of at most `room` bytes. Returns the blocks that were evicted for it.
     pub(crate) fn pin(
         &mut self,
@@ -159,6 +172,9 @@ impl<V> HeldBlocks<V> {
             false => &mut self.blocks,
         };
         blocks.insert(id, held);
+        if is_name_page(&id) {
+            blocks.to_front(&id);
+        }
         self.pinned_bytes += if pin { weight } else { 0 };
         self.bytes += weight;
         evicted

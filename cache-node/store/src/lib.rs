@@ -21,6 +21,7 @@ pub mod disk;
 mod disks;
 mod hold;
 pub mod memory;
+mod name_pages;
 pub mod policy;
 pub mod quota;
 pub mod stats;
@@ -32,6 +33,8 @@ pub use block::{Block, Hit};
 pub use disk::{DiskAccess, DiskConfig, DiskKey, DiskTier, FileRange, ScrubConfig, SharedFile};
 pub use memory::MemoryTier;
 pub use millpond_disk::{BreakerState, DiskError, is_full};
+#[doc(hidden)]
+pub use name_pages::{is_name_page, name_page_block};
 pub use policy::{Demand, Policy};
 pub use quota::Quota;
 pub use stats::{DiskHealth, TierStats};

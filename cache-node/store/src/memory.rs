@@ -322,7 +322,7 @@ impl MemoryTierInner {
         let room = self.held_room();
         let pin = block.policy == Policy::Pin;
         let admitted = if pin {
-            weight <= room
+            held.admits_pin(&id, weight, room)
         } else {
             held.record_miss(&id, block.demand);
             held.admits(weight, room, block.demand)

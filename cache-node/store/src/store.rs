@@ -242,7 +242,11 @@ impl BlockStore {
         if let Some(expires_at) = block.expires_at {
             self.inner.expiries.add(expires_at, id);
         }
-        let memory = self.inner.memory.insert(id, block.clone());
+        let mut in_memory = block.clone();
+        if crate::is_name_page(&id) && !self.inner.disks.is_empty() {
+            in_memory.policy = Policy::ScanResistant;
+        }
+        let memory = self.inner.memory.insert(id, in_memory);
         if memory == Admission::Refused(RefusalReason::TooLarge) {
             self.inner.memory_refused.inc();
         }

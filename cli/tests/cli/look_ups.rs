@@ -57,3 +57,20 @@ fn doctor_and_explain_name_the_option_after_many_look_ups() {
     assert!(!advises(&lake, &["doctor"]));
     assert!(!advises(&lake, &["explain", "/data/set"]));
 }
+
+#[test]
+fn status_and_doctor_say_when_readers_mostly_wait_for_look_ups() {
+    const FINDING: &str = "readers of /data spend most of their time";
+    let lake = Lake::start(1, 1, &["metadata_ttl=0"]);
+    lake.put_files("set", 1, 0);
+    let latency = std::time::Duration::from_millis(10);
+    lake.store.faults().set_latency(latency);
+    let cat = [&["fs", "cat"][..], &["/data/set/00000"; 700]].concat();
+    for command in ["status", "doctor"] {
+        // The report of a client that has ended counts only for some seconds.
+        wait_for(command, || {
+            lake.run(&cat);
+            printed(&lake, &[command]).contains(FINDING)
+        });
+    }
+}

@@ -4,6 +4,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use millpond_net::control::UsageReporter;
+use millpond_proto::health::{StoreComplaint, StoreState};
 use millpond_proto::usage::Reporter;
 use tokio::time::{sleep, timeout};
 
@@ -66,7 +67,12 @@ impl ClusterService {
         let mut reporter = self.usage_reporter.lock().await;
         reporter.set_unreachable(peers.client.unreachable());
         let stores = &self.accounts.stores;
-        reporter.set_store_health(stores.complaints(), stores.errors());
+        let mut complaints = stores.complaints();
+        complaints.extend(self.mounts_with_slow_opens().into_iter().map(|mount| {
+            let cause = "readers mostly wait for look-ups".to_owned();
+            StoreComplaint::new(mount, StoreState::Ok, Duration::ZERO, cause, Duration::ZERO)
+        }));
+        reporter.set_store_health(complaints, stores.errors());
         reporter
             .report(peers.control(), self.accounts.totals())
             .await

@@ -41,6 +41,17 @@ impl FileSystem {
         self.services.metadata.cached_object_info(path, attr)
     }
 
+    /// Prepares the first open of the object at `path` with one HEAD, in place of a LIST and a HEAD.
+    /// This client then takes `path` for a file even if a directory has the same name.
+    #[doc(hidden)]
+    pub fn learn_key<'a>(&'a self, path: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async {
+            if let Ok(path) = namespace::normalize(path) {
+                self.services.metadata.learn_key(path).await;
+            }
+        })
+    }
+
     /// Returns the whole object at `path` if it has at most 1 MiB, and all of it is in memory. Never waits.
     pub fn read_object_cached(&self, path: &str) -> Option<CachedObject> {
         self.services.reading.read_cached_object(path)

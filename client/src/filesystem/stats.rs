@@ -88,7 +88,8 @@ pub struct MemoryUse {
 }
 
 impl FileSystem {
-    /// Returns the stores with which this client has trouble now.
+    /// Returns the stores with which this client has trouble now, and then those with
+    /// [slow opens](StoreHealth::slow_opens).
     pub fn stores_in_trouble(&self) -> Vec<StoreHealth> {
         let (view, now) = (self.view(), SystemTime::now());
         let complaints = self.services.cluster.accounts.stores.complaints();
@@ -101,7 +102,11 @@ impl FileSystem {
             health.last_error = Some(complaint.last_error);
             Some(health)
         });
-        troubles.collect()
+        let cluster = &self.services.cluster;
+        let slow = cluster.mounts_with_slow_opens().into_iter();
+        troubles
+            .chain(slow.filter_map(|mount| cluster.slow_store(mount)))
+            .collect()
     }
 
     /// Returns what this client has counted so far.

@@ -1,10 +1,15 @@
-//! Has a node list a whole tree flat. The owners of its directories then ask that node, and not the
-//! store.
+//! Has a node list a tree flat, or one page of it. The owners of its directories then ask that
+//! node, and not the store.
 
 use std::time::{Duration, Instant};
 
-use millpond_names::{FlatProgress, TreeCall, WantedListing, age_in_ms};
-use millpond_net::clock;
+use millpond_names::{
+    FlatProgress, KeyQuestion, KeyRequest, NamesPage, TreeCall, WantedListing, age_in_ms,
+};
+use millpond_net::{NetError, clock};
+use millpond_proto::ErrorKind;
+use millpond_ufs::SortedKeys;
+use serde::de::DeserializeOwned;
 
 use crate::metadata::MetadataService;
 
@@ -52,22 +57,57 @@ impl MetadataService {
         id
     }
 
-    /// Asks the owner of the mount's root, which holds its flat listings. Returns `None` if there
-    /// is none, or it fails.
+    /// Has the holder send `request` for keys of `tree` to the store, for a walk that `began` then.
+    /// Returns `None` if there is no holder, or it is of a release without this call.
+    pub(super) async fn keys_by_holder(
+        &self,
+        tree: &str,
+        request: &KeyRequest,
+        began: Instant,
+    ) -> Option<Result<SortedKeys, NetError>> {
+        let lifetime = self.trust_of(tree).presence().as_millis() as u64;
+        let call = |below| {
+            TreeCall::Keys(KeyQuestion {
+                below,
+                after: request.range.after.clone(),
+                token: request.token.clone(),
+                max_age_ms: lifetime + age_in_ms(began, clock::now()),
+            })
+        };
+        match self.call_holder::<(Vec<NamesPage>, _)>(tree, call).await? {
+            Ok((pages, next)) => {
+                let mut keys = SortedKeys::default();
+                keys.entries = pages.iter().flat_map(NamesPage::entries).collect();
+                keys.next = next;
+                Some(Ok(keys))
+            }
+            Err(error) if error.kind() == ErrorKind::Invalid => None,
+            Err(error) => Some(Err(error)),
+        }
+    }
+
     async fn ask_for_flat_listing(
         &self,
         tree: &str,
         wanted: WantedListing,
     ) -> Option<FlatProgress> {
+        let call = |below| TreeCall::ListFlat { below, wanted };
+        self.call_holder(tree, call).await?.ok()
+    }
+
+    /// Calls the owner of the mount's root, which holds its flat listings. `call` gets the path of
+    /// `tree` below the mount. Returns `None` if there is no such node.
+    async fn call_holder<T: DeserializeOwned>(
+        &self,
+        tree: &str,
+        call: impl FnOnce(String) -> TreeCall,
+    ) -> Option<Result<T, NetError>> {
         let snapshot = self.cluster.snapshot();
         let (mount, below) = snapshot.view().mounts.resolve(tree)?;
         let question = self.owner_query(&snapshot, mount.id, "")?;
-        let call = TreeCall::ListFlat {
-            below: below.to_owned(),
-            wanted,
-        };
+        let call = call(below.to_owned());
         let client = &self.cluster.peers.as_ref()?.client;
         let asking = client.manage_trees(question.peers.first()?, mount.id, &call, CALL_TIMEOUT);
-        asking.await.ok()
+        Some(asking.await)
     }
 }

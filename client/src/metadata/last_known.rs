@@ -38,8 +38,16 @@ impl MetadataService {
             return Ok(known);
         }
         let last_known = |grace| self.last_known_state(path, grace).boxed();
-        self.or_last_known(path, self.find(path).boxed(), last_known)
-            .await
+        let began = clock::now();
+        let answer = self
+            .or_last_known(path, self.find(path).boxed(), last_known)
+            .await?;
+        if let PathState::Present(attr) = &answer.known
+            && let Some(mount) = attr.mount.filter(|_| attr.is_file())
+        {
+            self.cluster.count_file_look_up(mount, began.age());
+        }
+        Ok(answer)
     }
 
     /// Returns the result of `fresh`, or that of `last_known` if the store of `path` is down.
@@ -238,19 +246,20 @@ impl MetadataService {
         })
     }
 
-    /// Returns the last state of `path` that the first owner of its directory knows.
+    /// Returns the last state of `path` that the first owner of its directory knows, with its time.
     pub(super) async fn last_known_at_owner(
         &self,
         snapshot: &Snapshot,
         path: &str,
-    ) -> Option<NameState> {
+    ) -> Option<(NameState, Instant)> {
         let (mount, below) = snapshot.view().mounts.resolve(path)?;
         let question = self.directory_owner_query(snapshot, mount.id, below)?;
         let query = PathQuery::LastKnown(question.at);
         let deadline = clock::now() + self.cluster.timeouts().memory_answer();
         let asking = self.ask_node(question.peers.first()?, NodeOp::Stat, query, deadline);
         let answer: LookUpAnswer = asking.await.ok()?;
-        Some(answer.known?.0)
+        let (state, age_ms) = answer.known?;
+        Some((state, instant_before(age_ms, clock::now())))
     }
 
     /// Returns the latest state of `path` that this client or the owners of its directory know, if

@@ -1,10 +1,13 @@
 //! Directory listings, page by page: the entries of the store, and the names that exist because of mounts. A complete
 //! listing comes from the cache; another one is read from the store once for all readers.
 
+mod earned;
 mod keys_ahead;
 mod names;
+mod next_directories;
 mod position;
 mod shared_listing;
+mod siblings;
 mod store_listing;
 mod walk;
 
@@ -29,7 +32,9 @@ use crate::metadata::cache::{WholeListing, remaining};
 
 pub(crate) use keys_ahead::Walks;
 pub(crate) use names::FileNames;
+pub(crate) use next_directories::NextDirectories;
 pub(crate) use shared_listing::{ListingObserver, Listings};
+pub(crate) use siblings::{Advice, SiblingPredictor};
 pub(crate) use walk::LARGE_PAGE;
 
 use store_listing::ListedDirectory;
@@ -124,8 +129,8 @@ pub(crate) enum ListingCause {
     AheadOfOpens,
 }
 
-/// Pages of a directory that are listed ahead.
-const PAGES_AHEAD: usize = 10;
+/// Most pages of a directory that are listed ahead.
+pub(crate) const PAGES_AHEAD: usize = 10;
 
 /// Lists the directory at the normalized `path`, from the cache or the store. The entries are cached, so that opening a
 /// listed file asks the store nothing. `walk_began` is as in [`ListedDirectory`].
@@ -182,20 +187,21 @@ pub(crate) async fn list_ahead(
     service: &Arc<MetadataService>,
     path: &str,
     cause: ListingCause,
+    max_pages: usize,
 ) -> FileNames {
     let mut names = FileNames::default();
     if let Some(listing) = service.cached_listing(path) {
         let entries = listing
             .pages
             .iter()
-            .take(PAGES_AHEAD)
+            .take(max_pages)
             .flat_map(NamesPage::entries);
         let files = entries.filter(|entry| entry.metadata.kind == EntryKind::File);
         files.for_each(|entry| names.push(&entry.name));
     } else if let Ok(pages) =
         read_directory(Arc::clone(service), path.to_owned(), cause, None).await
     {
-        let mut pages = pages.take(PAGES_AHEAD);
+        let mut pages = pages.take(max_pages);
         // A program finds an error itself if it gets there.
         while let Some(Ok(page)) = pages.next().await {
             let files = page.entries().iter().filter(|entry| entry.attr.is_file());

@@ -257,16 +257,26 @@ impl MetadataService {
         let flight = self.lookups.join(key, &self.cluster.tasks, || {
             let (service, path) = (Arc::clone(self), path.to_owned());
             async move {
+                let counts_demand = !fresh && service.counts_demand(&snapshot, &path);
+                if counts_demand {
+                    service.wait_for_earned_listing(&path).await;
+                }
                 // Another question may have ended since the caller looked into the cache.
                 if !fresh && let Some(found) = service.cached_outcome(&path) {
                     return Ok(found);
                 }
+                let miss = counts_demand.then(|| service.cache.miss_of(&path));
                 let (known, asked) = service.ask_with_retries(&snapshot, &path).await?;
                 let asked = LookupContext {
                     ticket: asked.ticket.since(seq),
                     ..asked
                 };
                 service.cache.put(&path, known.clone(), asked);
+                if let (Some(miss), PathState::Present(_)) = (miss.flatten(), &known) {
+                    service
+                        .cache
+                        .count_miss(&path, miss, asked.trust.presence());
+                }
                 Ok((known, asked))
             }
         });

@@ -97,7 +97,7 @@ impl MetadataService {
 }
 
 /// Returns the stamp of a file; `None` for other entries.
-fn stamp_of(attr: &Attr) -> Option<ObjectStamp> {
+pub(super) fn stamp_of(attr: &Attr) -> Option<ObjectStamp> {
     let since = attr
         .mtime
         .and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());

@@ -7,10 +7,10 @@
 mod ledger;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use millpond_names::NameState;
-use millpond_net::clock;
+use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::parent;
 use millpond_proto::{MetadataMode, PathChange};
 use millpond_ufs::Metadata;
@@ -25,6 +25,10 @@ use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{CachedAnswer, LookupContext, PathState};
+
+/// Time after its last confirmation from which on a directory is no longer presumed. Most epochs
+/// are shorter, and so come back to each directory in time.
+const MAX_PRESUMED_AGE: Duration = Duration::from_secs(3600);
 
 /// Reports whether `state` is a directory of which a key below it tells everything.
 fn is_bare_directory(state: &NameState) -> bool {
@@ -76,9 +80,13 @@ impl MetadataService {
         let (attr, watched) = implied_directory(&snapshot, path)?;
         self.watch(Scope::Entries(watched)).await;
         let ticket = self.coherence.ticket(Scope::Entries(watched));
-        let known = match self.cache.last_known(path, &snapshot) {
-            Some((known, _)) => known,
-            None => self.last_known_at_owner(&snapshot, path).await?,
+        let is_recent = |(_, at): &(NameState, Instant)| at.age() < MAX_PRESUMED_AGE;
+        let (known, _) = match self.cache.last_known(path, &snapshot).filter(is_recent) {
+            Some(known) => known,
+            None => self
+                .last_known_at_owner(&snapshot, path)
+                .await
+                .filter(is_recent)?,
         };
         if !is_bare_directory(&known) {
             return None;

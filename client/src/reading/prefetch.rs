@@ -4,10 +4,7 @@
 //! |---|---|
 //! | `list` | the format of hint lists |
 //! | `schedule` | how far ahead of its readers a list is fetched: pure |
-//! | `siblings` | which directories are read in order: pure |
-//! | `open_rate` | when a directory that is read in random order is listed again: pure |
 //! | `usual_reads` | how much of each file is read |
-//! | `subdirectories` | listings ahead of a program that walks through a tree |
 //! | `list_run` | the task that fetches a list |
 //! | `fetch_ahead` | the fetch of the next files of a directory |
 //! | `record` | records of the files that were opened |
@@ -18,32 +15,27 @@
 mod fetch_ahead;
 mod list;
 mod list_run;
-mod open_rate;
 mod record;
 mod schedule;
-mod siblings;
-mod subdirectories;
 pub(crate) mod usual_reads;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::time::Duration;
 
-use millpond_net::clock::{self, Age as _};
-use millpond_proto::MetadataMode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::data::fetch::OpenFile;
-use crate::metadata::listing::{self, FileNames};
+use crate::metadata::listing::{
+    Advice, FileNames, ListingCause, PAGES_AHEAD, SiblingPredictor, list_ahead,
+};
 use crate::reading::ReadService;
 
 pub use list::HintList;
 use list_run::ListRun;
 pub use record::Trace;
 pub(crate) use record::TraceRecorder;
-use siblings::{Advice, SiblingPredictor};
 use usual_reads::{DirectorySlot, UsualRead, UsualReads};
 
 /// The state of prefetching.
@@ -53,8 +45,6 @@ pub(crate) struct Prefetch {
     /// The accesses that have to be reported to `run`: [`NONE`], [`OPENS`] or [`READS`].
     pub(crate) watch: AtomicU8,
     siblings: Mutex<SiblingPredictor>,
-    /// The same for directories that are listed.
-    subdirectories: Mutex<SiblingPredictor>,
     pub(crate) usual_reads: UsualReads,
     /// Records which files are opened, for a later hint list.
     pub(crate) recorder: TraceRecorder,
@@ -120,17 +110,12 @@ const PARALLEL_FILES: usize = 32;
 /// Most files that are fetched ahead of a reader of a directory.
 const MOST_SIBLINGS: u64 = 64;
 
-/// Time by which a node's copy of a listing outlasts the client's, which also counts the time of the request. Until
-/// then the node would answer with the same listing.
-const NODE_LISTING_LAG: Duration = Duration::from_millis(25);
-
 impl Default for Prefetch {
     fn default() -> Self {
         Self {
             run: Mutex::default(),
             watch: AtomicU8::new(NONE),
             siblings: Mutex::default(),
-            subdirectories: Mutex::default(),
             usual_reads: UsualReads::default(),
             recorder: TraceRecorder::default(),
             gate: Arc::new(Semaphore::new(PARALLEL_FILES)),
@@ -163,8 +148,6 @@ impl Prefetch {
     pub(crate) fn learn(&self, dir: &str, names: FileNames) {
         // The root is "" here, like the part of a path before its last `/`.
         let dir = dir.trim_end_matches('/');
-        // Its directories may be others than before.
-        self.subdirectories.lock().forget(dir);
         // Nothing can be fetched ahead in a shorter one.
         if names.len() >= 3 {
             self.siblings.lock().learn(dir, names);
@@ -233,19 +216,12 @@ impl ReadService {
         } else {
             room.clamp(1, MOST_SIBLINGS) as u32
         };
-        let (was_entered, advice, round) = {
-            let mut siblings = self.prefetch.siblings.lock();
-            (
-                siblings.was_entered(dir),
-                siblings.opened(dir, name, limit),
-                siblings.count_shuffled(dir, name, clock::now()),
-            )
-        };
-        if let Some(round) = round {
-            self.renew_listing(if dir.is_empty() { "/" } else { dir }, round);
-        }
+        let mut siblings = self.prefetch.siblings.lock();
+        let was_entered = siblings.was_entered(dir);
+        let advice = siblings.opened(dir, name, limit);
+        drop(siblings);
         if !was_entered {
-            self.note_first_open(dir);
+            self.metadata.note_first_open(dir);
         }
         match advice {
             Advice::Nothing => {}
@@ -274,25 +250,6 @@ impl ReadService {
             }
         }
     }
-
-    /// Lists the directory `path` again when its listing expires within the next rounds of opens, if the new one will
-    /// answer for a whole `round`.
-    fn renew_listing(self: &Arc<Self>, path: &str, round: Duration) {
-        let trust = self.metadata.present_trust(path);
-        let age = self
-            .metadata
-            .cached_listing(path)
-            .map(|it| it.asked_at.age());
-        let left = age.map_or(Duration::ZERO, |age| trust.ttl.saturating_sub(age));
-        if trust.mode != MetadataMode::Ttl || round > trust.ttl || left > round * 3 {
-            return;
-        }
-        let (metadata, path) = (Arc::clone(&self.metadata), path.to_owned());
-        self.cluster.tasks.start(async move {
-            tokio::time::sleep(left + NODE_LISTING_LAG).await;
-            listing::list_ahead(&metadata, &path, listing::ListingCause::AheadOfOpens).await;
-        });
-    }
 }
 
 impl Prefetch {
@@ -308,7 +265,12 @@ impl Prefetch {
 /// Lists a few pages of `dir` to learn the order of its files.
 async fn learn_order(service: &Arc<ReadService>, dir: String) {
     let path = if dir.is_empty() { "/" } else { &dir };
-    let names =
-        listing::list_ahead(&service.metadata, path, listing::ListingCause::AheadOfOpens).await;
+    let names = list_ahead(
+        &service.metadata,
+        path,
+        ListingCause::AheadOfOpens,
+        PAGES_AHEAD,
+    )
+    .await;
     service.prefetch.learn(&dir, names);
 }

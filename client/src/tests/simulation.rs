@@ -7,7 +7,7 @@
 //! | `one_runtime` | the same network for an `async` test, whose hosts share its runtime |
 //! | `workload`, `faults`, `history`, `invariants` | the calls, the faults, and the checks of answers and of the protocol |
 //! | `seeds`, `leases`, `waits`, `blocks` | the tests: random runs; cases of the lease protocol; how long calls wait for a node; which blocks stay cached |
-//! | `listing_costs`, `trees`, `walks` | the table of what names cost; cases of loaded trees, and of walks |
+//! | `listing_costs`, `trees`, `walks`, `look_ups` | the table of what names cost; cases of loaded trees, walks and single names |
 
 mod blocks;
 mod cluster;
@@ -17,6 +17,7 @@ mod host;
 mod invariants;
 mod leases;
 mod listing_costs;
+mod look_ups;
 pub(super) mod network;
 pub(super) mod one_runtime;
 mod seeds;

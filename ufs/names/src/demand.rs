@@ -1,6 +1,13 @@
-//! Decides when listing a directory costs less than further look-ups in it.
+//! Decides when listing a directory costs less than further look-ups in it. Whoever asks the store
+//! follows this rule: the owner of the directory, or else a client without nodes.
 
 use std::time::{Duration, Instant};
+
+use millpond_proto::change::parent;
+use millpond_ufs::Metadata;
+
+use crate::cache::NameCache;
+use crate::listing::Search;
 
 /// Shortest lifetime of answers for which a page is worth more than the look-up that wants it.
 pub const LONG_LIFETIME: Duration = Duration::from_secs(10);
@@ -62,6 +69,55 @@ impl Demand {
             false => self.lists,
         };
         lists.saturating_mul(lists.min(MAX_PAGES_PER_LOOK_UP))
+    }
+}
+
+/// The listing that the look-ups in a directory have paid for.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct EarnedListing {
+    /// Most pages to list.
+    pub pages: u32,
+    /// The same, or the length of the directory if that is known.
+    pub expected_pages: u32,
+    /// False if only a running listing may go on. One that was given up is only repeated for twice
+    /// its length.
+    pub may_begin: bool,
+}
+
+impl<T> NameCache<T> {
+    /// Returns the request that a look-up of `path` costs, whose expired attributes are `known`.
+    /// `None` for a new or changed name, whose look-up no listing would save.
+    pub fn miss_of(&mut self, path: &str, known: Option<&Metadata>, now: Instant) -> Option<Miss> {
+        match self.search(path, &[], now) {
+            Search::Changed => None,
+            _ if known.is_some_and(|known| known.version.is_some()) => Some(Miss::Head),
+            _ => Some(Miss::List),
+        }
+    }
+
+    /// Counts `miss` for the directory of `path`, whose answer is cached for `lifetime`.
+    pub fn count_miss(&mut self, path: &str, miss: Miss, lifetime: Duration, now: Instant) {
+        if let Some(demand) = parent(path).and_then(|dir| self.demand(dir)) {
+            demand.count(miss, lifetime, now);
+        }
+    }
+
+    /// Returns the listing that the look-ups in `dir` have earned at `now`, if any.
+    pub fn earned_listing(
+        &mut self,
+        dir: &str,
+        lifetime: Duration,
+        now: Instant,
+    ) -> Option<EarnedListing> {
+        let complete = self.listings(dir).find(|it| it.is_complete);
+        let known_pages = complete.map(|it| it.pages);
+        let pages = self.demand(dir)?.earned_pages(known_pages, lifetime, now);
+        (pages > 0).then(|| EarnedListing {
+            pages,
+            expected_pages: known_pages.unwrap_or(pages),
+            may_begin: self.listings(dir).all(|it| pages / 2 >= it.pages),
+        })
     }
 }
 

@@ -146,9 +146,14 @@ impl FlatListing {
         let Some((_, page)) = self.pages.last_key_value() else {
             return false;
         };
-        let key = self.key_of(dir).unwrap_or_default();
-        // The digit follows the slash, and so all keys of that directory.
-        (page.last.as_ref()).is_none_or(|last| !key.is_empty() && *last >= format!("{key}0"))
+        let keys = KeyRange::of_directory(self.key_of(dir).unwrap_or_default());
+        page.last.as_ref().is_none_or(|last| !keys.ends_after(last))
+    }
+
+    /// Reports whether all keys below the directory `dir` are listed.
+    pub fn has_all_of(&self, dir: &str) -> bool {
+        let keys = KeyRange::of_directory(self.key_of(dir).unwrap_or_default());
+        self.gaps_within(&keys).is_empty()
     }
 
     /// Returns the id under which the next page may be spilled.
@@ -197,22 +202,56 @@ impl FlatListing {
 
     /// Returns the ranges that are not listed, sorted.
     pub fn gaps(&self) -> Vec<KeyRange> {
+        self.gaps_within(&KeyRange::default())
+    }
+
+    /// Returns the parts of `range` that are not listed, sorted.
+    pub fn gaps_within(&self, range: &KeyRange) -> Vec<KeyRange> {
         let mut gaps = Vec::new();
-        let mut listed = Some("");
-        for (after, page) in &self.pages {
-            if let Some(listed) = listed.filter(|listed| *listed < &**after) {
-                gaps.push(KeyRange {
-                    after: listed.to_owned(),
-                    last: Some(after.clone()),
-                });
+        let mut listed = &range.after;
+        for (after, page) in self.pages_near(range) {
+            if listed < after {
+                gaps.push(KeyRange::new(listed.clone(), Some(after.clone())));
             }
-            listed = page.last.as_deref();
+            match &page.last {
+                Some(last) => listed = listed.max(last),
+                None => return gaps,
+            }
         }
-        gaps.extend(listed.map(|listed| KeyRange {
-            after: listed.to_owned(),
-            last: None,
-        }));
+        if range.ends_after(listed) {
+            gaps.push(KeyRange::new(listed.clone(), range.last.clone()));
+        }
         gaps
+    }
+
+    /// Removes the pages near `range` whose keys `later`, a listing of the same tree, has too.
+    /// Returns the spilled ones among them.
+    pub fn give_way_to(&mut self, later: &Self, range: &KeyRange) -> Vec<PageId> {
+        let near = self.pages_near(range);
+        let near = near.map(|(after, page)| KeyRange::new(after.clone(), page.last.clone()));
+        let replaced: Vec<_> = near.filter(|it| later.gaps_within(it).is_empty()).collect();
+        let mut spilled = Vec::new();
+        for KeyRange { after, .. } in replaced {
+            if let Some(page) = self.pages.remove(&after) {
+                self.bytes -= page.bytes(&after);
+                if let PageKeys::Spilled(id) = page.keys {
+                    spilled.push(id);
+                }
+            }
+        }
+        spilled
+    }
+
+    /// Returns the pages that begin in `range`, and the one before them.
+    fn pages_near<'a>(
+        &'a self,
+        range: &'a KeyRange,
+    ) -> impl Iterator<Item = (&'a String, &'a KeyPage)> {
+        let start = &*range.after;
+        let mut before = self.pages.range::<str, _>((Unbounded, Excluded(start)));
+        let later = self.pages.range::<str, _>((Included(start), Unbounded));
+        let within = later.take_while(|(after, _)| range.ends_after(after));
+        before.next_back().into_iter().chain(within)
     }
 
     /// Keeps the listing from answering for what `change` concerns; with `only_sets_times`, for
@@ -403,6 +442,8 @@ impl FlatListing {
             };
             match (found, &page.last) {
                 (Some(found), _) => return Ok(Some(found).filter(|it| it.name.starts_with(prefix))),
+                // The page ends where its directory does.
+                (None, Some(last)) if last.strip_suffix(char::MAX) == Some(prefix) => break,
                 (None, Some(last)) => least = format!("{last}\0"),
                 (None, None) => break,
             }

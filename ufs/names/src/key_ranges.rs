@@ -30,12 +30,30 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
-    fn contains(&self, key: &str) -> bool {
+    /// Returns the range with these bounds.
+    pub const fn new(after: String, last: Option<String>) -> Self {
+        Self { after, last }
+    }
+
+    /// Returns the range of the keys below the directory with the key `dir`, and of its marker.
+    pub fn of_directory(dir: &str) -> Self {
+        match dir {
+            "" => Self::default(),
+            // The dot precedes the slash.
+            _ => Self::new(
+                format!("{dir}.{}", char::MAX),
+                Some(format!("{dir}/{}", char::MAX)),
+            ),
+        }
+    }
+
+    /// Reports whether `key` lies in the range.
+    pub fn contains(&self, key: &str) -> bool {
         *key > *self.after && self.last.as_deref().is_none_or(|last| key <= last)
     }
 
     /// Reports whether the range goes on after `key`.
-    fn ends_after(&self, key: &str) -> bool {
+    pub(crate) fn ends_after(&self, key: &str) -> bool {
         self.last.as_deref().is_none_or(|last| key < last)
     }
 }

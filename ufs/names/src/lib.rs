@@ -13,7 +13,7 @@
 //! | `look_up` | [`look_up()`]: the cheapest request that tells the state of one path |
 //! | `wire`, `tree_calls` | the answers of nodes to look-ups; calls about flat listings |
 //!
-//! Everything but [`look_up()`] is pure: time is an argument. Callers decide how long an
+//! Everything but `look_up` is pure: time is an argument. Callers decide how long an
 //! answer is valid. Each answer carries the time at which the store was asked.
 
 mod cache;
@@ -30,15 +30,15 @@ mod wire;
 
 pub use cache::{Answer, ListingSummary, NameCache, NameLimits};
 pub use create_bursts::{CreateBursts, LARGEST_GROUP};
-pub use demand::{Demand, LONG_LIFETIME, Miss};
+pub use demand::{Demand, EarnedListing, LONG_LIFETIME, Miss};
 pub use flat_listing::{ChangedPaths, DirectoryScan, FlatListing, FlatMiss, PageKeys};
 pub use key_ranges::{KeyRange, KeyRequest, KeysOutOfOrder, RangePlan};
 pub use listing::{Listed, ListingId, PageContent, PageId, Search};
-pub use look_up::look_up;
+pub use look_up::{describe_key, look_up};
 pub use name_group::NameGroup;
 pub use page::NamesPage;
 pub use tree_calls::{
-    FlatProgress, ListingPart, LoadedTree, TreeAnswer, TreeCall, TreeQuestion, TreeSubject,
-    WantedListing,
+    FlatProgress, HeardChanges, KeyQuestion, ListingPart, LoadedTree, TreeAnswer, TreeCall,
+    TreeQuestion, TreeSubject, WantedListing,
 };
 pub use wire::{LookUpAnswer, NameState, SharedPage, age_in_ms, instant_before, lacks_version};

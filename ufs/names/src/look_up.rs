@@ -4,7 +4,8 @@ use std::time::UNIX_EPOCH;
 
 use millpond_proto::{ErrorKind, FileVersion};
 use millpond_ufs::error::if_found;
-use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
+use millpond_ufs::name::find_fault;
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo};
 use millpond_ufs::{Metadata, Ufs, UfsError};
 
 /// Returns the attributes of `path` in `ufs`; `None` if nothing is there. `known` are its expired
@@ -40,6 +41,17 @@ pub async fn look_up(
         }
     }
     if_found(ufs.stat(path).await)
+}
+
+/// Describes the object at `path` with one HEAD, whether or not a directory has the same name.
+/// Returns `None` if only a look-up tells what is there. An empty object may mark a directory.
+pub async fn describe_key(ufs: &dyn Ufs, path: &str) -> Option<ObjectInfo> {
+    if !ufs.lists_cheaply() || path.split('/').any(|name| find_fault(name).is_some()) {
+        return None;
+    }
+    let answer = ufs.object_call(path, &ObjectCall::Describe(None)).await;
+    let info = ObjectInfo::try_from(answer.ok()?).ok()?;
+    (info.metadata.size > 0 && info.metadata.version.is_some()).then_some(info)
 }
 
 /// Reports whether two answers of a store show the same state of a path. Times of modification are

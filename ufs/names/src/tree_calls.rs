@@ -11,7 +11,8 @@ use crate::page::NamesPage;
 use crate::wire::NameState;
 
 /// A call about trees. Paths are relative to the mount that the request names. Clients may send
-/// only `ListFlat` and `CachedCommits`.
+/// only `ListFlat`, `CachedCommits`, `Keys` and `NewKey`.
+/// Nodes before 0.7.0 refuse the calls from `Keys` on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum TreeCall {
@@ -65,6 +66,57 @@ pub enum TreeCall {
     /// Asks of which commits below this directory of a model hub the node has cached files.
     /// Answered with their directories.
     CachedCommits(String),
+    /// Has the holder ask the store for one page of keys, and keep it. Answered with a list of
+    /// [`NamesPage`], and the token of the next page if there is one.
+    Keys(KeyQuestion),
+    /// Says that a holder has some keys of these trees.
+    RememberParts(Vec<LoadedTree>),
+    /// Asks for such trees. Answered with a list of [`LoadedTree`].
+    RecallParts,
+    /// The same as `TakeOver`, for a listing whose gaps are not to be listed.
+    TakeOverPart {
+        /// The tree.
+        below: String,
+        /// The caller's listing.
+        listing: ListingId,
+        /// Its age.
+        age_ms: u64,
+    },
+    /// Says that a load is about to list these paths of the namespace.
+    Loading(Vec<String>),
+    /// Asks for the changes of the last so many milliseconds. Answered with [`HeardChanges`], or
+    /// `None` if there were too many.
+    ChangesSince(u64),
+    /// Has the owner of a directory [describe](crate::describe_key) an object in it. Answered with
+    /// the description and its age in milliseconds, or `None` if the path is to be looked up.
+    NewKey {
+        /// The object.
+        below: String,
+        /// The greatest age of a cached answer.
+        max_age_ms: u64,
+    },
+}
+
+/// The request of a walk for one page of keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyQuestion {
+    /// The tree.
+    pub below: String,
+    /// The text after which the keys begin.
+    pub after: String,
+    /// The store's token from the page before.
+    pub token: Option<String>,
+    /// The greatest age of a listing to which the page may be added.
+    pub max_age_ms: u64,
+}
+
+/// The changes that a node has heard of in some time.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct HeardChanges {
+    /// The changes of each call.
+    pub calls: Vec<Vec<PathChange>>,
+    /// True if no writer has passed the node over in that time.
+    pub is_complete: bool,
 }
 
 /// A range of a flat listing, with its keys if it has any.

@@ -6,19 +6,16 @@ use std::time::Instant;
 use futures::{StreamExt as _, stream};
 use millpond_names::{NameState, NamesPage, TreeAnswer, TreeQuestion, TreeSubject, instant_before};
 use millpond_net::clock;
-use millpond_proto::change::is_below;
-use millpond_proto::{ErrorKind, NodeId, PathChange};
+use millpond_proto::{ErrorKind, NodeId};
 use millpond_ufs::ufs::EntryStream;
 use millpond_ufs::{UfsEntry, UfsError, UfsOp};
 
 use super::pays_to_relist;
+use crate::metadata::coherence::Ticket;
 use crate::metadata::{NodeMetadata, ResolvedPath};
 
-/// Number of times that the state of a path is asked for while the holder is listing. Clients wait
-/// for two seconds, and the store has to answer within those too.
-const STATE_ATTEMPTS: usize = 5;
-
-/// The same for entries, for which clients wait four seconds.
+/// Number of times that entries are asked for while the holder is listing. Clients wait for four
+/// seconds, and the store has to answer within those too.
 const LIST_ATTEMPTS: usize = 15;
 
 /// Most entries of a directory that its owner passes on without keeping them. Keeping them would
@@ -37,43 +34,25 @@ pub(in crate::metadata) struct CopiedListing {
     pub(in crate::metadata) pages: EntryStream,
     /// The time at which the store was asked.
     pub(in crate::metadata) asked_at: Instant,
-    /// The number of the last change that was known before the holder was asked.
-    pub(in crate::metadata) seq: u64,
-}
-
-/// Reports whether `change` may outdate what a flat listing says about `path`.
-fn is_near(change: &PathChange, path: &str) -> bool {
-    change.concerns(path) || is_below(&change.path, path)
+    pub(in crate::metadata) ticket: Ticket,
 }
 
 impl NodeMetadata {
-    /// Reports whether a change after number `seq` may outdate the holder's answer about `path`.
-    pub(in crate::metadata) fn outdates_holder(&self, seq: u64, path: &str) -> bool {
-        self.changes.changed_since(seq, |it| is_near(it, path))
-    }
-
-    /// Returns the state of `at` in a flat listing, however old, with its time. Waits only for a
-    /// listing that is younger than `max_age_ms`.
+    /// Returns the ticket of the question, and the state of `at` in a flat listing with its time.
+    /// It may be older than `max_age_ms`. If that is zero, it may also be in doubt.
     pub(in crate::metadata) async fn state_at_holder(
         &self,
         at: &ResolvedPath,
         max_age_ms: u64,
-    ) -> Option<(NameState, Instant)> {
-        for _ in 0..STATE_ATTEMPTS {
-            let began = clock::now();
-            match self
-                .ask_holders(at, TreeSubject::State, max_age_ms)
-                .await?
-                .1
-            {
-                TreeAnswer::State { state, age_ms } => {
-                    return Some((state, instant_before(age_ms, began)));
-                }
-                TreeAnswer::Later => {}
-                _ => break,
+    ) -> Option<(Ticket, (NameState, Instant))> {
+        let ticket = self.coherence.read().ticket_for_holder(&at.path)?;
+        let began = clock::now();
+        match self.ask_holders(at, TreeSubject::State, max_age_ms).await? {
+            (_, TreeAnswer::State { state, age_ms }) => {
+                Some((ticket, (state, instant_before(age_ms, began))))
             }
+            _ => None,
         }
-        None
     }
 
     /// Returns the directory `at` from a flat listing that is younger than `max_age_ms`.
@@ -82,8 +61,8 @@ impl NodeMetadata {
         at: &ResolvedPath,
         max_age_ms: u64,
     ) -> Option<HeldDirectory> {
-        let seq = self.changes.seq();
         for _ in 0..LIST_ATTEMPTS {
+            let ticket = self.coherence.read().ticket_for_holder(&at.path)?;
             let began = clock::now();
             let asking = self.ask_holders(at, TreeSubject::FirstEntries, max_age_ms);
             let (holder, page, more, age_ms) = match asking.await? {
@@ -102,7 +81,7 @@ impl NodeMetadata {
             return Some(HeldDirectory::Large(CopiedListing {
                 pages: stream::iter([Ok(first)]).chain(rest).boxed(),
                 asked_at,
-                seq,
+                ticket,
             }));
         }
         None
@@ -145,14 +124,7 @@ impl NodeMetadata {
         about: TreeSubject,
         max_age_ms: u64,
     ) -> Option<(NodeId, TreeAnswer)> {
-        self.trees.loaded.flat_tree_of(at)?;
-        if self
-            .trees
-            .unsettled
-            .lock()
-            .all()
-            .any(|it| is_near(it, &at.path))
-        {
+        if !self.trees.may_be_held(at) {
             return None;
         }
         let mut question = question(at, about, max_age_ms);
@@ -165,6 +137,7 @@ impl NodeMetadata {
             }
         }
         let holder = successor.filter(|_| pays_to_relist(max_age_ms))?;
+        self.trees.loaded.flat_tree_of(at)?;
         question.may_list = true;
         Some((holder, self.ask_holder(holder, at, question).await?))
     }

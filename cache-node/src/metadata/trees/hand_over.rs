@@ -10,7 +10,8 @@ use millpond_proto::{ErrorKind, NodeId};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::NO_MOUNT;
+use super::holder::ListingUse;
+use super::{NO_MOUNT, TreeLinks};
 use crate::metadata::{NodeMetadata, ResolvedPath};
 
 /// Longest time by which flat listings delay the end of a node.
@@ -24,42 +25,59 @@ const PART_TIMEOUT: Duration = Duration::from_secs(2);
 const BUSY_ATTEMPTS: usize = 6;
 
 impl NodeMetadata {
-    /// Has the other holder of each mount copy this node's flat listings. Gives up after ten
-    /// seconds; the rest is then listed again when it is used.
+    /// Has the other holder of each mount copy this node's flat listings and loaded directories.
+    /// Gives up after ten seconds; the rest is then listed again when it is used.
     pub async fn hand_over_trees(&self) {
         let Some(links) = self.trees.links.get() else {
             return;
         };
         let all = async {
             let mut failed = Vec::new();
-            for offer in self.trees.holder.offers() {
-                let mut holders = links.holders(offer.tree.mount).into_iter();
-                let Some(successor) = holders.find(|it| *it != links.me && !failed.contains(it))
-                else {
-                    continue;
-                };
-                let mut attempts = BUSY_ATTEMPTS;
-                let is_taken = loop {
-                    let call = TreeCall::TakeOver {
-                        below: offer.tree.below.clone(),
-                        listing: offer.id,
-                        age_ms: age_in_ms(offer.asked_at, clock::now()),
-                    };
-                    attempts -= 1;
-                    let mount = offer.tree.mount;
-                    match links
-                        .call_node::<()>(successor, mount, &call, HAND_OVER_LIMIT)
-                        .await
-                    {
-                        Some(Err(error)) if error.kind() == ErrorKind::Busy && attempts > 0 => {}
-                        outcome => break matches!(outcome, Some(Ok(()))),
-                    }
-                    sleep(WRITER_RETRY).await;
-                };
-                failed.extend((!is_taken).then_some(successor));
-            }
+            self.offer_listings(links, false, &mut failed).await;
+            // The rest of the time is for sending as much as is ready then.
+            let _ = timeout(HAND_OVER_LIMIT / 2, self.hold_loaded_directories(links)).await;
+            self.offer_listings(links, true, &mut failed).await;
         };
         let _ = timeout(HAND_OVER_LIMIT, all).await;
+    }
+
+    /// Has either the parts or the other listings copied, by nodes that have not `failed`.
+    async fn offer_listings(&self, links: &TreeLinks, are_parts: bool, failed: &mut Vec<NodeId>) {
+        for offer in self.trees.holder.offers(are_parts) {
+            let mut holders = links.holders(offer.tree.mount).into_iter();
+            let Some(successor) = holders.find(|it| *it != links.me && !failed.contains(it)) else {
+                continue;
+            };
+            let mut attempts = BUSY_ATTEMPTS;
+            let is_taken = loop {
+                let below = offer.tree.below.clone();
+                let listing = offer.id;
+                let age_ms = age_in_ms(offer.asked_at, clock::now());
+                let call = match are_parts {
+                    true => TreeCall::TakeOverPart {
+                        below,
+                        listing,
+                        age_ms,
+                    },
+                    false => TreeCall::TakeOver {
+                        below,
+                        listing,
+                        age_ms,
+                    },
+                };
+                attempts -= 1;
+                let mount = offer.tree.mount;
+                match links
+                    .call_node::<()>(successor, mount, &call, HAND_OVER_LIMIT)
+                    .await
+                {
+                    Some(Err(error)) if error.kind() == ErrorKind::Busy && attempts > 0 => {}
+                    outcome => break matches!(outcome, Some(Ok(()))),
+                }
+                sleep(WRITER_RETRY).await;
+            };
+            failed.extend((!is_taken).then_some(successor));
+        }
     }
 
     /// Answers [`TreeCall::TakeOver`]: copies the `listing` of `tree` from the node `source`.
@@ -69,21 +87,23 @@ impl NodeMetadata {
         tree: &ResolvedPath,
         listing: ListingId,
         age_ms: u64,
+        is_part: bool,
     ) {
         let holder = Arc::clone(&self.trees.holder);
         let asked_at = instant_before(age_ms, clock::now());
         let Some(links) = self.trees.links.get().cloned() else {
             return;
         };
-        // These have reached this node already, but the source perhaps not yet.
-        let opened = {
-            let pending = self.pending.read();
-            let unsettled = self.trees.unsettled.lock();
-            holder.begin_transfer(tree, asked_at, pending.all().chain(unsettled.all()))
+        let usage = ListingUse {
+            is_part,
+            is_loaded: self.trees.loaded.covers(tree),
         };
-        let Some(id) = opened else {
+        let Some(id) = holder.begin_transfer(tree, asked_at, usage) else {
             return;
         };
+        if is_part {
+            self.announce_part(tree);
+        }
         // A task of its own, because the listing must end even if the caller goes away.
         let (done, end) = oneshot::channel();
         self.tasks.spawn(async move {

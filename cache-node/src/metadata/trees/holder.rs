@@ -1,8 +1,11 @@
-//! The flat listings that this node holds. Each is continued for as long as somebody asks it.
+//! The flat listings that this node holds. One of a whole tree is continued for as long as somebody
+//! asks it. A *part* has only the pages that it is given.
 
+mod parts;
 mod search;
 mod transfer;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,16 +13,17 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use millpond_names::{
     FlatListing, FlatProgress, KeyRange, KeyRequest, ListingId, NamesPage, PageKeys, RangePlan,
-    TreeAnswer, TreeQuestion, WantedListing, age_in_ms,
+    TreeAnswer, TreeQuestion, TreeSubject, WantedListing, age_in_ms,
 };
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::{ErrorKind, PathChange};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 use tracing::Instrument as _;
 
 use self::search::{Step, TreeSearch};
+use crate::metadata::coherence::Coherence;
 use crate::metadata::names::NodeNames;
 use crate::metadata::{BackgroundTasks, ResolvedPath};
 use crate::metrics::NodeMetrics;
@@ -46,7 +50,10 @@ pub(in crate::metadata) struct TreeHolder {
     held: Mutex<Vec<HeldTree>>,
     /// Changes whenever a listing has got a page, or has stopped.
     progress: watch::Sender<()>,
+    /// Held while keys are added to a part, so that its pages do not overlap.
+    adding: tokio::sync::Mutex<()>,
     names: Arc<NodeNames>,
+    coherence: Arc<RwLock<Coherence>>,
     tasks: BackgroundTasks,
     metrics: Arc<NodeMetrics>,
 }
@@ -60,11 +67,28 @@ struct HeldTree {
     /// The id of the announcement that spares this listing, because it follows from it.
     renewal: Option<u64>,
     activity: Activity,
+    usage: ListingUse,
+    /// True while a command visits the whole tree. Waiting for pages then saves it a request for
+    /// each directory.
+    is_awaited: bool,
+    /// The last keys of the latest pages of a walk, each with the store's token for the next one.
+    continuations: VecDeque<(String, String)>,
+}
+
+/// The purpose of a listing.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ListingUse {
+    /// True if its gaps are not listed.
+    pub(super) is_part: bool,
+    /// True if its pages outrank cached data.
+    pub(super) is_loaded: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Activity {
     Listing,
+    /// Its pages come from a node that stops.
+    Copying,
     /// No page is requested. So many questions have missed since.
     Paused(u32),
     /// The store cannot list so.
@@ -76,25 +100,27 @@ enum Activity {
 impl TreeHolder {
     pub(in crate::metadata) fn new(
         names: Arc<NodeNames>,
+        coherence: Arc<RwLock<Coherence>>,
         tasks: BackgroundTasks,
         metrics: Arc<NodeMetrics>,
     ) -> Self {
         Self {
             held: Mutex::default(),
             progress: watch::Sender::new(()),
+            adding: tokio::sync::Mutex::default(),
             names,
+            coherence,
             tasks,
             metrics,
         }
     }
 
-    /// Returns a listing that has `tree` and is as `wanted`. A new one has no pages yet, and does
-    /// not answer for the `pending` changes.
-    pub(super) fn open<'a>(
+    /// Returns a listing that has `tree` and is as `wanted`. A new one has no pages yet.
+    pub(super) fn open(
         &self,
         tree: &ResolvedPath,
         wanted: WantedListing,
-        pending: impl Iterator<Item = &'a PathChange>,
+        usage: ListingUse,
     ) -> ListingId {
         let (renewal, max_age_ms) = match wanted {
             WantedListing::Renewal(id) => (Some(id), u64::MAX),
@@ -104,7 +130,12 @@ impl TreeHolder {
         };
         let mut held = self.held.lock();
         let will_do = |known: &&HeldTree| {
-            known.covers(tree)
+            let has_tree = match usage.is_part {
+                true => known.is_part_of(tree),
+                false => known.covers(tree) && !known.usage.is_part,
+            };
+            has_tree
+                && self.is_trusted(known)
                 && known.listing.changed_tree(&tree.path).is_none()
                 && known.is_younger_than(max_age_ms)
                 && (renewal.is_none() || known.renewal == renewal)
@@ -114,31 +145,47 @@ impl TreeHolder {
         }
         self.evict_surplus(&mut held);
         let id = rand::random();
-        let mut listing = FlatListing::new(id, tree.path.clone());
-        // Later changes find the listing here.
-        if pending
-            .into_iter()
-            .all(|it| listing.mark_changed(it, false))
-        {
-            let added = HeldTree {
-                listing,
-                tree: tree.clone(),
-                asked_at: clock::now(),
-                used_at: clock::now(),
-                renewal,
-                activity: Activity::Paused(0),
-            };
-            held.insert(0, added);
+        if let Some(added) = self.new_tree(id, tree, usage) {
+            held.insert(0, HeldTree { renewal, ..added });
         }
         id
     }
 
-    /// Makes room for one more listing. Paused ones without pages go first.
+    /// Returns an empty listing that does not answer for unfinished changes; `None` if these
+    /// concern all of it. The caller has the listings locked, so that later changes find it there.
+    fn new_tree(&self, id: ListingId, tree: &ResolvedPath, usage: ListingUse) -> Option<HeldTree> {
+        let mut listing = FlatListing::new(id, tree.path.clone());
+        let coherence = self.coherence.read();
+        let is_useful = coherence
+            .unfinished()
+            .all(|it| listing.mark_changed(it, false));
+        is_useful.then(|| HeldTree {
+            listing,
+            tree: tree.clone(),
+            asked_at: clock::now(),
+            used_at: clock::now(),
+            renewal: None,
+            activity: Activity::Paused(0),
+            usage,
+            is_awaited: false,
+            continuations: VecDeque::new(),
+        })
+    }
+
+    fn is_trusted(&self, held: &HeldTree) -> bool {
+        self.coherence.read().trusts(held.asked_at)
+    }
+
+    /// Makes room for one more listing. Paused ones without pages go first, and loaded ones last.
     fn evict_surplus(&self, held: &mut Vec<HeldTree>) {
         if held.len() >= MAX_LISTINGS {
-            let is_useful =
-                |it: &HeldTree| it.listing.has_pages() || it.activity == Activity::Listing;
-            let least = held.iter().min_by_key(|it| (is_useful(it), it.used_at));
+            let is_useful = |it: &HeldTree| {
+                it.listing.has_pages()
+                    || matches!(it.activity, Activity::Listing | Activity::Copying)
+            };
+            let least = held
+                .iter()
+                .min_by_key(|it| (is_useful(it), it.usage.is_loaded, it.used_at));
             let least = least.map(|it| it.listing.id());
             self.retain(held, |it| Some(it.listing.id()) != least);
         }
@@ -148,7 +195,9 @@ impl TreeHolder {
     pub(super) fn damaged_since(&self, since: Instant) -> Vec<String> {
         let held = self.held.lock();
         let is_lost = |page| !self.names.has_spilled(page);
-        let recent = held.iter().filter(|it| it.asked_at >= since);
+        let recent = held
+            .iter()
+            .filter(|it| it.asked_at >= since && !it.usage.is_part);
         let damaged = recent.filter(|it| it.listing.spilled_pages().any(is_lost));
         damaged.map(|it| it.tree.path.clone()).collect()
     }
@@ -162,7 +211,10 @@ impl TreeHolder {
     ) -> FlatProgress {
         let deadline = tokio::time::Instant::now() + PROGRESS_WAIT;
         let mut news = self.progress.subscribe();
-        self.with_tree(id, |held| self.start(held));
+        self.with_tree(id, |held| {
+            held.is_awaited = true;
+            self.start(held);
+        });
         loop {
             let progress = self.with_tree(id, |held| held.progress());
             let progress = progress.unwrap_or(FlatProgress::Stopped);
@@ -194,12 +246,13 @@ impl TreeHolder {
     pub(super) fn changed_tree<'a>(&self, at: &'a ResolvedPath) -> Option<&'a str> {
         let held = self.held.lock();
         held.iter()
-            .find(|it| it.covers(at))?
+            .find(|it| it.covers(at) && !it.usage.is_part && self.is_trusted(it))?
             .listing
             .changed_tree(&at.path)
     }
 
-    /// Answers `question` about `at`. Waits a moment for keys that are being listed.
+    /// Answers `question` about `at`. Only a question for entries waits a moment for keys that are
+    /// being listed. Nobody knows which request will bring a key, so a look-up is left to the store.
     pub(super) async fn answer(
         self: &Arc<Self>,
         at: &ResolvedPath,
@@ -210,7 +263,7 @@ impl TreeHolder {
         let mut search = TreeSearch::new(at, question);
         let mut has_missed = false;
         loop {
-            let step = search.next_step(&mut self.held.lock());
+            let step = search.next_step(&mut self.held.lock(), |it| self.is_trusted(it));
             match step {
                 Step::Answer(answer) => return answer,
                 Step::Read(id) => match self.names.read_spilled(id).await {
@@ -219,7 +272,12 @@ impl TreeHolder {
                 },
                 Step::WaitFor(id) => {
                     let is_first = !std::mem::replace(&mut has_missed, true);
-                    if self.with_tree(id, |held| self.note_miss(held, is_first)) != Some(true) {
+                    let may_wait = self.with_tree(id, |held| {
+                        self.note_miss(held, is_first)
+                            && question.about != TreeSubject::State
+                            && (held.is_awaited || search.has_begun())
+                    });
+                    if may_wait != Some(true) {
                         return TreeAnswer::AskStore;
                     }
                     if timeout_at(deadline, news.changed()).await.is_err() {
@@ -239,7 +297,7 @@ impl TreeHolder {
                 self.start(held);
             }
         }
-        held.activity == Activity::Listing
+        matches!(held.activity, Activity::Listing | Activity::Copying)
     }
 
     /// Starts the task that lists the missing ranges of `held`, if it is paused.
@@ -313,24 +371,39 @@ impl TreeHolder {
         }
     }
 
-    /// Adds `keys`, which are all in `range`, to the listing `id`.
+    /// Adds `keys`, which are all in `range`, to the listing `id`. They replace those of earlier parts.
     async fn add_page(&self, id: ListingId, range: KeyRange, keys: Option<NamesPage>) {
-        let Some(page_id) = self.with_tree(id, |held| held.listing.next_page_id()) else {
+        let next = self.with_tree(id, |held| (held.listing.next_page_id(), held.usage));
+        let Some((page_id, usage)) = next else {
             return;
         };
         let keys = match keys {
-            Some(page) if self.names.spill_if_due(page_id, &page).await => {
+            Some(page)
+                if self
+                    .names
+                    .spill_if_due(page_id, &page, usage.is_loaded)
+                    .await =>
+            {
                 PageKeys::Spilled(page_id)
             }
             Some(page) => PageKeys::Resident(page),
             None => PageKeys::None,
         };
         let mut held = self.held.lock();
-        match held.iter_mut().find(|it| it.listing.id() == id) {
-            Some(it) => it.listing.add_page(range, keys),
-            None => self.names.lock().lose_page(page_id),
+        let mut from_here = held.iter_mut().skip_while(|it| it.listing.id() != id);
+        let mut emptied = Vec::new();
+        if let Some(later) = from_here.next() {
+            later.listing.add_page(range.clone(), keys);
+            for earlier in from_here.filter(|it| it.is_part_of(&later.tree)) {
+                for page in earlier.listing.give_way_to(&later.listing, &range) {
+                    self.names.lock().lose_page(page);
+                }
+                emptied.extend((!earlier.listing.has_pages()).then(|| earlier.listing.id()));
+            }
+        } else {
+            self.names.lock().lose_page(page_id);
         }
-        self.retain(&mut held, |_| true);
+        self.retain(&mut held, |it| !emptied.contains(&it.listing.id()));
         self.progress.send_replace(());
     }
 
@@ -341,6 +414,7 @@ impl TreeHolder {
         if let Some(place) = held.iter().position(|it| it.listing.id() == id) {
             let finished = &mut held[place];
             finished.activity = activity;
+            finished.is_awaited &= !finished.listing.gaps().is_empty();
             if activity == Activity::Refused {
                 let empty = FlatListing::new(id, finished.tree.path.clone());
                 self.release(&std::mem::replace(&mut finished.listing, empty));
@@ -388,6 +462,14 @@ impl HeldTree {
         self.tree.mount == at.mount && self.listing.covers(&at.path)
     }
 
+    /// Reports whether this is a part with the root `tree`, and is not being copied.
+    fn is_part_of(&self, tree: &ResolvedPath) -> bool {
+        self.usage.is_part
+            && self.activity != Activity::Copying
+            && self.tree.mount == tree.mount
+            && self.tree.path == tree.path
+    }
+
     /// Reports whether a name that the pages lack in `dir` is absent. A store whose order is not
     /// known may still send it until it has left `dir`, such as `train-extra/` after all of `train/`.
     fn shows_absence_in(&self, dir: &str) -> bool {
@@ -404,8 +486,10 @@ impl HeldTree {
 
     fn progress(&self) -> FlatProgress {
         match self.activity {
-            Activity::Listing if self.listing.has_pages() => FlatProgress::Running,
-            Activity::Listing => FlatProgress::Starting,
+            Activity::Listing | Activity::Copying if self.listing.has_pages() => {
+                FlatProgress::Running
+            }
+            Activity::Listing | Activity::Copying => FlatProgress::Starting,
             Activity::Paused(_) if self.listing.gaps().is_empty() => FlatProgress::Complete,
             Activity::Cut => FlatProgress::Complete,
             Activity::Paused(_) | Activity::Refused => FlatProgress::Stopped,

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
-use millpond_names::{LoadedTree, TreeAnswer, TreeCall, TreeQuestion};
+use millpond_names::{HeardChanges, LoadedTree, TreeAnswer, TreeCall, TreeQuestion};
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClient, PeerAddr};
-use millpond_proto::wire::manage::split_for_calls;
+use millpond_net::clock::BootTime;
 use millpond_proto::wire::query::PathInMount;
 use millpond_proto::{ErrorKind, MountId, NodeId};
 use rand::seq::IteratorRandom as _;
@@ -16,7 +16,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::holder::PAGE_WAIT;
-use crate::metadata::BackgroundTasks;
+use crate::metadata::{BackgroundTasks, ResolvedPath};
+use crate::ufs_table::UfsTable;
 use crate::view::CurrentView;
 
 /// Number of nodes that may hold the flat listings of a mount. The second one has them after a
@@ -35,6 +36,7 @@ pub(crate) struct TreeLinks {
     pub(crate) me: NodeId,
     pub(crate) view: Arc<CurrentView>,
     pub(crate) peers: BlockClient,
+    pub(crate) stores: Arc<UfsTable>,
 }
 
 impl TreeLinks {
@@ -113,24 +115,47 @@ impl TreeLinks {
         Some(self.peers.manage_trees(&peer, mount, call, patience).await)
     }
 
-    /// Tells all other nodes that `trees` were loaded.
-    pub(super) async fn announce(&self, trees: Vec<LoadedTree>) {
-        for some in split_for_calls(trees) {
-            let call = TreeCall::Remember(some);
-            let others = self.others();
-            join_all(others.iter().map(|peer| self.tell(peer.id, &call))).await;
-        }
+    /// Sends `call` to all other nodes once.
+    pub(super) async fn tell_all(&self, call: &TreeCall) {
+        join_all(self.others().iter().map(|peer| self.tell(peer.id, call))).await;
     }
 
-    /// Asks some other nodes for the loaded trees. Returns `None` if there are nodes, and none answers.
-    pub(super) async fn recall(&self) -> Option<Vec<LoadedTree>> {
+    /// Asks `peer` for the changes from `since` on. Returns `None` if it does not tell them.
+    pub(in crate::metadata) async fn changes_since(
+        &self,
+        peer: PeerAddr,
+        since: BootTime,
+    ) -> Option<HeardChanges> {
+        // Calls that failed while this node was cut off say nothing about the peer.
+        self.peers.end_pause(peer.id);
+        let age = BootTime::now().0.saturating_sub(since.0);
+        let call = TreeCall::ChangesSince(age.as_millis() as u64);
+        let patience = self.peers.timeouts().longest_absence();
+        let asking = self.peers.manage_trees(&peer, NO_MOUNT, &call, patience);
+        asking.await.ok()?
+    }
+
+    /// Returns the part of `tree` that lies in its mount, with the open store.
+    pub(super) async fn resolve(&self, tree: &LoadedTree) -> Option<ResolvedPath> {
+        let mount = self.view.load().view().mounts.by_id(tree.mount)?.clone();
+        let below = mount.path.strip(&tree.path).unwrap_or_default();
+        Some(ResolvedPath {
+            path: mount.path.join(below),
+            mount: mount.id,
+            below: below.to_owned(),
+            ufs: self.stores.get(&mount).await.ok()?,
+        })
+    }
+
+    /// Asks some other nodes for trees with `call`. Returns `None` if there are nodes, and none answers.
+    pub(super) async fn recall(&self, call: &TreeCall) -> Option<Vec<LoadedTree>> {
         let others = self.others().into_iter();
         let witnesses = others.choose_multiple(&mut rand::rng(), WITNESSES);
         let ask = |peer| {
             self.peers.manage_trees::<Vec<_>>(
                 peer,
                 NO_MOUNT,
-                &TreeCall::Recall,
+                call,
                 self.peers.timeouts().memory_answer(),
             )
         };
@@ -139,7 +164,7 @@ impl TreeLinks {
         has_answer.then(|| answers.into_iter().flatten().flatten().collect())
     }
 
-    fn others(&self) -> Vec<PeerAddr> {
+    pub(in crate::metadata) fn others(&self) -> Vec<PeerAddr> {
         let placement = self.view.load();
         let others = placement.view().serving().filter(|it| it.id != self.me);
         others.map(PeerAddr::from).collect()

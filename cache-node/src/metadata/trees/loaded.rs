@@ -1,5 +1,6 @@
 //! The trees that were loaded. Every node knows them, and keeps them across a restart.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::Path;
 use std::{fs, io};
@@ -58,17 +59,14 @@ impl LoadedTrees {
     }
 
     /// Returns the mounts whose flat listings `changes` may outdate.
-    pub(super) fn flat_mounts_near(&self, changes: &[PathChange]) -> Vec<MountId> {
+    pub(super) fn flat_mounts_near(&self, changes: &[PathChange]) -> BTreeSet<MountId> {
         let trees = self.trees.read();
         let is_near = |tree: &&LoadedTree| {
             let mut changes = changes.iter();
             changes.any(|it| it.concerns(&tree.path) || tree.covers(tree.mount, &it.path))
         };
         let near = trees.iter().filter(|tree| tree.is_flat).filter(is_near);
-        let mut mounts: Vec<_> = near.map(|tree| tree.mount).collect();
-        mounts.sort_unstable();
-        mounts.dedup();
-        mounts
+        near.map(|tree| tree.mount).collect()
     }
 
     pub(super) fn all(&self) -> Vec<LoadedTree> {

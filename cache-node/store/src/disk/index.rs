@@ -224,7 +224,7 @@ impl BlockIndex {
         let fits = match entry.policy {
             Policy::ScanResistant => true,
             Policy::Hold => held.blocks.admits(entry.size, room, demand),
-            Policy::Pin => entry.size <= pin_room,
+            Policy::Pin => held.blocks.admits_pin(id, entry.size, pin_room),
         };
         if fits && self.free_slots(&held) == 0 {
             evicted.extend(self.evict_some(&mut held, 1, entry.policy, demand));

@@ -235,6 +235,7 @@ impl ObjectRead {
             }
             (KeyPath::Marker(_), Some(_)) => return Err(is_marker()),
         };
+        fs.learn_key(path).await;
         // Programs that synchronize send a HEAD for each object in order, and read none. Readers of ranges skip most bytes.
         let opening = if self.wants_body && self.range.is_none() && self.part.is_none() {
             fs.open(path)

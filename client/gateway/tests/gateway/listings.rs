@@ -168,6 +168,26 @@ async fn wrong_parameters_are_refused() {
 
 // Apart from long listings, during which a busy machine lets the lease of the cache lapse.
 #[tokio::test]
+async fn the_first_read_of_a_key_lists_nothing_and_hides_no_other_key() {
+    let cluster = Cluster::start().await;
+    for key in ["tree/a", "tree/a/b"] {
+        cluster.store.put("lake", key, key);
+    }
+    list(&cluster.client(), "list-type=2&prefix=other%2F").await;
+    cluster.store.reset_counters();
+    assert_eq!(cluster.get("/lake/tree/a", "", &[]).await.text(), "tree/a");
+    let asked = cluster.store.counters();
+    assert_eq!((asked.lists, asked.heads), (0, 1));
+    let listed = list(&cluster.client(), "list-type=2&prefix=tree%2Fa%2F").await;
+    assert_eq!(listed.0, ["tree/a/b"]);
+    assert_eq!(
+        cluster.get("/lake/tree/a/b", "", &[]).await.text(),
+        "tree/a/b"
+    );
+    cluster.end().await;
+}
+
+#[tokio::test]
 async fn a_listed_key_needs_no_look_up() {
     let cluster = Cluster::start().await;
     cluster.store.put("lake", "tree/0007/a", "x");

@@ -1,16 +1,20 @@
 //! Puts listings into the cache page by page, and returns those that are whole.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use millpond_names::{ListingId, NameCache, NamesPage, PageContent, PageId, SharedPage};
+use millpond_names::{
+    Demand, EarnedListing, ListingId, Miss, NameCache, NamesPage, PageContent, PageId, SharedPage,
+};
 use millpond_net::clock;
 use millpond_proto::path::join;
 use millpond_proto::{MetadataTrust, MountId};
 use millpond_ufs::{Ufs, UfsEntry};
 
 use super::directory::ENTRY_OVERHEAD;
-use super::{CachedState, Directory, LookupContext, MetadataCache, outdates_directory};
+use super::{
+    CachedState, Directory, LookupContext, MetadataCache, last_known_in, outdates_directory,
+};
 use crate::attr::DirEntry;
 use crate::cluster::snapshot::Snapshot;
 
@@ -52,11 +56,6 @@ impl MetadataCache {
             below: below.to_owned(),
             ufs: Arc::clone(snapshot.store(mount.id)?.opened()?),
         })
-    }
-
-    /// Reports whether any listing of the directory `path` is cached, however old or incomplete.
-    pub(crate) fn has_listing(&self, path: &str) -> bool {
-        self.names.lock().cache.listings(path).next().is_some()
     }
 
     /// Returns `listing` decoded, the same value for each call; `None` if that would be too large.
@@ -140,6 +139,42 @@ impl MetadataCache {
     /// Records that a program has asked for the listing `id`. Only then does it show that a name is absent.
     pub(crate) fn set_requested(&self, id: ListingId) {
         self.names.lock().cache.set_requested(id);
+    }
+
+    /// Returns the request that a look-up of `path` costs; `None` if no listing would save it.
+    pub(crate) fn miss_of(&self, path: &str) -> Option<Miss> {
+        let names = &mut self.names.lock().cache;
+        let known = last_known_in(names, path);
+        let known = known.as_ref().and_then(|(known, _)| known.metadata());
+        names.miss_of(path, known, clock::now())
+    }
+
+    /// Counts `miss` for the directory of `path`, whose answer is cached for `lifetime`.
+    pub(crate) fn count_miss(&self, path: &str, miss: Miss, lifetime: Duration) {
+        let names = &mut self.names.lock().cache;
+        names.count_miss(path, miss, lifetime, clock::now());
+    }
+
+    /// Returns the listing that the look-ups in `dir` have earned. `None` if the directory is known
+    /// to have over `limit` pages, or its pages would push out others.
+    pub(crate) fn earned_listing(
+        &self,
+        dir: &str,
+        lifetime: Duration,
+        limit: u32,
+    ) -> Option<EarnedListing> {
+        let names = &mut self.names.lock().cache;
+        let earned = names.earned_listing(dir, lifetime, clock::now())?;
+        let fits = names.has_room_for_page(clock::now())
+            && names.listings(dir).all(|it| it.pages <= limit);
+        (earned.may_begin && fits).then_some(earned)
+    }
+
+    /// Makes the look-ups in `dir` earn their next listing anew.
+    pub(crate) fn forget_demand(&self, dir: &str) {
+        if let Some(demand) = self.names.lock().cache.demand(dir) {
+            *demand = Demand::default();
+        }
     }
 
     /// Reports whether a page fits that no program has asked for.

@@ -1,4 +1,5 @@
-//! Lists the keys that a [`Walk`] asks for, and answers its listings from them.
+//! Lists the keys that a [`Walk`] asks for, and answers its listings from them. In a cluster they
+//! come through the holder of flat listings, so that the nodes learn each name that a program sees.
 
 mod paging;
 
@@ -18,9 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use self::paging::PagedTree;
 use super::store_listing::ListedDirectory;
-use super::walk::{
-    IDLE_LIMIT, KeyWindow, KeysToList, MAX_SWEPT_WINDOWS, NodesPart, Walk, WindowStart,
-};
+use super::walk::{IDLE_LIMIT, KeyWindow, KeysToList, MAX_SWEPT_WINDOWS, Walk, WindowStart};
 use crate::coherence::reader::Scope;
 use crate::metadata::MetadataService;
 use crate::metadata::owner::TimedPage;
@@ -66,9 +65,10 @@ impl KeyTree {
         })
     }
 
-    /// Returns the root of the mount of `dir`.
-    fn of_mount(dir: &ListedDirectory, ufs: &Arc<dyn Ufs>) -> Option<Self> {
-        Self::above(dir, dir.below.split('/').count(), ufs)
+    /// Returns the directory `root`, which lies in the mount of `dir`; `None` if it is not around that.
+    fn around(dir: &ListedDirectory, root: &str, ufs: &Arc<dyn Ufs>) -> Option<Self> {
+        let mut above = std::iter::successors(Some(&*dir.path), |path| parent(path));
+        Self::above(dir, above.position(|path| path == root)?, ufs)
     }
 }
 
@@ -132,16 +132,16 @@ impl MetadataService {
         };
         let due = walk.state.lock().take_due_window();
         if let Some(start) = due
-            && let Some(mount) = KeyTree::of_mount(dir, ufs)
+            && let Some(tree) = KeyTree::around(dir, &start.root, ufs)
         {
             let service = Arc::clone(self);
             let walk = Arc::clone(&walk);
             self.cluster.tasks.start(async move {
                 let _turn = walk.turn.lock().await;
-                service.list_window_at(&walk, &mount, &start).await;
+                service.list_window_at(&walk, &tree, &start).await;
             });
         }
-        self.share_with_nodes(&walk, dir).then_some(page)
+        Some(page)
     }
 
     fn search_windows(&self, walk: &SharedWalk, dir: &str) -> Option<TimedPage> {
@@ -188,32 +188,33 @@ impl MetadataService {
             let sweep = Arc::clone(self).sweep(Arc::clone(walk), KeyTree::above(dir, 1, ufs)?);
             self.cluster.tasks.start(sweep);
         }
-        let mount = KeyTree::of_mount(dir, ufs)?;
-        let start = WindowStart::guessed(&dir.below);
-        self.list_window_at(walk, &mount, &start).await?;
+        let root = walk.state.lock().grow_to(parent(&dir.path)?).to_owned();
+        let tree = KeyTree::around(dir, &root, ufs)?;
+        let start = WindowStart::guessed(&root, dir.path[root.len()..].trim_start_matches('/'));
+        self.list_window_at(walk, &tree, &start).await?;
         self.search_windows(walk, &dir.path)
     }
 
-    /// Lists and keeps the window that begins at `start` in `mount`.
+    /// Lists and keeps the window that begins at `start` in `tree`.
     async fn list_window_at(
         &self,
         walk: &SharedWalk,
-        mount: &KeyTree,
+        tree: &KeyTree,
         start: &WindowStart,
     ) -> Option<()> {
         let mut range = KeyRange::default();
         range.after.clone_from(&start.after);
         let mut plan = RangePlan::new(vec![range]);
-        let answer = self.ask_for_keys(mount, plan.next_request()?).await?;
+        let answer = self.ask_for_keys(walk, tree, plan.next_request()?).await?;
         let (mut range, entries) = plan.take_answer(answer.request, answer.keys).ok()??;
         let has_more = range.last.is_some();
         // No other range meets this one, so it proves nothing beyond its first and last key.
         let (first, rest) = entries.split_first()?;
         range.after.clone_from(&first.name);
         range.last = Some(rest.last()?.name.clone());
-        let mut window = KeyWindow::new(&mount.path, range, rest, answer.asked_at, answer.seq);
+        let mut window = KeyWindow::new(&tree.path, range, rest, answer.asked_at, answer.seq);
         if has_more {
-            window.set_successor(&start.dir, &entries);
+            window.set_successor(&tree.path, &start.dir, &entries);
         }
         let mut state = walk.state.lock();
         state.note_depth(&start.dir, &entries);
@@ -222,14 +223,26 @@ impl MetadataService {
     }
 
     /// Sends `request` once. A failure shows when the directory is listed by itself.
-    async fn ask_for_keys(&self, tree: &KeyTree, request: KeyRequest) -> Option<KeyAnswer> {
+    async fn ask_for_keys(
+        &self,
+        walk: &SharedWalk,
+        tree: &KeyTree,
+        request: KeyRequest,
+    ) -> Option<KeyAnswer> {
         let seq = self.coherence.seq();
         let asked_at = clock::now();
-        let token = request.token.clone();
-        let asking = tree
-            .ufs
-            .sorted_keys(&tree.below, &request.range.after, token);
-        let keys = timeout(WINDOW_TIMEOUT, asking).await.ok()?.ok()?;
+        let began = walk.state.lock().began;
+        let asking = async {
+            match self.keys_by_holder(&tree.path, &request, began).await {
+                Some(answer) => answer.ok(),
+                None => {
+                    let token = request.token.clone();
+                    let after = &request.range.after;
+                    tree.ufs.sorted_keys(&tree.below, after, token).await.ok()
+                }
+            }
+        };
+        let keys = timeout(WINDOW_TIMEOUT, asking).await.ok()??;
         Some(KeyAnswer {
             request,
             keys,
@@ -275,7 +288,7 @@ impl MetadataService {
             while can_go_on && let Some(request) = plan.next_request() {
                 can_go_on =
                     listed.len() < MAX_SWEPT_WINDOWS && walk.state.lock().pay_for_swept_window();
-                running.extend(can_go_on.then(|| self.ask_for_keys(tree, request)));
+                running.extend(can_go_on.then(|| self.ask_for_keys(walk, tree, request)));
             }
             let Some(answer) = running.next().await else {
                 listed.sort_by(|a: &KeyRange, b| a.after.cmp(&b.after));
@@ -287,38 +300,6 @@ impl MetadataService {
                 let window =
                     KeyWindow::new(&tree.path, range, &entries, answer.asked_at, answer.seq);
                 walk.state.lock().add_window(window);
-            }
-        }
-    }
-
-    /// Reports whether the nodes learn the entries of `dir` although its owner is not asked.
-    fn share_with_nodes(self: &Arc<Self>, walk: &Arc<SharedWalk>, dir: &ListedDirectory) -> bool {
-        let snapshot = self.cluster.snapshot();
-        if self.cluster.peers.is_none() || snapshot.has_no_nodes() {
-            return true;
-        }
-        let has_listed = |path: &str| self.cache.has_listing(path);
-        let part = walk.state.lock().visit(&dir.path, has_listed, clock::now());
-        let began = walk.state.lock().began;
-        match part {
-            NodesPart::None => true,
-            NodesPart::Answer => false,
-            NodesPart::Begin(root) => {
-                let service = Arc::clone(self);
-                let walk = Arc::clone(walk);
-                self.cluster.tasks.start(async move {
-                    let has_begun = service.begin_flat_listing(&root, began).await;
-                    let mut state = walk.state.lock();
-                    state.note_flat_listing(&root, has_begun, clock::now());
-                });
-                false
-            }
-            NodesPart::Remind(root) => {
-                let service = Arc::clone(self);
-                self.cluster.tasks.start(async move {
-                    service.begin_flat_listing(&root, began).await;
-                });
-                true
             }
         }
     }

@@ -40,15 +40,11 @@ const MAX_SAVINGS: u32 = 4096;
 const MAX_WINDOWS: usize = 16;
 pub(super) const MAX_SWEPT_WINDOWS: usize = 256;
 
-/// Most separate trees of a walk that a node is told of.
-const MAX_TREES: usize = 8;
-
-/// Time after which the node is told again. It stops listing a tree of which it hears nothing.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(1);
-
 /// The place at which a window is to begin.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct WindowStart {
+    /// The path of the tree whose keys are listed.
+    pub(super) root: String,
     /// The key of the first directory that is wanted.
     pub(super) dir: String,
     /// The text after which the store is to begin.
@@ -57,8 +53,9 @@ pub(super) struct WindowStart {
 
 impl WindowStart {
     /// Returns the start at the directory with the key `dir`, before which no key is known.
-    pub(super) fn guessed(dir: &str) -> Self {
+    pub(super) fn guessed(root: &str, dir: &str) -> Self {
         Self {
+            root: root.to_owned(),
             dir: dir.to_owned(),
             // The dot precedes the slash. So this skips names that only begin with that of `dir`.
             after: format!("{dir}.~"),
@@ -103,14 +100,14 @@ impl KeyWindow {
     /// Notes that this window begins at the directory with the key `dir`, and is followed by more
     /// keys than `entries`. The next one begins at the directory that this one cuts: one of that
     /// depth, or a subdirectory if `dir` fills this window.
-    pub(super) fn set_successor(&mut self, dir: &str, entries: &[UfsEntry]) {
+    pub(super) fn set_successor(&mut self, root: &str, dir: &str, entries: &[UfsEntry]) {
         let last = entries.last().map_or("", |entry| &entry.name);
         let levels = dir.split('/').count() + usize::from(is_below(last, dir));
         let ends = last.match_indices('/').take(levels);
         let cut = ends.last().map(|(end, _)| &last[..end]);
         let is_further = |cut: &&str| *cut > dir;
         self.successor = cut.filter(is_further).map(|cut| {
-            let mut start = WindowStart::guessed(cut);
+            let mut start = WindowStart::guessed(root, cut);
             // A window proves a directory only if it also has a key before it.
             let earlier = entries.iter().filter(|entry| entry.name < start.after);
             if let Some(entry) = earlier.rev().nth(1) {
@@ -145,29 +142,6 @@ pub(super) enum KeysToList {
     WindowAndSweep,
 }
 
-/// The part that the nodes have in a listing for which a window could answer. They must learn each
-/// name that a program sees: other hosts use it, a HEAD confirms it, and it serves in an outage.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum NodesPart {
-    /// None, because a node lists the whole tree.
-    None,
-    /// The directory's owner has to answer.
-    Answer,
-    /// A node has to begin a flat listing of this tree first.
-    Begin(String),
-    /// The node that lists this tree has to be told that the listing is still wanted.
-    Remind(String),
-}
-
-/// A tree in which windows have had listings.
-#[derive(Debug)]
-struct VisitedTree {
-    root: String,
-    hits: u32,
-    /// The time at which a node was last told to list it flat.
-    told_at: Option<Instant>,
-}
-
 /// The listings of one mount that follow each other without a pause.
 #[derive(Debug)]
 pub(super) struct Walk {
@@ -194,8 +168,8 @@ pub(super) struct Walk {
     savings_to_sweep: u32,
     is_sweeping: bool,
     max_windows: usize,
-    /// The latest is first.
-    trees: VecDeque<VisitedTree>,
+    /// The smallest tree with all directories so far. No window reaches beyond it.
+    root: Option<String>,
 }
 
 impl Walk {
@@ -215,7 +189,7 @@ impl Walk {
             savings_to_sweep: REQUESTS_TO_TRY,
             is_sweeping: false,
             max_windows: MAX_WINDOWS,
-            trees: VecDeque::new(),
+            root: None,
         }
     }
 
@@ -231,6 +205,7 @@ impl Walk {
     /// Counts the first page of `dir`, which has cost a request and has `entries` entries.
     pub(super) fn count_request(&mut self, dir: &str, entries: usize, now: Instant) {
         self.used_at = now;
+        self.grow_to(dir);
         if entries >= LARGE_PAGE {
             self.requests = self.requests.saturating_sub(1);
         } else if !self.recent.iter().any(|known| known == dir) {
@@ -350,41 +325,13 @@ impl Walk {
         }
     }
 
-    /// Adds `dir`, which a window has, to the visited trees. These grow only to directories that
-    /// the client `has_listed`, so that two walks do not have all that lies between them listed.
-    pub(super) fn visit(
-        &mut self,
-        dir: &str,
-        has_listed: impl Fn(&str) -> bool,
-        now: Instant,
-    ) -> NodesPart {
-        let holds = |tree: &VisitedTree| tree.root == dir || is_below(dir, &tree.root);
-        let can_grow = |tree: &VisitedTree| {
-            let above = common_ancestor(&tree.root, dir);
-            (tree.told_at.is_none() && parent(dir) == Some(above)) || has_listed(above)
-        };
-        let mut tree = match self.trees.iter().position(holds) {
-            Some(place) => self.trees.remove(place),
-            None => (self.trees.iter().position(can_grow))
-                .and_then(|place| self.trees.remove(place))
-                .map(|tree| tree.grown_to(dir)),
-        }
-        .unwrap_or_else(|| VisitedTree::new(dir, 0));
-        let part = tree.count_hit(now);
-        self.trees.push_front(tree);
-        self.trees.truncate(MAX_TREES);
-        part
-    }
-
-    /// Records whether a node has begun to list the tree `root`. If not, the walk has to earn its
-    /// next window anew.
-    pub(super) fn note_flat_listing(&mut self, root: &str, has_begun: bool, now: Instant) {
-        if has_begun {
-            let same = self.trees.iter_mut().filter(|tree| tree.root == root);
-            same.for_each(|tree| tree.told_at = Some(now));
-        } else {
-            *self = Self::new(now);
-        }
+    /// Makes the tree of the walk hold `dir`, and returns its root.
+    pub(super) fn grow_to(&mut self, dir: &str) -> &str {
+        let root = self
+            .root
+            .as_deref()
+            .map_or(dir, |root| common_ancestor(dir, root));
+        self.root.insert(root.to_owned())
     }
 }
 
@@ -399,39 +346,6 @@ pub(super) fn has_many_directories(entries: &[UfsEntry], above: &str, depth: usi
     let mut dirs: Vec<_> = dirs.collect();
     dirs.dedup();
     dirs.len() >= USEFUL_HITS as usize
-}
-
-impl VisitedTree {
-    fn new(root: &str, hits: u32) -> Self {
-        Self {
-            root: root.to_owned(),
-            hits,
-            told_at: None,
-        }
-    }
-
-    /// Returns the tree that also holds `dir`. No node lists that yet.
-    fn grown_to(self, dir: &str) -> Self {
-        let hits = if self.hits < USEFUL_HITS {
-            self.hits
-        } else {
-            0
-        };
-        Self::new(common_ancestor(&self.root, dir), hits)
-    }
-
-    fn count_hit(&mut self, now: Instant) -> NodesPart {
-        self.hits = self.hits.saturating_add(1);
-        match self.told_at {
-            None if self.hits == USEFUL_HITS => NodesPart::Begin(self.root.clone()),
-            None => NodesPart::Answer,
-            Some(at) if now - at < REMINDER_INTERVAL => NodesPart::None,
-            Some(_) => {
-                self.told_at = Some(now);
-                NodesPart::Remind(self.root.clone())
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -466,7 +380,7 @@ mod tests {
             let mut range = KeyRange::default();
             range.last = Some("set/15/1".to_owned());
             let mut window = KeyWindow::new("/m", range, &entries, now, 0);
-            window.set_successor(start, &entries);
+            window.set_successor("/m", start, &entries);
             let mut walk = Walk::new(now);
             walk.add_window(window);
             assert!(walk.has_reached_large("/m/set") && !walk.has_reached_large("/m/set/15"));
@@ -475,25 +389,11 @@ mod tests {
                 Some((sample, walk.take_due_window()?))
             });
             let next = WindowStart {
+                root: "/m".to_owned(),
                 dir: "set/15".to_owned(),
                 after: "set/14/2".to_owned(),
             };
             assert_eq!(due.collect::<Vec<_>>(), [(3, next)]);
         }
-    }
-
-    #[test]
-    fn two_walks_stay_two_trees_unless_the_directory_above_them_was_listed() {
-        let begun = |is_listed: bool| {
-            let now = Instant::now();
-            let mut walk = Walk::new(now);
-            let dirs = (0..8).flat_map(|n| ["train", "val"].map(|set| format!("/d/{set}/{n}")));
-            let parts = dirs.map(|dir| walk.visit(&dir, |_| is_listed, now));
-            let begun = parts.filter(|part| *part != NodesPart::Answer);
-            begun.collect::<Vec<_>>()
-        };
-        let begin = |root: &str| NodesPart::Begin(root.to_owned());
-        assert_eq!(begun(false), [begin("/d/train"), begin("/d/val")]);
-        assert_eq!(begun(true), [begin("/d")]);
     }
 }

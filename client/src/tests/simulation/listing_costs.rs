@@ -33,20 +33,20 @@ macro_rules! costs {
 // The columns: `ttl` without and with nodes, then `immutable` without and with nodes.
 costs! {
     load_large: load(LARGE) [(7, 0, 125), (7, 0, 185), (7, 0, 125), (7, 0, 185)];
-    load_small: load(SMALL) [(136, 0, 995), (56, 0, 630), (136, 0, 995), (56, 0, 630)];
-    find_large: find(LARGE) [(5, 0, 65), (5, 0, 95), (5, 0, 65), (5, 0, 100)];
-    find_small: find(SMALL) [(56, 0, 635), (89, 0, 655), (56, 0, 635), (88, 0, 640)];
-    find_small_shuffled: find_shuffled(SMALL) [(153, 0, 3065), (160, 0, 3695), (117, 0, 2825), (131, 0, 3790)];
-    find_paged: find(PAGED) [(62, 0, 545), (83, 0, 655), (62, 0, 545), (84, 0, 665)];
-    find_paged_shuffled: find_shuffled(PAGED) [(60, 0, 1775), (85, 0, 2865), (60, 0, 1775), (71, 0, 2470)];
-    find_not_flat: find(NOT_FLAT) [(201, 0, 395), (201, 0, 510), (201, 0, 395), (201, 0, 510)];
-    find_pruned: find_pruned(SMALL_BESIDE_LARGE) [(44, 0, 275), (191, 0, 970), (44, 0, 275), (191, 0, 970)];
-    epoch_large: epoch(LARGE) [(8, 659, 14035), (10, 48, 4055), (8, 0, 3385), (4, 0, 3355)];
-    epoch_large_shuffled: epoch_shuffled(LARGE) [(44, 0, 555), (39, 0, 575), (44, 0, 555), (13, 0, 500)];
-    epoch_small: epoch(SMALL) [(231, 0, 3565), (231, 0, 3615), (231, 0, 3565), (224, 0, 3560)];
-    epoch_small_shuffled: epoch_shuffled(SMALL) [(804, 0, 3405), (804, 0, 3585), (804, 0, 3405), (725, 0, 3290)];
-    loaded_epoch_large: loaded_epoch(LARGE) [(18, 87, 1970), (18, 79, 2065), (14, 0, 1645), (14, 0, 1745)];
-    loaded_epoch_small: loaded_epoch(SMALL) [(290, 800, 6295), (81, 800, 6070), (270, 0, 3295), (77, 0, 3080)];
+    load_small: load(SMALL) [(136, 0, 995), (56, 0, 630), (136, 0, 995), (56, 0, 625)];
+    find_large: find(LARGE) [(5, 0, 65), (5, 0, 90), (5, 0, 65), (5, 0, 100)];
+    find_small: find(SMALL) [(56, 0, 635), (54, 0, 730), (56, 0, 635), (53, 0, 725)];
+    find_small_shuffled: find_shuffled(SMALL) [(153, 0, 3065), (148, 0, 4060), (117, 0, 2825), (108, 0, 3665)];
+    find_paged: find(PAGED) [(62, 0, 545), (64, 0, 915), (62, 0, 545), (64, 0, 915)];
+    find_paged_shuffled: find_shuffled(PAGED) [(60, 0, 1775), (49, 0, 2100), (60, 0, 1775), (49, 0, 2115)];
+    find_not_flat: find(NOT_FLAT) [(201, 0, 395), (201, 0, 530), (201, 0, 395), (201, 0, 530)];
+    find_pruned: find_pruned(SMALL_BESIDE_LARGE) [(44, 0, 275), (44, 0, 420), (44, 0, 275), (44, 0, 410)];
+    epoch_large: epoch(LARGE) [(10, 49, 3955), (10, 48, 4055), (4, 0, 3320), (4, 0, 3355)];
+    epoch_large_shuffled: epoch_shuffled(LARGE) [(37, 0, 555), (39, 0, 580), (12, 0, 465), (12, 0, 485)];
+    epoch_small: epoch(SMALL) [(231, 0, 3565), (231, 0, 3620), (224, 0, 3485), (224, 0, 3555)];
+    epoch_small_shuffled: epoch_shuffled(SMALL) [(804, 0, 3405), (804, 0, 3590), (728, 0, 3110), (725, 0, 3290)];
+    loaded_epoch_large: loaded_epoch(LARGE) [(18, 104, 2085), (19, 103, 2270), (14, 0, 1645), (14, 0, 1755)];
+    loaded_epoch_small: loaded_epoch(SMALL) [(290, 800, 6295), (81, 800, 6070), (270, 0, 3295), (77, 0, 3050)];
     create_large: create(LARGE) [(11, 0, 1985), (12, 0, 2395), (9, 0, 1985), (10, 0, 2325)];
 }
 

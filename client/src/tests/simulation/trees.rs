@@ -350,3 +350,122 @@ fn names_of_a_flat_listing_serve_during_an_outage() {
         assert_eq!(look_up(&mut cluster, image(sample)), Some(1));
     }
 }
+
+/// Stops `nodes` while a client removes the image of sample 99, and cuts that client off before it
+/// can tell them.
+fn miss_a_removal(cluster: &mut SimulatedCluster, nodes: &[HostId]) {
+    for node in nodes {
+        cluster.host(*node).state = HostState::Frozen;
+    }
+    let fs = cluster.programs[0].fs.clone();
+    let removal = async move { fs.unlink(&format!("/data/{}", image(99))).await };
+    cluster.call(CLIENTS[0], removal).unwrap();
+    cluster.run_ms(12_000);
+    cluster.host(CLIENTS[0]).state = HostState::Frozen;
+    for node in nodes {
+        cluster.host(*node).state = HostState::Running;
+    }
+    cluster.run_ms(8000);
+    take_requests(cluster);
+}
+
+#[test]
+fn a_node_that_stood_still_forgets_only_what_has_changed_meanwhile() {
+    for node in 1..=3 {
+        let mut cluster = start_loaded();
+        miss_a_removal(&mut cluster, &[node]);
+        assert_eq!(epoch(&mut cluster, 0..60), 0, "node {node}");
+        assert_eq!(look_up(&mut cluster, image(99)), None);
+    }
+}
+
+#[test]
+fn after_all_nodes_stood_still_names_serve_only_during_an_outage() {
+    let mut cluster = start_loaded();
+    epoch(&mut cluster, 98..99);
+    miss_a_removal(&mut cluster, &[1, 2, 3]);
+    assert_eq!(look_up(&mut cluster, image(99)), None);
+    for sample in [98, 300] {
+        cluster.store.put(&image(sample), "longer");
+        assert_eq!(look_up(&mut cluster, image(sample)), Some(6));
+    }
+    cluster.store.set_trouble(Some(Trouble::Silent));
+    for sample in [0, 400, 401] {
+        assert_eq!(look_up(&mut cluster, image(sample)), Some(1));
+    }
+}
+
+#[test]
+fn no_look_up_waits_for_the_listing_that_replaces_a_dead_holder() {
+    let mut cluster = start(&[("list_from_any_key", "false"), ("page_size", "50")]);
+    load(&mut cluster, vec![TREE.to_owned()]);
+    let holder = cluster.owner_of_directory("");
+    cluster.hosts.remove(&holder);
+    cluster.start_node(holder);
+    cluster.run_ms(6000);
+    cluster.store.set_round_trip_ms(100);
+    take_requests(&cluster);
+    for sample in 400..SAMPLES {
+        let asked = cluster.now();
+        assert_eq!(look_up(&mut cluster, image(sample)), Some(1));
+        assert!(cluster.now() - asked < Duration::from_millis(250));
+    }
+    // The tree has 24 pages, and each lets about one look-up pass.
+    assert!(take_requests(&cluster) <= 60);
+}
+
+#[test]
+fn large_directories_survive_a_rolling_restart_after_one_load() {
+    let mut cluster = SimulatedCluster::start_with(11, &[("page_size", "100")], &small());
+    let key = |file: usize| format!("set/{}/{file:04}", file / 150);
+    (0..900).for_each(|file| drop(cluster.store.put(&key(file), "x")));
+    // These lie right before and after the keys of a directory.
+    let neighbours = ["set/1.csv", "set/10"];
+    for neighbour in neighbours {
+        cluster.store.put(neighbour, "x");
+    }
+    load(&mut cluster, vec![TREE.to_owned()]);
+    let tree = millpond_names::LoadedTree {
+        mount: cluster.programs[0]
+            .fs
+            .view()
+            .mounts
+            .iter()
+            .next()
+            .unwrap()
+            .id,
+        path: TREE.to_owned(),
+        is_flat: false,
+    };
+    for node in 1..=3 {
+        let metadata = &cluster.host(node).node.as_ref().unwrap().0.metadata;
+        metadata.remember_trees(vec![tree.clone()]);
+    }
+    take_requests(&cluster);
+    for node in 1..=3 {
+        let hand_over = cluster.hand_over_trees(node);
+        cluster.call(node, hand_over).unwrap();
+        cluster.hosts.remove(&node);
+        cluster.start_node(node);
+        cluster.run_ms(6000);
+    }
+    for file in (0..900).step_by(7) {
+        assert_eq!(look_up(&mut cluster, key(file)), Some(1));
+    }
+    for neighbour in neighbours {
+        assert_eq!(look_up(&mut cluster, neighbour.to_owned()), Some(1));
+    }
+    assert!(look_up(&mut cluster, "set/3".to_owned()).is_some());
+    assert_eq!(look_up(&mut cluster, "set/3/absent".to_owned()), None);
+    assert_eq!(take_requests(&cluster), 0);
+    let fs = cluster.programs[0].fs.clone();
+    cluster.call(CLIENTS[0], async move {
+        assert_eq!(fs.list(TREE).try_concat().await.unwrap().len(), 8);
+        assert_eq!(
+            fs.list("/data/set/1").try_concat().await.unwrap().len(),
+            150
+        );
+        fs.unlink("/data/set/0/0000").await.unwrap();
+    });
+    assert_eq!(look_up(&mut cluster, key(0)), None);
+}

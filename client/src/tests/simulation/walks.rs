@@ -7,6 +7,7 @@ use rand::seq::SliceRandom as _;
 
 use super::cluster::{CLIENTS, SimulatedCluster};
 use super::faults::READER;
+use super::store::Trouble;
 use crate::FileSystem;
 use crate::tests::small;
 
@@ -217,4 +218,20 @@ fn a_directory_that_the_cluster_has_removed_is_not_presumed() {
         fs.rmdir("/data/set/0007").await.unwrap();
     });
     assert_eq!(open(&mut cluster, vec![sample(7)]), 0);
+}
+
+#[test]
+fn the_names_of_a_walk_serve_other_hosts_during_an_outage() {
+    for options in [&[DEFAULT_MODE][..], &[DEFAULT_MODE, PAGED]] {
+        let mut cluster = start(options);
+        for _ in 0..2 {
+            walk(&mut cluster, 1, in_order(0..SAMPLES));
+            cluster.run_ms(7000);
+        }
+        cluster.store.set_trouble(Some(Trouble::Silent));
+        let images = (0..SAMPLES)
+            .step_by(20)
+            .map(|it| format!("{}/image", sample(it)));
+        assert_eq!(open(&mut cluster, images.collect()), SAMPLES / 20);
+    }
 }

@@ -143,6 +143,12 @@ impl<T> NameCache<T> {
         latest.filter(|listing| listing.is_complete && listing.is_intact)
     }
 
+    /// Returns the directories that a program has had listed, sorted.
+    pub fn requested_directories(&self) -> Vec<Arc<str>> {
+        let is_requested = |dir: &&Arc<str>| self.listings_of(dir).any(|it| it.is_requested);
+        self.dirs.keys().filter(is_requested).cloned().collect()
+    }
+
     /// Returns the content of a page, the time of its listing, and the number of all pages if that
     /// is known. `None` if the listing is gone.
     pub fn page(&self, (id, number): PageId) -> Option<(PageContent, Instant, Option<u32>)> {

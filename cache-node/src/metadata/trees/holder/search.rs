@@ -7,7 +7,7 @@ use millpond_names::{
 use millpond_net::clock;
 use millpond_proto::change::parent;
 
-use super::HeldTree;
+use super::{Activity, HeldTree};
 use crate::metadata::ResolvedPath;
 
 /// Most entries in one answer, as in a page of an object store.
@@ -55,20 +55,37 @@ impl<'a> TreeSearch<'a> {
         self.loaded.push((id, page));
     }
 
+    /// Reports whether some entries were found, so that only their listing can bring the rest.
+    pub(super) const fn has_begun(&self) -> bool {
+        self.scanned.is_some()
+    }
+
     /// Searches the listings, the latest first. One that is being renewed still answers meanwhile.
-    pub(super) fn next_step(&mut self, held: &mut [HeldTree]) -> Step {
+    pub(super) fn next_step(
+        &mut self,
+        held: &mut [HeldTree],
+        is_trusted: impl Fn(&HeldTree) -> bool,
+    ) -> Step {
         let at = self.at;
+        // Any listing will do for that, also one in doubt.
+        let wants_last_known = self.question.max_age_ms == 0;
         let mut fallback = Step::Answer(TreeAnswer::NotHeld);
         for tree in held.iter_mut().filter(|it| it.covers(at)) {
             let id = tree.listing.id();
             if self.scanned.is_some_and(|scanned| scanned != id) {
                 continue;
             }
+            if !wants_last_known && !is_trusted(tree) {
+                continue;
+            }
+            // Another listing or the other holder may have what such a one lacks.
+            let is_part =
+                tree.usage.is_part || (tree.activity == Activity::Copying && !tree.is_awaited);
             let is_young = self.scanned.is_some() || tree.is_younger_than(self.question.max_age_ms);
             let is_waiting = matches!(fallback, Step::WaitFor(_));
             // An old state is still the last known one.
             if !is_young && (is_waiting || self.question.about != TreeSubject::State) {
-                return if is_waiting {
+                return if is_waiting || is_part {
                     fallback
                 } else {
                     Step::Answer(TreeAnswer::AskStore)
@@ -78,7 +95,7 @@ impl<'a> TreeSearch<'a> {
             match self.search(tree) {
                 Ok(answer) => return Step::Answer(answer),
                 Err(FlatMiss::NeedsPage(page)) => return Step::Read(page),
-                Err(FlatMiss::Unlisted) if is_waiting => {}
+                Err(FlatMiss::Unlisted) if is_waiting || is_part || wants_last_known => {}
                 // The path has changed since this listing, but not since the later one.
                 Err(_) if is_waiting => break,
                 Err(FlatMiss::Unlisted) if is_young => fallback = Step::WaitFor(id),
@@ -99,7 +116,8 @@ impl<'a> TreeSearch<'a> {
             }
             return Ok(TreeAnswer::State { state, age_ms });
         }
-        if !tree.shows_absence_in(&self.at.path) {
+        let can_finish = self.has_begun() || tree.is_awaited || listing.has_all_of(&self.at.path);
+        if !can_finish || !tree.shows_absence_in(&self.at.path) {
             return Err(FlatMiss::Unlisted);
         }
         let outcome = listing.list(&self.at.path, &mut self.scan, MAX_ENTRIES, &self.loaded);

@@ -7,11 +7,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use millpond_names::{ChangedPaths, FlatListing, ListingId, ListingPart, PageKeys};
-use millpond_net::clock;
-use millpond_proto::PathChange;
+use millpond_names::{ChangedPaths, ListingId, ListingPart, PageKeys};
 
-use super::{Activity, HeldTree, TreeHolder};
+use super::{Activity, HeldTree, ListingUse, TreeHolder};
 use crate::metadata::ResolvedPath;
 
 /// Bytes of pages after which an answer takes no further one.
@@ -25,10 +23,11 @@ pub(in crate::metadata::trees) struct OfferedListing {
 }
 
 impl TreeHolder {
-    /// Returns the listings that have pages, the most recently used first.
-    pub(in crate::metadata::trees) fn offers(&self) -> Vec<OfferedListing> {
+    /// Returns either the parts or the other listings that have pages, the most recently used first.
+    pub(in crate::metadata::trees) fn offers(&self, are_parts: bool) -> Vec<OfferedListing> {
         let held = self.held.lock();
         let mut useful: Vec<_> = held.iter().filter(|it| it.listing.has_pages()).collect();
+        useful.retain(|it| it.usage.is_part == are_parts && self.is_trusted(it));
         useful.sort_by_key(|it| std::cmp::Reverse(it.used_at));
         let offer = |it: &HeldTree| OfferedListing {
             id: it.listing.id(),
@@ -40,7 +39,9 @@ impl TreeHolder {
 
     /// Returns the paths that have changed since the listing `id`, unless that was dropped.
     pub(in crate::metadata::trees) fn changed_paths(&self, id: ListingId) -> Option<ChangedPaths> {
-        self.with_tree(id, |held| held.listing.changed_paths())
+        self.with_tree(id, |it| {
+            self.is_trusted(it).then(|| it.listing.changed_paths())
+        })?
     }
 
     /// Returns some pages of the listing `id` whose ranges begin at `from` or later; none at the
@@ -70,32 +71,26 @@ impl TreeHolder {
         parts
     }
 
-    /// Opens the listing that takes over another node's, which was made at `asked_at`. It does not
-    /// answer for the `unfinished` changes. Returns `None` if this node has a later one.
-    pub(in crate::metadata::trees) fn begin_transfer<'a>(
+    /// Opens the listing that takes over another node's, which was made at `asked_at`. Returns
+    /// `None` if this node has a later one.
+    pub(in crate::metadata::trees) fn begin_transfer(
         &self,
         tree: &ResolvedPath,
         asked_at: Instant,
-        mut unfinished: impl Iterator<Item = &'a PathChange>,
+        usage: ListingUse,
     ) -> Option<ListingId> {
         let mut held = self.held.lock();
         let later = held.iter().take_while(|it| it.asked_at >= asked_at);
         let place = later.clone().count();
         let mut complete = later.filter(|it| it.listing.gaps().is_empty());
-        let mut listing = FlatListing::new(rand::random(), tree.path.clone());
-        if complete.any(|it| it.covers(tree))
-            || !unfinished.all(|it| listing.mark_changed(it, false))
-        {
+        if complete.any(|it| it.covers(tree)) {
             return None;
         }
-        let id = listing.id();
+        let id = rand::random();
         let added = HeldTree {
-            listing,
-            tree: tree.clone(),
             asked_at,
-            used_at: clock::now(),
-            renewal: None,
-            activity: Activity::Listing,
+            activity: Activity::Copying,
+            ..self.new_tree(id, tree, usage)?
         };
         held.insert(place, added);
         self.evict_surplus(&mut held);

@@ -89,7 +89,7 @@ impl MetadataService {
     /// if the store fails, or if the directories before that one are too large to page through.
     async fn add_page(&self, paged: &mut PagedTree, prefix: &str, walk: &SharedWalk) -> Option<()> {
         let request = paged.plan.next_request()?;
-        let answer = self.ask_for_keys(&paged.tree, request).await?;
+        let answer = self.ask_for_keys(walk, &paged.tree, request).await?;
         paged.paged_at = answer.asked_at;
         let (range, entries) = paged.plan.take_answer(answer.request, answer.keys).ok()??;
         paged.reached.clone_from(&range.last);

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_names::NamesPage;
+use millpond_net::clock::Age as _;
 use millpond_proto::MetadataMode;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
-use super::siblings::Advice;
-use crate::metadata::listing::{self, FileNames, ListingCause};
-use crate::reading::ReadService;
+use super::{Advice, FileNames, ListingCause, PAGES_AHEAD, SiblingPredictor, list_ahead};
+use crate::metadata::MetadataService;
 
 /// Most directories that are listed ahead of a program.
 const MOST_AHEAD: u32 = 16;
@@ -20,7 +22,29 @@ const MAX_PARENT_PAGES: usize = 20;
 /// A directory that is listed within this time after its parent belongs to a walk through the tree. People are slower.
 const WALK_PAUSE: Duration = Duration::from_millis(500);
 
-impl ReadService {
+/// The order in which programs visit directories.
+#[derive(Debug)]
+pub(crate) struct NextDirectories {
+    predictor: Mutex<SiblingPredictor>,
+    /// Limits the listings ahead of all programs.
+    slots: Arc<Semaphore>,
+}
+
+impl NextDirectories {
+    pub(crate) fn new() -> Self {
+        Self {
+            predictor: Mutex::default(),
+            slots: Arc::new(Semaphore::new(2 * MOST_AHEAD as usize)),
+        }
+    }
+
+    /// Forgets the subdirectories of `dir`, which was listed anew.
+    pub(super) fn forget(&self, dir: &str) {
+        self.predictor.lock().forget(dir.trim_end_matches('/'));
+    }
+}
+
+impl MetadataService {
     /// Records that a program lists the directory at the normalized `path`. If that begins a walk through the directories
     /// beside it, or continues one, lists the next ones into the cache.
     pub(crate) fn note_listing(self: &Arc<Self>, path: &str) {
@@ -39,12 +63,12 @@ impl ReadService {
         else {
             return;
         };
-        let trust = self.metadata.trust_of(path);
+        let trust = self.trust_of(path);
         if trust.mode == MetadataMode::Strict || trust.presence().is_zero() {
             // Listings are not cached.
             return;
         }
-        let predictor = &self.prefetch.subdirectories;
+        let predictor = &self.next_directories.predictor;
         if !predictor.lock().knows(parent) {
             let age = self.learn_subdirectories(parent);
             if cause == ListingCause::AheadOfWalk && age.is_some_and(|age| age < WALK_PAUSE) {
@@ -62,16 +86,16 @@ impl ReadService {
                 .collect(),
         };
         for path in paths {
-            if self.metadata.cached_listing(&path).is_some() {
+            if self.cached_listing(&path).is_some() {
                 continue;
             }
             // If no slot is free, the program is faster than the store.
-            let Ok(turn) = Arc::clone(&self.prefetch.gate).try_acquire_owned() else {
+            let Ok(turn) = Arc::clone(&self.next_directories.slots).try_acquire_owned() else {
                 return;
             };
-            let metadata = Arc::clone(&self.metadata);
+            let metadata = Arc::clone(self);
             self.cluster.tasks.start(async move {
-                listing::list_ahead(&metadata, &path, cause).await;
+                list_ahead(&metadata, &path, cause, PAGES_AHEAD).await;
                 drop(turn);
             });
         }
@@ -81,7 +105,7 @@ impl ReadService {
     /// is "" here.
     fn learn_subdirectories(&self, parent: &str) -> Option<Duration> {
         let path = if parent.is_empty() { "/" } else { parent };
-        let listing = self.metadata.cached_listing(path)?;
+        let listing = self.cached_listing(path)?;
         let mut names = FileNames::default();
         for entry in listing
             .pages
@@ -93,7 +117,7 @@ impl ReadService {
                 names.push(&entry.name);
             }
         }
-        self.prefetch.subdirectories.lock().learn(parent, names);
-        Some(listing.asked_at.elapsed())
+        self.next_directories.predictor.lock().learn(parent, names);
+        Some(listing.asked_at.age())
     }
 }

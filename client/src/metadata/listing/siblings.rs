@@ -2,16 +2,14 @@
 //!
 //! The order is that of the last complete listing that this client saw. If the reader follows another order, files whose
 //! names rise from open to open count as read in the order of their names. A directory that was not listed yet is listed
-//! after some opens. A reader that has gone through one directory in order is expected to do the same in the next.
+//! once names rise. A reader that has gone through one directory in order is expected to do the same in the next.
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use hashlink::LinkedHashMap;
 
-use super::open_rate::OpenRate;
-use crate::metadata::listing::FileNames;
+use super::FileNames;
 
 /// Most readers of one directory that are followed.
 const STREAMS: usize = 4;
@@ -22,11 +20,6 @@ const BELIEVED: u32 = 2;
 
 /// Opens with rising names after which the reader counts as following the order of the names.
 const RISING: u32 = 8;
-
-/// Opens in a directory after which it is listed, if that did not happen before. Three with rising names are enough.
-// Each further open costs a look-up, and the listing answers for a thousand of them. Stores charge as much for it as for
-// about twelve look-ups.
-const OPENS_BEFORE_LISTING: u32 = 8;
 
 /// Most opens elsewhere between two with rising names, for these to have their directory listed early.
 // In a shuffled epoch over many directories, every sixth directory has three rising names by chance.
@@ -58,7 +51,7 @@ pub(crate) enum Advice {
     Nothing,
     /// Fetch these files of the directory.
     Fetch(Vec<String>),
-    /// List the directory: many of its files are opened, and their names are not known.
+    /// List the directory: its files are opened in order, and their names are not known.
     List,
 }
 
@@ -89,9 +82,8 @@ struct FollowedDirectory {
     /// The name that was opened last.
     last: Box<str>,
     rising: u32,
-    /// Opens until a listing was asked for.
-    opens: u32,
-    rate: OpenRate,
+    /// True once a listing was asked for.
+    has_asked: bool,
     used: u64,
 }
 
@@ -180,6 +172,7 @@ impl SiblingPredictor {
                 ..OpenSequence::default()
             };
         }
+        let rising_to_list = if is_close { BELIEVED } else { RISING };
         let mut change = 0;
         match &directory.names {
             Some(names) if directory.rising == RISING && !names.is_sorted() => {
@@ -188,16 +181,10 @@ impl SiblingPredictor {
                 directory.names = Some(in_order);
                 directory.streams = Default::default();
             }
-            None if directory.opens < OPENS_BEFORE_LISTING => {
-                directory.opens += 1;
-                if directory.opens == OPENS_BEFORE_LISTING
-                    || (directory.rising == BELIEVED && is_close)
-                    || walks_in
-                {
-                    directory.opens = OPENS_BEFORE_LISTING;
-                    self.make_room();
-                    return Advice::List;
-                }
+            None if !directory.has_asked && (walks_in || directory.rising >= rising_to_list) => {
+                directory.has_asked = true;
+                self.make_room();
+                return Advice::List;
             }
             Some(_) | None => {}
         }
@@ -215,23 +202,6 @@ impl SiblingPredictor {
         self.weight = before.saturating_add_signed(change);
         self.make_room();
         advice
-    }
-
-    /// Counts the open of `name` in `dir`, unless that is read in order. Returns the time in which enough files were
-    /// opened to pay for a listing, whenever there are so many again.
-    pub(crate) fn count_shuffled(
-        &mut self,
-        dir: &str,
-        name: &str,
-        now: Instant,
-    ) -> Option<Duration> {
-        let directory = self.directories.get_mut(dir)?;
-        let is_in_order = |stream: &OpenSequence| stream.run >= BELIEVED;
-        let names =
-            (directory.names.as_ref()).filter(|_| !directory.streams.iter().any(is_in_order))?;
-        directory
-            .rate
-            .count(names.index_of(name)?, names.len(), now)
     }
 
     /// Returns the state of `dir`, which is new if there was none.
@@ -401,13 +371,13 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_directory_is_listed_once_whatever_the_order() {
+    fn an_unknown_directory_is_listed_once_if_its_names_rise() {
         let files = numbered(50);
-        for (step, opens) in [(1, 3), (27, OPENS_BEFORE_LISTING as usize)] {
+        for (step, expected) in [(1, vec![2]), (27, vec![])] {
             let mut siblings = SiblingPredictor::default();
             let mut open = |at: usize| siblings.opened("/d", &files[at * step % 50], 64);
             let asked: Vec<_> = (0..50).filter(|at| open(*at) == Advice::List).collect();
-            assert_eq!(asked, [opens - 1]);
+            assert_eq!(asked, expected);
         }
     }
 
