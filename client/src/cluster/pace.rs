@@ -86,7 +86,7 @@ const MEASURABLE: u64 = 256 << 10;
 
 /// Most bytes of one request.
 // A reader gets the beginning of a file no faster than one connection delivers it.
-const LONGEST_REQUEST: u64 = 4 * MIB;
+pub(crate) const LONGEST_REQUEST: u64 = 4 * MIB;
 
 const MIB: u64 = 1 << 20;
 

@@ -374,7 +374,7 @@ impl FileHandle {
         before_read_ahead: impl FnOnce(FetchMode),
     ) -> FetchMode {
         let mut streams = self.streams.lock();
-        let bounds = |stream| self.bounds(StreamId(stream));
+        let bounds = |stream| self.bounds(StreamId(stream), offset);
         let mut noted = streams.note(offset, u64::from(len), self.file.size, bounds);
         if let Some(large) = self
             .large
@@ -434,9 +434,12 @@ impl FileHandle {
 
     /// Returns the limits for the read-ahead of a stream. They follow from the speed of the source, and from the memory
     /// that all readers share.
-    fn bounds(&self, stream: StreamId) -> WindowLimits {
+    fn bounds(&self, stream: StreamId, offset: u64) -> WindowLimits {
         let mut limits = self.service.data.window_limits(&self.file);
         limits.window = limits.window.min(self.service.data.memory.join(stream));
+        if let Some(widest) = self.large.as_ref().and_then(|it| it.widest_window(offset)) {
+            limits.window = limits.window.min(widest);
+        }
         limits
     }
 }

@@ -15,8 +15,9 @@ use super::next_opens::fetch_headers;
 use super::plan_run::PlanRun;
 use crate::data::fetch::OpenFile;
 use crate::data::memory::StreamId;
+use crate::data::readahead::allowance::MODEL_HEAD;
 use crate::data::readahead::file_plan::{SHARD_SPAN, ShardRange};
-use crate::data::readahead::model_names::ShardNames;
+use crate::data::readahead::model_names::{ShardNames, has_weights};
 use crate::pieces::TRANSFER;
 
 /// Size in bytes above which a file has a plan. A shard of a model needs only more than a piece.
@@ -40,6 +41,7 @@ enum PlanKey {
 pub(super) struct LargeFile {
     run: Arc<PlanRun>,
     shard: u64,
+    has_weights: bool,
 }
 
 impl LargeFiles {
@@ -68,11 +70,20 @@ impl LargeFiles {
         if let Some(names) = run.shards_in_order(shard) {
             service.next_opens.expect(service, names, shard);
         }
-        Some(LargeFile { run, shard })
+        Some(LargeFile {
+            run,
+            shard,
+            has_weights: has_weights(&file.path),
+        })
     }
 }
 
 impl LargeFile {
+    /// Returns the widest window of a stream at `offset`, if the kind of file limits it.
+    pub(super) fn widest_window(&self, offset: u64) -> Option<u64> {
+        (self.has_weights && offset < MODEL_HEAD).then_some(MODEL_HEAD)
+    }
+
     /// Passes a read of `bytes` to the plan, which may shorten `ahead`, the read-ahead of its stream.
     pub(super) fn note_read(
         &self,

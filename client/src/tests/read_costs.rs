@@ -213,5 +213,5 @@ async fn a_scan_that_reads_beyond_each_header_fetches_no_model() {
             file.read(step << 18, 1 << 18).await.unwrap();
         }
     }
-    assert!(host.fetched_mib().await < 128);
+    assert!(host.fetched_mib().await < 48);
 }

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::combined::CombinedFetch;
 use super::in_flight::{FetchPurpose, FetchTicket};
 use super::{DISK_PAGE, FetchMode, OpenFile, PieceRange, fetch_ticket, hold_share};
+use crate::cluster::pace::LONGEST_REQUEST;
 use crate::data::DataService;
 use crate::data::disk::LocalDisk;
 use crate::data::memory::{StreamId, TierReservation};
@@ -151,8 +152,14 @@ impl DataService {
             return Err(first.in_file().start);
         };
         self.cluster.metrics.readahead_bytes.inc_by(bytes);
+        // Streams shorten their requests on a narrow link, where more connections starve each other.
+        let counted = if mode.is_streaming() {
+            bytes.max(LONGEST_REQUEST)
+        } else {
+            bytes
+        };
         // Scattered ranges are short and needed soon, so they do not queue behind streams.
-        let turn = (!mode.isolated).then(|| file.ahead_gate.enqueue(bytes));
+        let turn = (!mode.isolated).then(|| file.ahead_gate.enqueue(counted));
         let run = CombinedFetch {
             parts,
             room,

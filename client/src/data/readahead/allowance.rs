@@ -9,6 +9,10 @@ pub(crate) const MAX_UNREAD: u64 = 8 << 30;
 /// Most bytes that the first read of a file fetches ahead because the last file was read to its end.
 pub(crate) const MAX_HEAD_START: u64 = 8 << 20;
 
+/// Bytes at the start of a model's file that a scan of headers may read. A stream there has no more
+/// unread ones: if it reads on, the plan takes over.
+pub(crate) const MODEL_HEAD: u64 = 16 << 20;
+
 /// Unread bytes for each byte that a stream has read.
 const RAMP: u64 = 8;
 

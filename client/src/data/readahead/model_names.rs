@@ -20,7 +20,7 @@ pub(crate) struct ShardNames {
     pub(crate) last: u64,
 }
 
-pub(super) fn is_named_weights(path: &str) -> bool {
+fn is_named_weights(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or(path);
     name.ends_with(".gguf") || WORDS.iter().any(|word| name.contains(word))
 }
@@ -31,10 +31,15 @@ pub(super) fn has_tensors(path: &str) -> bool {
     EXTENSIONS.contains(&extension) || (extension == "bin" && is_named_weights(path))
 }
 
+/// Reports whether files with this name belong to a model.
+pub(crate) fn has_weights(path: &str) -> bool {
+    has_tensors(path) && is_named_weights(path)
+}
+
 impl ShardNames {
     /// Returns the names of the model of which `path` is a shard, and its number.
     pub(crate) fn of(path: &str) -> Option<(Self, u64)> {
-        if !has_tensors(path) || !is_named_weights(path) {
+        if !has_weights(path) {
             return None;
         }
         let (front, tail) = path.split_at(path.rfind("-of-")?);

@@ -5,7 +5,8 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::read_map::ReadMap;
-use crate::data::readahead::model_names::{ShardNames, has_tensors, is_named_weights};
+use crate::data::readahead::allowance::MODEL_HEAD;
+use crate::data::readahead::model_names::{ShardNames, has_tensors, has_weights};
 use crate::data::readahead::tensor_starts::TensorStarts;
 use crate::pieces::TRANSFER;
 
@@ -18,7 +19,7 @@ const COPY_BYTES: u64 = 768 << 10;
 const NEXT_COPY_BYTES: u64 = 256 << 10;
 
 /// Pieces in long runs that show a load, wherever they lie. The header of a GGUF file is shorter.
-const LOADED_PIECES: u64 = 16;
+const LOADED_PIECES: u64 = MODEL_HEAD / TRANSFER;
 
 /// Bytes at the end of a file that a scan may read for a footer.
 const FOOTER_LEN: u64 = 2 << 20;
@@ -65,7 +66,7 @@ impl TensorReads {
             place,
             is_named_so: has_tensors(path),
             is_shard: ShardNames::of(path).is_some(),
-            is_weights: has_tensors(path) && is_named_weights(path),
+            is_weights: has_weights(path),
             has_long_header: path.ends_with(".gguf"),
             is_reopened: false,
             in_long_runs: 0,
