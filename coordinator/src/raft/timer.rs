@@ -153,7 +153,7 @@ impl RaftTimer {
     pub(super) async fn take_over(&self) -> Result<Infallible, Fatal<u64>> {
         loop {
             let mut announcements = vec![self.stand().await?];
-            // Announced after a win too, because the first heartbeat waits for two syncs.
+            // Announced after a win too, because the first heartbeat waits for a sync.
             let vote = *self.votes.borrow();
             let end = Instant::now() + self.election_timeout + STAGGER;
             while Instant::now() < end {

@@ -298,7 +298,8 @@ impl Control for ControlService {
         let call = async {
             self.authorize(&request, Right::Change)?;
             leave_to_leader!(self, request, transfer_lead, within ENTER_TIMEOUT);
-            group_admin::transfer(&self.context, request.get_ref().id, caller_name(&request)).await
+            let by = caller_name(&request);
+            Box::pin(group_admin::transfer(&self.context, request.get_ref().id, by)).await
         };
         self.answer_call(ControlRpc::TransferLead, call).await
     }

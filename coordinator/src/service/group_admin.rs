@@ -91,7 +91,11 @@ pub(super) async fn transfer(
     };
     if id != consensus.id() {
         // A coordinator that is down must not hold up other changes.
-        context.peers.introduce(&target.addr).await?;
+        if let Err(error) = context.peers.introduce(&target.addr).await {
+            return Err(CallFailure::invalid(format!(
+                "coordinator {id} does not answer, so start it or choose another one: {error}"
+            )));
+        }
         // Recorded before the change, because this coordinator cannot propose commands afterwards.
         record_in_audit(context, by, format!("coordinator {id} is to lead")).await;
         let election = context.peers.request_lead(&target.addr);
