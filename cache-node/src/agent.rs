@@ -29,9 +29,6 @@ pub use self::join::{JoinGrant, NodeDescription};
 /// Longest time that one coordinator may take to answer a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Longest time that leaving may delay the shutdown.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Interval between heartbeats until the cluster names another one in its answer to a join.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -348,13 +345,13 @@ impl Agent {
         }
     }
 
-    /// Tells the cluster that the node leaves, if it has ever joined. Gives up after `LEAVE_TIMEOUT`.
+    /// Tells the cluster that the node leaves, if it has ever joined. Gives up after a few seconds.
     pub async fn leave(&self) {
         let Some(member) = self.data_dir.member() else {
             return;
         };
         let leave = self.control.leave(member.node, self.about.incarnation);
-        match timeout(LEAVE_TIMEOUT, leave).await {
+        match timeout(member.cluster.timeouts().leave(), leave).await {
             Ok(Ok(())) => info!(node = %member.node, "left the cluster"),
             Ok(Err(error)) => {
                 warn!(%error, "cannot tell the cluster that this node leaves; it will be declared dead")

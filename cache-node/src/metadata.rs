@@ -170,7 +170,7 @@ impl NodeMetadata {
         let limits = NameLimits::new(own_memory + borrowable, own_memory / 2 + borrowable / 8);
         let names = Arc::new(NodeNames::new(limits, blocks));
         let tasks = BackgroundTasks::default();
-        let coherence = Arc::new(RwLock::new(Coherence::new(timeouts)));
+        let coherence = Arc::new(RwLock::new(Coherence::new(timeouts, BootTime::now())));
         let holder = TreeHolder::new(
             Arc::clone(&names),
             Arc::clone(&coherence),
@@ -178,7 +178,7 @@ impl NodeMetadata {
             Arc::clone(&metrics),
         );
         Arc::new(Self {
-            names,
+            names: Arc::clone(&names),
             trees: Trees::new(holder),
             own_memory,
             running_look_ups: RequestCoalescer::new(),
@@ -186,7 +186,7 @@ impl NodeMetadata {
             tasks,
             digests: Arc::new(ListingDigests::new(own_memory / 8)),
             infos: InfoCache::new(own_memory / 4),
-            new_keys: NewKeys::new(own_memory / 4),
+            new_keys: NewKeys::new(own_memory / 4, names),
             changes: ChangeBroadcast::new(),
             leases: Leases::new(timeouts),
             coherence,

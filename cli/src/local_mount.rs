@@ -29,6 +29,20 @@ pub(crate) struct LocalMount {
     dir: PathBuf,
 }
 
+/// The stores about which a mount has something to say. One of an earlier release lacks these fields.
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub(crate) struct StoreFindings {
+    stores_in_trouble: Vec<StoreHealth>,
+    stores_with_slow_opens: Vec<StoreHealth>,
+}
+
+impl StoreFindings {
+    pub(crate) fn all(self) -> Vec<StoreHealth> {
+        [self.stores_in_trouble, self.stores_with_slow_opens].concat()
+    }
+}
+
 impl LocalMount {
     /// Returns the mount at the mount point `dir`, without a request to it.
     pub(crate) const fn at(dir: PathBuf) -> Self {
@@ -121,15 +135,9 @@ impl LocalMount {
         self.read("stats")
     }
 
-    /// Reads the stores with which the mount has trouble.
-    pub(crate) fn stores_in_trouble(&self) -> anyhow::Result<Vec<StoreHealth>> {
-        #[derive(serde::Deserialize)]
-        struct Troubles {
-            /// A mount of an earlier release lacks it.
-            #[serde(default)]
-            stores_in_trouble: Vec<StoreHealth>,
-        }
-        Ok(self.read::<Troubles>("stats")?.stores_in_trouble)
+    /// Reads what the mount has noticed about its stores.
+    pub(crate) fn store_findings(&self) -> anyhow::Result<StoreFindings> {
+        self.read("stats")
     }
 
     /// Reads the settings and the state of the mount.

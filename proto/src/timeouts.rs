@@ -41,6 +41,8 @@ timeouts! {
     lock_call = 4000,
     /// A gateway answers an access key that it does not know with 503.
     new_access_key = 3000,
+    /// A node ends without having left, and is later declared dead. Fits two syncs of 1 s.
+    leave = 3000,
     /// A client ends without its last report of usage.
     last_report = 500,
 
@@ -57,6 +59,8 @@ timeouts! {
     pending = 10_000,
     /// A node that stood still or was cut off may have missed changes.
     longest_absence = 1500,
+    /// A node that was absent forgets its names, because others stay silent on what it has missed.
+    catch_up = 10_000,
     /// A client counts its own renewal as late. A kernel may take 0.5 s to forget a name.
     late_renewal = 700,
     /// A look-up goes on without a lease for its directory, and caches nothing.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | one was present all the time | stay, without those that have changed |
 //! | all were absent too, or there are none | the same, but they serve only as the last known state |
-//! | otherwise: some do not answer, or have heard too many changes | are forgotten |
+//! | otherwise: some stay silent, have restarted, or have heard too many changes | are forgotten |
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use millpond_names::HeardChanges;
+use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, BootTime};
 use millpond_proto::PathChange;
 use tokio::time::{sleep, timeout};
@@ -21,6 +22,9 @@ use super::{NodeMetadata, TreeLinks};
 
 /// Number of nodes that are asked at a time.
 const PARALLEL_QUESTIONS: usize = 3;
+
+/// Pause before the other nodes are noted again, or the silent ones are asked again.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The changes of a gap that a node has learnt.
 enum Learnt {
@@ -61,19 +65,35 @@ impl NodeMetadata {
 
     /// Closes each gap once it has ended.
     pub(crate) async fn keep_catching_up(self: Arc<Self>, links: TreeLinks) -> Infallible {
+        // A node that has left during a gap may be the only one that has heard of a change.
+        let mut earlier_nodes = Vec::new();
         loop {
+            let others = links.others();
+            if !self.may_miss_changes() {
+                earlier_nodes = others;
+            }
             let gap = self.coherence.read().absences.gap(BootTime::now());
             match gap {
-                None => self.gap_changed.notified().await,
-                Some(gap) if gap.end.remaining().is_zero() => self.catch_up(gap, &links).await,
+                None => {
+                    let _ = timeout(POLL_INTERVAL, self.gap_changed.notified()).await;
+                }
+                Some(gap) if gap.end.remaining().is_zero() => {
+                    self.catch_up(gap, &earlier_nodes, &links).await;
+                }
                 Some(gap) => sleep(gap.end.remaining()).await,
             }
         }
     }
 
-    async fn catch_up(&self, gap: Gap, links: &TreeLinks) {
-        let patience = links.peers.timeouts().tree_holder();
-        let learnt = timeout(patience, self.forget_missed(gap, links)).await;
+    async fn catch_up(&self, gap: Gap, earlier_nodes: &[PeerAddr], links: &TreeLinks) {
+        let mut witnesses = links.others();
+        for node in earlier_nodes {
+            if witnesses.iter().all(|it| it.id != node.id) {
+                witnesses.push(node.clone());
+            }
+        }
+        let patience = links.peers.timeouts().catch_up();
+        let learnt = timeout(patience, self.forget_missed(gap, witnesses, links)).await;
         // After another absence, the silence of the others says nothing.
         if self.coherence.read().absences.gap(BootTime::now()) != Some(gap) {
             return;
@@ -94,25 +114,40 @@ impl NodeMetadata {
         self.coherence.write().absences.close(gap, BootTime::now());
     }
 
-    /// Forgets the changes that other nodes have heard of since the start of `gap`.
+    /// Forgets the changes that `witnesses` have heard of since the start of `gap`.
     // The question's way shortens the time that it covers. But a writer that has passed this node
     // over has finished at least `longest_absence` after that start.
-    async fn forget_missed(&self, gap: Gap, links: &TreeLinks) -> Learnt {
-        let questions = stream::iter(links.others()).map(|it| links.changes_since(it, gap.start));
-        let mut answers = questions.buffer_unordered(PARALLEL_QUESTIONS);
+    async fn forget_missed(
+        &self,
+        gap: Gap,
+        mut witnesses: Vec<PeerAddr>,
+        links: &TreeLinks,
+    ) -> Learnt {
+        let ask =
+            |node: PeerAddr| async move { (links.changes_since(&node, gap.start).await, node) };
         let mut learnt = Learnt::AllThatNodesHeard;
-        while let Some(answer) = answers.next().await {
-            let Some(heard) = answer else {
-                learnt = Learnt::TooFew;
-                continue;
-            };
-            for call in &heard.calls {
-                self.forget_call(call, 0);
+        loop {
+            let questions = stream::iter(std::mem::take(&mut witnesses)).map(ask);
+            let mut answers = questions.buffer_unordered(PARALLEL_QUESTIONS);
+            while let Some((answer, node)) = answers.next().await {
+                match answer {
+                    Ok(Some(heard)) => {
+                        for call in &heard.calls {
+                            self.forget_call(call, 0);
+                        }
+                        if heard.is_complete {
+                            return Learnt::All;
+                        }
+                    }
+                    // Nodes that stood still together need not wake together.
+                    Err(error) if error.kind().is_transient() => witnesses.push(node),
+                    Ok(None) | Err(_) => learnt = Learnt::TooFew,
+                }
             }
-            if heard.is_complete {
-                return Learnt::All;
+            if witnesses.is_empty() {
+                return learnt;
             }
+            sleep(POLL_INTERVAL).await;
         }
-        learnt
     }
 }

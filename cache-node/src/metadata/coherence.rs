@@ -39,8 +39,8 @@ pub(super) struct Coherence {
     finished: VecDeque<(BootTime, Vec<PathChange>)>,
     /// The number of their changes.
     finished_changes: usize,
-    /// The time of the last one that was dropped.
-    dropped_at: Option<BootTime>,
+    /// The time of the last one that was dropped, or else the start of this process.
+    kept_after: BootTime,
     /// Earlier answers may have missed a change, and serve only as the last known state.
     trusted_from: Option<Instant>,
 }
@@ -51,7 +51,7 @@ pub(super) fn is_near(change: &PathChange, path: &str) -> bool {
 }
 
 impl Coherence {
-    pub(super) fn new(timeouts: Timeouts) -> Self {
+    pub(super) fn new(timeouts: Timeouts, now: BootTime) -> Self {
         Self {
             log: ChangeLog::new(LOGGED_CHANGES),
             pending: PendingChanges::new(timeouts),
@@ -59,7 +59,7 @@ impl Coherence {
             absences: Absences::new(timeouts),
             finished: VecDeque::new(),
             finished_changes: 0,
-            dropped_at: None,
+            kept_after: now,
             trusted_from: None,
         }
     }
@@ -128,16 +128,16 @@ impl Coherence {
             && let Some((at, dropped)) = self.finished.pop_front()
         {
             self.finished_changes -= dropped.len();
-            self.dropped_at = Some(at);
+            self.kept_after = at;
         }
     }
 
     /// Returns the calls that are pending, or have finished from `since` on; `None` if there were
-    /// too many to keep.
+    /// too many to keep, or an earlier process may have heard some.
     pub(super) fn heard_since(&self, since: BootTime, now: BootTime) -> Option<HeardChanges> {
         let recent = self.finished.iter().filter(|(at, _)| *at >= since);
         let calls = recent.map(|(_, call)| call).chain(self.pending.calls());
-        (self.dropped_at < Some(since)).then(|| HeardChanges {
+        (self.kept_after < since).then(|| HeardChanges {
             calls: calls.cloned().collect(),
             is_complete: self.absences.was_present(since, now),
         })
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_ticket_is_refused_for_pending_later_and_forgotten_changes() {
-        let mut state = Coherence::new(Timeouts::USUAL);
+        let mut state = Coherence::new(Timeouts::USUAL, BootTime(Duration::ZERO));
         state.log(change("/earlier"));
         state
             .pending
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn a_node_tells_no_changes_of_a_time_from_which_it_has_dropped_some() {
         let at = |seconds| BootTime(Duration::from_secs(seconds));
-        let mut state = Coherence::new(Timeouts::USUAL);
+        let mut state = Coherence::new(Timeouts::USUAL, BootTime(Duration::ZERO));
         state.record_finished(&vec![change("/old"); KEPT_CHANGES], at(1));
         state.record_finished(&[change("/new")], at(3));
         assert!(state.heard_since(at(1), at(4)).is_none());

@@ -32,7 +32,7 @@ const LOOK_UPS_TO_COPY: usize = 16;
 const COPY_TIME_ERROR: Duration = Duration::from_secs(1);
 
 /// Bytes of a cached state, with the text of a usual version.
-const STATE_LEN: usize = size_of::<NameState>() + 64;
+pub(super) const STATE_LEN: usize = size_of::<NameState>() + 64;
 
 /// The cached answers that a look-up accepts.
 #[derive(Debug, Clone, Copy)]
@@ -175,7 +175,7 @@ impl NodeMetadata {
 
     /// Locks the names to add the answer to the question with `ticket`; `None` if a change that
     /// `outdates` it forbids that.
-    fn names_for(
+    pub(super) fn names_for(
         &self,
         ticket: Ticket,
         outdates: impl FnMut(&PathChange) -> bool,

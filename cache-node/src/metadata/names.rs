@@ -14,8 +14,16 @@ use parking_lot::{Mutex, MutexGuard};
 /// killed leaves its blocks behind.
 const SPILLED_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Loaded names outrank data in one of so many bytes of the disk, or of the memory without one.
-const BYTES_PER_PINNED_BYTE: u64 = 3;
+/// The claim of a spilled page to the disk, or to the memory of a node without one.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum PageRank {
+    /// It competes with cached data.
+    Cached,
+    /// It outranks data in a third of the space.
+    Loaded,
+    /// It may use a second third, because the names that it replaces go only afterwards.
+    Replacement,
+}
 
 /// The spilled pages that outrank data, with their lengths.
 #[derive(Debug, Default)]
@@ -95,7 +103,7 @@ impl NodeNames {
     }
 
     /// Keeps `page` as a block if the memory for pages is used up. Reports whether it has.
-    pub(super) async fn spill_if_due(&self, id: PageId, page: &NamesPage, is_loaded: bool) -> bool {
+    pub(super) async fn spill_if_due(&self, id: PageId, page: &NamesPage, rank: PageRank) -> bool {
         let blocks = self.blocks.as_ref();
         let spilled_to = blocks.filter(|_| self.lock().should_spill(page));
         if let Some(blocks) = spilled_to {
@@ -105,12 +113,15 @@ impl NodeNames {
                 0 => tiers.memory_capacity,
                 of_disk => of_disk,
             };
-            let limit = capacity / BYTES_PER_PINNED_BYTE;
-            if is_loaded
-                && self
-                    .pinned
-                    .lock()
-                    .add(block_of(id), block.len() as u64, limit)
+            let limit = match rank {
+                PageRank::Cached => 0,
+                PageRank::Loaded => capacity / 3,
+                PageRank::Replacement => capacity / 3 * 2,
+            };
+            if self
+                .pinned
+                .lock()
+                .add(block_of(id), block.len() as u64, limit)
             {
                 block.policy = Policy::Pin;
             }
@@ -127,7 +138,12 @@ impl NodeNames {
         asked_at: Instant,
         is_loaded: bool,
     ) -> bool {
-        let is_spilled = self.spill_if_due(id, page, is_loaded).await;
+        let rank = if is_loaded {
+            PageRank::Loaded
+        } else {
+            PageRank::Cached
+        };
+        let is_spilled = self.spill_if_due(id, page, rank).await;
         let mut cache = self.lock();
         let appended = cache.append_page(id.0, page, asked_at, is_spilled);
         if appended.is_none() {

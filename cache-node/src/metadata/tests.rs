@@ -201,3 +201,27 @@ async fn only_loaded_pages_are_pinned_and_the_next_process_removes_them() {
         assert_eq!(blocks.stats().disk_held > 0, is_loaded);
     }
 }
+
+#[tokio::test]
+async fn names_that_replace_others_are_pinned_beyond_the_share_of_loaded_ones() {
+    use super::names::{NodeNames, PageRank};
+
+    let blocks = BlockStore::open(StoreConfig::new(6 << 20, None, None))
+        .await
+        .unwrap();
+    let names = NodeNames::new(millpond_names::NameLimits::new(0, 0), Some(blocks.clone()));
+    let entries = Vec::from_iter((0..1000).map(|number| millpond_ufs::UfsEntry {
+        name: format!("{number:04}{}", "x".repeat(100)),
+        metadata: millpond_ufs::Metadata::file(1, None, None),
+    }));
+    let page = millpond_names::NamesPage::encode(&entries).remove(0);
+    let in_a_third = (blocks.stats().memory_capacity / 3 / page.bytes().len() as u64) as u32;
+    let pins = async |number, rank| {
+        assert!(names.spill_if_due((1, number), &page, rank).await);
+        blocks.is_pinned(&millpond_store::name_page_block(1, number))
+    };
+    for number in 0..=in_a_third {
+        assert_eq!(pins(number, PageRank::Loaded).await, number < in_a_third);
+    }
+    assert!(pins(in_a_third + 1, PageRank::Replacement).await);
+}

@@ -201,7 +201,7 @@ fn ask(mount: &LocalMount) -> anyhow::Result<MountAnswer> {
     rustix::fs::statvfs(mount.dir().join(millpond_fuse::control::DIRECTORY))
         .map_err(io::Error::from)?;
     let (config, stats) = (mount.config()?, mount.stats()?);
-    let troubles = mount.stores_in_trouble()?;
+    let troubles = mount.store_findings()?.all();
     Ok(MountAnswer::Alive(
         Box::new(config),
         Box::new(stats),

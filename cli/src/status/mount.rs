@@ -7,12 +7,11 @@ use millpond_client::StoreOutage;
 use millpond_client::Unsent;
 use millpond_fuse::control::{Config, ConfigNode};
 use millpond_proto::clock::unix_ms;
-use millpond_proto::health::StoreHealth;
 use millpond_proto::reachability::{UNREACHABLE_REMEDY, UnreachableNode};
 use serde::Serialize;
 
 use super::memory::MountMemory;
-use crate::local_mount::LocalMount;
+use crate::local_mount::{LocalMount, StoreFindings};
 use crate::node_transport::NodeTransport;
 use crate::output::{self, PrintArgs, human};
 
@@ -24,7 +23,8 @@ struct MountReport<'a> {
     memory_use: MountMemory,
     unreachable_nodes: &'a [UnreachableNode],
     store_outages: &'a [StoreOutage],
-    stores_in_trouble: &'a [StoreHealth],
+    #[serde(flatten)]
+    stores: StoreFindings,
 }
 
 /// Prints the state of the mount that contains `path`.
@@ -33,14 +33,14 @@ pub(super) fn show(path: &Path, output: PrintArgs) -> anyhow::Result<()> {
     let (config, stats) = (mount.config()?, mount.stats()?);
     let (memory_use, store_outages) = (MountMemory::of(&stats), &stats.client.store_outages);
     let unreachable_nodes = &stats.client.unreachable_nodes;
-    let stores_in_trouble = &mount.stores_in_trouble()?;
+    let stores = mount.store_findings()?;
     if output.is_json() {
         return output::json(&MountReport {
             config: &config,
             memory_use,
             unreachable_nodes,
             store_outages,
-            stores_in_trouble,
+            stores,
         });
     }
     let outages = store_outages
@@ -63,7 +63,7 @@ pub(super) fn show(path: &Path, output: PrintArgs) -> anyhow::Result<()> {
         }
     }
     super::print_troubles(
-        stores_in_trouble,
+        &stores.all(),
         unix_ms(SystemTime::now()),
         config.cluster.is_some(),
     )

@@ -88,8 +88,7 @@ pub struct MemoryUse {
 }
 
 impl FileSystem {
-    /// Returns the stores with which this client has trouble now, and then those with
-    /// [slow opens](StoreHealth::slow_opens).
+    /// Returns the stores with which this client has trouble now.
     pub fn stores_in_trouble(&self) -> Vec<StoreHealth> {
         let (view, now) = (self.view(), SystemTime::now());
         let complaints = self.services.cluster.accounts.stores.complaints();
@@ -102,11 +101,14 @@ impl FileSystem {
             health.last_error = Some(complaint.last_error);
             Some(health)
         });
+        troubles.collect()
+    }
+
+    /// Returns the stores in which this client has [slow opens](StoreHealth::slow_opens).
+    pub fn stores_with_slow_opens(&self) -> Vec<StoreHealth> {
         let cluster = &self.services.cluster;
         let slow = cluster.mounts_with_slow_opens().into_iter();
-        troubles
-            .chain(slow.filter_map(|mount| cluster.slow_store(mount)))
-            .collect()
+        slow.filter_map(|mount| cluster.slow_store(mount)).collect()
     }
 
     /// Returns what this client has counted so far.

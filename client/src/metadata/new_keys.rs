@@ -20,14 +20,21 @@ use crate::coherence::reader::Scope;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MetadataService {
-    /// Caches the attributes and headers of the object at the normalized `path`, if nothing is known
-    /// of that path. Any failure is left to the look-up.
+    /// Caches the attributes and headers of the object at the normalized `path`, where a look-up may
+    /// cost a LIST. Any failure is left to the look-up.
     pub(crate) async fn learn_key(self: &Arc<Self>, path: &str) {
-        let is_known = self
-            .cache
-            .last_known(path, &self.cluster.snapshot())
-            .is_some();
-        if is_known || self.trust_of(path).presence().is_zero() || self.is_pending(path) {
+        let snapshot = self.cluster.snapshot();
+        let may_cost_list = match self.cache.last_known(path, &snapshot) {
+            None => true,
+            // A node's look-up does not rely on what it has told gateways.
+            Some((known, _)) => {
+                self.cluster.peers.is_some()
+                    && known.metadata().is_some_and(|it| !it.is_directory())
+                    && self.cache.get(path, &snapshot, clock::now()).is_none()
+            }
+        };
+        drop(snapshot);
+        if !may_cost_list || self.trust_of(path).presence().is_zero() || self.is_pending(path) {
             return;
         }
         let asking = self

@@ -26,9 +26,9 @@ use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{CachedAnswer, LookupContext, PathState};
 
-/// Time after its last confirmation from which on a directory is no longer presumed. Most epochs
-/// are shorter, and so come back to each directory in time.
-const MAX_PRESUMED_AGE: Duration = Duration::from_secs(3600);
+/// Time after its expiry from which on a directory is no longer presumed. It spans the night between
+/// a load and its first epoch, in which each directory would else cost a LIST.
+const MAX_PRESUMED_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// Reports whether `state` is a directory of which a key below it tells everything.
 fn is_bare_directory(state: &NameState) -> bool {
@@ -80,7 +80,8 @@ impl MetadataService {
         let (attr, watched) = implied_directory(&snapshot, path)?;
         self.watch(Scope::Entries(watched)).await;
         let ticket = self.coherence.ticket(Scope::Entries(watched));
-        let is_recent = |(_, at): &(NameState, Instant)| at.age() < MAX_PRESUMED_AGE;
+        let is_recent =
+            |(_, at): &(NameState, Instant)| at.age().saturating_sub(lifetime) < MAX_PRESUMED_AGE;
         let (known, _) = match self.cache.last_known(path, &snapshot).filter(is_recent) {
             Some(known) => known,
             None => self

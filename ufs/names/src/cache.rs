@@ -298,7 +298,8 @@ impl<T> NameCache<T> {
         self.evict_listings();
     }
 
-    fn remove_answer(&mut self, path: &str) {
+    /// Removes the answer for `path`. Listings still answer for it.
+    pub fn remove_answer(&mut self, path: &str) {
         if let Some((_, len)) = self.answers.remove(path) {
             self.answer_bytes -= len;
             self.update_dir(dir_and_name(path).0, |dir| {

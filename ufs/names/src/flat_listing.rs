@@ -156,6 +156,12 @@ impl FlatListing {
         self.gaps_within(&keys).is_empty()
     }
 
+    /// Reports whether some of the range of keys below the directory `dir` is listed.
+    pub fn has_any_of(&self, dir: &str) -> bool {
+        let keys = self.key_of(dir).map(KeyRange::of_directory);
+        keys.is_some_and(|keys| self.gaps_within(&keys) != [keys])
+    }
+
     /// Returns the id under which the next page may be spilled.
     pub const fn next_page_id(&self) -> PageId {
         (self.id, self.added_pages)

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use millpond_names::{KeyRange, ListingId, ListingSummary, NamesPage, PageContent};
+use millpond_names::{KeyRange, ListingId, ListingSummary, LoadedTree, NamesPage, PageContent};
+use millpond_proto::change::common_ancestor;
 use millpond_proto::path::join;
 use millpond_ufs::{Metadata, UfsEntry};
 
@@ -17,17 +18,29 @@ impl NodeMetadata {
         let mut dirs = self.names.lock().requested_directories();
         dirs.retain(|dir| !self.trees.loaded.is_in_flat_tree(dir));
         let view = Arc::clone(links.view.load().view());
-        for loaded in self.trees.loaded.all() {
+        let mut trees = self.trees.loaded.all();
+        trees.retain(|tree| !tree.is_flat);
+        // One part for each mount, since a holder keeps only so many.
+        for mount in Vec::from_iter(view.mounts.iter().map(|it| it.id)) {
             let is_within = |dir: &&Arc<str>| {
-                loaded.covers(loaded.mount, dir)
-                    && (view.mounts.resolve(dir)).is_some_and(|(it, _)| it.id == loaded.mount)
+                (view.mounts.resolve(dir)).is_some_and(|(it, _)| it.id == mount)
+                    && trees.iter().any(|tree| tree.covers(mount, dir))
             };
             let within: Vec<_> = dirs.iter().filter(is_within).collect();
+            let roots = trees.iter().filter(|it| it.mount == mount);
+            let Some(root) = roots.map(|it| it.path.as_str()).reduce(common_ancestor) else {
+                continue;
+            };
+            let loaded = LoadedTree {
+                mount,
+                path: root.to_owned(),
+                is_flat: false,
+            };
             let times = within.iter().filter_map(|dir| self.trusted_listing(dir));
             let oldest = times.map(|listing| listing.asked_at).min();
             let usage = ListingUse {
                 is_part: true,
-                is_loaded: false,
+                is_loaded: true,
             };
             if let Some(asked_at) = oldest
                 && links.holders(loaded.mount).iter().any(|it| *it != links.me)

@@ -17,9 +17,6 @@ use crate::metadata::{NodeMetadata, ResolvedPath};
 /// Longest time by which flat listings delay the end of a node.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(10);
 
-/// Longest wait for one part of a listing.
-const PART_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Number of times that a successor is asked while it does not answer for names, as after its own
 /// restart.
 const BUSY_ATTEMPTS: usize = 6;
@@ -96,7 +93,7 @@ impl NodeMetadata {
         };
         let usage = ListingUse {
             is_part,
-            is_loaded: self.trees.loaded.covers(tree),
+            is_loaded: self.trees.loaded.overlaps(tree),
         };
         let Some(id) = holder.begin_transfer(tree, asked_at, usage) else {
             return;
@@ -108,14 +105,14 @@ impl NodeMetadata {
         let (done, end) = oneshot::channel();
         self.tasks.spawn(async move {
             let links = &links;
+            let patience = links.peers.timeouts().tree_holder();
             let call = TreeCall::ChangedPaths(listing);
             let changed =
-                links.call_node::<Option<ChangedPaths>>(source, NO_MOUNT, &call, PART_TIMEOUT);
+                links.call_node::<Option<ChangedPaths>>(source, NO_MOUNT, &call, patience);
             let changed = changed.await.and_then(Result::ok).flatten();
             let fetch = |from| async move {
                 let call = TreeCall::Pages { listing, from };
-                let parts =
-                    links.call_node::<Vec<ListingPart>>(source, NO_MOUNT, &call, PART_TIMEOUT);
+                let parts = links.call_node::<Vec<ListingPart>>(source, NO_MOUNT, &call, patience);
                 parts.await.and_then(Result::ok).unwrap_or_default()
             };
             holder.transfer(id, changed, fetch).await;

@@ -24,7 +24,7 @@ use tracing::Instrument as _;
 
 use self::search::{Step, TreeSearch};
 use crate::metadata::coherence::Coherence;
-use crate::metadata::names::NodeNames;
+use crate::metadata::names::{NodeNames, PageRank};
 use crate::metadata::{BackgroundTasks, ResolvedPath};
 use crate::metrics::NodeMetrics;
 
@@ -68,6 +68,9 @@ struct HeldTree {
     renewal: Option<u64>,
     activity: Activity,
     usage: ListingUse,
+    rank: PageRank,
+    /// True if a tree whose keys it has was changed as a whole. A walk then needs another part.
+    has_outdated_keys: bool,
     /// True while a command visits the whole tree. Waiting for pages then saves it a request for
     /// each directory.
     is_awaited: bool,
@@ -131,7 +134,9 @@ impl TreeHolder {
         let mut held = self.held.lock();
         let will_do = |known: &&HeldTree| {
             let has_tree = match usage.is_part {
-                true => known.is_part_of(tree),
+                true => {
+                    known.is_part_of(tree) && !known.usage.is_loaded && !known.has_outdated_keys
+                }
                 false => known.covers(tree) && !known.usage.is_part,
             };
             has_tree
@@ -145,7 +150,9 @@ impl TreeHolder {
         }
         self.evict_surplus(&mut held);
         let id = rand::random();
-        if let Some(added) = self.new_tree(id, tree, usage) {
+        let replaces =
+            renewal.is_some() || held.iter().any(|it| it.usage.is_loaded && it.covers(tree));
+        if let Some(added) = self.new_tree(id, tree, usage, replaces) {
             held.insert(0, HeldTree { renewal, ..added });
         }
         id
@@ -153,7 +160,13 @@ impl TreeHolder {
 
     /// Returns an empty listing that does not answer for unfinished changes; `None` if these
     /// concern all of it. The caller has the listings locked, so that later changes find it there.
-    fn new_tree(&self, id: ListingId, tree: &ResolvedPath, usage: ListingUse) -> Option<HeldTree> {
+    fn new_tree(
+        &self,
+        id: ListingId,
+        tree: &ResolvedPath,
+        usage: ListingUse,
+        replaces_names: bool,
+    ) -> Option<HeldTree> {
         let mut listing = FlatListing::new(id, tree.path.clone());
         let coherence = self.coherence.read();
         let is_useful = coherence
@@ -167,6 +180,12 @@ impl TreeHolder {
             renewal: None,
             activity: Activity::Paused(0),
             usage,
+            rank: match (usage.is_loaded, replaces_names) {
+                (false, _) => PageRank::Cached,
+                (true, false) => PageRank::Loaded,
+                (true, true) => PageRank::Replacement,
+            },
+            has_outdated_keys: false,
             is_awaited: false,
             continuations: VecDeque::new(),
         })
@@ -234,6 +253,9 @@ impl TreeHolder {
             return;
         }
         self.retain(&mut held, |it| {
+            let mut trees = call.iter().filter(|change| change.recursive);
+            it.has_outdated_keys |=
+                it.usage.is_part && trees.any(|tree| it.listing.has_any_of(&tree.path));
             let mut mark = |change| {
                 it.listing
                     .mark_changed(change, change.only_sets_times(call))
@@ -373,17 +395,12 @@ impl TreeHolder {
 
     /// Adds `keys`, which are all in `range`, to the listing `id`. They replace those of earlier parts.
     async fn add_page(&self, id: ListingId, range: KeyRange, keys: Option<NamesPage>) {
-        let next = self.with_tree(id, |held| (held.listing.next_page_id(), held.usage));
-        let Some((page_id, usage)) = next else {
+        let next = self.with_tree(id, |held| (held.listing.next_page_id(), held.rank));
+        let Some((page_id, rank)) = next else {
             return;
         };
         let keys = match keys {
-            Some(page)
-                if self
-                    .names
-                    .spill_if_due(page_id, &page, usage.is_loaded)
-                    .await =>
-            {
+            Some(page) if self.names.spill_if_due(page_id, &page, rank).await => {
                 PageKeys::Spilled(page_id)
             }
             Some(page) => PageKeys::Resident(page),
@@ -394,7 +411,8 @@ impl TreeHolder {
         let mut emptied = Vec::new();
         if let Some(later) = from_here.next() {
             later.listing.add_page(range.clone(), keys);
-            for earlier in from_here.filter(|it| it.is_part_of(&later.tree)) {
+            let parts = from_here.filter(|it| it.is_part_of(&later.tree));
+            for earlier in parts.filter(|it| later.usage.is_loaded || !it.usage.is_loaded) {
                 for page in earlier.listing.give_way_to(&later.listing, &range) {
                     self.names.lock().lose_page(page);
                 }
@@ -414,7 +432,8 @@ impl TreeHolder {
         if let Some(place) = held.iter().position(|it| it.listing.id() == id) {
             let finished = &mut held[place];
             finished.activity = activity;
-            finished.is_awaited &= !finished.listing.gaps().is_empty();
+            // Another command than a load may have been interrupted.
+            finished.is_awaited &= finished.usage.is_loaded && !finished.listing.gaps().is_empty();
             if activity == Activity::Refused {
                 let empty = FlatListing::new(id, finished.tree.path.clone());
                 self.release(&std::mem::replace(&mut finished.listing, empty));

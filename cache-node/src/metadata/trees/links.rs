@@ -120,19 +120,20 @@ impl TreeLinks {
         join_all(self.others().iter().map(|peer| self.tell(peer.id, call))).await;
     }
 
-    /// Asks `peer` for the changes from `since` on. Returns `None` if it does not tell them.
+    /// Asks `peer` for the changes from `since` on. Returns `None` if it does not have them.
     pub(in crate::metadata) async fn changes_since(
         &self,
-        peer: PeerAddr,
+        peer: &PeerAddr,
         since: BootTime,
-    ) -> Option<HeardChanges> {
+    ) -> Result<Option<HeardChanges>, NetError> {
         // Calls that failed while this node was cut off say nothing about the peer.
         self.peers.end_pause(peer.id);
         let age = BootTime::now().0.saturating_sub(since.0);
         let call = TreeCall::ChangesSince(age.as_millis() as u64);
         let patience = self.peers.timeouts().longest_absence();
-        let asking = self.peers.manage_trees(&peer, NO_MOUNT, &call, patience);
-        asking.await.ok()?
+        self.peers
+            .manage_trees(peer, NO_MOUNT, &call, patience)
+            .await
     }
 
     /// Returns the part of `tree` that lies in its mount, with the open store.

@@ -55,6 +55,7 @@ pub(super) struct StatsFile {
     stats: Stats,
     /// The stores with which the mount itself has trouble.
     stores_in_trouble: Vec<StoreHealth>,
+    stores_with_slow_opens: Vec<StoreHealth>,
 }
 
 impl StatsFile {
@@ -63,6 +64,7 @@ impl StatsFile {
         Self {
             stats: Stats::collect(mount, uptime),
             stores_in_trouble: mount.fs.stores_in_trouble(),
+            stores_with_slow_opens: mount.fs.stores_with_slow_opens(),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::tests::{small, standalone};
 
 #[tokio::test(start_paused = true)]
 async fn a_directory_is_not_presumed_long_after_it_was_last_seen() {
-    for (minutes, is_shown) in [(1, true), (61, false)] {
+    for (hours, is_shown) in [(12, true), (25, false)] {
         let store = SimulatedStore::alone();
         let fs = standalone(&store.uri, small()).await;
         let visit = async |dir: &str| {
@@ -22,7 +22,7 @@ async fn a_directory_is_not_presumed_long_after_it_was_last_seen() {
         };
         visit("gone").await;
         store.delete("set/gone/f");
-        sleep(Duration::from_secs(60 * minutes)).await;
+        sleep(Duration::from_secs(3600 * hours)).await;
         visit("a").await;
         visit("b").await;
         let found = fs.look_up_on_path("/set/gone").await.unwrap();
@@ -43,13 +43,11 @@ async fn opens_are_called_slow_only_if_cached_files_mostly_wait_for_the_store() 
             file.read(0, 1).await.unwrap();
             sleep(Duration::from_millis(work_ms)).await;
         }
-        assert_eq!(
-            fs.stores_in_trouble().iter().any(|it| it.slow_opens),
-            is_slow
-        );
+        assert_eq!(fs.stores_with_slow_opens().len(), usize::from(is_slow));
+        assert_eq!(fs.stores_in_trouble(), []);
     }
     sleep(Duration::from_secs(600)).await;
-    assert_eq!(fs.stores_in_trouble(), []);
+    assert_eq!(fs.stores_with_slow_opens(), []);
 }
 
 #[test]
@@ -79,4 +77,31 @@ fn a_new_key_costs_all_gateways_one_head_and_hides_no_directory_from_mounts() {
     assert!(look_up(&mut cluster, "/data/set/both").is_dir());
     cluster.store.set_trouble(Some(Trouble::Silent));
     assert_eq!(look_up(&mut cluster, "/data/other/plain").size, 1);
+}
+
+#[test]
+fn an_expired_key_costs_a_gateway_one_more_head_and_a_removed_one_does_not_return() {
+    let mut cluster = SimulatedCluster::start_with(11, &[("metadata", "ttl")], &small());
+    let path = "/data/set/key";
+    for content in ["x", "longer"] {
+        cluster.store.put("set/key", content);
+        cluster.store.forget_requests();
+        let fs = cluster.programs[0].fs.clone();
+        let size = cluster.call(CLIENTS[0], async move {
+            fs.learn_key(path).await;
+            fs.open_without_prefetch(path).await.unwrap().attr().size
+        });
+        assert_eq!(size, content.len() as u64);
+        let asked: Vec<_> = cluster.store.requests().iter().map(|it| it.op).collect();
+        assert_eq!(asked, [UfsOp::Stat]);
+        cluster.run_ms(2000);
+    }
+    let fs = cluster.programs[0].fs.clone();
+    cluster
+        .call(CLIENTS[0], async move { fs.unlink(path).await })
+        .unwrap();
+    cluster.store.set_trouble(Some(Trouble::Silent));
+    let fs = cluster.programs[2].fs.clone();
+    let found = cluster.call(READER, async move { fs.look_up(path).await });
+    assert!(!found.is_ok_and(|it| it.attr.is_some()));
 }

@@ -396,6 +396,50 @@ fn after_all_nodes_stood_still_names_serve_only_during_an_outage() {
 }
 
 #[test]
+fn a_removed_file_does_not_return_if_the_only_node_that_knew_is_gone() {
+    for (witness, restarts) in [(1, true), (2, false), (3, true), (3, false)] {
+        let mut cluster = start_loaded();
+        epoch(&mut cluster, 99..100);
+        let absent = Vec::from_iter((1..=3).filter(|node| *node != witness));
+        for node in &absent {
+            cluster.host(*node).state = HostState::Frozen;
+        }
+        miss_a_removal(&mut cluster, &[]);
+        cluster.hosts.remove(&witness);
+        if restarts {
+            cluster.start_node(witness);
+        }
+        for node in absent {
+            cluster.host(node).state = HostState::Running;
+        }
+        cluster.run_ms(20_000);
+        cluster.store.set_trouble(Some(Trouble::Silent));
+        let fs = cluster.programs[2].fs.clone();
+        let found = cluster.call(CLIENTS[2], async move {
+            fs.look_up(&format!("/data/{}", image(99))).await
+        });
+        assert!(!found.is_ok_and(|it| it.attr.is_some()), "node {witness}");
+    }
+}
+
+#[test]
+fn nodes_that_wake_some_seconds_apart_keep_their_names() {
+    let mut cluster = start_loaded();
+    for node in 1..=3 {
+        cluster.host(node).state = HostState::Frozen;
+    }
+    for node in 1..=3 {
+        cluster.run_ms(3000);
+        cluster.host(node).state = HostState::Running;
+    }
+    cluster.run_ms(12_000);
+    cluster.store.set_trouble(Some(Trouble::Silent));
+    for sample in [0, 400, 401] {
+        assert_eq!(look_up(&mut cluster, image(sample)), Some(1));
+    }
+}
+
+#[test]
 fn no_look_up_waits_for_the_listing_that_replaces_a_dead_holder() {
     let mut cluster = start(&[("list_from_any_key", "false"), ("page_size", "50")]);
     load(&mut cluster, vec![TREE.to_owned()]);

@@ -90,7 +90,7 @@ impl TreeHolder {
         let added = HeldTree {
             asked_at,
             activity: Activity::Copying,
-            ..self.new_tree(id, tree, usage)?
+            ..self.new_tree(id, tree, usage, true)?
         };
         held.insert(place, added);
         self.evict_surplus(&mut held);
