@@ -14,6 +14,7 @@
 //! | `files` | more files, in one directory and in many |
 //! | `names` | look-ups among a million names, which have goals of their own |
 //! | `samples` | a million files in small directories, which have goals of their own too |
+//! | `full_node` | the restart of a node with a million cached files |
 //! | `clients` | more clients of the same nodes |
 //! | `nodes` | more nodes |
 //! | `tier` | a tier that grows during an epoch, one that is idle, and one with a single writer |
@@ -22,6 +23,7 @@ mod clients;
 mod cost;
 mod data;
 mod files;
+mod full_node;
 mod growth;
 mod names;
 mod nodes;
@@ -51,7 +53,8 @@ const MAX_NODES: usize = 200;
 /// this machine, so only ratios say something.
 ///
 /// The cases `names` count what look-ups cost among a million files, or with --quick among 10,000. The cases
-/// `samples` do the same for files in small directories, and time `find`.
+/// `samples` do the same for files in small directories, and time `find`. The case `full-node` restarts a node that
+/// has cached as many, or --files times --factor.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
@@ -127,12 +130,13 @@ type CaseGroup = fn(&Context, &ScaleArgs) -> Result<Vec<Row>>;
 /// describes the failure.
 pub fn run(context: &Context, args: &ScaleArgs) -> Result<Vec<Row>> {
     args.validate()?;
-    let groups: [(&str, CaseGroup); 8] = [
+    let groups: [(&str, CaseGroup); 9] = [
         ("data", data::measure),
         ("one-directory", files::measure_one_directory),
         ("directories", files::measure_directories),
         ("names", names::measure),
         ("samples", samples::measure),
+        ("full-node", full_node::measure),
         ("clients", clients::measure),
         ("nodes", nodes::measure),
         ("tier", tier::measure),

@@ -13,7 +13,7 @@ use millpond_net::block_client::Transport;
 use millpond_net::block_server::ServerLimits;
 use millpond_net::tcp::Encryption;
 use millpond_process::config::{ENV_PREFIX, load};
-use millpond_process::limits::default_memory;
+use millpond_process::limits::{default_memory, this_host};
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::memory::SystemMemory;
 use millpond_process::{ConfigError, Size, UsageError, admin_address, default_data_dir};
@@ -25,13 +25,10 @@ use crate::memory::MIN_MEMORY;
 const COORDINATOR_PORT: u16 = 7000;
 
 /// Upper bound of the default for `disk_capacity`.
-const DEFAULT_DISK_CAPACITY: Size = Size::gib(20);
+pub(crate) const DEFAULT_DISK_CAPACITY: Size = Size::gib(20);
 
 /// Default scrub rate per second. 20 GiB take 20 minutes, and any disk can read far more.
 const DEFAULT_SCRUB_RATE: Size = Size::mib(16);
-
-/// Default drain rate per second. A terabyte takes half an hour, and a fast network has bandwidth left for others.
-const DEFAULT_DRAIN_RATE: Size = Size::mib(512);
 
 /// Smallest disk tier. A smaller value is most likely a mistake of unit.
 const MIN_DISK: Size = Size::mib(64);
@@ -182,11 +179,11 @@ millpond_process::settings! {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     drain_on_exit: Option<bool> => bool = false,
     /// Maximum rate at which a draining node moves its blocks to other nodes, in bytes per second
-    /// [default: 512MiB]
+    /// [default: 32MiB for each CPU, from 512MiB to 8GiB]
     ///
     /// After a node joins or a weight changes, blocks move at half of this rate.
     #[arg(long, value_name = "SIZE")]
-    drain_rate: Option<Size> => Size = DEFAULT_DRAIN_RATE,
+    drain_rate: Option<Size> => Size = this_host().drain_rate(),
     /// Directory for write-back data that is not uploaded to the store yet
     /// [default: DATA_DIR/shards]
     ///

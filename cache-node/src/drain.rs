@@ -1,6 +1,7 @@
 //! Draining: a node that is about to leave hands its blocks to their new owners, so that nobody has to read them from
 //! the UFS again.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,15 +21,15 @@ use crate::metrics::PutOutcome;
 use crate::server::NodeService;
 use crate::transfer::{PUT_TIMEOUT, Pace, blocks_by_priority, send_block};
 
-/// Number of blocks that are handed over at the same time.
-const PARALLEL_BLOCKS: usize = 4;
+/// Name of the file in the data directory with which a node drains at its next stop.
+const DRAIN_MARKER: &str = "drain-on-exit";
 
 /// Longest wait for the cluster view in which other nodes own the blocks.
 const VIEW_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Number of blocks in a row that reach no owner, despite all retries, after which the drain ends. When a whole cluster
+/// Rounds of parallel blocks that reach no owner, despite all retries, after which the drain ends. When a whole cluster
 /// is stopped, the last view may name owners that are gone, and each block would wait for them.
-const MAX_UNANSWERED: usize = 2 * PARALLEL_BLOCKS;
+const UNANSWERED_ROUNDS: usize = 2;
 
 /// Hands all blocks of a node to their new owners.
 ///
@@ -72,11 +73,13 @@ impl Drain {
         info!(node = %me, blocks = blocks.len(), "handing blocks over to their owners");
         let left = metrics.start_drain(blocks.len());
         let pace = Pace::new(self.rate);
+        let parallel = pace.parallel_blocks();
         let unanswered = AtomicUsize::new(0);
         let no_owners = CancellationToken::new();
         let (left, pace, unanswered, no_owners) = (&left, &pace, &unanswered, &no_owners);
-        let all = stream::iter(blocks).for_each_concurrent(PARALLEL_BLOCKS, |id| async move {
-            if view.load().ring().is_empty() || unanswered.load(Ordering::Relaxed) >= MAX_UNANSWERED
+        let all = stream::iter(blocks).for_each_concurrent(parallel, |id| async move {
+            if view.load().ring().is_empty()
+                || unanswered.load(Ordering::Relaxed) >= UNANSWERED_ROUNDS * parallel
             {
                 no_owners.cancel();
                 return;
@@ -141,13 +144,22 @@ pub struct Departure {
 impl Departure {
     /// Returns when the node may leave: after an operator's drain is complete, or after `stop` is cancelled and the
     /// blocks are handed over if that is configured.
-    pub async fn wait_until_ready(mut self, stop: &CancellationToken) {
+    pub async fn wait_until_ready(self, stop: &CancellationToken) {
+        self.wait_and_drain_if(stop, || true).await;
+    }
+
+    /// Does the same, but asks `drains` after `stop` whether to hand the blocks over.
+    pub(crate) async fn wait_and_drain_if(
+        mut self,
+        stop: &CancellationToken,
+        drains: impl FnOnce() -> bool,
+    ) {
         tokio::select! {
             () = stop.cancelled() => {}
             () = drain_on_request(&self.drain, &mut self.drain_requested) => return,
         }
         self.drain.service.metadata.hand_over_trees().await;
-        let Some(notice) = self.notice else {
+        let Some(notice) = self.notice.filter(|_| drains()) else {
             return;
         };
         if let Err(error) = notice.send().await {
@@ -159,6 +171,11 @@ impl Departure {
             warn!("--drain-timeout is over: the remaining blocks stay here");
         }
     }
+}
+
+/// Removes the file that asks for a drain from `data_dir`, and reports whether it was there.
+pub(crate) fn take_drain_marker(data_dir: &Path) -> bool {
+    std::fs::remove_file(data_dir.join(DRAIN_MARKER)).is_ok()
 }
 
 /// Waits until an operator requests a drain, and returns when it is complete. If the operator cancels the drain, waits

@@ -27,9 +27,6 @@ use crate::server::NodeService;
 use crate::transfer::{PUT_TIMEOUT, Pace, blocks_by_priority, send_block};
 use crate::view::Placement;
 
-/// Number of blocks that move at the same time. They take memory from fills.
-const PARALLEL_BLOCKS: usize = 2;
-
 /// Pauses between two passes. The first one lets fills end that began under the earlier ring.
 const PASS_PAUSES: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(300));
 
@@ -341,7 +338,7 @@ impl HandOver {
             (outcome != PutOutcome::Kept).then_some(it)
         });
         let left = outcomes
-            .buffer_unordered(PARALLEL_BLOCKS)
+            .buffer_unordered(pace.parallel_blocks())
             .filter_map(std::future::ready);
         let left: Vec<Move> = left.collect().boxed().await;
         info!(left = left.len(), "the hand-over has ended");

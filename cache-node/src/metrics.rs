@@ -59,6 +59,8 @@ millpond_proto::metrics! {
         pub metadata_requests: Counter = "metadata_requests",
         /// Memory that cached attributes and listings take
         pub(crate) name_bytes: Gauge = "names" in Bytes,
+        /// Free space of named disks that their default capacity leaves unused, at the start
+        pub(crate) unused_disk: Gauge = "unused_disk" in Bytes,
         /// Epoch of the view in use
         pub epoch: Gauge = "epoch",
         /// Heartbeats that a coordinator acknowledged

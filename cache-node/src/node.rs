@@ -6,6 +6,7 @@ mod presence;
 #[doc(hidden)]
 pub mod serving;
 mod startup;
+mod unused_disks;
 mod write_back;
 
 use std::net::SocketAddr;
@@ -32,7 +33,7 @@ use millpond_ufs::{UfsContext, UfsMetrics};
 
 use crate::agent::{AgentHost, TrialReporter};
 use crate::config::NodeConfig;
-use crate::drain::{Departure, Drain};
+use crate::drain::{Departure, Drain, take_drain_marker};
 use crate::error::NodeError;
 use crate::hand_over::HandOver;
 use crate::jobs::JobWorker;
@@ -204,13 +205,14 @@ pub fn run(
                 rate: config.drain_rate.0,
             },
             drain_requested: host.drain.subscribe(),
-            notice: config.drain_on_exit.then(|| agent.leave_notice(member)),
+            notice: Some(agent.leave_notice(member)),
             timeout: config.drain_timeout,
         };
         tasks.spawn({
             let end = end.clone();
+            let drains = move || take_drain_marker(&config.data_dir) || config.drain_on_exit;
             async move {
-                end.run_until_cancelled(departure.wait_until_ready(&stop))
+                end.run_until_cancelled(departure.wait_and_drain_if(&stop, drains))
                     .await;
                 end.cancel();
             }

@@ -31,6 +31,9 @@ const PAUSES: [Duration; 4] = [
     Duration::from_secs(6),
 ];
 
+/// Bytes per second that one block after the other reaches: it is read, offered, sent and written.
+const RATE_OF_ONE_TRANSFER: u64 = 128 << 20;
+
 /// Keeps transfers to a rate.
 #[derive(Debug)]
 pub(crate) struct Pace {
@@ -45,6 +48,11 @@ impl Pace {
             bytes_per_second: bytes_per_second.max(1),
             due: Mutex::new(Instant::now()),
         }
+    }
+
+    /// Returns the number of blocks that move at the same time. They take memory from fills.
+    pub(crate) fn parallel_blocks(&self) -> usize {
+        (self.bytes_per_second / RATE_OF_ONE_TRANSFER).clamp(2, 64) as usize
     }
 
     /// Waits until a block of `bytes` may be sent.
@@ -169,5 +177,30 @@ fn retention_of(block: &Block) -> Retention {
     Retention {
         profile: block.policy.into(),
         seconds: left,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{StreamExt as _, stream};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn blocks_that_take_25_ms_each_move_at_any_default_rate() {
+        for mib in [256, 512, 3072, 8192] {
+            let pace = &Pace::new(mib << 20);
+            let began = Instant::now();
+            let send = |_| async move {
+                pace.wait(4 << 20).await;
+                sleep(Duration::from_millis(25)).await;
+            };
+            let blocks = stream::iter(0..mib);
+            blocks
+                .for_each_concurrent(pace.parallel_blocks(), send)
+                .await;
+            let took = began.elapsed().as_secs_f64();
+            assert!((3.9..4.2).contains(&took), "{took} s at {mib} MiB/s");
+        }
     }
 }

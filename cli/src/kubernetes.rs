@@ -6,12 +6,14 @@
 //! | `secrets` | Secrets with one value, written so that one of several writers wins |
 //! | `bootstrap` | the secret of the coordinators, and the tokens |
 //! | `zone` | the zone of a Kubernetes node |
+//! | `stop_reason` | the reason for which a pod is stopped |
 //! | `retry` | repetition of a step until a deadline |
 
 mod api;
 mod bootstrap;
 mod retry;
 mod secrets;
+mod stop_reason;
 mod zone;
 
 use clap::Subcommand;
@@ -29,6 +31,7 @@ pub(crate) struct KubernetesArgs {
 enum KubernetesCommand {
     Bootstrap(bootstrap::BootstrapArgs),
     Zone(zone::ZoneArgs),
+    StopReason(stop_reason::StopReasonArgs),
 }
 
 /// Runs `millpond kubernetes`.
@@ -36,5 +39,6 @@ pub(crate) async fn run(args: KubernetesArgs) -> anyhow::Result<()> {
     match args.command {
         KubernetesCommand::Bootstrap(args) => Box::pin(bootstrap::run(args)).await,
         KubernetesCommand::Zone(args) => zone::run(args).await,
+        KubernetesCommand::StopReason(args) => stop_reason::run(args).await,
     }
 }

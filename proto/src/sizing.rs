@@ -54,6 +54,12 @@ impl Host {
             },
         }
     }
+
+    /// Returns the bytes per second that a draining node sends by default.
+    // The card's speed is hidden in most containers. Large hosts have 0.5 to 1 Gbit/s for each CPU.
+    pub fn drain_rate(self) -> Size {
+        Size::mib((32 * self.cpus).clamp(512, 8192))
+    }
 }
 
 /// The requests and bytes that one process may have in flight. The bytes are parts of its memory.
@@ -177,5 +183,11 @@ mod tests {
             assert!(less.requests <= limits.requests && less.readahead <= limits.readahead);
             assert!(less.sending <= limits.sending && less.fills <= limits.fills);
         }
+    }
+
+    #[test]
+    fn a_larger_host_drains_faster() {
+        let rates = [2, 16, 96, 1024].map(|cpus| Host { cpus, memory: GIB }.drain_rate());
+        assert_eq!(rates, [512, 512, 3072, 8192].map(Size::mib));
     }
 }

@@ -161,6 +161,22 @@ async fn what_a_cordoned_node_holds_moves_to_the_new_owners_without_the_store() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_in_the_data_directory_makes_the_next_stop_a_drain() {
+    let s3 = lake(16).await;
+    let mut cluster = Cluster::start(ClusterSpec::with_nodes(2)).unwrap();
+    let once = fill(&mut cluster, &s3, 16);
+    let marker = cluster.node_dir(0).join("drain-on-exit");
+    std::fs::write(&marker, "").unwrap();
+    cluster.node(0).stop_if_running(SEEN_WITHIN).unwrap();
+    cluster.wait_active_nodes(1, SEEN_WITHIN).unwrap();
+    cluster.command_output(&PREFETCH).unwrap();
+    assert_eq!(s3.counters().get_bytes, once, "the store was asked again");
+    assert!(!marker.exists(), "a later restart would drain too");
+    cluster.shutdown().unwrap();
+    s3.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_drains_or_is_told_to_stop_leaves_all_it_held_to_the_others() {
     let s3 = lake(16).await;
     let spec = ClusterSpec::with_nodes(1);

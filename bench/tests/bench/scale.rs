@@ -41,7 +41,8 @@ async fn each_cost_is_compared_with_that_of_the_smaller_size() {
     let rows = run(&SMALL).await.unwrap();
     for row in &rows {
         assert_eq!(row.status, Status::Measured, "{}: {:?}", row.id(), row.note);
-        let is_count = ["names/", "samples/", "tier/grow"].map(|case| row.case.starts_with(case));
+        let is_count = ["names/", "samples/", "full-node/", "tier/grow"]
+            .map(|case| row.case.starts_with(case));
         let has_limit = row.limit.is_some() || is_count.contains(&true);
         assert!(row.value.is_some() && has_limit, "{row:?}");
     }
@@ -103,6 +104,17 @@ async fn a_new_file_costs_no_more_beside_clients_that_have_not_looked() {
     let flags = ["--case", "tier/create", "--clients", "3"];
     let rows = run(&flags).await.unwrap();
     assert!(rows[0].ratio.as_ref().unwrap().median <= 1.2, "{rows:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn a_restarted_node_serves_an_epoch_from_its_disk() {
+    let rows = run(&["--case", "full-node", "--files", "200"])
+        .await
+        .unwrap();
+    let share = rows.iter().find(|row| row.figure == "from-store");
+    let share = share.and_then(|row| row.value.as_ref());
+    assert!(share.is_some_and(|it| it.median <= 1.0), "{rows:?}");
 }
 
 #[tokio::test]

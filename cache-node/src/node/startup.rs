@@ -82,6 +82,9 @@ pub(super) async fn open_local(
         "starting"
     );
     let metrics = NodeMetrics::new(&mut registry.lock());
+    metrics
+        .unused_disk
+        .set(super::unused_disks::report(config) as i64);
     let admin = match config.admin {
         Some(addr) => {
             let registry = Arc::clone(registry);

@@ -191,6 +191,7 @@ impl ClusterFacts {
         let nodes = Box::pin(node_facts::contact_all(
             &status.view.members,
             identity.as_ref(),
+            status.view.cluster.timeouts().longest_stall(),
         ));
         let (contacted, nodes) = tokio::join!(self.contact(others, &access), nodes);
         contacted?;

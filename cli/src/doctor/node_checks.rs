@@ -71,6 +71,21 @@ fn problem(contact: &NodeContact, settings: &[String]) -> Option<DoctorFinding> 
     })
 }
 
+/// Warns of the nodes that leave most of a disk unused.
+pub(super) fn unused_disks(nodes: &[NodeContact]) -> Option<DoctorFinding> {
+    let mut wasting = nodes.iter().filter(|it| it.unused_disk > 0);
+    let first = wasting.next()?.node;
+    let names = match wasting.count() {
+        0 => first.to_string(),
+        more => format!("{first} and {more} more"),
+    };
+    let gib: u64 = nodes.iter().map(|it| it.unused_disk >> 30).sum();
+    Some(DISKS.warning(
+        format!("most of a disk is unused at {names}: the default capacity leaves {gib} GiB free"),
+        "restart these nodes with a --disk-capacity of about nine tenths of each disk",
+    ))
+}
+
 /// Judges the disk counters of the nodes that have reported some.
 pub(super) fn disks(nodes: &[(NodeId, NodeStats)]) -> Vec<DoctorFinding> {
     let remedy = "find the disk in the node's log and in `dmesg`, and replace it; the node refills it from the stores";
@@ -135,6 +150,7 @@ mod tests {
                 is_dead,
                 quic: outcome(quic),
                 tcp: outcome(tcp),
+                unused_disk: 0,
             };
             let found = reachability(&[node], &[setting.to_owned()]);
             assert!(
@@ -161,6 +177,24 @@ mod tests {
         assert_eq!(
             problems(&found),
             [("disks", Severity::Failure), ("disks", Severity::Warning)]
+        );
+    }
+
+    #[test]
+    fn nodes_with_unused_disks_share_one_warning() {
+        let nodes = [0, 1, 2].map(|number| NodeContact {
+            node: NodeId(number),
+            addr: String::new(),
+            is_dead: false,
+            quic: Ok(Duration::ZERO),
+            tcp: Ok(Duration::ZERO),
+            unused_disk: if number == 0 { 0 } else { 100 << 30 },
+        });
+        assert!(unused_disks(&nodes[..1]).is_none());
+        let message = unused_disks(&nodes).unwrap().message;
+        assert!(
+            message.contains("node-1 and 1 more") && message.contains("200 GiB"),
+            "{message}"
         );
     }
 }

@@ -4,21 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use millpond_names::TreeCall;
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClient, BlockClientConfig, PeerAddr, Transport};
 use millpond_net::metrics::{BlockClientMetrics, Component};
 use millpond_net::quic::QuicEndpoint;
 use millpond_net::tls::TlsIdentity;
 use millpond_proto::error::error_chain;
-use millpond_proto::{Member, MemberState, NodeId};
+use millpond_proto::{Member, MemberState, MountId, NodeId};
 use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// Time that a node has to accept a connection and answer.
-const PATIENCE: Duration = Duration::from_secs(3);
-
-/// The most nodes that are contacted at a time. More handshakes at once would delay each other beyond [`PATIENCE`].
+/// The most nodes that are contacted at a time. More handshakes at once would delay each other too much.
 const PARALLEL_NODES: usize = 128;
 
 /// The outcome of contacting a node, for each transport: the time of the handshake and one request, or the error.
@@ -29,22 +27,26 @@ pub(super) struct NodeContact {
     pub(super) is_dead: bool,
     pub(super) quic: Result<Duration, String>,
     pub(super) tcp: Result<Duration, String>,
+    /// The bytes of its disks that their default capacity leaves unused; 0 if it does not tell.
+    pub(super) unused_disk: u64,
 }
 
-/// Contacts all `members` that have not left. Contacts none without an `identity`.
+/// Contacts all `members` that have not left. Each has `patience` to accept a connection and answer.
+/// Contacts none without an `identity`.
 ///
 /// # Errors
 /// If no socket can be opened, or the identity is unusable.
 pub(super) async fn contact_all(
     members: &[Member],
     identity: Option<&TlsIdentity>,
+    patience: Duration,
 ) -> Result<Vec<NodeContact>, NetError> {
     let Some(identity) = identity else {
         return Ok(Vec::new());
     };
     let (quic, tcp) = (
-        &client(identity, Transport::Quic)?,
-        &client(identity, Transport::Tcp)?,
+        &client(identity, Transport::Quic, patience)?,
+        &client(identity, Transport::Tcp, patience)?,
     );
     let turns = &Semaphore::new(PARALLEL_NODES);
     let present = members
@@ -54,13 +56,21 @@ pub(super) async fn contact_all(
         let _turn = turns.acquire().await;
         let peer = PeerAddr::from(member);
         // A whole request over TCP, too: the kernel accepts connections for a process that hangs.
-        let (quic, tcp) = tokio::join!(ask(quic, &peer), ask(tcp, &peer));
+        let (over_quic, over_tcp) =
+            tokio::join!(ask(quic, &peer, patience), ask(tcp, &peer, patience));
+        let mut unused_disk = 0;
+        if over_quic.is_ok() || over_tcp.is_ok() {
+            let client = if over_quic.is_ok() { quic } else { tcp };
+            let asking = client.manage_trees(&peer, MountId(0), &TreeCall::UnusedDisk, patience);
+            unused_disk = asking.await.unwrap_or(0);
+        }
         NodeContact {
             node: peer.id,
             addr: peer.addr,
             is_dead: member.state == MemberState::Dead,
-            quic,
-            tcp,
+            quic: over_quic,
+            tcp: over_tcp,
+            unused_disk,
         }
     });
     let contacts = join_all(contacts).await;
@@ -70,10 +80,14 @@ pub(super) async fn contact_all(
 }
 
 /// Returns a client that uses only `transport`.
-fn client(identity: &TlsIdentity, transport: Transport) -> Result<BlockClient, NetError> {
+fn client(
+    identity: &TlsIdentity,
+    transport: Transport,
+    patience: Duration,
+) -> Result<BlockClient, NetError> {
     let config = BlockClientConfig {
-        connect_timeout: PATIENCE,
-        silence_timeout: PATIENCE,
+        connect_timeout: patience,
+        silence_timeout: patience,
         transport,
         ..BlockClientConfig::default()
     };
@@ -84,9 +98,13 @@ fn client(identity: &TlsIdentity, transport: Transport) -> Result<BlockClient, N
 }
 
 /// Asks `peer` for its counters, and returns the time that it took.
-async fn ask(client: &BlockClient, peer: &PeerAddr) -> Result<Duration, String> {
+async fn ask(
+    client: &BlockClient,
+    peer: &PeerAddr,
+    patience: Duration,
+) -> Result<Duration, String> {
     let start = Instant::now();
-    match client.stats(peer, start + PATIENCE).await {
+    match client.stats(peer, start + patience).await {
         Ok(_) => Ok(start.elapsed()),
         Err(NetError::Connect { why, .. }) => Err(why.to_string()),
         Err(error) => Err(error_chain(&error)),

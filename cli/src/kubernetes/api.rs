@@ -118,7 +118,7 @@ impl ApiClient {
         parse_name(&name).map_err(|why| UsageError(format!("namespace {name:?}: {why}")))
     }
 
-    /// Returns the object at `path` below `/api/v1`, or `None` if there is none.
+    /// Returns the object at `path`, such as `api/v1/nodes/a`, or `None` if there is none.
     pub(super) async fn get(&self, path: &str) -> anyhow::Result<Option<Value>> {
         let get = || self.send(Method::GET, path, None, StatusCode::NOT_FOUND);
         self.deadline.retry(ApiError::is_transient, get).await
@@ -147,7 +147,7 @@ impl ApiClient {
     ) -> Result<Option<Value>, ApiError> {
         // Read each time, because the kubelet replaces the token before it expires.
         let token = read_account_file(&self.service_account, "token")?;
-        let url = format!("{}/api/v1/{path}", self.base_url);
+        let url = format!("{}/{path}", self.base_url);
         let mut request = self.http.request(method, url).bearer_auth(token);
         if let Some((media_type, body)) = body {
             request = request

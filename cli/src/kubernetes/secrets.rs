@@ -84,7 +84,7 @@ impl SecretKey<'_> {
 
     /// Returns the Secret's path in the API.
     fn path(&self) -> String {
-        format!("namespaces/{}/secrets/{}", self.namespace, self.name)
+        format!("api/v1/namespaces/{}/secrets/{}", self.namespace, self.name)
     }
 }
 

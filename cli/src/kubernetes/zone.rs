@@ -27,7 +27,7 @@ pub(super) struct ZoneArgs {
 /// Runs `millpond kubernetes zone`.
 pub(super) async fn run(args: ZoneArgs) -> anyhow::Result<()> {
     let ZoneArgs { node, labels, api } = args;
-    let object = api.client()?.get(&format!("nodes/{node}")).await;
+    let object = api.client()?.get(&format!("api/v1/nodes/{node}")).await;
     let object = object
         .with_context(|| format!("cannot read the Kubernetes node {node}"))?
         .with_context(|| {

@@ -63,11 +63,13 @@ cache:
     # Three quarters of this limit hold blocks.
     limits: {memory: 4Gi}
   disk:
-    # Nine tenths of it hold blocks.
+    # Number of disks of each node, each with a claim of its own.
+    count: 1
+    # Size of each. Nine tenths of it hold blocks.
     size: 100Gi
     persistent: true
     storageClass: ""
-  # Longest time for which a node that stops moves blocks to the others.
+  # Longest time for which a node moves blocks to the others. It moves none for a restart with its disks.
   drainSeconds: 600
   nodeSelector: {}
   tolerations: []

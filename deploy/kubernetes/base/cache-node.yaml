@@ -20,6 +20,26 @@ metadata:
   namespace: "millpond"
   labels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: cache-node}
 ---
+# Lets a node that is stopped tell a restart from a scale-down.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: millpond-cache-node
+  namespace: "millpond"
+  labels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: cache-node}
+rules:
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [millpond-cache-node], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: millpond-cache-node
+  namespace: "millpond"
+  labels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: cache-node}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: millpond-cache-node}
+subjects:
+  - {kind: ServiceAccount, name: millpond-cache-node, namespace: "millpond"}
+---
 # Clients do not use it: they learn the addresses of the nodes from the coordinators.
 apiVersion: v1
 kind: Service
@@ -121,6 +141,10 @@ spec:
                 millpond-coordinator-0.millpond-coordinator.$(NAMESPACE).svc:7000,\
                 millpond-coordinator-1.millpond-coordinator.$(NAMESPACE).svc:7000,\
                 millpond-coordinator-2.millpond-coordinator.$(NAMESPACE).svc:7000"
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             # On the host's network, the route to a coordinator's pod may start at an address that only this host knows.
@@ -132,8 +156,6 @@ spec:
             - {name: MILLPOND_DATA_DIR, value: /var/lib/millpond/cache-node}
             - {name: MILLPOND_MEMORY, value: 3072MiB}
             - {name: MILLPOND_DISK_CAPACITY, value: 92160MiB}
-            # Not `millpond node drain` in a preStop hook: after that, a node owns no blocks when it comes back.
-            - {name: MILLPOND_DRAIN_ON_EXIT, value: "true"}
             - {name: MILLPOND_DRAIN_TIMEOUT, value: 600s}
             - {name: MILLPOND_STORE_ENV_DIR, value: /run/store-env}
           envFrom:
@@ -155,8 +177,19 @@ spec:
             httpGet: {path: /readyz, port: admin}
             periodSeconds: 2
             timeoutSeconds: 2
+          # Drains unless the pod is known to return. After `millpond node drain` it would own no blocks if it did.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - >-
+                    [ "$(millpond kubernetes stop-reason --timeout=5s "$POD_NAME" "$NODE_NAME")" = restart ]
+                    || : >"$MILLPOND_DATA_DIR/drain-on-exit"
           volumeMounts:
             - {name: data, mountPath: /var/lib/millpond}
+            - {name: kubernetes-api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
             - {name: token, mountPath: /etc/millpond/token, readOnly: true}
             - {name: zone, mountPath: /run/zone, readOnly: true}
             - {name: tmp, mountPath: /tmp}
@@ -175,12 +208,13 @@ spec:
         - {name: token, secret: {secretName: millpond-node-token}}
         - {name: tmp, emptyDir: {}}
         - {name: zone, emptyDir: {}}
-        # Mounted only in the init container, so that the others cannot call the API server.
+        # Mounted only in the containers that call the API server.
         - name: kubernetes-api
           projected:
             sources:
               - serviceAccountToken: {path: token}
               - configMap: {name: kube-root-ca.crt}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
         - {name: millpond-store-env, secret: {secretName: "millpond-store", optional: true}}
   volumeClaimTemplates:
     - metadata:

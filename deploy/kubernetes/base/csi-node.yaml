@@ -153,9 +153,10 @@ spec:
         - {name: token, secret: {secretName: millpond-client-token}}
         - {name: millpond-store-env, secret: {secretName: "millpond-store", optional: true}}
         - {name: zone, emptyDir: {}}
-        # Mounted only in the init container, so that the others cannot call the API server.
+        # Mounted only in the containers that call the API server.
         - name: kubernetes-api
           projected:
             sources:
               - serviceAccountToken: {path: token}
               - configMap: {name: kube-root-ca.crt}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}

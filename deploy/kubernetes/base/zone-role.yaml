@@ -1,6 +1,6 @@
 # Made by `.ci/kubernetes format` from deploy/helm/millpond/templates/zone-role.yaml.
 ---
-# Lets the init containers read the labels of their Kubernetes node.
+# Lets pods read the labels of their Kubernetes node, and whether it is cordoned.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -242,3 +242,24 @@ def test_the_zone_is_the_first_label_that_the_node_has(api: ControlPlane) -> Non
     ]:
         status, output, errors = zone(account, node)
         assert (status, output) == (code, "") and message in errors, errors
+
+
+def test_a_cache_node_drains_unless_it_is_known_to_return(
+    api: ControlPlane, base: list[Object], tmp_path: Path
+) -> None:
+    for name, spec in [("open", {}), ("cordoned", {"unschedulable": True})]:
+        api.call("POST", "/api/v1/nodes", {"metadata": {"name": name}, "spec": spec})
+    [container] = dict(pod_templates(base))["millpond-cache-node"]["spec"]["containers"]
+    *shell, hook = container["lifecycle"]["preStop"]["exec"]["command"]
+    marker = tmp_path / "drain-on-exit"
+    for account, ordinal, host, drains in [
+        ("millpond-cache-node", 2, "open", False),
+        ("millpond-cache-node", 3, "open", True),
+        ("millpond-cache-node", 0, "cordoned", True),
+        ("millpond-coordinator", 0, "open", True),
+    ]:
+        command = f'millpond() {{ {program("millpond")} "$@" {" ".join(account_flags(api, account))}; }}; {hook}'
+        variables = {"POD_NAME": f"millpond-cache-node-{ordinal}", "NODE_NAME": host}
+        subprocess.run([*shell, command], env=variables | {"MILLPOND_DATA_DIR": str(tmp_path)}, timeout=60, check=True)
+        assert marker.exists() == drains, (account, variables)
+        marker.unlink(missing_ok=True)

@@ -43,6 +43,7 @@ def settings(workload: Object) -> dict[str, str]:
     fields = {"metadata.namespace": "millpond", "metadata.name": f"{workload['metadata']['name']}-0"}
     variables = workload["spec"]["template"]["spec"]["containers"][0]["env"]
     fields["status.podIP"] = "fd00::7" if "[::]" in json.dumps(variables) else "10.0.0.7"
+    fields["spec.nodeName"] = "worker"
     values: dict[str, str] = {}
     for variable in variables:
         source = variable.get("valueFrom")
@@ -153,6 +154,7 @@ def test_the_pod_monitors_give_the_jobs_that_the_alerts_need() -> None:
         ("coordinator.replicas=2", "replicas"),
         ("cache.replica=5", "replica"),
         ("cache.disk.size=100GB", "size"),
+        ("cache.disk.count=0", "count"),
         ("gateway.tls=certificate", "tls"),
         ("gateway.service.type=Ingress", "type"),
         ("gateway.resources.limits.memory=1G", "memory"),
@@ -223,6 +225,21 @@ def test_disks_that_are_not_persistent_need_no_claims() -> None:
         spec = find(objects, "StatefulSet", name)["spec"]
         assert "volumeClaimTemplates" not in spec
         assert {"name": "data", "emptyDir": {"sizeLimit": size}} in spec["template"]["spec"]["volumes"]
+
+
+@pytest.mark.parametrize("persistent", [True, False])
+def test_a_node_caches_on_each_disk_and_drains_at_each_stop_only_if_it_loses_them(persistent: bool) -> None:
+    objects = parse(helm_template(f"--set=cache.disk.count=8,cache.disk.persistent={json.dumps(persistent)}"))
+    nodes = find(objects, "StatefulSet", "millpond-cache-node")
+    values = settings(nodes)
+    pod = nodes["spec"]["template"]["spec"]
+    directories = values["MILLPOND_DISK"].split(",")
+    assert directories[0] == values["MILLPOND_DATA_DIR"] + "/blocks", "a node that gets more disks keeps its blocks"
+    mounts = pod["containers"][0]["volumeMounts"]
+    used = {mount["name"] for mount in mounts for path in directories if path.startswith(mount["mountPath"] + "/")}
+    disks = [claim["metadata"] for claim in nodes["spec"]["volumeClaimTemplates"]] if persistent else pod["volumes"]
+    assert len(used) == 8 and used <= {disk["name"] for disk in disks}
+    assert ("MILLPOND_DRAIN_ON_EXIT" in values) != persistent
 
 
 def test_the_metrics_of_volumes_are_scraped_at_the_driver() -> None:

@@ -16,7 +16,7 @@ coordinator:
 cache:
   args: [--transport=tcp]
   resources: {requests: {memory: 1.5Gi}, limits: {memory: 1.5Gi}}
-  disk: {size: 3.5Ti, storageClass: nvme}
+  disk: {count: 3, size: 3.5Ti, storageClass: nvme}
   drainSeconds: 0
   nodeSelector: {example.com/cache: "true"}
   tolerations: [{key: example.com/gpu, operator: Exists}]

@@ -8,11 +8,16 @@ use crate::memory::SystemMemory;
 /// Returns the default memory of processes on this host, or in this container.
 #[doc(hidden)]
 pub fn default_memory() -> DefaultMemory {
-    let host = Host {
+    this_host().default_memory()
+}
+
+/// Returns the CPUs and the memory of this host, or of this container.
+#[doc(hidden)]
+pub fn this_host() -> Host {
+    Host {
         cpus: std::thread::available_parallelism().map_or(1, usize::from) as u64,
         memory: SystemMemory::detect().limit().unwrap_or(4 << 30),
-    };
-    host.default_memory()
+    }
 }
 
 /// Raises the soft limit on open files to the hard limit.

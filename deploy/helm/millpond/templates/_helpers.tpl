@@ -150,22 +150,33 @@ readinessProbe:
   timeoutSeconds: 2
 {{- end }}
 
-{{/* The disk of a StatefulSet, after the volumes of its pod. Arguments: the component, its values for the disk. */}}
-{{- define "millpond.claim" -}}
-{{- if not (dig "persistent" true (last .)) -}}
-{{ "      " }}- {name: data, emptyDir: {sizeLimit: {{ (last .).size }}}}
-{{- else -}}
-volumeClaimTemplates:
-  - metadata:
-      name: data
-      labels: {{ include "millpond.labels" (first .) }}
-    spec:
-      accessModes: [ReadWriteOnce]
-      {{- with (last .).storageClass }}
-      storageClassName: {{ quote . }}
-      {{- end }}
-      resources: {requests: {storage: {{ (last .).size }}}}
+{{/* The names of a pod's disks, with spaces between them. The argument is its values for the disk. */}}
+{{- define "millpond.diskNames" -}}
+data{{ range untilStep 1 (int (.count | default 1)) 1 }} disk{{ . }}{{ end }}
 {{- end }}
+
+{{/* The disks of a StatefulSet, after the volumes of its pod. Arguments: the component, its values for the disk. */}}
+{{- define "millpond.claim" }}
+  {{- $disk := last . }}
+  {{- $names := include "millpond.diskNames" $disk | splitList " " }}
+  {{- if not (dig "persistent" true $disk) }}
+        {{- range $names }}
+        - {name: {{ . }}, emptyDir: {sizeLimit: {{ $disk.size }}}}
+        {{- end }}
+  {{- else }}
+  volumeClaimTemplates:
+    {{- range $names }}
+    - metadata:
+        name: {{ . }}
+        labels: {{ include "millpond.labels" (first $) }}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $disk.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources: {requests: {storage: {{ $disk.size }}}}
+    {{- end }}
+  {{- end }}
 {{- end }}
 
 {{/* A part of a size, in Millpond's notation. Arguments: the size in Mi, Gi or Ti, the percentage. */}}
@@ -193,12 +204,13 @@ volumeClaimTemplates:
 
 {{- define "millpond.zoneVolumes" -}}
 - {name: zone, emptyDir: {}}
-# Mounted only in the init container, so that the others cannot call the API server.
+# Mounted only in the containers that call the API server.
 - name: kubernetes-api
   projected:
     sources:
       - serviceAccountToken: {path: token}
       - configMap: {name: kube-root-ca.crt}
+      - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
 {{- end }}
 
 {{/* Makes a container ready once the socket that the argument names exists. */}}

@@ -1,4 +1,20 @@
+{{- $disks := include "millpond.diskNames" .Values.cache.disk | splitList " " }}
+{{- $keepsDisks := dig "persistent" true .Values.cache.disk -}}
 {{ include "millpond.serviceAccount" (list . "cache-node" true) }}
+---
+# Lets a node that is stopped tell a restart from a scale-down.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+{{ include "millpond.metadata" (list . "cache-node") }}
+rules:
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [millpond-cache-node], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+{{ include "millpond.metadata" (list . "cache-node") }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: millpond-cache-node}
+subjects:
+  - {kind: ServiceAccount, name: millpond-cache-node, namespace: {{ quote .Release.Namespace }}}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -61,6 +77,10 @@ spec:
           {{- end }}
           env:
             {{- include "millpond.coordinators" (list . "MILLPOND_COORDINATOR") | nindent 12 }}
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             # On the host's network, the route to a coordinator's pod may start at an address that only this host knows.
@@ -72,8 +92,12 @@ spec:
             - {name: MILLPOND_DATA_DIR, value: /var/lib/millpond/cache-node}
             - {name: MILLPOND_MEMORY, value: {{ include "millpond.part" (list .Values.cache.resources.limits.memory 75) }}}
             - {name: MILLPOND_DISK_CAPACITY, value: {{ include "millpond.part" (list .Values.cache.disk.size 90) }}}
-            # Not `millpond node drain` in a preStop hook: after that, a node owns no blocks when it comes back.
+            {{- with rest $disks }}
+            - {name: MILLPOND_DISK, value: "/var/lib/millpond/cache-node/blocks{{ range . }},/mnt/{{ . }}/blocks{{ end }}"}
+            {{- end }}
+            {{- if not $keepsDisks }}
             - {name: MILLPOND_DRAIN_ON_EXIT, value: "true"}
+            {{- end }}
             - {name: MILLPOND_DRAIN_TIMEOUT, value: {{ int .Values.cache.drainSeconds }}s}
           {{- include "millpond.storeEnvironment" . | nindent 10 }}
           ports:
@@ -81,8 +105,26 @@ spec:
             - {name: tcp, containerPort: 7100, protocol: TCP}
             - {name: admin, containerPort: 7101, protocol: TCP}
           {{- include "millpond.probes" . | nindent 10 }}
+          {{- if $keepsDisks }}
+          # Drains unless the pod is known to return. After `millpond node drain` it would own no blocks if it did.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - >-
+                    [ "$(millpond kubernetes stop-reason --timeout=5s "$POD_NAME" "$NODE_NAME")" = restart ]
+                    || : >"$MILLPOND_DATA_DIR/drain-on-exit"
+          {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/millpond}
+            {{- range rest $disks }}
+            - {name: {{ . }}, mountPath: /mnt/{{ . }}}
+            {{- end }}
+            {{- if $keepsDisks }}
+            - {name: kubernetes-api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+            {{- end }}
             - {name: token, mountPath: /etc/millpond/token, readOnly: true}
             - {name: zone, mountPath: /run/zone, readOnly: true}
             - {name: tmp, mountPath: /tmp}
@@ -94,4 +136,4 @@ spec:
         - {name: tmp, emptyDir: {}}
         {{- include "millpond.zoneVolumes" . | nindent 8 }}
         {{- include "millpond.storeVolumes" . | nindent 8 }}
-  {{- include "millpond.claim" (list "cache-node" .Values.cache.disk) | nindent 2 }}
+  {{- include "millpond.claim" (list "cache-node" .Values.cache.disk) }}

@@ -84,4 +84,4 @@ spec:
         - {name: group, secret: {secretName: millpond-group}}
         - {name: private-group, emptyDir: {medium: Memory}}
         - {name: tmp, emptyDir: {}}
-  {{- include "millpond.claim" (list "coordinator" .Values.coordinator.disk) | nindent 2 }}
+  {{- include "millpond.claim" (list "coordinator" .Values.coordinator.disk) }}

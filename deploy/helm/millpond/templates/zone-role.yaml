@@ -1,4 +1,4 @@
-# Lets the init containers read the labels of their Kubernetes node.
+# Lets pods read the labels of their Kubernetes node, and whether it is cordoned.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
