@@ -4,11 +4,15 @@
 //! directory. It is a hint: a block of an unknown file is served all the same, and its next read adds the file.
 
 mod paths;
+mod records;
+mod table;
 
-use std::collections::{BTreeMap, HashMap};
-use std::io;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::SystemTime;
 
 use millpond_proto::clock::unix_ms;
@@ -16,12 +20,15 @@ use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::{BlockId, BlockSize, FileId, FileVersion, MountId};
 use millpond_store::Policy;
 use millpond_ufs::hub::HubVersion;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::paths::Depth;
-use self::paths::PathIndex;
+use self::records::{PAGE_LEN, SlotState};
+use self::table::FileTable;
 
 /// Name of the catalog's file in the data directory. A later entry of a file replaces an earlier one.
 const FILE: &str = "catalog-2";
@@ -29,27 +36,24 @@ const FILE: &str = "catalog-2";
 const UNVERSIONED_FILE: &str = "catalog";
 /// Name of the file in which earlier releases kept only the mounts and sizes.
 const EARLIER_FILE: &str = "owners";
-/// Number of parts. A pass over millions of files locks one at a time, so reads hardly wait for it.
-const SHARDS: usize = 256;
+/// Bytes of the saved catalog that are read at a time. No entry is longer.
+const READ_LEN: usize = 256 << 10;
 /// Most blocks of one file that are looked for. Sizes come from clients, and a wrong one must not cause an endless search.
 const MAX_BLOCKS: u64 = 1 << 24;
 
 /// The files that were requested from this node. A file that several mounts contain belongs to the first one.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct FileCatalog {
-    shards: Vec<Mutex<Shard>>,
-    /// Locked after a shard.
-    paths: Mutex<PathIndex>,
+    /// Reads share this lock. A pass over millions of files takes it for a few at a time.
+    table: RwLock<FileTable>,
+    /// True if the files differ from those on disk.
+    changed: AtomicBool,
+    /// True while saved files are still to be added.
+    is_loading: Mutex<bool>,
+    on_loaded: Notify,
     /// The files that are new or renamed since the last save.
     unsaved: Mutex<Vec<FileId>>,
     on_unsaved: Notify,
-}
-
-#[derive(Debug, Default)]
-struct Shard {
-    files: HashMap<FileId, CatalogEntry>,
-    /// True if the files differ from those on disk.
-    changed: bool,
 }
 
 /// One version of one file.
@@ -81,17 +85,6 @@ pub(crate) enum FilePath {
     LeftBehind,
 }
 
-impl Default for FileCatalog {
-    fn default() -> Self {
-        Self {
-            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            paths: Mutex::default(),
-            unsaved: Mutex::default(),
-            on_unsaved: Notify::new(),
-        }
-    }
-}
-
 impl FileCatalog {
     /// Records a read of `file`. If its path is not known yet, `describe` makes its entry.
     pub fn record(&self, file: FileId, describe: impl FnOnce() -> CatalogEntry) {
@@ -106,30 +99,30 @@ impl FileCatalog {
 
     /// Sets the entry of `file`, and has it saved soon.
     pub(crate) fn replace(&self, file: FileId, entry: CatalogEntry) {
-        self.insert(file, entry);
+        self.table.write().insert(file, &entry);
+        self.mark_changed();
         self.unsaved.lock().push(file);
         self.on_unsaved.notify_one();
     }
 
-    fn insert(&self, file: FileId, entry: CatalogEntry) {
-        let (mut shard, mut paths) = (self.shard(file).lock(), self.paths.lock());
-        if let Some(earlier) = shard.files.get(&file) {
-            paths.remove(file, earlier);
+    fn mark_changed(&self) {
+        // Looked at first, so that readers do not write to one cache line.
+        if !self.changed.load(Relaxed) {
+            self.changed.store(true, Relaxed);
         }
-        paths.insert(file, &entry);
-        shard.files.insert(file, entry);
-        shard.changed = true;
     }
 
     /// Returns the entry of `file`.
     pub(crate) fn get(&self, file: FileId) -> Option<CatalogEntry> {
-        self.shard(file).lock().files.get(&file).cloned()
+        self.table.read().get(file)
     }
 
     /// Records that the store no longer has `file`.
     pub(crate) fn mark_gone(&self, file: FileId) {
-        if let Some(entry) = self.shard(file).lock().files.get_mut(&file) {
+        let mut table = self.table.write();
+        if let Some(mut entry) = table.get(file) {
             entry.is_gone = true;
+            table.insert(file, &entry);
         }
     }
 
@@ -140,8 +133,7 @@ impl FileCatalog {
         below: &'a str,
         depth: Depth,
     ) -> impl Iterator<Item = (FileId, CatalogEntry)> + 'a {
-        paths::walk(&self.paths, mount, below, depth)
-            .filter_map(|file| Some((file, self.get(file)?)))
+        paths::walk(&self.table, mount, below, depth)
     }
 
     /// Records a read of `file`. Returns false if its path or version is not known.
@@ -152,25 +144,26 @@ impl FileCatalog {
     /// Records a read of `file`, and returns what is known of its path.
     pub(crate) fn record_read(&self, file: FileId) -> FilePath {
         let now_ms = unix_ms(SystemTime::now());
-        let shard = &mut *self.shard(file).lock();
-        let Some(entry) = shard.files.get_mut(&file) else {
+        let table = self.table.read();
+        let Some(slot) = table.slot_of(file) else {
             return FilePath::Unknown;
         };
-        entry.read_ms = now_ms;
-        shard.changed = true;
-        match &entry.version {
+        let head = table.records().head(slot);
+        head.read_ms.store(now_ms, Relaxed);
+        self.mark_changed();
+        if head.state == SlotState::Versioned {
+            return FilePath::Known;
+        }
+        match table.get(file).and_then(|gone| gone.version) {
             None => FilePath::Unknown,
-            Some(version) if entry.is_gone && HubVersion::parse(version).is_some() => {
-                FilePath::LeftBehind
-            }
+            Some(version) if HubVersion::parse(&version).is_some() => FilePath::LeftBehind,
             Some(_) => FilePath::Known,
         }
     }
 
     /// Returns the mount and the length of `block`, or `None` if its file is not known.
     pub fn block_mount(&self, block: &BlockId, size: BlockSize) -> Option<(MountId, u32)> {
-        let shard = self.shard(block.file).lock();
-        let file = shard.files.get(&block.file)?;
+        let file = self.get(block.file)?;
         Some((file.mount, size.block_len(block.index, file.size)))
     }
 
@@ -180,39 +173,72 @@ impl FileCatalog {
         mut pick: impl FnMut(FileId, &mut CatalogEntry) -> Option<T>,
     ) -> Vec<T> {
         let mut picked = Vec::new();
-        for shard in &self.shards {
-            let (shard, before) = (&mut *shard.lock(), picked.len());
-            picked.extend(
-                shard
-                    .files
-                    .iter_mut()
-                    .filter_map(|(file, entry)| pick(*file, entry)),
-            );
-            shard.changed |= picked.len() > before;
+        let slots = self.table.read().records().slots();
+        for first in (0..slots).step_by(PAGE_LEN) {
+            let mut table = self.table.write();
+            for slot in (first..slots).take(PAGE_LEN) {
+                let Some((file, before)) = table.records().get(slot) else {
+                    continue;
+                };
+                let mut entry = before.clone();
+                picked.extend(pick(file, &mut entry));
+                if entry != before {
+                    table.insert(file, &entry);
+                    self.mark_changed();
+                }
+            }
+            RwLockWriteGuard::unlock_fair(table);
         }
         picked
     }
 
+    /// Returns all files, in no order. Holds no lock between two of them.
+    pub(crate) fn files(&self) -> impl Iterator<Item = (FileId, CatalogEntry)> {
+        let slots = self.table.read().records().slots();
+        (0..slots).filter_map(|slot| self.table.read().records().get(slot))
+    }
+
     /// Forgets `file`, unless it was read after `read_ms`.
     pub fn forget(&self, file: FileId, read_ms: u64) {
-        let mut shard = self.shard(file).lock();
-        if shard
-            .files
-            .get(&file)
-            .is_some_and(|entry| entry.read_ms <= read_ms)
-            && let Some(entry) = shard.files.remove(&file)
-        {
-            self.paths.lock().remove(file, &entry);
-            shard.changed = true;
+        let mut table = self.table.write();
+        if table.read_ms(file).is_some_and(|last| last <= read_ms) {
+            table.remove(file);
+            self.mark_changed();
         }
     }
 
     /// Returns the number of files.
     pub fn file_count(&self) -> usize {
-        self.shards
-            .iter()
-            .map(|shard| shard.lock().files.len())
-            .sum()
+        self.table.read().records().len()
+    }
+
+    /// Returns about the bytes that the catalog takes, and the number of files that they have room for.
+    pub(crate) fn memory(&self) -> (u64, u64) {
+        let table = self.table.read();
+        (table.memory(), table.records().slots().into())
+    }
+
+    /// Records whether saved files are still to be added. Nothing is saved meanwhile.
+    pub(crate) fn set_loading(&self, is_loading: bool) {
+        *self.is_loading.lock() = is_loading;
+        self.on_loaded.notify_waiters();
+    }
+
+    /// Reports whether saved files are still to be added.
+    pub(crate) fn is_loading(&self) -> bool {
+        *self.is_loading.lock()
+    }
+
+    /// Waits until the saved files are added.
+    pub(crate) async fn wait_until_loaded(&self) {
+        loop {
+            // Made before the look, so that it gets a notice in between.
+            let loaded = self.on_loaded.notified();
+            if !self.is_loading() {
+                return;
+            }
+            loaded.await;
+        }
     }
 
     /// Adds the files that are saved in the data directory `dir`.
@@ -220,18 +246,41 @@ impl FileCatalog {
     /// # Errors
     /// The saved files are damaged or cannot be read. A missing file counts as empty.
     pub fn load(&self, dir: &Path) -> io::Result<()> {
-        if let Some(saved) = read_if_present(&dir.join(FILE))? {
-            return decode_each(&saved, |(file, entry)| self.insert(file, entry));
+        self.load_within(dir, u64::MAX, &CancellationToken::new())
+    }
+
+    /// Does the same as [`load`](Self::load) until `stop` is cancelled. Beyond `max_bytes` of
+    /// memory it adds only pinned files.
+    pub(crate) fn load_within(
+        &self,
+        dir: &Path,
+        max_bytes: u64,
+        stop: &CancellationToken,
+    ) -> io::Result<()> {
+        let add = |file, mut entry: CatalogEntry| {
+            let mut table = self.table.write();
+            // A reader may have come first. The saved rule counts, because the blocks have it.
+            let read_ms = table.read_ms(file);
+            if read_ms.is_some() || table.memory() < max_bytes || entry.rule == Some(Policy::Pin) {
+                entry.read_ms = entry.read_ms.max(read_ms.unwrap_or(0));
+                table.insert(file, &entry);
+            }
+            self.mark_changed();
+            RwLockWriteGuard::unlock_fair(table);
+        };
+        if let Some(saved) = if_present(File::open(dir.join(FILE)))? {
+            return decode_each(&saved, stop, |(file, entry)| add(file, entry));
         }
-        let Some(saved) = read_if_present(&dir.join(UNVERSIONED_FILE))? else {
+        let Some(saved) = if_present(File::open(dir.join(UNVERSIONED_FILE)))? else {
             return self.load_earlier(dir);
         };
-        decode_each(&saved, |(file, mount, below, size, read_ms, rule)| {
-            self.insert(
+        decode_each(&saved, stop, |(file, mount, below, size, read_ms, rule)| {
+            add(
                 file,
                 CatalogEntry {
+                    below,
                     read_ms,
-                    ..CatalogEntry::new(mount, below, size, rule)
+                    ..CatalogEntry::new(mount, "", size, rule)
                 },
             );
         })
@@ -239,7 +288,7 @@ impl FileCatalog {
 
     /// Adds the files that an earlier release saved. They count as read now.
     fn load_earlier(&self, dir: &Path) -> io::Result<()> {
-        let Some(saved) = read_if_present(&dir.join(EARLIER_FILE))? else {
+        let Some(saved) = if_present(std::fs::read(dir.join(EARLIER_FILE)))? else {
             return Ok(());
         };
         let saved: BTreeMap<MountId, Vec<(FileId, u64)>> =
@@ -257,23 +306,23 @@ impl FileCatalog {
     /// # Errors
     /// The file cannot be written. The earlier one stays.
     pub fn save(&self, dir: &Path) -> io::Result<()> {
-        if !self.shards.iter().any(|shard| shard.lock().changed) {
+        if self.is_loading() || !self.changed.swap(false, Relaxed) {
             return Ok(());
         }
         // Written to another file and renamed, so that a crash leaves either the old or the new content.
         let aside = dir.join("catalog.new");
-        let mut out = std::fs::File::create(&aside)?;
-        for shard in &self.shards {
-            let encoded = {
-                let mut shard = shard.lock();
-                shard.changed = false;
-                shard.files.iter().try_fold(Vec::new(), |encoded, file| {
-                    postcard::to_extend(&file, encoded)
-                })
-            };
-            io::Write::write_all(&mut out, &encoded.map_err(io::Error::other)?)?;
-        }
-        std::fs::rename(&aside, dir.join(FILE))
+        let write = || {
+            let mut out = io::BufWriter::new(File::create(&aside)?);
+            let mut encoded = Vec::new();
+            for file in self.files() {
+                encoded.clear();
+                encoded = postcard::to_extend(&file, encoded).map_err(io::Error::other)?;
+                out.write_all(&encoded)?;
+            }
+            out.flush()?;
+            std::fs::rename(&aside, dir.join(FILE))
+        };
+        write().inspect_err(|_| self.mark_changed())
     }
 
     /// Waits until there may be entries for [`save_new`](Self::save_new).
@@ -291,18 +340,14 @@ impl FileCatalog {
             .try_fold(Vec::new(), |encoded, file| {
                 postcard::to_extend(&file, encoded)
             });
-        let mut out = std::fs::File::options()
+        let mut out = File::options()
             .append(true)
             .create(true)
             .open(dir.join(FILE))?;
         let len = out.metadata()?.len();
         // A part of an entry would make all later ones unreadable.
-        io::Write::write_all(&mut out, &encoded.map_err(io::Error::other)?)
+        out.write_all(&encoded.map_err(io::Error::other)?)
             .inspect_err(|_| drop(out.set_len(len)))
-    }
-
-    fn shard(&self, file: FileId) -> &Mutex<Shard> {
-        &self.shards[usize::from(file.0[0]) % SHARDS]
     }
 }
 
@@ -339,22 +384,39 @@ pub(crate) fn blocks_of(
     (0..block_size.count(size).min(MAX_BLOCKS)).map(move |index| BlockId::new(file, index))
 }
 
-/// Calls `add` for each record in `saved`.
-fn decode_each<'a, T: Deserialize<'a>>(
-    mut saved: &'a [u8],
+/// Calls `add` for each record in `saved`, until `stop` is cancelled.
+fn decode_each<T: DeserializeOwned>(
+    saved: &File,
+    stop: &CancellationToken,
     mut add: impl FnMut(T),
 ) -> io::Result<()> {
-    while !saved.is_empty() {
-        let (record, rest) = postcard::take_from_bytes(saved).map_err(io::Error::other)?;
-        add(record);
-        saved = rest;
+    let mut buffer = Vec::with_capacity(READ_LEN);
+    while !stop.is_cancelled() {
+        let room = READ_LEN - buffer.len();
+        let has_more = saved.take(room as u64).read_to_end(&mut buffer)? > 0;
+        if buffer.is_empty() {
+            break;
+        }
+        let mut rest = buffer.as_slice();
+        loop {
+            match postcard::take_from_bytes(rest) {
+                Ok((record, after)) => {
+                    add(record);
+                    rest = after;
+                }
+                Err(postcard::Error::DeserializeUnexpectedEnd) if has_more => break,
+                Err(error) => return Err(io::Error::other(error)),
+            }
+        }
+        let decoded = buffer.len() - rest.len();
+        buffer.drain(..decoded);
     }
     Ok(())
 }
 
-/// Returns the content of a file; `None` if it does not exist.
-fn read_if_present(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    match std::fs::read(path) {
+/// Turns the error for a file that does not exist into `None`.
+fn if_present<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => read.map(Some),
     }
@@ -366,6 +428,74 @@ mod tests {
 
     fn entries(catalog: &FileCatalog) -> Vec<(FileId, CatalogEntry)> {
         catalog.select(|file, entry| Some((file, entry.clone())))
+    }
+
+    /// Returns an image of a data set on S3.
+    fn image(number: u32) -> (FileId, CatalogEntry) {
+        let path = format!("train/n{:08}/n01440764_{number:08}.JPEG", number % 97);
+        let version = FileVersion::ETag(format!("\"{number:032x}\"").into());
+        let mut entry = CatalogEntry::new(MountId(3), &path, 110_000, None);
+        let file = FileId::derive(&path, &version, entry.size);
+        entry.version = Some(version);
+        (file, entry)
+    }
+
+    #[test]
+    fn thousands_of_files_are_small_and_stay_exact_through_changes_and_a_restart() {
+        let catalog = FileCatalog::default();
+        let mut model = BTreeMap::from_iter((0..5000).map(image));
+        model
+            .iter()
+            .for_each(|(file, entry)| catalog.replace(*file, entry.clone()));
+        assert!(catalog.memory().0 <= 5000 * 110);
+        for number in 0..3000 {
+            let (mut file, mut entry) = image(number);
+            if number % 2 == 0 {
+                catalog.forget(file, u64::MAX);
+                model.remove(&file);
+                file = image(10_000 + number).0;
+            }
+            entry.below = "é".repeat(1 + number as usize % 40).into();
+            entry.version = Some(FileVersion::ETag(format!("\"{number:032X}\"").into()));
+            catalog.replace(file, entry.clone());
+            model.insert(file, entry);
+        }
+        assert_eq!(catalog.memory().1, 5000, "free slots are used again");
+        let dir = tempfile::tempdir().unwrap();
+        catalog.save(dir.path()).unwrap();
+        assert!(dir.path().join(FILE).metadata().unwrap().len() > READ_LEN as u64);
+        let restarted = FileCatalog::default();
+        restarted.load(dir.path()).unwrap();
+        let mut sorted = Vec::from_iter(model);
+        sorted.sort_by_key(|(file, entry)| (Arc::clone(&entry.below), *file));
+        for catalog in [catalog, restarted] {
+            assert!(
+                catalog
+                    .files_at(MountId(3), "", Depth::Tree)
+                    .eq(sorted.iter().cloned())
+            );
+        }
+    }
+
+    #[test]
+    fn reads_during_a_load_cost_neither_the_saved_catalog_nor_a_rule() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, mut read) = image(1);
+        let pinned = CatalogEntry {
+            rule: Some(Policy::Pin),
+            read_ms: 1,
+            ..read.clone()
+        };
+        let mut saved = postcard::to_allocvec(&(file, pinned)).unwrap();
+        saved.extend(b"torn");
+        std::fs::write(dir.path().join(FILE), saved).unwrap();
+        let catalog = FileCatalog::default();
+        catalog.set_loading(true);
+        catalog.record(file, || read.clone());
+        catalog.save(dir.path()).unwrap();
+        catalog.load(dir.path()).unwrap_err();
+        read.rule = Some(Policy::Pin);
+        assert_eq!(entries(&catalog), [(file, read)]);
     }
 
     #[test]

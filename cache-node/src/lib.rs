@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`config`] | the settings: flags, environment and file |
 //! | [`node`] | the start and the orderly shutdown of a node |
+//! | `warm_up` | requests and tasks while the disks are scanned |
 //! | [`agent`] | joins the cluster, sends heartbeats, leaves |
 //! | [`server`] | answers requests of clients and other nodes |
 //! | [`fill`] | reads a missing block into the store, once for all callers |
@@ -56,6 +57,7 @@ mod transfer;
 pub mod ufs_table;
 pub mod usage;
 pub mod view;
+mod warm_up;
 
 pub use config::{NodeArgs, NodeConfig, NodeSettings};
 pub use error::NodeError;

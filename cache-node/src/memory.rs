@@ -1,14 +1,15 @@
 //! Divides `--memory` among its uses, and uses less while the host is short of memory.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use millpond_process::memory::{ShrinkableCache, watch};
+use millpond_process::memory::{ShrinkableCache, SystemMemory, watch};
 use millpond_process::{Size, UsageError};
-use millpond_proto::BlockSize;
 use millpond_proto::sizing::Limits;
-use millpond_store::{BlockStore, TierStats};
+use millpond_proto::{BlockSize, NodeStats};
+use millpond_store::BlockStore;
 
-use crate::metadata::NodeMetadata;
+use crate::server::NodeService;
 
 /// Smallest value of `--memory`.
 pub const MIN_MEMORY: Size = Size::mib(64);
@@ -17,13 +18,23 @@ pub const MIN_MEMORY: Size = Size::mib(64);
 pub const MIN_BLOCKS: u64 = 16;
 
 /// Bytes that the index of the disk tier takes for a block.
-const DISK_ENTRY: u64 = 200;
+const DISK_ENTRY: u64 = 82;
 
-/// Bytes that the catalog takes for a file with a usual path and version.
-const CATALOG_ENTRY: u64 = 400;
+/// Bytes that the account of a quota takes for a block.
+const QUOTA_ENTRY: u64 = 58;
+
+/// Bytes of the memory tier for each block that the disks may have. The tier keeps a quarter of
+/// them, and passes over all files need some beside [`MAX_USUAL_ENTRIES`].
+const TIER_PER_BLOCK: u64 = 400;
+
+/// Most bytes that all entries of a small file may take before fewer blocks are allowed.
+const MAX_USUAL_ENTRIES: u64 = 240;
 
 /// Bytes of these entries that count as part of the program, beside `--memory`.
 const FREE_INDEX: u64 = 8 << 20;
+
+/// Pause between two adjustments of the most blocks to the size of their entries.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The parts of `--memory`. Every byte of block data and metadata belongs to one of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,20 +85,72 @@ impl MemoryPlan {
     }
 }
 
+/// Returns the most blocks on the disks of a node whose memory tier has `tier` bytes.
+pub const fn max_blocks(tier: u64) -> u64 {
+    tier / TIER_PER_BLOCK
+}
+
+/// Reports whether the memory of a node, and not its disks, keeps it from caching more.
+pub const fn limits_disks(stats: &NodeStats) -> bool {
+    // Disks do not reach their limits at quite the same time.
+    stats.disk_blocks > max_blocks(stats.memory_capacity) / 32 * 31
+        && stats.disk_used < stats.disk_capacity / 32 * 31
+}
+
+/// Returns the most blocks and bytes of the catalog that a start takes over. Only the host or the
+/// container limits them, so that neither an upgrade nor a smaller `--memory` costs pinned blocks.
+pub(crate) fn limits_at_start() -> (u64, u64) {
+    let machine = SystemMemory::detect().limit().unwrap_or(u64::MAX);
+    (max_blocks(machine).min(u32::MAX.into()), machine / 2)
+}
+
+/// Returns the part of the memory tier's `capacity` that counts for [`max_blocks`]: all of it,
+/// unless long paths or quotas make entries larger than usual.
+pub(crate) fn usable_tier(service: &NodeService, capacity: u64) -> u64 {
+    let (catalog, files) = service.quotas.catalog.memory();
+    let accounts = service.quotas.block_count().min(files) * QUOTA_ENTRY;
+    scale_to_entries(capacity, files * DISK_ENTRY + catalog + accounts, files)
+}
+
+/// Lowers `capacity` by the factor by which the entries of `files`, with `bytes`, are too large.
+fn scale_to_entries(capacity: u64, bytes: u64, files: u64) -> u64 {
+    match bytes.checked_div(files) {
+        Some(each) if each > MAX_USUAL_ENTRIES && bytes > FREE_INDEX => {
+            capacity / each * MAX_USUAL_ENTRIES
+        }
+        _ => capacity,
+    }
+}
+
 /// Shrinks the memory tier of `store` while the host or a control group is short of memory, and lets it grow to `most`
 /// bytes afterwards. Leaves room for the indexes of many blocks. Runs until it is dropped.
 pub async fn shrink_under_pressure(store: BlockStore, most: u64) {
     watch(ShrinkableStore(store, None), most / 4, most).await;
 }
 
-/// Does the same as [`shrink_under_pressure`], and also leaves room for the names that `metadata` keeps beyond its own
-/// part of the memory.
-pub(crate) async fn share_memory(store: BlockStore, metadata: Arc<NodeMetadata>, most: u64) {
-    watch(ShrinkableStore(store, Some(metadata)), most / 4, most).await;
+/// Does the same as [`shrink_under_pressure`], and also leaves room for the catalog, for quotas,
+/// and for the names beyond their own part of the memory.
+pub(crate) async fn share_memory(service: Arc<NodeService>, most: u64) {
+    watch(
+        ShrinkableStore(service.store.clone(), Some(service)),
+        most / 4,
+        most,
+    )
+    .await;
 }
 
-/// The memory tier as a cache that can be shrunk, and the names that borrow its memory.
-struct ShrinkableStore(BlockStore, Option<Arc<NodeMetadata>>);
+/// Keeps the number of blocks on disk within what a memory tier of `tier` bytes allows. Never returns.
+pub(crate) async fn limit_blocks(service: Arc<NodeService>, tier: u64) {
+    loop {
+        service
+            .store
+            .limit_disk_blocks(max_blocks(usable_tier(&service, tier)));
+        tokio::time::sleep(LIMIT_INTERVAL).await;
+    }
+}
+
+/// The memory tier as a cache that can be shrunk, and the node that borrows its memory.
+struct ShrinkableStore(BlockStore, Option<Arc<NodeService>>);
 
 impl ShrinkableCache for ShrinkableStore {
     fn used(&self) -> u64 {
@@ -99,16 +162,15 @@ impl ShrinkableCache for ShrinkableStore {
     }
 
     fn lent(&self) -> u64 {
-        let names = self.1.as_deref().map_or(0, NodeMetadata::borrowed_memory);
-        names + borrowed_by_indexes(&self.0.stats())
+        let mut entries = self.0.stats().disk_blocks * DISK_ENTRY;
+        let mut names = 0;
+        if let Some(node) = &self.1 {
+            entries += node.quotas.catalog.memory().0 + node.quotas.block_count() * QUOTA_ENTRY;
+            names = node.metadata.borrowed_memory();
+        }
+        // A quarter more is for the passes over all files.
+        names + (entries + entries / 4).saturating_sub(FREE_INDEX)
     }
-}
-
-/// Returns the bytes that the disk tier's index and the catalog take from the memory tier.
-// Each block counts as a file. That is too much only for large files, where it does not matter.
-fn borrowed_by_indexes(stats: &TierStats) -> u64 {
-    let files = stats.disk_blocks.max(stats.memory_blocks);
-    (stats.disk_blocks * DISK_ENTRY + files * CATALOG_ENTRY).saturating_sub(FREE_INDEX)
 }
 
 #[cfg(test)]
@@ -126,18 +188,34 @@ mod tests {
     }
 
     #[test]
-    fn the_indexes_of_many_blocks_borrow_from_the_memory_tier() {
-        let borrowed_mib = |disk_blocks, memory_blocks| {
-            let stats = TierStats {
-                memory_blocks,
+    fn the_entries_of_the_most_files_fit_into_the_tier_whatever_their_paths() {
+        let tier = MemoryPlan::new(Size::gib(1)).tier;
+        let most = |each: u64| max_blocks(scale_to_entries(tier, each * 100_000, 100_000));
+        assert_eq!(most(200), 1_593_835);
+        for each in [200, 240, 300, 1200] {
+            assert!(most(each) * each <= tier * 3 / 5);
+        }
+        assert_eq!(
+            scale_to_entries(tier, 5000, 1),
+            tier,
+            "one long path says little"
+        );
+    }
+
+    #[test]
+    fn memory_is_the_limit_only_while_the_disks_have_room() {
+        let is_limit = |disk_blocks, disk_used| {
+            limits_disks(&NodeStats {
+                memory_capacity: 400_000,
+                disk_capacity: 1 << 30,
                 disk_blocks,
-                ..TierStats::default()
-            };
-            borrowed_by_indexes(&stats) >> 20
+                disk_used,
+                ..NodeStats::default()
+            })
         };
-        assert_eq!(borrowed_mib(10_000, 10_000), 0);
-        assert_eq!(borrowed_mib(1_000_000, 10_000), 564);
-        assert_eq!(borrowed_mib(0, 100_000), 30);
+        assert!(is_limit(995, 1 << 25));
+        assert!(!is_limit(900, 1 << 25) && !is_limit(1000, 1 << 30));
+        assert!(!limits_disks(&NodeStats::default()));
     }
 
     #[test]

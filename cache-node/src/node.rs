@@ -37,7 +37,7 @@ use crate::drain::{Departure, Drain, take_drain_marker};
 use crate::error::NodeError;
 use crate::hand_over::HandOver;
 use crate::jobs::JobWorker;
-use crate::memory::MemoryPlan;
+use crate::memory::{self, MemoryPlan};
 use crate::metrics::StoreCollector;
 use crate::quotas::QuotaKeeper;
 use crate::reconcile::Reconciler;
@@ -115,7 +115,10 @@ pub fn run(
         let key = key?;
         let store =
             startup::open_store(&plan, disks, key.clone(), config.scrub_rate, cluster).await?;
-        let quotas = startup::load_catalog(config.data_dir.clone()).await?;
+        // Ends the node. Cancelled later than `stop` if blocks have to be handed over first.
+        let end = CancellationToken::new();
+        let quotas = startup::load_catalog(config.data_dir.clone(), end.clone());
+        startup::wait_briefly(&store, &quotas).await;
 
         let (peer_metrics, server_metrics, ufs_metrics) = {
             let mut registry = registry.lock();
@@ -181,8 +184,6 @@ pub fn run(
         info!(node = %member, %listen, epoch = %service.view.load().epoch(), "serving blocks");
 
         let tasks = TaskTracker::new();
-        // Ends the node. Cancelled later than `stop` if blocks have to be handed over first.
-        let end = CancellationToken::new();
         start_cache_tasks(&service, &peers, agent.control(), &config, &tasks, &end);
 
         let host = NodeHost {
@@ -248,6 +249,14 @@ fn start_cache_tasks(
     tasks: &TaskTracker,
     end: &CancellationToken,
 ) {
+    let warming = Arc::clone(service);
+    let tier = MemoryPlan::new(config.memory).tier;
+    tasks.spawn(end.clone().run_until_cancelled_owned(async move {
+        warming.warmed_up().await;
+        let blocks = warming.store.stats().disk_blocks;
+        info!(blocks, "the cached files are known");
+        memory::limit_blocks(warming, tier).await;
+    }));
     let quotas = QuotaKeeper {
         quotas: Arc::clone(&service.quotas),
         view: Arc::clone(&service.view),
@@ -348,9 +357,12 @@ impl AgentHost for NodeHost {
     }
 
     fn stats(&self) -> NodeStats {
+        let stats = self.service.metrics.node_stats(&self.service.store);
         NodeStats {
+            // `status` derives the most blocks from it.
+            memory_capacity: memory::usable_tier(&self.service, stats.memory_capacity),
             stalled_permille: self.service.stalls.permille(),
-            ..self.service.metrics.node_stats(&self.service.store)
+            ..stats
         }
     }
 

@@ -5,8 +5,10 @@
 //! restart. When a mount gets a quota later, its earlier blocks count too.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -34,6 +36,8 @@ pub struct Quotas {
     accounts: Mutex<BTreeMap<MountId, Quota>>,
     /// Mounts whose accounts include the blocks that were cached before the quota was set.
     complete: Mutex<BTreeSet<MountId>>,
+    /// True from a start until the accounts know which of their blocks are pinned.
+    lacks_pins: AtomicBool,
     /// The cached files. It says which mount the blocks belong to that were cached before a quota was set.
     pub catalog: FileCatalog,
 }
@@ -50,6 +54,25 @@ pub struct Allowance {
 type SavedAccounts = Vec<(MountId, Vec<(BlockId, u32)>)>;
 
 impl Quotas {
+    /// Returns accounts and a catalog that are still to be loaded.
+    pub(crate) fn after_start() -> Self {
+        let quotas = Self {
+            lacks_pins: true.into(),
+            ..Self::default()
+        };
+        quotas.catalog.set_loading(true);
+        quotas
+    }
+
+    /// Returns the number of blocks in all accounts.
+    pub(crate) fn block_count(&self) -> u64 {
+        self.accounts
+            .lock()
+            .values()
+            .map(|it| it.block_count() as u64)
+            .sum()
+    }
+
     /// Returns the quota of `mount` on the node `me`. Returns `None` if the mount has no quota or the node owns no part
     /// of the ring.
     pub fn allowance(
@@ -114,12 +137,15 @@ impl Quotas {
     fn complete_accounts(&self, view: &ClusterView, cached: &[BlockId]) {
         let limited = view.mounts.iter().filter(|mount| quota_of(mount).is_some());
         let limited: BTreeSet<MountId> = limited.map(|mount| mount.id).collect();
-        let mut accounts = self.accounts.lock();
         for block in cached {
             if let Some((mount, len)) = self.catalog.block_mount(block, view.block_size)
                 && limited.contains(&mount)
             {
-                accounts.entry(mount).or_default().record_use(*block, len);
+                self.accounts
+                    .lock()
+                    .entry(mount)
+                    .or_default()
+                    .record_use(*block, len);
             }
         }
         *self.complete.lock() = limited;
@@ -149,6 +175,7 @@ impl Quotas {
             }
             excess.extend(account.reconcile(is_kept, room));
         }
+        self.lacks_pins.store(false, Ordering::Relaxed);
         excess
     }
 
@@ -187,6 +214,12 @@ impl Allowance {
         let evicted = {
             let mut accounts = self.quotas.accounts.lock();
             let account = accounts.entry(self.mount).or_default();
+            // A block that gave way now might be a pinned one.
+            if self.quotas.lacks_pins.load(Ordering::Relaxed)
+                && account.bytes() + u64::from(len) > self.bytes
+            {
+                return false;
+            }
             account.admit_for(demand, block, len, policy, self.bytes)
         };
         let Some(evicted) = evicted else {
@@ -212,11 +245,18 @@ impl QuotaKeeper {
     /// Loads the saved accounts and updates them until `stop` is cancelled, and once more after that.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let keeper = Arc::new(self);
-        let mut last_saved = SavedAccounts::new();
+        let mut last_saved = digest(&SavedAccounts::new());
         let loader = Arc::clone(&keeper);
         if let Ok(Some(saved)) = tokio::task::spawn_blocking(move || loader.load()).await {
-            keeper.quotas.restore(saved.clone());
-            last_saved = saved;
+            last_saved = digest(&saved);
+            keeper.quotas.restore(saved);
+        }
+        // Blocks that the scan has not reached would look evicted.
+        let catalog = &keeper.quotas.catalog;
+        tokio::select! {
+            biased;
+            _ = futures::future::join(catalog.wait_until_loaded(), keeper.store.wait_for_scan()) => {}
+            () = stop.cancelled() => return,
         }
         // The mount table of the last round.
         let mut mounts: Option<MountTable> = None;
@@ -232,7 +272,13 @@ impl QuotaKeeper {
             mounts = Some(view.mounts.clone());
             if keeper.quotas.needs_completion(view) {
                 let cached = keeper.store.list().await;
-                keeper.quotas.complete_accounts(view, &cached);
+                let quotas = Arc::clone(&keeper.quotas);
+                let placement = Arc::clone(&placement);
+                // Fails only if the task panics.
+                let _ = tokio::task::spawn_blocking(move || {
+                    quotas.complete_accounts(placement.view(), &cached)
+                })
+                .await;
             }
             // On a blocking thread, because it writes files.
             let saver = Arc::clone(&keeper);
@@ -253,16 +299,18 @@ impl QuotaKeeper {
         }
     }
 
-    /// Updates the accounts and saves them if they differ from `last_saved`. Returns the blocks that exceed their quotas, and the saved accounts.
-    fn reconcile_and_save(&self, last_saved: SavedAccounts) -> (Vec<BlockId>, SavedAccounts) {
+    /// Updates the accounts and saves them unless their digest is `last_saved`. Returns the blocks
+    /// that exceed their quotas, and the new digest.
+    fn reconcile_and_save(&self, last_saved: u64) -> (Vec<BlockId>, u64) {
         let excess = self
             .quotas
             .reconcile(self.view.load().view(), self.me, &self.store);
         let saved = self.quotas.snapshot();
-        if saved != last_saved {
+        let digest = digest(&saved);
+        if digest != last_saved {
             self.save(&saved);
         }
-        (excess, saved)
+        (excess, digest)
     }
 
     /// Returns the saved accounts, or `None` if there are none or they are damaged.
@@ -289,6 +337,11 @@ impl QuotaKeeper {
             warn!(path = %path.display(), %error, "cannot save the quota accounts");
         }
     }
+}
+
+/// Returns a hash of the accounts, which spares a copy of them.
+fn digest(accounts: &SavedAccounts) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(accounts)
 }
 
 /// Returns the quota of a mount in bytes, or `None` if it has none.
@@ -354,6 +407,27 @@ mod tests {
         );
         assert_eq!((of(100_000, 1), of(0, 1)), (Some(BLOCK.into()), Some(0)));
         assert_eq!(of(4 << 20, 3), None);
+    }
+
+    #[tokio::test]
+    async fn after_a_start_a_full_quota_evicts_only_once_it_knows_its_pins() {
+        let store = BlockStore::open(StoreConfig::new(8 << 20, None, None))
+            .await
+            .unwrap();
+        let block = |index| BlockId::new(FileId([1; 16]), index);
+        let view = view(1, "128KiB", &[100]);
+        let mount = view.mounts.iter().next().unwrap();
+        let quotas = Arc::new(Quotas::after_start());
+        quotas.restore(vec![(mount.id, vec![(block(0), BLOCK)])]);
+        store
+            .insert(block(0), Block::new("a".into()).with_policy(Policy::Pin))
+            .await;
+        let allowance = quotas.allowance(mount, &view, NodeId(1)).unwrap();
+        let admit =
+            |index| allowance.admit(&store, block(index), BLOCK, Policy::default(), Demand::Read);
+        assert!(admit(1).await && !admit(2).await);
+        quotas.reconcile(&view, NodeId(1), &store);
+        assert!(admit(2).await && admit(3).await && store.is_pinned(&block(0)));
     }
 
     #[tokio::test]

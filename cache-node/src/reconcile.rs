@@ -73,8 +73,13 @@ impl Reconciler {
                 Box::pin(self.follow_loads()),
                 Box::pin(self.remove_when_unread()),
             ];
-            stop.run_until_cancelled(futures::future::join_all(tasks))
-                .await;
+            let work = async {
+                self.service.warmed_up().await;
+                // First, or their files would look deleted.
+                self.service.follow_early_renames();
+                futures::future::join_all(tasks).await
+            };
+            stop.run_until_cancelled(work).await;
             // The next process would take them for ordinary files.
             self.remove_released(Duration::ZERO).await;
         })

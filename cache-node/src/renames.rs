@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use millpond_proto::clock::unix_ms;
 use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::wire::manage::Rename;
 use millpond_proto::{BlockId, FileId, FileVersion, MountId, NodeId};
@@ -45,6 +46,8 @@ pub struct Renames {
     /// The files whose blocks are to leave, each with its first rename.
     moving: Mutex<HashMap<FileId, Arc<KnownRename>>>,
     on_moving: Notify,
+    /// The renames that came while the catalog was being loaded.
+    early: Mutex<Vec<(MountId, Arc<KnownRename>)>>,
 }
 
 /// A rename that this node was told of.
@@ -75,6 +78,7 @@ impl Default for Renames {
             count: AtomicU64::new(0),
             moving: Mutex::default(),
             on_moving: Notify::new(),
+            early: Mutex::default(),
         }
     }
 }
@@ -179,13 +183,35 @@ impl NodeService {
             number,
             heard_at: SystemTime::now(),
         });
-        let Rename { from, to, file } = &known.rename;
+        let Rename { from, to, .. } = &known.rename;
         renames
             .by_source
             .insert((mount, from.clone()), Arc::clone(&known));
         renames
             .by_target
             .insert((mount, to.clone()), Arc::clone(&known));
+        {
+            // Locked first, so that the list is not taken between these two steps.
+            let mut early = renames.early.lock();
+            if self.quotas.catalog.is_loading() {
+                early.push((mount, Arc::clone(&known)));
+            }
+        }
+        self.start_moves(mount, &known, u64::MAX);
+    }
+
+    /// Follows the renames again that came before the catalog had all files.
+    pub(crate) fn follow_early_renames(&self) {
+        let early = std::mem::take(&mut *self.renames.early.lock());
+        for (mount, known) in early {
+            // A file that was read later may be a new one in a directory of the old name.
+            self.start_moves(mount, &known, unix_ms(known.heard_at));
+        }
+    }
+
+    /// Has the files of a rename moved. In a directory, these are the ones last read by `read_ms`.
+    fn start_moves(&self, mount: MountId, known: &Arc<KnownRename>, read_ms: u64) {
+        let Rename { from, file, .. } = &known.rename;
         for (id, entry) in
             self.quotas
                 .catalog
@@ -193,10 +219,10 @@ impl NodeService {
         {
             let is_renamed = match file {
                 Some(file) => entry.version.as_ref() == Some(&file.old),
-                None => !entry.is_gone,
+                None => !entry.is_gone && entry.read_ms <= read_ms,
             };
             if is_renamed {
-                renames.start_move(id, &known);
+                self.renames.start_move(id, known);
             }
         }
     }
@@ -247,6 +273,29 @@ mod tests {
     use millpond_proto::wire::manage::RenamedFile;
 
     use super::*;
+    use crate::fixture::{MOUNT, PendingChange};
+
+    #[tokio::test]
+    async fn a_rename_reaches_files_that_the_catalog_loads_later() {
+        let pending = PendingChange::begin().await;
+        let service = &pending.service;
+        let catalog = &service.quotas.catalog;
+        let file = pending.block.file;
+        let entry = catalog.get(file).unwrap();
+        catalog.forget(file, u64::MAX);
+        catalog.set_loading(true);
+        service.follow_rename(
+            MOUNT,
+            Rename {
+                from: "tmp".into(),
+                to: "kept".into(),
+                file: None,
+            },
+        );
+        catalog.replace(file, entry);
+        service.follow_early_renames();
+        assert!(service.renames.is_moving(file));
+    }
 
     #[test]
     fn a_local_file_that_was_changed_after_its_rename_has_other_content() {

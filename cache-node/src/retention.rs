@@ -30,7 +30,7 @@ const IDLE_CHECKS: (Duration, Duration) = (Duration::from_millis(500), Duration:
 const SAVE_EVERY: Duration = Duration::from_secs(30);
 /// Pause between two appends of new entries to the saved catalog.
 const APPEND_PAUSE: Duration = Duration::from_millis(20);
-/// Number of files above twice their number after the last pruning at which the next one is due.
+/// Number of files above nine eighths of their number after the last pruning at which the next one is due.
 const PRUNE_SLACK: usize = 4096;
 /// Time after a read for which a file stays in the catalog without a block. Its first block may still be on its way.
 const FILL_TIME: Duration = Duration::from_secs(60);
@@ -62,6 +62,7 @@ impl RetentionKeeper {
     /// Applies each change of pins and mounts at once, and does the periodic work. Never returns.
     async fn keep(&self) {
         let (service, catalog) = (&self.service, &self.service.quotas.catalog);
+        service.warmed_up().await;
         let mut pins = service.pins.subscribe();
         let (mut applied, mut pruned_to) = (None, 0);
         loop {
@@ -82,7 +83,7 @@ impl RetentionKeeper {
             if shortest.is_some() {
                 service.evict_idle(idle_times).await;
             }
-            if catalog.file_count() > 2 * pruned_to + PRUNE_SLACK {
+            if catalog.file_count() > pruned_to + pruned_to / 8 + PRUNE_SLACK {
                 service.prune_catalog().await;
                 pruned_to = catalog.file_count();
             }
@@ -100,6 +101,7 @@ impl RetentionKeeper {
     /// Saves new entries of the catalog at once, and all of it now and then. Never returns.
     async fn keep_saved(&self) {
         let catalog = &self.service.quotas.catalog;
+        catalog.wait_until_loaded().await;
         loop {
             self.save(FileCatalog::save).await;
             let due = Instant::now() + SAVE_EVERY * (1 + catalog.file_count() / 100_000) as u32;
@@ -223,7 +225,11 @@ impl NodeService {
                 };
                 match mount.path.strip(path.as_str()) {
                     // Only a scan finds the files whose paths are not known.
-                    None | Some("") => catalog.select(|file, entry| pick(file, entry)),
+                    None | Some("") => Vec::from_iter(
+                        catalog
+                            .files()
+                            .filter_map(|(file, entry)| pick(file, &entry)),
+                    ),
                     // A job may sweep a thousand paths, so these take the index.
                     Some(below) => catalog
                         .files_at(mount.id, below, Depth::Tree)
@@ -310,11 +316,8 @@ impl NodeService {
         let block_size = self.view.load().view().block_size;
         let before_ms = unix_ms(SystemTime::now() - FILL_TIME);
         let pruned = spawn_blocking(move || {
-            for (file, size) in quotas
-                .catalog
-                .select(|file, entry| Some((file, entry.size)))
-            {
-                if cached_blocks(&store, file, size, block_size)
+            for (file, entry) in quotas.catalog.files() {
+                if cached_blocks(&store, file, entry.size, block_size)
                     .next()
                     .is_none()
                 {

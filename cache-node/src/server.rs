@@ -288,6 +288,7 @@ impl NodeService {
 
     /// Answers which tier has the block. Fills it first if the request asks for that.
     async fn probe(&self, request: &NodeRequest, reply: Reply) -> Result<(), NetError> {
+        self.discover_for_probe(request).await;
         let tier = self.store.locate(&request.block);
         if tier == Tier::None && request.cached_only {
             return Box::pin(self.fill_ahead(request, reply)).await;

@@ -18,6 +18,7 @@ use tracing::debug;
 use crate::metrics::PutOutcome;
 use crate::server::NodeService;
 use crate::view::{CurrentView, Placement};
+use crate::warm_up::is_warming_up;
 
 /// Longest time for handing over one block.
 pub(crate) const PUT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,21 +75,20 @@ impl Pace {
 /// Returns all blocks of files: pinned ones, held ones, and then the others. Of each kind, the
 /// most read ones come first, and then those in memory.
 pub(crate) async fn blocks_by_priority(service: &Arc<NodeService>) -> Vec<BlockId> {
+    service.warmed_up().await;
     let mut stored = service.store.list().await;
     // Only this process can use them.
     stored.retain(|id| !millpond_store::is_name_page(id));
     let service = Arc::clone(service);
     let sorted = spawn_blocking(move || {
-        let mut unlisted: HashSet<BlockId> = stored.iter().copied().collect();
-        let hottest = service.heat.hottest(clock::now());
+        let mut hottest = service.heat.hottest(clock::now());
+        hottest.retain(|id| service.store.locate(id) != Tier::None);
         // The most read blocks are in both lists. Each keeps only its first place.
-        let mut all = Vec::from_iter(
-            hottest
-                .into_iter()
-                .chain(stored)
-                .filter(|id| unlisted.remove(id)),
-        );
-        all.sort_by_cached_key(|id| {
+        let mut first = HashSet::new();
+        hottest.retain(|id| first.insert(*id));
+        stored.retain(|id| !first.contains(id));
+        stored.splice(..0, hottest);
+        stored.sort_by_cached_key(|id| {
             let rule = service
                 .quotas
                 .catalog
@@ -96,7 +96,7 @@ pub(crate) async fn blocks_by_priority(service: &Arc<NodeService>) -> Vec<BlockI
                 .and_then(|entry| entry.rule);
             (!service.store.is_pinned(id), rule != Some(Policy::Hold))
         });
-        all
+        stored
     });
     // Fails only if the task panics.
     sorted.await.unwrap_or_default()
@@ -115,7 +115,9 @@ pub(crate) async fn send_block(
     let mut pauses = PAUSES.into_iter();
     loop {
         // Loaded for each attempt, because the block may have another owner after a failure.
-        let outcome = Box::pin(offer(&view.load(), peers, to, id, block, file)).await;
+        let Some(outcome) = Box::pin(offer(&view.load(), peers, to, id, block, file)).await else {
+            continue;
+        };
         match (outcome, pauses.next()) {
             (PutOutcome::Refused(kind), Some(pause)) if kind.is_transient() => sleep(pause).await,
             _ => return outcome,
@@ -123,7 +125,7 @@ pub(crate) async fn send_block(
     }
 }
 
-/// Offers a block once.
+/// Offers a block once. Returns `None` after a while if the node is still scanning its disks.
 async fn offer(
     placement: &Placement,
     peers: &BlockClient,
@@ -131,12 +133,12 @@ async fn offer(
     id: BlockId,
     block: &Block,
     file: Option<(&BlockSource, u64)>,
-) -> PutOutcome {
+) -> Option<PutOutcome> {
     let Some(owner) = to
         .or_else(|| placement.ring().owner(&id))
         .and_then(|owner| placement.view().member(owner))
     else {
-        return PutOutcome::Refused(ErrorKind::Unavailable);
+        return Some(PutOutcome::Refused(ErrorKind::Unavailable));
     };
     let peer = PeerAddr::from(owner);
     let end = id.index * placement.view().block_size.bytes() + block.len() as u64;
@@ -157,11 +159,12 @@ async fn offer(
         .await
     {
         // A put first asks whether the node wants the block. The bytes are sent only if it does.
-        Ok(Tier::None) => PutOutcome::Full,
-        Ok(_) => PutOutcome::Kept,
+        Ok(Tier::None) => Some(PutOutcome::Full),
+        Ok(_) => Some(PutOutcome::Kept),
+        Err(error) if is_warming_up(&error) => None,
         Err(error) => {
             debug!(block = %id, owner = %owner.id, %error, "not handed over");
-            PutOutcome::Refused(error.kind())
+            Some(PutOutcome::Refused(error.kind()))
         }
     }
 }

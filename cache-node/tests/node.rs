@@ -11,6 +11,7 @@ mod node {
     mod local;
     mod one_node;
     mod process;
+    mod restart;
     mod service;
     mod support;
 }

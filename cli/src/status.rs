@@ -97,6 +97,8 @@ pub(crate) struct NodeRow {
     hit_ratio: Option<f64>,
     heartbeat_age_ms: Option<u64>,
     stats: Option<NodeStats>,
+    /// True if the node's memory, and not its disk, keeps it from caching more files.
+    limited_by_memory: bool,
     /// A sentence that says who cannot reach the node, and why.
     unreachable: Option<String>,
     version: String,
@@ -254,6 +256,9 @@ impl NodeRow {
             hit_ratio: stats.and_then(|s| s.hit_ratio()),
             heartbeat_age_ms: heartbeat_age.map(|age| age.as_millis() as u64),
             stats,
+            limited_by_memory: stats
+                .as_ref()
+                .is_some_and(millpond_cache_node::memory::limits_disks),
             unreachable: status.and_then(|status| status.unreachable.clone()),
             version: status.map_or_else(String::new, |status| status.release.clone()),
         }
@@ -333,6 +338,14 @@ impl ClusterReport {
             output::line(format!(
                 "{}: {UNREACHABLE_REMEDY}.",
                 output::printable(sentence)
+            ))?;
+        }
+        let limited = self.nodes.iter().filter(|row| row.limited_by_memory);
+        let limited: Vec<_> = limited.map(|row| row.node.as_str()).collect();
+        if !limited.is_empty() {
+            output::line(format!(
+                "Memory, and not the disk, limits the number of cached files at {}: raise --memory there.",
+                limited.join(", ")
             ))?;
         }
         output::line("")?;

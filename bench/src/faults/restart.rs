@@ -86,6 +86,11 @@ fn measure(context: &Context, args: &FaultsArgs) -> Result<Row> {
         }
         seconds.push(time_restart(context, &mut cluster, &probe)?);
     }
+    wait_until(PATIENCE, || {
+        let metrics = cluster.node_metrics(0);
+        metrics.is_ok_and(|m| m.sum("millpond_node_disks_scanning", &[]) == 0.0)
+    })
+    .context("the scan of the disk does not end")?;
     let used = cluster.node_metrics(0)?;
     let blocks = used.sum("millpond_node_cached_blocks", &["tier=\"disk\""]);
     ensure!(

@@ -1,13 +1,13 @@
 //! Finds the files of the catalog by their paths.
 
-use std::collections::BTreeSet;
 use std::ops::Bound;
-use std::sync::Arc;
 
 use millpond_proto::{FileId, MountId};
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 
 use super::CatalogEntry;
+use super::records::path_key;
+use super::table::{FileTable, Key};
 
 /// The files that a path stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -27,48 +27,29 @@ impl Depth {
     }
 }
 
-type Key = (MountId, Arc<str>, FileId);
+type File = (FileId, CatalogEntry);
 
-/// The files whose paths are known, in the order of these.
-#[derive(Debug, Default)]
-pub(super) struct PathIndex(BTreeSet<Key>);
-
-impl PathIndex {
-    pub(super) fn insert(&mut self, file: FileId, entry: &CatalogEntry) {
-        if !entry.below.is_empty() {
-            self.0.insert((entry.mount, Arc::clone(&entry.below), file));
-        }
-    }
-
-    pub(super) fn remove(&mut self, file: FileId, entry: &CatalogEntry) {
-        self.0
-            .remove(&(entry.mount, Arc::clone(&entry.below), file));
-    }
-}
-
-/// Returns the files at `depth` of `below`. Locks `index` for one step at a time.
+/// Returns the files at `depth` of `below`. Locks `table` for one step at a time.
 pub(super) fn walk<'a>(
-    index: &'a Mutex<PathIndex>,
+    table: &'a RwLock<FileTable>,
     mount: MountId,
     below: &'a str,
     depth: Depth,
-) -> impl Iterator<Item = FileId> + 'a {
-    let first = move |from: Bound<Key>| {
-        let key = index
-            .lock()
-            .0
-            .range((from, Bound::Unbounded))
-            .next()
-            .cloned();
-        key.filter(|key| key.0 == mount)
+) -> impl Iterator<Item = File> + 'a {
+    let first = move |from: Bound<Key<'_>>| {
+        table
+            .read()
+            .first(from)
+            .filter(|(_, entry)| entry.mount == mount)
     };
-    let at = move |path: &str| first(Bound::Included((mount, path.into(), FileId([0; 16]))));
-    let after = move |key: &Key| first(Bound::Excluded(key.clone()));
+    let at = move |path: &str| first(Bound::Included((&path_key(mount, path), FileId([0; 16]))));
+    let after =
+        move |(file, entry): &File| first(Bound::Excluded((&path_key(mount, &entry.below), *file)));
     let own = std::iter::successors(
         (depth != Depth::Entries).then(|| at(below)).flatten(),
         after,
     )
-    .take_while(move |key| *key.1 == *below);
+    .take_while(move |(_, entry)| *entry.below == *below);
 
     let prefix = if below.is_empty() {
         String::new()
@@ -76,12 +57,13 @@ pub(super) fn walk<'a>(
         format!("{below}/")
     };
     let start = prefix.len();
-    let next = move |key: &Key| match key.1.get(start..)?.find('/') {
+    let next = move |file: &File| match file.1.below.get(start..)?.find('/') {
         // `0` follows `/`, so this skips the rest of the subdirectory.
-        Some(end) if depth == Depth::Entries => at(&format!("{}0", &key.1[..start + end])),
-        _ => after(key),
+        Some(end) if depth == Depth::Entries => at(&format!("{}0", &file.1.below[..start + end])),
+        _ => after(file),
     };
     let inner = std::iter::successors((depth != Depth::File).then(|| at(&prefix)).flatten(), next)
-        .take_while(move |key| key.1.starts_with(&prefix));
-    own.chain(inner).map(|key| key.2)
+        .take_while(move |(_, entry)| entry.below.starts_with(&prefix));
+    own.chain(inner)
+        .filter(|(_, entry)| !entry.below.is_empty())
 }

@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 
 use crate::metadata::NO_MOUNT;
 use crate::view::{CurrentView, answers_requests};
+use crate::warm_up::is_warming_up;
 
 /// Longest wait for one answer.
 const CALL_PATIENCE: Duration = Duration::from_secs(60);
@@ -68,6 +69,11 @@ impl JobNodes {
     ) -> Result<Option<T>, NetError> {
         loop {
             let error = match outwait_pauses(|| self.call_once(node, call, CALL_PATIENCE)).await {
+                // The node has held the call for a while.
+                Err(error) if is_warming_up(&error) => {
+                    self.failing_since.lock().remove(&node);
+                    continue;
+                }
                 Err(error) if is_node_fault(&error) => error,
                 answered => {
                     self.failing_since.lock().remove(&node);

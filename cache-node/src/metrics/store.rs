@@ -24,6 +24,20 @@ impl Collector for StoreCollector {
         encode_tiers(&mut encoder, &stats)?;
         encode_losses(&mut encoder, &stats)?;
         encode_disks(&mut encoder, &self.0.disk_health())?;
+        export(
+            &mut encoder,
+            "millpond_node_disks_scanning",
+            "Disks whose scan after the start has not ended",
+            None,
+            &ConstGauge::new(self.0.disks_scanning() as i64),
+        )?;
+        export(
+            &mut encoder,
+            "millpond_node_disk_max_blocks",
+            "Most blocks on the disks for which the node has memory",
+            None,
+            &ConstGauge::new(signed(self.0.max_disk_blocks())),
+        )?;
         encode_scrub(&mut encoder, &stats.scrub)
     }
 }

@@ -19,6 +19,10 @@ const MIN_DEFAULT_CAPACITY: Size = Size::mib(64);
 /// A directory of the disk tier with its limit in bytes.
 pub(super) type DiskTierDir = (PathBuf, u64);
 
+/// Most entries of a directory that a start looks at for its default capacity. With more, all that
+/// the file system holds counts as cached.
+const MAX_COUNTED_ENTRIES: u32 = 12_000;
+
 /// Creates the directories of the disk tier and checks that they can be written. Returns them with their limits. The
 /// result is empty if there is no disk tier.
 ///
@@ -111,7 +115,8 @@ fn dir_capacity(dir: &Path, configured: Option<Size>) -> anyhow::Result<Option<u
     // Without the blocks that the file system reserves for root.
     let free = space.f_bavail.saturating_mul(space.f_frsize);
     // The tier's own blocks count as free space. Otherwise the default would shrink with each restart.
-    let cached = file_bytes(dir);
+    let mut entries_left = MAX_COUNTED_ENTRIES;
+    let cached = file_bytes(dir, &mut entries_left).unwrap_or_else(|| total.saturating_sub(free));
     // Nor do they go because others have filled the disk: the tier gives way by itself.
     let capacity = default_disk_capacity(free.max(cached), cached);
     if capacity < MIN_DEFAULT_CAPACITY && cached == 0 {
@@ -122,16 +127,17 @@ fn dir_capacity(dir: &Path, configured: Option<Size>) -> anyhow::Result<Option<u
 }
 
 /// Returns the total size of all files below `dir` in bytes. Ignores what cannot be read.
-fn file_bytes(dir: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(dir) else {
-        return 0;
-    };
+/// Returns `None` if there are more than `entries_left`.
+fn file_bytes(dir: &Path, entries_left: &mut u32) -> Option<u64> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries
-        .flatten()
-        .map(|entry| match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => file_bytes(&entry.path()),
-            Ok(metadata) => metadata.len(),
-            Err(_) => 0,
+        .map(|entry| {
+            *entries_left = entries_left.checked_sub(1)?;
+            match entry.metadata() {
+                Ok(metadata) if metadata.is_dir() => file_bytes(&entry.path(), entries_left),
+                Ok(metadata) => Some(metadata.len()),
+                Err(_) => Some(0),
+            }
         })
         .sum()
 }
@@ -199,6 +205,7 @@ mod tests {
         fs::create_dir_all(dir.path().join("a/b")).unwrap();
         fs::write(dir.path().join("a/b/c"), [0; 300]).unwrap();
         fs::write(dir.path().join("d"), [0; 7]).unwrap();
-        assert!(file_bytes(dir.path()) >= 307);
+        assert!(file_bytes(dir.path(), &mut 100) >= Some(307));
+        assert_eq!(file_bytes(dir.path(), &mut 1), None);
     }
 }

@@ -136,7 +136,7 @@ impl ServingNode {
         node.spawn(Arc::clone(&metadata).keep_catching_up(links.clone()));
         node.spawn(Arc::clone(&metadata).remove_old_pages());
         node.spawn(metadata.share_trees(links, &parts.data_dir));
-        node.spawn(share_memory(store, metadata, plan.tier));
+        node.spawn(share_memory(Arc::clone(&service), plan.tier));
         node.spawn(admission::follow(Arc::clone(&service), peers.clone()));
         let timed = Arc::clone(&service);
         node.spawn(async move { timed.stalls.watch().await });

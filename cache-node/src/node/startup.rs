@@ -20,7 +20,7 @@ use crate::agent::{Agent, JoinGrant, NodeDescription};
 use crate::config::NodeConfig;
 use crate::data_dir::NodeDataDir;
 use crate::error::NodeError;
-use crate::memory::MemoryPlan;
+use crate::memory::{MemoryPlan, limits_at_start, max_blocks};
 use crate::metrics::NodeMetrics;
 use crate::quotas::Quotas;
 
@@ -28,6 +28,9 @@ use super::disk_dirs::{self, DiskTierDir};
 
 /// Pause between attempts to get the key of the disks.
 const KEY_RETRY: Duration = Duration::from_secs(2);
+
+/// Longest wait for the scan and the catalog before a node serves. Few files need no more.
+const WARM_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// The parts of a node that do not depend on its cluster.
 pub(super) struct LocalResources {
@@ -193,7 +196,7 @@ pub(super) async fn disk_key(
     }
 }
 
-/// Opens the block store for the blocks of `cluster`.
+/// Opens the block store for the blocks of `cluster`, and starts the scan of its disks.
 pub(super) async fn open_store(
     plan: &MemoryPlan,
     disks: Vec<DiskTierDir>,
@@ -211,7 +214,10 @@ pub(super) async fn open_store(
         scrub: ScrubConfig::at(scrub_rate.0),
         ..StoreConfig::new(plan.tier, None, Some(cluster))
     };
-    Ok(BlockStore::open(config).await?)
+    let (max_found, _) = limits_at_start();
+    let store = BlockStore::start(config, max_found).await?;
+    store.limit_disk_blocks(max_blocks(plan.tier));
+    Ok(store)
 }
 
 /// Starts to watch for cluster views, and stores each in the data directory.
@@ -268,14 +274,26 @@ fn incarnation() -> u64 {
     now.map_or(0, |d| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX))
 }
 
-/// Returns empty quota accounts with the catalog that is saved in the data directory `dir`.
-pub(super) async fn load_catalog(dir: std::path::PathBuf) -> anyhow::Result<Arc<Quotas>> {
-    let loaded = tokio::task::spawn_blocking(move || {
-        let quotas = Quotas::default();
-        if let Err(error) = quotas.catalog.load(&dir) {
-            tracing::warn!(%error, "cannot load the catalog of cached files: quotas, pins and idle times find their blocks only when they are read");
+/// Returns empty quota accounts. Loads their catalog from the data directory `dir` in the
+/// background, until `stop` is cancelled.
+pub(super) fn load_catalog(dir: std::path::PathBuf, stop: CancellationToken) -> Arc<Quotas> {
+    let quotas = Arc::new(Quotas::after_start());
+    let loading = Arc::clone(&quotas);
+    tokio::task::spawn_blocking(move || {
+        let (_, max_bytes) = limits_at_start();
+        if let Err(error) = loading.catalog.load_within(&dir, max_bytes, &stop) {
+            warn!(%error, "cannot load the catalog of cached files: quotas, pins and idle times find their blocks only when they are read");
         }
-        Arc::new(quotas)
+        // A part of the catalog must not replace the saved one.
+        loading.catalog.set_loading(stop.is_cancelled());
     });
-    Ok(loaded.await?)
+    quotas
+}
+
+/// Gives the scan and the catalog a moment to end.
+pub(super) async fn wait_briefly(store: &BlockStore, quotas: &Quotas) {
+    let both = futures::future::join(store.wait_for_scan(), quotas.catalog.wait_until_loaded());
+    if tokio::time::timeout(WARM_UP_WAIT, both).await.is_err() {
+        info!("the disks are scanned in the background: their blocks are served, and jobs wait");
+    }
 }

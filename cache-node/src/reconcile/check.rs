@@ -27,6 +27,11 @@ const PATHS_PER_PAGE: usize = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// Most versions of a volume's file, the oldest first, that are searched for overwritten blocks.
 const MAX_SEARCHED_VERSIONS: usize = 16;
+/// Most parts in which the files are checked after a start. A file takes four times its usual
+/// memory meanwhile, and a directory is listed for each part that it reaches into.
+const START_PARTS: usize = 12;
+/// Fewest files in such a part.
+const MIN_START_PART: usize = 16_384;
 
 /// The cached versions at each path of one directory.
 type Versions = HashMap<Arc<str>, Vec<CachedFile>>;
@@ -43,19 +48,36 @@ impl Reconciler {
                     .is_some_and(|block| service.store.is_pinned(block))
         };
         for mount in placement.view().mounts.iter() {
-            let files: Vec<_> = service
-                .quotas
-                .catalog
-                .files_at(mount.id, "", Depth::Tree)
-                .filter(is_kept)
-                .collect();
-            // On a booting host, an empty directory may be a file system that is not mounted yet.
-            if !files.is_empty()
-                && let Ok(ufs) = service.ufs.get(mount).await
-                && matches!(ufs.list("").next().await, Some(Ok(page)) if !page.is_empty())
-            {
-                self.check(files).await;
+            let catalog = &service.quotas.catalog;
+            let part_len = (catalog.file_count() / START_PARTS).max(MIN_START_PART);
+            let mut part = Vec::new();
+            for file in catalog.files_at(mount.id, "", Depth::Tree) {
+                // The versions of one path are checked together.
+                if part.len() >= part_len
+                    && part
+                        .last()
+                        .is_some_and(|last: &CachedFile| last.1.below != file.1.below)
+                {
+                    self.check_if_mounted(mount, std::mem::take(&mut part))
+                        .await;
+                }
+                if is_kept(&file) {
+                    part.push(file);
+                }
+                tokio::task::coop::consume_budget().await;
             }
+            self.check_if_mounted(mount, part).await;
+        }
+    }
+
+    /// Checks `files`, unless the store of their `mount` is empty.
+    async fn check_if_mounted(&self, mount: &Mount, files: Vec<CachedFile>) {
+        // On a booting host, an empty directory may be a file system that is not mounted yet.
+        if !files.is_empty()
+            && let Ok(ufs) = self.service.ufs.get(mount).await
+            && matches!(ufs.list("").next().await, Some(Ok(page)) if !page.is_empty())
+        {
+            self.check(files).await;
         }
     }
 
@@ -68,7 +90,7 @@ impl Reconciler {
             let paths = dirs.entry((entry.mount, dir.to_owned())).or_default();
             paths
                 .entry(Arc::clone(&entry.below))
-                .or_default()
+                .or_insert_with(|| Vec::with_capacity(1))
                 .push((file, entry));
         }
         let checks = stream::iter(dirs).for_each_concurrent(

@@ -137,13 +137,15 @@ impl NodeService {
         }
     }
 
-    /// Reports whether the catalog has a file at `depth` of `below`.
+    /// Reports whether the catalog has a file at `depth` of `below`, or may still load one.
     pub(crate) fn has_files_at(&self, mount: MountId, below: &str, depth: Depth) -> bool {
-        self.quotas
-            .catalog
-            .files_at(mount, below, depth)
-            .next()
-            .is_some()
+        self.quotas.catalog.is_loading()
+            || self
+                .quotas
+                .catalog
+                .files_at(mount, below, depth)
+                .next()
+                .is_some()
     }
 
     /// Reports whether a client is changing the path `below` right now.

@@ -43,6 +43,7 @@ impl BlockMover {
     }
 
     async fn move_all(&self) {
+        self.service.warmed_up().await;
         let renames = &self.service.renames;
         loop {
             renames.on_moving.notified().await;

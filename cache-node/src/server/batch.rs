@@ -50,6 +50,7 @@ impl NodeService {
     /// read would be refused.
     async fn read_if_held(&self, caller: &PeerIdentity, read: NodeRequest) -> Option<HeldFile> {
         let block = read.block;
+        self.store.discover(&block).await;
         if self.store.locate(&block) == Tier::None {
             return None;
         }

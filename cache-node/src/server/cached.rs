@@ -36,6 +36,7 @@ impl NodeService {
         reply: &mut Reply,
     ) -> Result<Option<CachedRange>, NetError> {
         let (block, offset, len) = (&request.block, request.offset, request.len);
+        self.store.discover(block).await;
         // The first read of a block that was filled ahead is no hit.
         let counted_for = |tier| self.fills.count_read(block, len).unwrap_or(tier);
         let bytes = |mut hit: Hit| {

@@ -12,6 +12,7 @@ impl NodeService {
     /// Returns the block's open file if the block is on disk, otherwise the requested range from memory. Returns `None`
     /// if no tier has the block; the client then requests it over QUIC.
     pub(super) async fn share_local(&self, request: &LocalRequest) -> Option<SharedBlock> {
+        self.store.discover(&request.block).await;
         if request.damaged {
             return self.recheck_damaged(request).await;
         }

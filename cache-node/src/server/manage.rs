@@ -65,6 +65,17 @@ impl NodeService {
             );
             return Err(RequestRefusal::new(ErrorKind::Denied, message));
         }
+        match &call {
+            CacheCall::Locate(blocks) | CacheCall::IsVerified(blocks) => {
+                self.discover(blocks).await
+            }
+            CacheCall::Find { block, .. } => self.store.discover(block).await,
+            CacheCall::Fill { .. }
+            | CacheCall::Change { .. }
+            | CacheCall::Sweep { .. }
+            | CacheCall::Knows(_) => self.require_warm().await?,
+            _ => {}
+        }
         match call {
             CacheCall::Locate(blocks) => encode_answer(
                 &blocks
@@ -205,9 +216,9 @@ impl NodeService {
         }
         let count = self.view.load().view().block_size.count(size);
         let blocks = (0..count.min(MAX_DISCARDED)).map(|index| BlockId::new(file, index));
-        let blocks: Vec<_> = blocks
-            .filter(|block| self.presence(block).tier != Tier::None)
-            .collect();
+        let mut blocks: Vec<_> = blocks.collect();
+        self.discover(&blocks).await;
+        blocks.retain(|block| self.presence(block).tier != Tier::None);
         self.change_blocks(mount.id, &blocks, BlockChange::Free)
             .await;
         Ok(())

@@ -87,6 +87,7 @@ impl NodeService {
                 return Err(RequestRefusal::new(ErrorKind::Denied, message));
             }
         };
+        self.store.discover(&request.block).await;
         let present = self.store.locate(&request.block);
         // A block that is here is never replaced, because the content of an offered one cannot be verified.
         if present != Tier::None {
@@ -95,6 +96,10 @@ impl NodeService {
                 self.set_policy(&[request.block], policy).await;
             }
             return Ok((PutOutcome::Present, present));
+        }
+        // A node gives up its copy, so this one must reach a disk.
+        if caller.role != PeerRole::Client {
+            self.require_warm().await?;
         }
         // Reserved before `accept` lets the sender go on, so that no byte arrives without memory for it.
         let Some(_room) = self.fills.reserve_memory(request.len, PATIENCE).await else {

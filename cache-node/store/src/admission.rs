@@ -31,7 +31,7 @@ millpond_proto::named_enum! {
     pub enum RefusalReason {
         /// The block is larger than the whole tier.
         TooLarge = "too_large",
-        /// Too many bytes are being written at the moment.
+        /// Too many bytes are being written at the moment, or the disk is still being scanned.
         Busy = "busy",
         /// Held blocks fill the tier, and none of them has been idle long enough to be evicted.
         Held = "held",

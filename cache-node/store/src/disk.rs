@@ -19,7 +19,7 @@
 //!   new ones are written.
 //! - A restart finds every block again. Blocks are not synced to the medium. After a power failure the checksums tell
 //!   which ones survived.
-//! - A failing disk delays nobody: a read that takes too long is a miss, and requests then bypass the disk.
+//! - A failing disk delays nobody: if it completes nothing for too long, requests bypass it.
 //!   `monitor.rs` decides that, and `probe.rs` finds out when the disk works again.
 //! - Every insert is stored, refused for a counted reason, or evicted by others.
 
@@ -35,12 +35,12 @@ mod layout;
 mod monitor;
 mod open_files;
 mod probe;
-mod scan;
 mod scrub;
 mod shared_file;
 mod upkeep;
 
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -68,6 +68,10 @@ use files::ReadFrom;
 /// tasks wait meanwhile.
 const MAX_READ_IN_PLACE: u32 = 1 << 20;
 
+/// Number of read limits for which a scan may hang before nobody waits for it. Its remaining blocks
+/// then look evicted to catalog and quotas, which a short pause of the disk must not cause.
+const SCAN_HANG_LIMITS: u32 = 30;
+
 /// Location and limits of a [`DiskTier`].
 #[derive(Debug, Clone)]
 pub struct DiskConfig {
@@ -81,10 +85,9 @@ pub struct DiskConfig {
     pub readers: usize,
     /// Number of concurrent writes. A hanging disk blocks at most this many writing threads.
     pub writers: usize,
-    /// Longest time for a read, including the wait for a free thread. A slower read becomes a miss, and the disk counts
-    /// as failing.
+    /// Longest time in which the disk may complete no read before it counts as failing.
     pub read_limit: Duration,
-    /// Longest time for a write before the disk counts as failing.
+    /// The same for writes.
     pub write_limit: Duration,
     /// The key that encrypts the blocks; `None` for plain files. Blocks that were written otherwise are removed.
     pub key: Option<DiskKey>,
@@ -140,6 +143,13 @@ impl DiskTier {
     /// - `Invalid` when the directory belongs to another cluster, has another format, or holds foreign files.
     /// - `Denied` or `Unavailable` when it cannot be read or written.
     pub fn open(config: DiskConfig) -> Result<Self, DiskError> {
+        let tier = Self::open_unscanned(config)?;
+        tier.scan(u64::MAX, &CancellationToken::new())?;
+        Ok(tier)
+    }
+
+    /// Opens the directory. It takes no blocks before [`scan`](Self::scan) has ended.
+    pub(crate) fn open_unscanned(config: DiskConfig) -> Result<Self, DiskError> {
         let (readers, writers) = (config.readers.max(1), config.writers.max(1));
         let inner = DiskTierInner {
             blocks: BlockDir::open(config)?,
@@ -151,6 +161,43 @@ impl DiskTier {
         Ok(Self {
             inner: Arc::new(inner),
         })
+    }
+
+    /// Finds the blocks in the directory, and keeps at most `max_blocks`. Blocks the thread.
+    pub(crate) fn scan(&self, max_blocks: u64, stop: &CancellationToken) -> Result<(), DiskError> {
+        self.inner.blocks.scan(max_blocks, stop)
+    }
+
+    /// Reports whether the scan has not ended, and is worth waiting for. Never waits.
+    pub(crate) fn is_scanning(&self) -> bool {
+        let blocks = &self.inner.blocks;
+        blocks.is_scanning() && !blocks.monitor.has_late(DiskAccess::Read, SCAN_HANG_LIMITS)
+    }
+
+    /// Looks for the file of a block that the scan may not have reached.
+    pub(crate) async fn discover(&self, id: &BlockId) {
+        let discover = |blocks: &BlockDir, id: &BlockId| {
+            blocks.discover(id);
+            Some(())
+        };
+        if self.is_scanning() && self.inner.blocks.monitor.admits_read(id) {
+            self.read_unless_hanging(id, discover).await;
+        }
+    }
+
+    /// Appends the blocks in the index to `blocks`.
+    pub(crate) fn list_into(&self, blocks: &mut Vec<BlockId>) {
+        blocks.extend(self.inner.blocks.index().ids());
+    }
+
+    /// Keeps the number of blocks from growing beyond `count`. Never waits.
+    pub(crate) fn limit_blocks(&self, count: u64) {
+        self.inner.blocks.index().set_memory_limit(count);
+    }
+
+    /// Returns that limit.
+    pub(crate) fn max_blocks(&self) -> u64 {
+        self.inner.blocks.index().memory_limit()
     }
 
     /// Reads `len` bytes from `offset` of a block and verifies the pages around them.
@@ -169,7 +216,7 @@ impl DiskTier {
     }
 
     /// Tries `read` on the kernel's caches, which takes no other thread, and then on the disk.
-    /// Returns `None` if the tier lacks the block or the disk exceeds the read limit.
+    /// Returns `None` if the tier lacks the block or the disk hangs.
     async fn read_cached_first<T: Send + 'static>(
         &self,
         id: &BlockId,
@@ -182,32 +229,34 @@ impl DiskTier {
         }
         found.from = ReadFrom::Disk;
         let read = move |blocks: &BlockDir, id: &BlockId| read(blocks, id, &found);
-        Box::pin(self.read_within_limit(id, read)).await
+        Box::pin(self.read_unless_hanging(id, read)).await
     }
 
     /// Reads and verifies a whole block with its policy and expiry time. Returns `None` in the cases of
     /// [`read`](Self::read).
     pub(crate) async fn read_whole(&self, id: &BlockId) -> Option<Block> {
         match self.contains(id) {
-            true => self.read_within_limit(id, BlockDir::read_whole).await,
+            true => self.read_unless_hanging(id, BlockDir::read_whole).await,
             false => None,
         }
     }
 
-    /// Runs `read` on a blocking thread, even if the tier has dropped the block. Returns `None` if the disk exceeds the
-    /// read limit.
-    async fn read_within_limit<T: Send + 'static>(
+    /// Runs `read` on a blocking thread, even if the tier has dropped the block. Returns `None` if the disk or the
+    /// file hangs. Waits for a busy disk however long it takes.
+    async fn read_unless_hanging<T: Send + 'static>(
         &self,
         id: &BlockId,
         read: impl FnOnce(&BlockDir, &BlockId) -> Option<T> + Send + 'static,
     ) -> Option<T> {
         let monitor = &self.inner.blocks.monitor;
-        let read = self.read_on_thread(id, read);
-        match timeout(monitor.limit(DiskAccess::Read), read).await {
-            Ok(found) => found,
-            Err(_) => {
-                monitor.record_timeout(DiskAccess::Read, Instant::now(), self.counters());
-                None
+        let mut read = pin!(self.read_on_thread(id, read));
+        loop {
+            if let Ok(found) = timeout(monitor.check_interval(), &mut read).await {
+                return found;
+            }
+            monitor.check_overdue(Instant::now(), self.counters());
+            if !monitor.admits_read(id) {
+                return None;
             }
         }
     }
@@ -283,6 +332,11 @@ impl DiskTier {
         self.inner.blocks.contains(id)
     }
 
+    /// Reports whether the index has the block, even if it cannot be read now. Never waits.
+    pub(crate) fn has_entry(&self, id: &BlockId) -> bool {
+        self.inner.blocks.index().peek(id).is_some()
+    }
+
     /// Reports whether requests of this kind use the disk. `false` while they bypass it. Never waits.
     pub fn admits(&self, access: DiskAccess) -> bool {
         self.inner.blocks.monitor.admits(access)
@@ -306,27 +360,27 @@ impl DiskTier {
 
     /// Reports whether the tier has the block as a pinned one. Never waits.
     pub(crate) fn is_pinned(&self, id: &BlockId) -> bool {
-        self.inner.blocks.index.is_pinned(id)
+        self.inner.blocks.index().is_pinned(id)
     }
 
     /// Counts a use of the block without reading it. Never waits.
     pub(crate) fn touch(&self, id: &BlockId) {
-        self.inner.blocks.index.get_ready(id);
+        self.inner.blocks.index().get_ready(id);
     }
 
     /// Counts a block as loaded just now. Never waits.
     pub(crate) fn renew(&self, id: &BlockId) {
-        self.inner.blocks.index.renew(id);
+        self.inner.blocks.index().renew(id);
     }
 
     /// Lets loaded blocks take the room of held ones that are not used from now on.
     pub(crate) fn begin_load(&self) {
-        self.inner.blocks.index.begin_load();
+        self.inner.blocks.begin_load();
     }
 
     /// Reports whether a write of `bytes` may evict a block. Never waits.
     pub(crate) fn lacks_room(&self, bytes: u64) -> bool {
-        self.inner.blocks.index.lacks_room(bytes)
+        self.inner.blocks.index().lacks_room(bytes)
     }
 
     /// Gives a block another policy, and reports whether that changed it. Blocks the thread for one `chmod`.
@@ -344,8 +398,7 @@ impl DiskTier {
         self.inner.blocks.remove_expired(id);
     }
 
-    /// Returns the blocks with an expiry time that were found when the directory was opened. A second call returns
-    /// none.
+    /// Returns the blocks with an expiry time that the scan has found since the last call.
     pub(crate) fn take_expiries(&self) -> Vec<(SystemTime, BlockId)> {
         self.inner.blocks.take_expiries()
     }
@@ -357,7 +410,7 @@ impl DiskTier {
 
     /// Returns the size of the files of held and pinned blocks in bytes.
     pub fn held_bytes(&self) -> u64 {
-        self.inner.blocks.index.held_bytes()
+        self.inner.blocks.index().held_bytes()
     }
 
     /// Returns the limit in bytes.
@@ -367,7 +420,7 @@ impl DiskTier {
 
     /// Returns the number of blocks, including those being written.
     pub fn blocks(&self) -> u64 {
-        self.inner.blocks.index.len()
+        self.inner.blocks.index().len()
     }
 
     /// Returns the tier's counters. The memory fields are 0.

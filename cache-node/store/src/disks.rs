@@ -19,13 +19,22 @@ pub(crate) struct Disks {
 }
 
 impl Disks {
-    /// Opens the directories. Ignores those whose capacity is 0.
-    pub(crate) async fn open(configs: Vec<DiskConfig>) -> Result<Self, DiskError> {
+    /// Opens the directories side by side, each by `open`. Ignores those whose capacity is 0.
+    pub(crate) async fn open(
+        configs: Vec<DiskConfig>,
+        open: fn(DiskConfig) -> Result<DiskTier, DiskError>,
+    ) -> Result<Self, DiskError> {
         let mut tiers = Vec::with_capacity(configs.len());
-        for config in configs.into_iter().filter(|config| config.capacity > 0) {
-            let dir = config.dir.clone();
-            let opened = tokio::task::spawn_blocking(move || DiskTier::open(config)).await;
-            let opened = opened.unwrap_or_else(|panic| {
+        let used = configs.into_iter().filter(|config| config.capacity > 0);
+        let start = |config: DiskConfig| {
+            (
+                config.dir.clone(),
+                tokio::task::spawn_blocking(move || open(config)),
+            )
+        };
+        let openings: Vec<_> = used.map(start).collect();
+        for (dir, opening) in openings {
+            let opened = opening.await.unwrap_or_else(|panic| {
                 Err(DiskError::Io {
                     doing: "open",
                     path: dir,
@@ -48,6 +57,27 @@ impl Disks {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &DiskTier> {
         self.tiers.iter()
+    }
+
+    /// Returns the part of `blocks` that falls to `tier`, by its capacity.
+    pub(crate) fn share(&self, tier: &DiskTier, blocks: u64) -> u64 {
+        let all: u128 = self.iter().map(|it| u128::from(it.capacity())).sum();
+        (u128::from(blocks) * u128::from(tier.capacity()) / all) as u64
+    }
+
+    /// Returns the number of working disks whose scan has not ended.
+    pub(crate) fn scanning(&self) -> usize {
+        self.iter().filter(|tier| tier.is_scanning()).count()
+    }
+
+    /// Looks for a block that the scans may not have reached, first where it would be written.
+    pub(crate) async fn discover(&self, id: &BlockId) {
+        for tier in self.preference_order(id) {
+            tier.discover(id).await;
+            if tier.contains(id) {
+                return;
+            }
+        }
     }
 
     /// Reports whether a working disk has the block. Never waits.

@@ -9,13 +9,13 @@
 
 mod idle;
 
-use hashlink::LinkedHashMap;
 use millpond_disk::Room;
 use millpond_proto::BlockId;
 
 use self::idle::IdleRule;
 use crate::name_pages::is_name_page;
 use crate::policy::Demand;
+use crate::queue::BlockQueue;
 
 /// The held and the pinned blocks of one cache, each with a value of type `V`.
 ///
@@ -23,10 +23,10 @@ use crate::policy::Demand;
 #[derive(Debug)]
 pub(crate) struct HeldBlocks<V> {
     /// Held blocks, least recently used first.
-    blocks: LinkedHashMap<BlockId, HeldBlock<V>>,
+    blocks: BlockQueue<HeldBlock<V>>,
     /// Pinned blocks: pages of names, and then the least recently used first.
     /// They are evicted only when no held block is left.
-    pinned: LinkedHashMap<BlockId, HeldBlock<V>>,
+    pinned: BlockQueue<HeldBlock<V>>,
     bytes: u64,
     /// The part of `bytes` that is pinned.
     pinned_bytes: u64,
@@ -44,8 +44,8 @@ struct HeldBlock<V> {
 impl<V> HeldBlocks<V> {
     pub(crate) fn new() -> Self {
         Self {
-            blocks: LinkedHashMap::new(),
-            pinned: LinkedHashMap::new(),
+            blocks: BlockQueue::default(),
+            pinned: BlockQueue::default(),
             bytes: 0,
             pinned_bytes: 0,
             idle: IdleRule::default(),
@@ -58,10 +58,10 @@ impl<V> HeldBlocks<V> {
             return self.peek(id);
         }
         // Pinned blocks have no part in the reuse distances, because they are never idle.
-        if self.pinned.to_back(id).is_some() {
-            return self.pinned.back().map(|(_, held)| &held.value);
+        if let Some(pinned) = self.pinned.move_to_back(id) {
+            return Some(&pinned.value);
         }
-        let held = self.blocks.to_back(id)?;
+        let held = self.blocks.move_to_back(id)?;
         held.last_used = match held.last_used {
             IdleRule::NEVER => self.idle.tick(),
             last_used => self.idle.record_hit(last_used),
@@ -71,7 +71,11 @@ impl<V> HeldBlocks<V> {
 
     /// Makes a block the most recently used one. Unlike a read, that says nothing about others.
     pub(crate) fn renew(&mut self, id: &BlockId) {
-        if let Some(held) = self.blocks.to_back(id).or_else(|| self.pinned.to_back(id)) {
+        if let Some(held) = self
+            .blocks
+            .move_to_back(id)
+            .or_else(|| self.pinned.move_to_back(id))
+        {
             held.last_used = self.idle.tick();
         }
     }
@@ -79,7 +83,7 @@ impl<V> HeldBlocks<V> {
     /// Ends the pin or the hold of a block, and makes it the next to be evicted.
     pub(crate) fn release(&mut self, id: &BlockId) {
         self.set_pinned(id, false);
-        if let Some(held) = self.blocks.to_front(id) {
+        if let Some(held) = self.blocks.move_to_front(id) {
             held.last_used = IdleRule::NEVER;
         }
     }
@@ -95,6 +99,12 @@ impl<V> HeldBlocks<V> {
         held.map(|held| &held.value)
     }
 
+    /// Does the same as [`peek`](Self::peek) for a change of the value.
+    pub(crate) fn peek_mut(&mut self, id: &BlockId) -> Option<&mut V> {
+        let held = self.blocks.get_mut(id).or_else(|| self.pinned.get_mut(id));
+        held.map(|held| &mut held.value)
+    }
+
     /// Counts the request of a block that the cache lacks.
     pub(crate) fn record_miss(&mut self, id: &BlockId, demand: Demand) {
         if demand == Demand::Read && !self.blocks.is_empty() {
@@ -107,7 +117,7 @@ impl<V> HeldBlocks<V> {
     pub(crate) fn admits(&self, weight: u64, room: u64, demand: Demand) -> bool {
         let is_idle = |held: &&HeldBlock<V>| self.idle.is_idle(held.last_used, demand);
         // The blocks are ordered by their latest use, so the idle ones come first.
-        let mut idle = self.blocks.values().take_while(is_idle);
+        let mut idle = self.blocks.iter().map(|(_, held)| held).take_while(is_idle);
         let mut bytes = self.bytes;
         while bytes.saturating_add(weight) > room {
             match idle.next() {
@@ -171,9 +181,9 @@ impl<V> HeldBlocks<V> {
             true => &mut self.pinned,
             false => &mut self.blocks,
         };
-        blocks.insert(id, held);
+        blocks.push_back(id, held);
         if is_name_page(&id) {
-            blocks.to_front(&id);
+            blocks.move_to_front(&id);
         }
         self.pinned_bytes += if pin { weight } else { 0 };
         self.bytes += weight;
@@ -185,7 +195,7 @@ impl<V> HeldBlocks<V> {
     pub(crate) fn evict_down_to(&mut self, room: u64) -> Vec<(BlockId, V)> {
         let mut evicted = Vec::new();
         while self.bytes > room
-            && let Some((&id, _)) = self.blocks.front().or_else(|| self.pinned.front())
+            && let Some(id) = self.blocks.front().or_else(|| self.pinned.front())
         {
             evicted.extend(self.remove(&id).map(|value| (id, value)));
         }
@@ -195,7 +205,7 @@ impl<V> HeldBlocks<V> {
     /// Evicts idle blocks until `bytes` are free or none is left, and returns them.
     pub(crate) fn evict_idle(&mut self, bytes: u64, demand: Demand) -> Vec<(BlockId, V)> {
         let mut freed = 0;
-        for held in self.blocks.values() {
+        for (_, held) in self.blocks.iter() {
             if freed >= bytes || !self.idle.is_idle(held.last_used, demand) {
                 break;
             }
@@ -211,7 +221,7 @@ impl<V> HeldBlocks<V> {
 
     /// Reports whether the block is pinned.
     pub(crate) fn is_pinned(&self, id: &BlockId) -> bool {
-        self.pinned.contains_key(id)
+        self.pinned.get(id).is_some()
     }
 
     /// Makes a held block a pinned one, or the other way round. Does nothing if the block is neither.
@@ -242,20 +252,19 @@ impl<V> HeldBlocks<V> {
 
     /// Removes the blocks for which `keep` returns `false`.
     pub(crate) fn retain(&mut self, keep: impl Fn(&BlockId) -> bool) {
-        let bytes = &mut self.bytes;
-        for blocks in [&mut self.blocks, &mut self.pinned] {
-            blocks.retain(|id, held| {
-                let kept = keep(id);
-                *bytes -= if kept { 0 } else { held.weight };
-                kept
-            });
+        for id in Vec::from_iter(self.ids().filter(|id| !keep(id))) {
+            self.remove(&id);
         }
-        self.pinned_bytes = self.pinned.values().map(|held| held.weight).sum();
+    }
+
+    /// Returns all blocks, in no order.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = BlockId> {
+        self.blocks.ids().chain(self.pinned.ids())
     }
 
     /// Returns all blocks with their weights, least recently used first, pinned ones last.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&BlockId, u64)> {
-        let all = self.blocks.iter().chain(&self.pinned);
+        let all = self.blocks.iter().chain(self.pinned.iter());
         all.map(|(id, held)| (id, held.weight))
     }
 
@@ -296,11 +305,6 @@ impl CapacitySplit {
             step: if capacity < 256 { 1 } else { capacity / 256 },
             held_part: 0,
         }
-    }
-
-    /// Returns the capacity of the cache.
-    pub(crate) const fn unheld(&self) -> u64 {
-        self.capacity - self.held_part
     }
 
     /// Returns the most of `capacity` that the steps leave to neither part.

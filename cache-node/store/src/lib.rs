@@ -23,7 +23,9 @@ mod hold;
 pub mod memory;
 mod name_pages;
 pub mod policy;
+mod queue;
 pub mod quota;
+mod slot_table;
 pub mod stats;
 pub mod store;
 pub mod tier;
@@ -37,6 +39,8 @@ pub use millpond_disk::{BreakerState, DiskError, is_full};
 pub use name_pages::{is_name_page, name_page_block};
 pub use policy::{Demand, Policy};
 pub use quota::Quota;
+#[doc(hidden)]
+pub use slot_table::SlotTable;
 pub use stats::{DiskHealth, TierStats};
 pub use store::{BlockStore, StoreConfig};
 pub use tier::BlockTier;

@@ -115,6 +115,11 @@ impl Quota {
         self.blocks.bytes()
     }
 
+    /// Returns the number of the mount's blocks.
+    pub fn block_count(&self) -> usize {
+        self.blocks.len()
+    }
+
     /// Returns the mount's blocks with their sizes, least recently used first.
     pub fn blocks(&self) -> impl Iterator<Item = (BlockId, u32)> {
         // Every block is shorter than 4 GiB.

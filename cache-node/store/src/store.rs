@@ -2,6 +2,7 @@
 
 mod change;
 mod expiry;
+mod scan;
 mod write_buffer;
 
 use std::collections::HashSet;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use hashlink::LinkedHashSet;
 use millpond_disk::DiskError;
+use millpond_proto::error::error_chain;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::{BlockId, ClusterId};
 use parking_lot::Mutex;
@@ -101,7 +103,43 @@ impl BlockStore {
     /// # Errors
     /// As [`DiskTier::open`](crate::DiskTier::open).
     pub async fn open(config: StoreConfig) -> Result<Self, DiskError> {
-        let disks = Arc::new(Disks::open(config.disks).await?);
+        Self::open_by(config, DiskTier::open).await
+    }
+
+    /// Does the same as [`open`](Self::open), but scans the disks in the background; see
+    /// [`discover`](Self::discover). Keeps at most `max_found` of their blocks, pinned ones first.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open), except that files which cannot be listed are only logged.
+    pub async fn start(config: StoreConfig, max_found: u64) -> Result<Self, DiskError> {
+        let store = Self::open_by(config, DiskTier::open_unscanned).await?;
+        let inner = &store.inner;
+        for tier in inner.disks.iter() {
+            let max_blocks = inner.disks.share(tier, max_found);
+            let tier = tier.clone();
+            let stop = inner.stop.clone();
+            // Not among the tasks, because a shutdown must not wait for a disk that hangs.
+            tokio::task::spawn_blocking(move || {
+                if let Err(error) = tier.scan(max_blocks, &stop) {
+                    let error = error_chain(&error);
+                    tracing::warn!(%error, "some blocks on disk are left out until the next start");
+                }
+            });
+        }
+        if !inner.disks.is_empty() {
+            let writing = scan::write_afterwards(Arc::downgrade(inner), Arc::clone(&inner.disks));
+            inner
+                .tasks
+                .spawn(inner.stop.clone().run_until_cancelled_owned(writing));
+        }
+        Ok(store)
+    }
+
+    async fn open_by(
+        config: StoreConfig,
+        open: fn(DiskConfig) -> Result<DiskTier, DiskError>,
+    ) -> Result<Self, DiskError> {
+        let disks = Arc::new(Disks::open(config.disks, open).await?);
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         for tier in disks.iter() {
             let (maintained, scrubbed) = (tier.clone(), tier.clone());
@@ -110,7 +148,7 @@ impl BlockStore {
             tasks.spawn(async move { scrubbed.scrub(config.scrub, stop_scrub).await });
         }
         let memory = MemoryTier::new(config.memory);
-        let expiries = Expiries::new(disks.iter().flat_map(DiskTier::take_expiries).collect());
+        let expiries = Expiries::default();
         let (expiring, stop_expiring) = (expiries.clone(), stop.clone());
         let (from_memory, from_disks) = (memory.clone(), Arc::clone(&disks));
         tasks.spawn(async move {
@@ -192,15 +230,40 @@ impl BlockStore {
         self.inner.memory.limit(bytes);
     }
 
-    /// Returns every block in the store once. Those in memory come first.
-    pub async fn list(&self) -> Vec<BlockId> {
-        let mut blocks = self.inner.memory.list();
-        let mut listed: HashSet<BlockId> = blocks.iter().copied().collect();
-        for disk in self.inner.disks.iter() {
-            let on_disk = disk.list().await;
-            blocks.extend(on_disk.into_iter().filter(|id| listed.insert(*id)));
+    /// Keeps the number of blocks on the disks from growing beyond `count`.
+    pub fn limit_disk_blocks(&self, count: u64) {
+        let disks = &self.inner.disks;
+        for tier in disks.iter() {
+            tier.limit_blocks(disks.share(tier, count));
         }
-        blocks
+    }
+
+    /// Returns the limit that [`limit_disk_blocks`](Self::limit_disk_blocks) has set.
+    pub fn max_disk_blocks(&self) -> u64 {
+        self.inner.disks.iter().map(DiskTier::max_blocks).sum()
+    }
+
+    /// Waits for the scan, and returns every block in the store once. Those in memory come first.
+    pub async fn list(&self) -> Vec<BlockId> {
+        self.wait_for_scan().await;
+        let in_memory = self.inner.memory.list();
+        if self.inner.disks.is_empty() {
+            return in_memory;
+        }
+        let disks = Arc::clone(&self.inner.disks);
+        let listed = tokio::task::spawn_blocking(move || {
+            let count: u64 = disks.iter().map(DiskTier::blocks).sum();
+            let mut blocks = Vec::with_capacity(count as usize + in_memory.len());
+            disks.iter().for_each(|disk| disk.list_into(&mut blocks));
+            blocks.sort_unstable();
+            blocks.dedup();
+            let first: HashSet<BlockId> = in_memory.iter().copied().collect();
+            blocks.retain(|id| !first.contains(id));
+            blocks.splice(..0, in_memory);
+            blocks
+        });
+        // Fails only if the task panics.
+        listed.await.unwrap_or_default()
     }
 
     /// Opens the file of a block for a reader outside of this store, and counts that as a hit. Returns `None` if the
@@ -243,7 +306,7 @@ impl BlockStore {
             self.inner.expiries.add(expires_at, id);
         }
         let mut in_memory = block.clone();
-        if crate::is_name_page(&id) && !self.inner.disks.is_empty() {
+        if crate::is_name_page(&id) && !self.inner.disks.is_empty() && self.disks_scanning() == 0 {
             in_memory.policy = Policy::ScanResistant;
         }
         let memory = self.inner.memory.insert(id, in_memory);

@@ -17,5 +17,6 @@ mod store {
     mod model;
     mod scrub;
     mod sharing;
+    mod start;
     mod support;
 }

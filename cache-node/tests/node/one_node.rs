@@ -42,16 +42,25 @@ impl OneNode {
     /// Starts a node with tiers of these sizes, which answers on all transports, and a client with the settings
     /// `config`.
     pub(super) async fn start(memory: u64, disk: u64, config: BlockClientConfig) -> Self {
-        let ca = ClusterCa::create(&ClusterId([5; 16])).unwrap();
-        let identity = ca.issue(PeerRole::Node(NODE)).unwrap();
-        let any = "127.0.0.1:0".parse().unwrap();
-        let (endpoint, tcp) = tcp::listen(any, &identity, Encryption::Off).unwrap();
-        let addr = endpoint.local_addr().unwrap().to_string();
         let dir = tempfile::tempdir().unwrap();
         let disk = (disk > 0).then(|| (dir.path().to_owned(), disk));
         let store = BlockStore::open(StoreConfig::new(memory, disk, None))
             .await
             .unwrap();
+        Self::with_store(store, dir, config)
+    }
+
+    /// Does the same with an open `store`, whose disk is `dir`.
+    pub(super) fn with_store(
+        store: BlockStore,
+        dir: tempfile::TempDir,
+        config: BlockClientConfig,
+    ) -> Self {
+        let ca = ClusterCa::create(&ClusterId([5; 16])).unwrap();
+        let identity = ca.issue(PeerRole::Node(NODE)).unwrap();
+        let any = "127.0.0.1:0".parse().unwrap();
+        let (endpoint, tcp) = tcp::listen(any, &identity, Encryption::Off).unwrap();
+        let addr = endpoint.local_addr().unwrap().to_string();
         let peers = BlockClient::new(
             endpoint.clone(),
             BlockClientConfig::default(),
@@ -85,9 +94,13 @@ impl OneNode {
 
     /// Puts block `index` into the node's store.
     pub(super) async fn insert(&self, index: u64) {
-        let block = Block::new(content(index));
-        self.store.insert(id(index), block).await;
-        self.store.flush().await;
+        Self::insert_into(&self.store, index).await;
+    }
+
+    /// Puts block `index` into `store`.
+    pub(super) async fn insert_into(store: &BlockStore, index: u64) {
+        store.insert(id(index), Block::new(content(index))).await;
+        store.flush().await;
     }
 
     /// Peeks at a range of a block and checks the bytes. Returns the tier that they came from.

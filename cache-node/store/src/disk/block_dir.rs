@@ -1,16 +1,16 @@
 //! The blocks of one directory. All operations run on the calling thread.
 
 mod room;
+mod scan;
 
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::Path;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Instant, SystemTime};
 
 use millpond_disk::{DirLock, DiskError};
 use millpond_proto::{BlockId, ClusterId};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tracing::{debug, warn};
 
 use crate::admission::{Admission, RefusalReason};
@@ -22,11 +22,10 @@ use super::DiskConfig;
 use super::codec::BlockCodec;
 use super::files::{DiskFiles, OpenBlockFile, ReadFrom};
 use super::format::{self, BlockReadError};
-use super::index::{BlockEntry, BlockFileState, BlockIndex, EvictedBlocks};
+use super::index::{BlockEntry, BlockIndex, EvictedBlocks};
 use super::layout::BlockPaths;
 use super::monitor::{DiskAccess, DiskMonitor, DiskOperation};
 use super::open_files::OpenFiles;
-use super::scan;
 use super::shared_file::SharedFile;
 
 /// The blocks of one directory: their files, the index of them, and the space that they take.
@@ -42,7 +41,9 @@ pub(super) struct BlockDir {
     pub(super) cluster: Option<ClusterId>,
     /// Keeps other processes out of the directory.
     pub(super) lock: Mutex<DirLock>,
-    pub(super) index: BlockIndex,
+    /// Never locked during a file operation.
+    index: Mutex<BlockIndex>,
+    scan: scan::ScanState,
     capacity: u64,
     /// The capacity, or less while the file system is almost full.
     limit: AtomicU64,
@@ -52,7 +53,7 @@ pub(super) struct BlockDir {
     names: Mutex<()>,
     /// Bytes of all files, including those being written.
     used: AtomicU64,
-    next_tmp_number: AtomicU64,
+    next_number: AtomicU32,
     pub(super) open_files: OpenFiles,
     /// Blocks with an expiry time that the scan of the directory found.
     found_expiries: Mutex<Vec<(SystemTime, BlockId)>>,
@@ -61,21 +62,20 @@ pub(super) struct BlockDir {
 /// A block that is about to be read.
 #[derive(Debug)]
 pub(super) struct FoundEntry {
-    pub(super) entry: Arc<BlockEntry>,
+    pub(super) entry: BlockEntry,
     pub(super) from: ReadFrom,
 }
 
 impl BlockDir {
-    /// Locks the directory and finds the blocks in it.
+    /// Locks the directory. Its [`scan`](Self::scan) must follow.
     pub(super) fn open(config: DiskConfig) -> Result<Self, DiskError> {
-        let monitor = DiskMonitor::new(config.dir.clone(), config.read_limit, config.write_limit);
+        let monitor = DiskMonitor::new(&config);
         let layout = BlockPaths::new(config.dir);
         // Locked before the scan, which removes damaged files: another process may still use the directory.
         let lock = layout.claim(config.cluster.as_ref())?;
-        let started = Instant::now();
         let codec = BlockCodec(config.key);
-        let found = scan::scan(&layout, &codec)?;
-        let blocks = Self {
+        codec.adopt(layout.dir())?;
+        Ok(Self {
             layout,
             codec,
             files: DiskFiles::new(monitor.dir(), config.faults),
@@ -83,52 +83,46 @@ impl BlockDir {
             counters: DiskCounters::default(),
             cluster: config.cluster,
             lock: Mutex::new(lock),
-            index: BlockIndex::new(config.capacity),
+            index: Mutex::new(BlockIndex::new(config.capacity)),
+            scan: scan::ScanState::default(),
             capacity: config.capacity,
             limit: AtomicU64::new(config.capacity),
             found_full: Mutex::default(),
             names: Mutex::default(),
             used: AtomicU64::new(0),
-            next_tmp_number: AtomicU64::new(0),
+            next_number: AtomicU32::new(0),
             open_files: OpenFiles::new(),
             found_expiries: Mutex::default(),
-        };
-        blocks.add_found(found);
-        debug!(
-            blocks = blocks.index.len(),
-            bytes = blocks.used(),
-            elapsed_ms = started.elapsed().as_millis() as u64,
-            "block directory scanned"
-        );
-        Ok(blocks)
+        })
+    }
+
+    /// Locks the index. Never waits for the disk.
+    pub(super) fn index(&self) -> MutexGuard<'_, BlockIndex> {
+        self.index.lock()
     }
 
     /// Reports whether the block is complete and the disk admits reads. Never waits.
     pub(super) fn contains(&self, id: &BlockId) -> bool {
-        self.monitor.admits(DiskAccess::Read) && self.index.is_ready(id)
+        self.monitor.admits_read(id) && self.index().is_ready(id)
     }
 
     /// Finds a complete block for a read `from` there, and counts that as a use. Returns `None`
     /// while reads bypass the disk. Never waits.
     pub(super) fn find(&self, id: &BlockId, from: ReadFrom) -> Option<FoundEntry> {
-        let is_admitted = self.monitor.admits(DiskAccess::Read);
-        let entry = is_admitted.then(|| self.index.get_ready(id))??;
+        let is_admitted = self.monitor.admits_read(id);
+        let entry = is_admitted.then(|| self.index().get_ready(id))??;
         Some(FoundEntry { entry, from })
     }
 
     /// Removes the block if its expiry time has passed.
     pub(super) fn remove_expired(&self, id: &BlockId) {
-        if let Some(entry) = self
-            .index
-            .get_ready(id)
-            .filter(|it| has_expired(it.expires_at))
-        {
+        let entry = self.index().peek(id).copied();
+        if let Some(entry) = entry.filter(|it| has_expired(it.expires_at())) {
             self.remove_counted(id, Some(&entry), &self.counters.removed);
         }
     }
 
-    /// Returns the blocks with an expiry time that were found when the directory was opened. A second call returns
-    /// none.
+    /// Returns the blocks with an expiry time that the scan has found since the last call.
     pub(super) fn take_expiries(&self) -> Vec<(SystemTime, BlockId)> {
         std::mem::take(&mut *self.found_expiries.lock())
     }
@@ -159,7 +153,7 @@ impl BlockDir {
                 checksums: hit.checksums.into(),
                 policy: entry.policy,
                 demand: Demand::default(),
-                expires_at: entry.expires_at,
+                expires_at: entry.expires_at(),
             }))
         })
     }
@@ -186,9 +180,9 @@ impl BlockDir {
         &self,
         id: &BlockId,
         FoundEntry { entry, from }: &FoundEntry,
-        read: impl FnOnce(OpenBlockFile<'_>, &Arc<BlockEntry>) -> Result<Option<T>, BlockReadError>,
+        read: impl FnOnce(OpenBlockFile<'_>, &BlockEntry) -> Result<Option<T>, BlockReadError>,
     ) -> Option<T> {
-        if has_expired(entry.expires_at) {
+        if has_expired(entry.expires_at()) {
             if *from == ReadFrom::Disk {
                 self.remove_counted(id, Some(entry), &self.counters.removed);
             }
@@ -198,7 +192,7 @@ impl BlockDir {
         if *from == ReadFrom::Cache {
             return read(self.files.open_cached(&path)?, entry).ok()?;
         }
-        let operation = self.monitor.start(DiskAccess::Read);
+        let operation = self.monitor.start_read(id);
         let opened = self.files.open(&path).map_err(BlockReadError::from);
         match opened.and_then(|file| read(file, entry)) {
             Ok(result) => {
@@ -206,7 +200,7 @@ impl BlockDir {
                 result
             }
             // The block was evicted between the look-up and the read.
-            Err(_) if entry.state() != BlockFileState::Ready => None,
+            Err(_) if !self.index().is_current(id, entry) => None,
             Err(error) => {
                 if self.handle_read_error(id, error, operation) {
                     self.drop_block(id, Some(entry));
@@ -265,19 +259,22 @@ impl BlockDir {
         if !self.monitor.admits(DiskAccess::Write) {
             return Admission::Refused(RefusalReason::Bypassed);
         }
+        if self.is_scanning() {
+            return Admission::Refused(RefusalReason::Busy);
+        }
         let operation = self.monitor.start(DiskAccess::Write);
         let len = block.data.len() as u32;
-        let entry = Arc::new(BlockEntry::new(
+        let entry = BlockEntry::new(
+            self.next_number(),
             len,
             size,
             block.policy,
             block.expires_at,
-            BlockFileState::Writing,
-        ));
+        );
         if let Err(admission) = self.reserve_room(id, &entry, block.demand) {
             return admission;
         }
-        let tmp = self.next_tmp_path();
+        let tmp = self.layout.tmp_path(entry.number.into());
         let written = self
             .codec
             .write(&self.files, &tmp, &id, block)
@@ -304,10 +301,9 @@ impl BlockDir {
         }
     }
 
-    /// Returns a path under `tmp/` that no other write uses.
-    fn next_tmp_path(&self) -> PathBuf {
-        let number = self.next_tmp_number.fetch_add(1, Ordering::Relaxed);
-        self.layout.tmp_path(number)
+    /// Returns the number for a new entry. It repeats long after the last reader of the old one.
+    fn next_number(&self) -> u32 {
+        self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Gives a complete block another policy, in the index and in its file. Returns false if the directory lacks the block,
@@ -315,63 +311,36 @@ impl BlockDir {
     pub(super) fn set_policy(&self, id: &BlockId, policy: Policy) -> bool {
         let _operation = self.monitor.start(DiskAccess::Write);
         let _names = self.names.lock();
-        let Some(old) = self.index.peek_ready(id).filter(|old| old.policy != policy) else {
+        let Some((entry, evicted)) = self.index().set_policy(id, policy) else {
             return false;
         };
-        // The file passes to a new entry. Reads that hold the old one still succeed.
-        self.index.remove(id);
-        old.mark_gone();
-        let with_policy = |policy| {
-            Arc::new(BlockEntry::new(
-                old.len,
-                old.size,
-                policy,
-                old.expires_at,
-                BlockFileState::Ready,
-            ))
-        };
-        // Held blocks may leave no room. The block is then treated like any other instead of being lost.
-        for policy in [policy, Policy::ScanResistant] {
-            let (inserted, evicted) =
-                self.index
-                    .insert(*id, &with_policy(policy), Demand::Continuation);
-            self.remove_evicted(evicted);
-            if inserted {
-                let mode = format::file_mode(policy, old.expires_at);
-                if let Err(error) = self.files.set_mode(&self.layout.block_path(id), mode) {
-                    debug!(block = %id, %error, "the block's new policy will not survive a restart");
-                }
-                return true;
-            }
+        self.remove_evicted(evicted);
+        let mode = format::file_mode(entry.policy, entry.expires_at());
+        if let Err(error) = self.files.set_mode(&self.layout.block_path(id), mode) {
+            debug!(block = %id, %error, "the block's new policy will not survive a restart");
         }
-        self.remove_evicted(vec![(*id, with_policy(policy))]);
         true
     }
 
     /// Removes a block on request.
     pub(super) fn remove(&self, id: &BlockId) {
+        self.discover(id);
         self.remove_counted(id, None, &self.counters.removed);
     }
 
     /// Drops a block that cannot be read. If `entry` is given, a later entry of the same block stays.
-    pub(super) fn drop_block(&self, id: &BlockId, entry: Option<&Arc<BlockEntry>>) {
+    pub(super) fn drop_block(&self, id: &BlockId, entry: Option<&BlockEntry>) {
         self.remove_counted(id, entry, &self.counters.dropped);
     }
 
     /// Removes a block with its file, and counts that in `counter`. If `only` is given, a later entry of the same block
     /// stays.
-    fn remove_counted(
-        &self,
-        id: &BlockId,
-        only: Option<&Arc<BlockEntry>>,
-        counter: &AtomicCounter,
-    ) {
+    fn remove_counted(&self, id: &BlockId, only: Option<&BlockEntry>, counter: &AtomicCounter) {
         let _operation = self.monitor.start(DiskAccess::Write);
         let _names = self.names.lock();
         let removed = match only {
-            Some(entry) if self.index.remove_exactly(id, entry) => Some(Arc::clone(entry)),
-            Some(_) => None,
-            None => self.index.remove(id),
+            Some(entry) => self.index().remove_exactly(id, entry),
+            None => self.index().remove(id),
         };
         if let Some(entry) = removed
             && self.remove_file(id, &entry)
@@ -383,10 +352,11 @@ impl BlockDir {
     /// Forgets all blocks after their directory was removed.
     pub(super) fn forget_all(&self) {
         let _names = self.names.lock();
-        for (_, entry) in self.index.drain() {
+        let all = self.index().truncate(0);
+        for (_, entry) in all {
             // The writer of an incomplete file gives its space back itself.
-            if entry.mark_gone() == BlockFileState::Ready {
-                self.sub_used(entry.size);
+            if entry.is_ready {
+                self.sub_used(entry.size());
                 self.counters.lost.inc();
             }
         }
@@ -408,32 +378,38 @@ impl BlockDir {
     fn reserve_room(
         &self,
         id: BlockId,
-        entry: &Arc<BlockEntry>,
+        entry: &BlockEntry,
         demand: Demand,
     ) -> Result<(), Admission> {
         let _names = self.names.lock();
-        if self.index.contains(&id) {
+        if self.index().peek(&id).is_some() {
             return Err(Admission::Present);
         }
         let limit = self.limit.load(Ordering::Relaxed);
-        if entry.size > limit {
+        if entry.size() > limit {
             return Err(Admission::Refused(RefusalReason::Full));
         }
-        let (inserted, evicted) = self.index.insert(id, entry, demand);
+        let mut evicted = Vec::new();
+        let inserted = self.index().insert(id, *entry, demand, &mut evicted);
         self.remove_evicted(evicted);
         if !inserted {
             return Err(Admission::Refused(RefusalReason::Held));
         }
         // A block that is being written was evicted from the index, but its file still takes space until its writer
         // ends.
-        if self.used() + entry.size > limit {
-            self.index.remove(&id);
-            self.index.remove_from_writing(&id, entry);
-            entry.set_state(BlockFileState::Gone);
+        if self.used() + entry.size() > limit {
+            self.index().remove(&id);
             return Err(Admission::Refused(RefusalReason::Busy));
         }
-        self.add_used(entry.size);
+        self.add_used(entry.size());
         Ok(())
+    }
+
+    /// Removes the files of the blocks that `pick` takes from the index.
+    fn evict(&self, pick: impl FnOnce(&mut BlockIndex) -> EvictedBlocks) {
+        let _names = self.names.lock();
+        let evicted = pick(&mut self.index());
+        self.remove_evicted(evicted);
     }
 
     /// Removes the files of blocks that the index has evicted, and counts them.
@@ -447,11 +423,11 @@ impl BlockDir {
 
     /// Renames the complete file `tmp` to the block's name, from which on the block can be read. If the entry was
     /// evicted in the meantime, removes the file instead.
-    fn publish(&self, id: &BlockId, entry: &Arc<BlockEntry>, tmp: &Path) -> io::Result<Admission> {
+    fn publish(&self, id: &BlockId, entry: &BlockEntry, tmp: &Path) -> io::Result<Admission> {
         let _names = self.names.lock();
         // Checked with the names locked, so that no eviction can come between the check and the renaming.
-        let admission = if entry.state() == BlockFileState::Writing {
-            // Renamed first: readers do not lock the names, and expect a file as soon as the entry is `Ready`.
+        let admission = if self.index().is_current(id, entry) {
+            // Renamed first: readers do not lock the names, and expect a file as soon as the entry is ready.
             let path = self.layout.block_path(id);
             match self.files.rename(tmp, &path) {
                 // An eviction has just removed the empty directory.
@@ -461,41 +437,41 @@ impl BlockDir {
                 }
                 renamed => renamed?,
             }
-            entry.set_state(BlockFileState::Ready);
+            if let Some(entry) = self.index().peek(id) {
+                entry.is_ready = true;
+            }
             Admission::Accepted
         } else {
-            self.unlink(tmp, entry.size)?;
+            self.unlink(tmp, entry.size())?;
             Admission::Evicted
         };
-        self.index.remove_from_writing(id, entry);
         Ok(admission)
     }
 
     /// Removes the entry and the temporary file of a write that failed.
-    fn undo_reserve(&self, id: &BlockId, entry: &Arc<BlockEntry>, tmp: &Path) {
+    fn undo_reserve(&self, id: &BlockId, entry: &BlockEntry, tmp: &Path) {
         let _names = self.names.lock();
-        self.index.remove_exactly(id, entry);
-        self.index.remove_from_writing(id, entry);
-        entry.set_state(BlockFileState::Gone);
-        if self.unlink(tmp, entry.size).is_err() {
+        self.index().remove_exactly(id, entry);
+        if self.unlink(tmp, entry.size()).is_err() {
             // The file still takes space, so it stays in `used`. The next start removes it.
             self.counters.errors.inc();
         }
     }
 
     /// Removes the file of an entry that has left the index. Returns `false` if the file is still being written; its
-    /// writer then removes it, or if another thread has removed it.
+    /// writer then removes it.
     fn remove_file(&self, id: &BlockId, entry: &BlockEntry) -> bool {
-        if entry.mark_gone() != BlockFileState::Ready {
+        if !entry.is_ready {
             return false;
         }
         self.open_files.close(id);
-        if let Err(error) = self.unlink(&self.layout.block_path(id), entry.size) {
+        if let Err(error) = self.unlink(&self.layout.block_path(id), entry.size()) {
             // The file still takes space, so it stays in `used`. A restart finds the block again.
             self.counters.errors.inc();
             let dir = self.monitor.dir().display();
             warn!(block = %id, %dir, %error, "cannot remove a block");
         }
+        self.scan.removals.fetch_add(1, Ordering::Release);
         self.layout.remove_empty_parent(id);
         true
     }
@@ -523,39 +499,6 @@ impl BlockDir {
     fn sub_used(&self, size: u64) {
         self.used.fetch_sub(size, Ordering::Relaxed);
     }
-
-    /// Adds the blocks that a scan found to the index, oldest first, and removes those that do not fit.
-    pub(super) fn add_found(&self, found: Vec<scan::FoundBlock>) {
-        let _names = self.names.lock();
-        for file in found {
-            // Writes go on while a directory that was removed is scanned again.
-            if self.index.contains(&file.id) {
-                continue;
-            }
-            if let Some(expires_at) = file.expires_at {
-                self.found_expiries.lock().push((expires_at, file.id));
-            }
-            let entry = BlockEntry::new(
-                file.len,
-                file.size,
-                file.policy,
-                file.expires_at,
-                BlockFileState::Ready,
-            );
-            let entry = Arc::new(entry);
-            self.counters.found.inc();
-            self.add_used(file.size);
-            if file.size > self.capacity {
-                self.remove_evicted(vec![(file.id, entry)]);
-                continue;
-            }
-            let (inserted, evicted) = self.index.insert(file.id, &entry, Demand::Continuation);
-            self.remove_evicted(evicted);
-            if !inserted {
-                self.remove_evicted(vec![(file.id, entry)]);
-            }
-        }
-    }
 }
 
 /// Reports whether an error is due to a limit of this process, such as its open files, and not to the disk.
@@ -576,11 +519,12 @@ mod tests {
     fn a_block_that_is_written_before_a_scan_finds_it_counts_once() {
         let dir = tempfile::tempdir().unwrap();
         let blocks = BlockDir::open(DiskConfig::new(dir.path().into(), 1 << 20, None)).unwrap();
+        blocks.scan(u64::MAX, &Default::default()).unwrap();
         let id = BlockId::new(FileId([1; 16]), 0);
         let written = blocks.write(id, &Block::new(vec![7; 1000].into()));
         assert_eq!(written, Admission::Accepted);
         let used = blocks.used();
-        blocks.add_found(scan::scan(&blocks.layout, &blocks.codec).unwrap());
+        blocks.scan(u64::MAX, &Default::default()).unwrap();
         assert_eq!(blocks.used(), used);
     }
 
@@ -588,6 +532,7 @@ mod tests {
     fn a_lower_limit_evicts_pinned_blocks_last_and_can_be_raised_again() {
         let dir = tempfile::tempdir().unwrap();
         let blocks = BlockDir::open(DiskConfig::new(dir.path().into(), 1 << 20, None)).unwrap();
+        blocks.scan(u64::MAX, &Default::default()).unwrap();
         let id = |index| BlockId::new(FileId([1; 16]), index);
         let write = |index, policy| {
             let block = Block {
@@ -612,6 +557,6 @@ mod tests {
         for index in 0..60 {
             write(index, Policy::ScanResistant);
         }
-        assert_eq!(blocks.index.len(), 60);
+        assert_eq!(blocks.index().len(), 60);
     }
 }

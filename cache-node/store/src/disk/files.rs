@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::num::NonZeroU64;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
@@ -17,7 +17,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 /// A file operation, as named to [`DiskFaults`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FileOp {
-    /// Open an existing file for reading.
+    /// Open an existing file or directory for reading.
     Open,
     /// Read from a file.
     Read,
@@ -110,6 +110,13 @@ impl DiskFiles {
         self.before(FileOp::Open, path)?;
         let file = File::open(path)?;
         Ok(self.opened(path, file))
+    }
+
+    /// Returns the paths in a directory.
+    pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        let entries = fs::read_dir(dir)?;
+        self.before(FileOp::Open, dir)?;
+        entries.map(|entry| Ok(entry?.path())).collect()
     }
 
     /// Creates a file with the permissions `mode`. Fails if it exists.

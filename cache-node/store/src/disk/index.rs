@@ -1,412 +1,404 @@
-//! The index of a block directory: which blocks it has, and which are evicted next.
+//! The index of a block directory: which blocks it has, and which are evicted next. Pure.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::SystemTime;
+mod fifo;
 
-use foyer_common::event::{Event, EventListener};
-use foyer_memory::{Cache, CacheBuilder, S3FifoConfig};
+use std::num::NonZeroU64;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use millpond_disk::Room;
 use millpond_proto::BlockId;
-use parking_lot::Mutex;
-use tracing::warn;
 
+use self::fifo::S3Fifo;
+use super::format::ALLOCATION_UNIT;
 use crate::hold::{CapacitySplit, HeldBlocks, unheld_reserve};
+use crate::name_pages::is_name_page;
 use crate::policy::{Demand, MAX_COUNTED_USES, Policy};
 
-/// Most bytes that are evicted at a time to free one inode.
-const MAX_EVICTION_BATCH: u64 = 4 << 20;
+/// Held blocks leave this part of the most blocks to others, as they do of the bytes.
+const UNHELD_DIVISOR: u64 = 64;
 
 /// A block's entry in the index. It answers look-ups without opening the file.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct BlockEntry {
+    /// Tells this file from an earlier or later one of the same block.
+    pub(super) number: u32,
     /// Length of the block in bytes.
     pub(super) len: u32,
-    /// Space that the file takes on disk in bytes.
-    pub(super) size: u64,
+    /// Space that the file takes, in allocation units.
+    units: u32,
     pub(super) policy: Policy,
-    /// Time at which the block is dropped, even if there is room.
-    pub(super) expires_at: Option<SystemTime>,
-    state: AtomicU8,
+    /// False while the file is incomplete and lies under `tmp/`.
+    pub(super) is_ready: bool,
+    /// The uses that S3-FIFO has counted.
+    uses: u8,
+    expires_ns: Option<NonZeroU64>,
 }
 
-/// The life cycle of a block's file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-pub(super) enum BlockFileState {
-    /// The file is incomplete and lies under `tmp/`.
-    Writing = 0,
-    /// The file is complete and has the block's name.
-    Ready = 1,
-    /// The entry has left the index.
-    Gone = 2,
-}
+// A node has millions of them.
+const _: () = assert!(size_of::<BlockEntry>() == 24);
 
 impl BlockEntry {
-    pub(super) const fn new(
+    /// Returns the entry of an incomplete file that will take `size` bytes.
+    pub(super) fn new(
+        number: u32,
         len: u32,
         size: u64,
         policy: Policy,
         expires_at: Option<SystemTime>,
-        state: BlockFileState,
     ) -> Self {
+        let unix_ns = |at: SystemTime| {
+            let nanos = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+            NonZeroU64::new(nanos.clamp(1, u64::MAX.into()) as u64)
+        };
         Self {
+            number,
             len,
-            size,
+            units: size.div_ceil(ALLOCATION_UNIT) as u32,
             policy,
-            expires_at,
-            state: AtomicU8::new(state as u8),
+            is_ready: false,
+            uses: 0,
+            expires_ns: expires_at.and_then(unix_ns),
         }
     }
 
-    /// Returns the state of the block's file.
-    pub(super) fn state(&self) -> BlockFileState {
-        BlockFileState::from_byte(self.state.load(Ordering::Acquire))
+    /// Returns the space that the file takes on disk in bytes.
+    pub(super) const fn size(&self) -> u64 {
+        self.units as u64 * ALLOCATION_UNIT
     }
 
-    pub(super) fn set_state(&self, state: BlockFileState) {
-        self.state.store(state as u8, Ordering::Release);
-    }
-
-    /// Sets the state to `Gone` and returns the previous one. Of several callers, only one gets `Ready` and removes the
-    /// file.
-    pub(super) fn mark_gone(&self) -> BlockFileState {
-        BlockFileState::from_byte(
-            self.state
-                .swap(BlockFileState::Gone as u8, Ordering::AcqRel),
-        )
-    }
-}
-
-impl BlockFileState {
-    /// Returns the state that `byte` stands for.
-    const fn from_byte(byte: u8) -> Self {
-        match byte {
-            0 => Self::Writing,
-            1 => Self::Ready,
-            _ => Self::Gone,
-        }
+    /// Returns the time at which the block is dropped, even if there is room.
+    pub(super) fn expires_at(&self) -> Option<SystemTime> {
+        Some(UNIX_EPOCH + Duration::from_nanos(self.expires_ns?.get()))
     }
 }
 
 /// Entries that have left the index. Their files still have to be removed.
-pub(super) type EvictedBlocks = Vec<(BlockId, Arc<BlockEntry>)>;
+pub(super) type EvictedBlocks = Vec<(BlockId, BlockEntry)>;
 
-/// The index of one directory, weighed in bytes on disk.
-///
-/// - Blocks with [`Policy::Hold`] or [`Policy::Pin`] are in `held`. All others are in `cache`, which evicts them by
-///   S3-FIFO when the capacity that `held` leaves is used up.
-/// - The caller locks the names of the block files for changes. Look-ups need no lock.
+/// The index of one directory, limited in bytes on disk and in the number of blocks.
 #[derive(Debug)]
 pub(super) struct BlockIndex {
-    cache: Cache<BlockId, Arc<BlockEntry>>,
-    held: Mutex<HeldPartition>,
-    evicted: Arc<Mutex<EvictedBlocks>>,
-    /// Blocks whose files are incomplete. They are listed here too, because a look-up in `cache` would count as a use.
-    writing: Mutex<HashMap<BlockId, Arc<BlockEntry>>>,
+    /// The blocks with [`Policy::Hold`] or [`Policy::Pin`].
+    held: HeldBlocks<BlockEntry>,
+    /// All others. They have the room that `held` leaves.
+    unheld: S3Fifo,
+    capacity: u64,
+    /// The capacity while the file system has room.
+    full_capacity: u64,
+    /// Most blocks for which the file system has inodes.
+    inode_limit: u64,
+    /// The number of blocks from which on a new one must replace another, for lack of memory.
+    memory_limit: u64,
+    /// Disk space of the largest block so far, in bytes.
+    largest: u64,
 }
 
 impl BlockIndex {
     pub(super) fn new(capacity: u64) -> Self {
-        let evicted = Arc::new(Mutex::new(Vec::new()));
-        let listener = EvictionCollector(Arc::clone(&evicted));
-        let cache = CacheBuilder::new(usize::try_from(capacity).unwrap_or(usize::MAX))
-            .with_name("disk")
-            // Each shard has a limit of its own. With one shard the limit is exact.
-            .with_shards(1)
-            .with_eviction_config(S3FifoConfig::default())
-            .with_weighter(|_: &BlockId, entry: &Arc<BlockEntry>| entry.size as usize)
-            .with_event_listener(Arc::new(listener))
-            .build();
         Self {
-            cache,
-            held: Mutex::new(HeldPartition {
-                blocks: HeldBlocks::new(),
-                capacity,
-                full_capacity: capacity,
-                max_blocks: u64::MAX,
-                split: CapacitySplit::new(capacity),
-                largest: 0,
-            }),
-            evicted,
-            writing: Mutex::default(),
+            held: HeldBlocks::new(),
+            unheld: S3Fifo::default(),
+            capacity,
+            full_capacity: capacity,
+            inode_limit: u64::MAX,
+            memory_limit: u32::MAX.into(),
+            largest: 0,
         }
     }
 
     /// Returns the entry of a complete block and counts that as a use.
-    pub(super) fn get_ready(&self, id: &BlockId) -> Option<Arc<BlockEntry>> {
-        let held = self.held.lock().blocks.get(id).map(Arc::clone);
-        let entry = match held {
-            Some(entry) => entry,
-            None => Arc::clone(self.cache.get(id)?.value()),
+    pub(super) fn get_ready(&mut self, id: &BlockId) -> Option<BlockEntry> {
+        let entry = match self.unheld.get_mut(id) {
+            Some(entry) => {
+                entry.uses = (entry.uses + 1).min(MAX_COUNTED_USES as u8);
+                *entry
+            }
+            None => *self.held.get(id)?,
         };
-        (entry.state() == BlockFileState::Ready).then_some(entry)
+        entry.is_ready.then_some(entry)
     }
 
-    /// Does the same as [`get_ready`](Self::get_ready), but a held block does not count as read.
-    pub(super) fn peek_ready(&self, id: &BlockId) -> Option<Arc<BlockEntry>> {
-        let held = self.held.lock().blocks.peek(id).map(Arc::clone);
-        held.or_else(|| self.get_ready(id))
-            .filter(|entry| entry.state() == BlockFileState::Ready)
+    /// Returns the entry of a block, complete or not. Does not count as a use.
+    pub(super) fn peek(&mut self, id: &BlockId) -> Option<&mut BlockEntry> {
+        self.unheld.get_mut(id).or_else(|| self.held.peek_mut(id))
     }
 
-    /// Counts a block as loaded just now.
-    pub(super) fn renew(&self, id: &BlockId) {
-        self.held.lock().blocks.renew(id);
-        (0..MAX_COUNTED_USES).for_each(|_| drop(self.cache.get(id)));
+    /// Reports whether `entry` still describes the block's file.
+    pub(super) fn is_current(&mut self, id: &BlockId, entry: &BlockEntry) -> bool {
+        self.peek(id).is_some_and(|it| it.number == entry.number)
     }
 
-    /// Lets loaded blocks take the room of held ones that are not used from now on.
-    pub(super) fn begin_load(&self) {
-        self.held.lock().blocks.begin_load();
-    }
-
-    /// Reports whether the block has an entry and its file is complete. Does not count as a use.
-    pub(super) fn is_ready(&self, id: &BlockId) -> bool {
-        self.contains(id) && !self.writing.lock().contains_key(id)
-    }
-
-    /// Reports whether the block has an entry, complete or not. Does not count as a use.
-    pub(super) fn contains(&self, id: &BlockId) -> bool {
-        self.held.lock().blocks.peek(id).is_some() || self.cache.contains(id)
+    /// Reports whether the block's file is complete. Does not count as a use.
+    pub(super) fn is_ready(&mut self, id: &BlockId) -> bool {
+        self.peek(id).is_some_and(|entry| entry.is_ready)
     }
 
     /// Reports whether the block is pinned. Does not count as a use.
     pub(super) fn is_pinned(&self, id: &BlockId) -> bool {
-        self.held.lock().blocks.is_pinned(id)
+        self.held.is_pinned(id)
     }
 
-    /// Adds a block that has no entry yet, and evicts others if necessary. Returns `false` if the block was not added,
-    /// because held blocks leave no room for it. Also returns the evicted entries, whose files the caller must remove.
+    /// Counts a block as loaded just now.
+    pub(super) fn renew(&mut self, id: &BlockId) {
+        match self.unheld.get_mut(id) {
+            Some(entry) => entry.uses = MAX_COUNTED_USES as u8,
+            None => self.held.renew(id),
+        }
+    }
+
+    /// Lets loaded blocks take the room of held ones that are not used from now on.
+    pub(super) const fn begin_load(&mut self) {
+        self.held.begin_load();
+    }
+
+    /// Adds a block that has no entry yet, and appends those that give way to `evicted`. Returns
+    /// `false` if held blocks leave no room for it.
     pub(super) fn insert(
-        &self,
+        &mut self,
         id: BlockId,
-        entry: &Arc<BlockEntry>,
+        mut entry: BlockEntry,
         demand: Demand,
-    ) -> (bool, EvictedBlocks) {
-        let (admitted, mut evicted) = self.insert_held(&id, entry, demand);
-        if !admitted {
-            evicted.append(&mut self.evicted.lock());
-            return (false, evicted);
+        evicted: &mut EvictedBlocks,
+    ) -> bool {
+        let count = self.len();
+        self.largest = self.largest.max(entry.size());
+        self.held.record_miss(&id, demand);
+        evicted.extend(self.trim());
+        if entry.policy == Policy::ScanResistant && self.is_tight(entry.size()) {
+            let bytes = entry.size() + CapacitySplit::slack(self.capacity);
+            evicted.extend(self.held.evict_idle(bytes, demand));
         }
-        if entry.state() == BlockFileState::Writing {
-            self.writing.lock().insert(id, Arc::clone(entry));
+        if !self.admits(&id, &entry, demand) {
+            return false;
         }
-        if entry.policy == Policy::ScanResistant {
-            self.cache.insert(id, Arc::clone(entry));
-            // At once, or the other fills of the load could evict it while it is written.
-            if demand == Demand::Load {
-                self.renew(&id);
+        if count >= self.max_blocks() && self.len() == count {
+            evicted.extend(self.free_slot(&id, entry.policy, demand));
+            if self.len() == count {
+                return false;
+            }
+            // A surplus, as after a start with less memory, goes gradually and spares held blocks.
+            if count > self.max_blocks() && self.exceeds_unheld_slots() {
+                evicted.extend(self.unheld.pop());
             }
         }
-        evicted.append(&mut self.evicted.lock());
-        (true, evicted)
+        // At once, or the other fills of the load could evict it while it is written.
+        if demand == Demand::Load {
+            entry.uses = MAX_COUNTED_USES as u8;
+        }
+        evicted.extend(self.place(id, entry));
+        true
     }
 
-    /// Adds the block to `held` if its policy says so, and leaves enough capacity to `cache` for the largest block so
-    /// far. Returns `false` if `held` has no room for the block, and the entries that it has evicted.
-    fn insert_held(
-        &self,
+    /// Gives a complete block another policy. Returns its new entry and the blocks that give way,
+    /// or `None` if nothing changes.
+    pub(super) fn set_policy(
+        &mut self,
         id: &BlockId,
-        entry: &Arc<BlockEntry>,
-        demand: Demand,
-    ) -> (bool, EvictedBlocks) {
-        let mut held = self.held.lock();
-        held.largest = held.largest.max(entry.size);
-        held.blocks.record_miss(id, demand);
-        let (room, pin_room) = (held.room(), held.pin_room());
-        let mut evicted = held.trim();
-        if entry.policy == Policy::ScanResistant && self.is_tight(&held, entry.size) {
-            let bytes = entry.size + CapacitySplit::slack(held.capacity);
-            evicted.extend(held.blocks.evict_idle(bytes, demand));
-        }
-        let fits = match entry.policy {
-            Policy::ScanResistant => true,
-            Policy::Hold => held.blocks.admits(entry.size, room, demand),
-            Policy::Pin => held.blocks.admits_pin(id, entry.size, pin_room),
+        policy: Policy,
+    ) -> Option<(BlockEntry, EvictedBlocks)> {
+        self.peek(id)
+            .filter(|it| it.is_ready && it.policy != policy)?;
+        let mut entry = BlockEntry {
+            policy,
+            uses: 0,
+            ..self.remove(id)?
         };
-        if fits && self.free_slots(&held) == 0 {
-            evicted.extend(self.evict_some(&mut held, 1, entry.policy, demand));
+        // Held blocks may leave no room. It is then treated like any other instead of being lost.
+        if !self.admits(id, &entry, Demand::Continuation) {
+            entry.policy = Policy::ScanResistant;
         }
-        let admitted = fits && self.free_slots(&held) > 0;
-        let (id, size, entry) = (*id, entry.size, Arc::clone(entry));
+        Some((entry, self.place(*id, entry)))
+    }
+
+    /// Reports whether the held blocks leave enough bytes for a block.
+    fn admits(&self, id: &BlockId, entry: &BlockEntry, demand: Demand) -> bool {
         match entry.policy {
-            Policy::Hold if admitted => evicted.extend(held.blocks.insert(id, size, entry, room)),
-            Policy::Pin if admitted => evicted.extend(held.blocks.pin(id, size, entry, pin_room)),
-            _ => {}
+            Policy::ScanResistant => true,
+            Policy::Hold => self.held.admits(entry.size(), self.room(), demand),
+            Policy::Pin => self.held.admits_pin(id, entry.size(), self.pin_room()),
         }
-        self.fit_cache(&mut held);
-        (admitted, evicted)
     }
 
-    /// Changes the capacity, and returns the entries that do not fit any more. Held and pinned blocks go last.
-    pub(super) fn set_capacity(&self, capacity: u64) -> EvictedBlocks {
-        let mut held = self.held.lock();
-        held.capacity = capacity;
-        held.split = CapacitySplit::new(capacity);
-        let partition = &mut *held;
-        let mut evicted = partition.trim();
-        let left = partition.split.set_held(partition.blocks.bytes());
-        self.resize_cache(left.unwrap_or(capacity));
-        evicted.append(&mut self.evicted.lock());
-        evicted
-    }
-
-    /// Limits the number of blocks, and returns the entries beyond it. Held and pinned blocks go last.
-    pub(super) fn set_max_blocks(&self, max_blocks: u64) -> EvictedBlocks {
-        let (mut held, mut evicted) = (self.held.lock(), Vec::new());
-        held.max_blocks = max_blocks;
-        while self.count(&held) > max_blocks {
-            let some = self.evict_some(&mut held, 1, Policy::Pin, Demand::Read);
-            if some.is_empty() {
-                break;
+    /// Adds an admitted block, and returns those whose bytes it takes.
+    fn place(&mut self, id: BlockId, entry: BlockEntry) -> EvictedBlocks {
+        let mut evicted = match entry.policy {
+            Policy::ScanResistant => {
+                let evicted = self.evict_unheld_down_to(self.capacity.saturating_sub(entry.size()));
+                self.unheld.push(id, entry);
+                return evicted;
             }
-            evicted.extend(some);
+            Policy::Hold => self.held.insert(id, entry.size(), entry, self.room()),
+            Policy::Pin => self.held.pin(id, entry.size(), entry, self.pin_room()),
+        };
+        evicted.extend(self.evict_unheld_down_to(self.capacity));
+        evicted
+    }
+
+    /// Evicts one block, if any gives way to the block `id` with `policy`.
+    fn free_slot(&mut self, id: &BlockId, policy: Policy, demand: Demand) -> EvictedBlocks {
+        let idle = self.held.evict_idle(1, demand);
+        if !idle.is_empty() {
+            return idle;
+        }
+        let has_held = self.held.len() as u64 > self.pinned().files;
+        let takes_held = match policy {
+            _ if self.exceeds_unheld_slots() => false,
+            Policy::Hold => return Vec::new(),
+            Policy::Pin if self.unheld.len() == 0 && !is_name_page(id) => true,
+            Policy::Pin | Policy::ScanResistant => has_held,
+        };
+        match takes_held {
+            true => self.evict_one_held(),
+            false => Vec::from_iter(self.unheld.pop()),
+        }
+    }
+
+    /// Reports whether more blocks are not held than the held ones must leave room for.
+    fn exceeds_unheld_slots(&self) -> bool {
+        self.unheld.len() as u64 > self.max_blocks() / UNHELD_DIVISOR
+    }
+
+    fn evict_one_held(&mut self) -> EvictedBlocks {
+        self.held.evict_down_to(self.held.bytes().saturating_sub(1))
+    }
+
+    /// Evicts blocks until all take at most `bytes`, or only held ones are left.
+    fn evict_unheld_down_to(&mut self, bytes: u64) -> EvictedBlocks {
+        std::iter::from_fn(|| (self.bytes() > bytes).then(|| self.unheld.pop())?).collect()
+    }
+
+    /// Adds a block that is on the disk already, and evicts nothing: older ones may still be found.
+    pub(super) fn add_found(&mut self, id: BlockId, entry: BlockEntry) {
+        self.largest = self.largest.max(entry.size());
+        match entry.policy {
+            Policy::ScanResistant => self.unheld.push(id, entry),
+            Policy::Hold => drop(self.held.insert(id, entry.size(), entry, u64::MAX)),
+            Policy::Pin => drop(self.held.pin(id, entry.size(), entry, u64::MAX)),
+        }
+    }
+
+    /// Makes a found block the newest of its kind, which does not count as a use.
+    pub(super) fn move_to_back(&mut self, id: &BlockId) {
+        self.unheld.move_to_back(id);
+        if !is_name_page(id) {
+            self.held.renew(id);
+        }
+    }
+
+    /// Evicts the blocks that exceed the capacity. Held and pinned blocks go last.
+    pub(super) fn trim(&mut self) -> EvictedBlocks {
+        let mut evicted = self.held.evict_unpinned_down_to(self.room());
+        evicted.extend(self.held.evict_down_to(self.pin_room()));
+        evicted.extend(self.evict_unheld_down_to(self.capacity));
+        evicted
+    }
+
+    /// Evicts all but `count` blocks. Held and pinned blocks go last.
+    pub(super) fn truncate(&mut self, count: u64) -> EvictedBlocks {
+        let mut evicted = Vec::new();
+        for _ in count..self.len() {
+            match self.unheld.pop() {
+                Some(block) => evicted.push(block),
+                None => evicted.extend(self.evict_one_held()),
+            }
         }
         evicted
+    }
+
+    /// Changes the capacity, and returns the entries that do not fit any more.
+    pub(super) fn set_capacity(&mut self, capacity: u64) -> EvictedBlocks {
+        self.capacity = capacity;
+        self.trim()
+    }
+
+    /// Limits the number of blocks for lack of inodes, and returns the entries beyond it.
+    pub(super) fn set_inode_limit(&mut self, blocks: u64) -> EvictedBlocks {
+        self.inode_limit = blocks;
+        self.truncate(blocks)
+    }
+
+    /// Keeps the number of blocks from growing beyond `blocks`.
+    pub(super) fn set_memory_limit(&mut self, blocks: u64) {
+        self.memory_limit = blocks.min(u32::MAX.into());
+    }
+
+    pub(super) const fn memory_limit(&self) -> u64 {
+        self.memory_limit
     }
 
     /// Evicts about `bytes` of unpinned blocks, for a block that the file system has refused.
-    pub(super) fn evict_for(&self, bytes: u64, policy: Policy, demand: Demand) -> EvictedBlocks {
-        let policy = if policy == Policy::Pin {
-            Policy::ScanResistant
-        } else {
-            policy
-        };
-        self.evict_some(&mut self.held.lock(), bytes, policy, demand)
-    }
-
-    /// Evicts `bytes` of the blocks that give way first, as far as they do to a block with `policy`.
-    fn evict_some(
-        &self,
-        held: &mut HeldPartition,
+    pub(super) fn evict_for(
+        &mut self,
         bytes: u64,
         policy: Policy,
         demand: Demand,
     ) -> EvictedBlocks {
-        let cached = self.cache.usage() as u64;
-        if cached > 0 {
-            // foyer evicts only by a resize, which starts a thread. So several blocks go at a time.
-            let batch = (cached / 256).min(MAX_EVICTION_BATCH);
-            self.resize_cache(cached.saturating_sub(bytes.max(batch)));
-            self.resize_cache(held.split.unheld());
-            return std::mem::take(&mut self.evicted.lock());
+        let rest = self.bytes().saturating_sub(bytes);
+        match policy {
+            _ if self.unheld.len() > 0 => self.evict_unheld_down_to(rest),
+            Policy::Hold => self.held.evict_idle(bytes, demand),
+            Policy::ScanResistant | Policy::Pin => self.held.evict_unpinned_down_to(rest),
         }
-        let rest = held.blocks.bytes().saturating_sub(bytes);
-        let evicted = match policy {
-            Policy::Hold => held.blocks.evict_idle(bytes, demand),
-            Policy::ScanResistant => held.blocks.evict_unpinned_down_to(rest),
-            Policy::Pin => held.blocks.evict_down_to(rest),
-        };
-        self.fit_cache(held);
-        evicted
     }
 
     /// Reports whether an insert of `bytes` may evict a block.
     pub(super) fn lacks_room(&self, bytes: u64) -> bool {
-        self.is_tight(&self.held.lock(), bytes)
+        self.is_tight(bytes) || self.len() >= self.max_blocks()
     }
 
-    fn is_tight(&self, held: &HeldPartition, bytes: u64) -> bool {
-        let used = held.blocks.bytes() + self.cache.usage() as u64;
-        used + bytes + CapacitySplit::slack(held.capacity) > held.capacity
-            || self.free_slots(held) == 0
+    const fn is_tight(&self, bytes: u64) -> bool {
+        self.bytes() + bytes + CapacitySplit::slack(self.capacity) > self.capacity
     }
 
     /// Reports whether the blocks take about all that the file system leaves them.
     pub(super) fn is_cramped(&self) -> bool {
-        let held = self.held.lock();
-        self.free_slots(&held) <= held.max_blocks / 16
-            || held.capacity < held.full_capacity
-                && self.is_tight(&held, held.capacity - held.room() + held.largest + 1)
+        self.inode_limit.saturating_sub(self.len()) <= self.inode_limit / 16
+            || self.capacity < self.full_capacity
+                && self.is_tight(self.capacity - self.room() + self.largest + 1)
     }
 
-    /// Returns the number of blocks that may be added.
-    fn free_slots(&self, held: &HeldPartition) -> u64 {
-        held.max_blocks.saturating_sub(self.count(held))
-    }
-
-    fn count(&self, held: &HeldPartition) -> u64 {
-        (self.cache.entries() + held.blocks.len()) as u64
+    fn max_blocks(&self) -> u64 {
+        self.inode_limit.min(self.memory_limit)
     }
 
     /// Returns the disk space and the number of the pinned blocks.
     pub(super) fn pinned(&self) -> Room {
-        self.held.lock().blocks.pinned()
-    }
-
-    /// Resizes `cache` to the capacity that held blocks leave.
-    fn fit_cache(&self, held: &mut HeldPartition) {
-        if let Some(left) = held.split.set_held(held.blocks.bytes()) {
-            self.resize_cache(left);
-        }
-    }
-
-    /// Sets the capacity of `cache` in bytes.
-    fn resize_cache(&self, bytes: u64) {
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        if let Err(error) = self.cache.resize(bytes) {
-            warn!(%error, bytes, "the index of the disk tier cannot be resized");
-        }
-    }
-
-    /// Removes `entry` from the list of incomplete blocks, after its file was completed or given up. A newer entry of
-    /// the same block stays listed. What the index contains does not change.
-    pub(super) fn remove_from_writing(&self, id: &BlockId, entry: &Arc<BlockEntry>) {
-        let mut writing = self.writing.lock();
-        // After an eviction another thread may already write the same block again.
-        if writing.get(id).is_some_and(|e| Arc::ptr_eq(e, entry)) {
-            writing.remove(id);
-        }
+        self.held.pinned()
     }
 
     /// Removes a block and returns its entry.
-    pub(super) fn remove(&self, id: &BlockId) -> Option<Arc<BlockEntry>> {
-        let mut held = self.held.lock();
-        if let Some(entry) = held.blocks.remove(id) {
-            self.fit_cache(&mut held);
-            return Some(entry);
-        }
-        drop(held);
-        self.cache.remove(id).map(|e| Arc::clone(e.value()))
+    pub(super) fn remove(&mut self, id: &BlockId) -> Option<BlockEntry> {
+        self.unheld.remove(id).or_else(|| self.held.remove(id))
     }
 
-    /// Removes the block if `entry` is still its entry. Reports whether it was.
-    pub(super) fn remove_exactly(&self, id: &BlockId, entry: &Arc<BlockEntry>) -> bool {
-        let held = self.held.lock().blocks.peek(id).map(Arc::clone);
-        let found = held.or_else(|| self.cache.get(id).map(|e| Arc::clone(e.value())));
-        let same = found.is_some_and(|found| Arc::ptr_eq(&found, entry));
-        if same {
-            self.remove(id);
-        }
-        same
+    /// Removes the block if `entry` still describes its file.
+    pub(super) fn remove_exactly(
+        &mut self,
+        id: &BlockId,
+        entry: &BlockEntry,
+    ) -> Option<BlockEntry> {
+        self.is_current(id, entry).then(|| self.remove(id))?
     }
 
-    /// Removes all blocks and returns their entries.
-    pub(super) fn drain(&self) -> EvictedBlocks {
-        let mut held = self.held.lock();
-        let mut removed = held.blocks.evict_down_to(0);
-        // The cache's own `clear` would not reset the weight that it has accounted for.
-        self.resize_cache(0);
-        held.split = CapacitySplit::new(held.capacity);
-        self.resize_cache(held.capacity);
-        removed.append(&mut self.evicted.lock());
-        removed
+    /// Returns all blocks, in no order.
+    pub(super) fn ids(&self) -> impl Iterator<Item = BlockId> {
+        self.held.ids().chain(self.unheld.ids())
     }
 
     /// Returns the disk space of held and pinned blocks in bytes.
-    pub(super) fn held_bytes(&self) -> u64 {
-        self.held.lock().blocks.bytes()
+    pub(super) const fn held_bytes(&self) -> u64 {
+        self.held.bytes()
+    }
+
+    const fn bytes(&self) -> u64 {
+        self.held.bytes() + self.unheld.bytes()
     }
 
     /// Returns the number of blocks, including those being written.
     pub(super) fn len(&self) -> u64 {
-        self.count(&self.held.lock())
+        (self.held.len() + self.unheld.len()) as u64
     }
-}
 
-impl HeldPartition {
     /// Returns the bytes that held and pinned blocks may take.
     fn room(&self) -> u64 {
         self.capacity - unheld_reserve(self.capacity, self.largest)
@@ -417,42 +409,75 @@ impl HeldPartition {
         self.capacity
             .min(self.full_capacity - unheld_reserve(self.full_capacity, self.largest))
     }
+}
 
-    /// Evicts the blocks that exceed their room.
-    fn trim(&mut self) -> EvictedBlocks {
-        let mut evicted = self.blocks.evict_unpinned_down_to(self.room());
-        evicted.extend(self.blocks.evict_down_to(self.pin_room()));
-        evicted
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use millpond_proto::FileId;
+
+    use super::*;
+
+    fn id(index: u64) -> BlockId {
+        BlockId::new(FileId([1; 16]), index)
     }
-}
 
-/// The blocks with [`Policy::Hold`] or [`Policy::Pin`], and their part of the capacity.
-#[derive(Debug)]
-struct HeldPartition {
-    /// The capacity of the whole index in bytes.
-    capacity: u64,
-    /// The same while the file system has room.
-    full_capacity: u64,
-    /// Most blocks of the whole index, for lack of inodes.
-    max_blocks: u64,
-    blocks: HeldBlocks<Arc<BlockEntry>>,
-    split: CapacitySplit,
-    /// Disk space of the largest block so far, in bytes.
-    largest: u64,
-}
+    /// Returns an index with bytes in plenty, and memory for 640 blocks.
+    fn small_index() -> BlockIndex {
+        let mut index = BlockIndex::new(1 << 40);
+        index.set_memory_limit(640);
+        index
+    }
 
-/// Collects the entries that the cache evicts. foyer calls it on the inserting thread, after it has released its own
-/// lock.
-struct EvictionCollector(Arc<Mutex<EvictedBlocks>>);
+    /// Reads blocks, and offers the missing ones. Returns the number of hits.
+    fn read(index: &mut BlockIndex, blocks: Range<u64>, policy: Policy) -> usize {
+        let mut entry = BlockEntry::new(0, 1, 1, policy, None);
+        entry.is_ready = true;
+        let hits = blocks.map(id).filter(|id| {
+            let is_hit = index.get_ready(id).is_some();
+            if !is_hit {
+                index.insert(*id, entry, Demand::Read, &mut Vec::new());
+            }
+            is_hit
+        });
+        hits.count()
+    }
 
-impl EventListener for EvictionCollector {
-    type Key = BlockId;
-    type Value = Arc<BlockEntry>;
+    #[test]
+    fn eviction_by_count_spares_pinned_held_and_much_read_blocks() {
+        let mut index = small_index();
+        let kept = |index: &mut BlockIndex| {
+            read(index, 0..100, Policy::Pin)
+                + read(index, 100..200, Policy::Hold)
+                + read(index, 200..300, Policy::ScanResistant)
+        };
+        assert_eq!([kept(&mut index), kept(&mut index)], [0, 300]);
+        read(&mut index, 1000..9000, Policy::ScanResistant);
+        assert_eq!((index.len(), kept(&mut index)), (640, 300));
+        assert!(!index.is_cramped(), "the disk is not full");
+    }
 
-    fn on_leave(&self, reason: Event, id: &BlockId, entry: &Arc<BlockEntry>) {
-        // The caller already knows which blocks it removes itself. Closing the index must not delete any files.
-        if reason == Event::Evict {
-            self.0.lock().push((*id, Arc::clone(entry)));
+    #[test]
+    fn a_data_set_with_too_many_files_is_held_in_part_and_leaves_room_for_others() {
+        let mut index = small_index();
+        let epochs = [(); 4].map(|()| read(&mut index, 0..1000, Policy::Hold));
+        assert_eq!(epochs, [0, 640, 640, 640]);
+        read(&mut index, 2000..2010, Policy::ScanResistant);
+        assert_eq!(read(&mut index, 0..1000, Policy::Hold), 630);
+        assert_eq!(read(&mut index, 2000..2010, Policy::ScanResistant), 10);
+    }
+
+    #[test]
+    fn a_surplus_of_blocks_shrinks_but_costs_no_pin() {
+        let mut index = small_index();
+        read(&mut index, 0..640, Policy::ScanResistant);
+        index.set_memory_limit(64);
+        for block in 0..300 {
+            let (_, evicted) = index.set_policy(&id(block), Policy::Pin).unwrap();
+            assert!(evicted.is_empty());
         }
+        read(&mut index, 1000..2000, Policy::ScanResistant);
+        assert_eq!((index.len(), index.pinned().files), (302, 300));
     }
 }

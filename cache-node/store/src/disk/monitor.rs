@@ -1,18 +1,22 @@
 //! Watches the disk below a directory and decides which requests bypass it.
 
-use std::collections::HashMap;
+mod progress;
+
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use millpond_disk::{BreakerState, DiskBreaker, IoFailure};
+use millpond_proto::BlockId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
+use self::progress::{CHECKS_PER_LIMIT, Progress};
+use super::DiskConfig;
 use crate::stats::DiskCounters;
 
 /// Failed reads in a row after which reads bypass the disk. A few bad sectors do not make a bad disk.
@@ -46,9 +50,10 @@ pub(super) struct DiskMonitor {
     dir: PathBuf,
     read: AccessBreaker,
     write: AccessBreaker,
-    /// Start times of the running operations by number, including those whose callers have given up.
-    operations: Mutex<HashMap<u64, (DiskAccess, Instant)>>,
-    next: AtomicU64,
+    /// The blocks whose reads hung at the last check. They count as missing.
+    stuck: Mutex<Vec<BlockId>>,
+    /// False while `stuck` is empty, which spares look-ups its lock.
+    has_stuck: AtomicBool,
     /// Wakes the task that probes the disk when a breaker leaves `Normal`.
     newly_failing: Notify,
 }
@@ -56,8 +61,9 @@ pub(super) struct DiskMonitor {
 /// The breaker of one kind of access.
 #[derive(Debug)]
 struct AccessBreaker {
-    /// Longest time for one operation.
+    /// Longest time in which the disk may complete nothing.
     limit: Duration,
+    progress: Mutex<Progress>,
     inner: Mutex<DiskBreaker>,
     /// `true` while the breaker admits requests. A copy that is read without its lock.
     admits: AtomicBool,
@@ -66,13 +72,13 @@ struct AccessBreaker {
 }
 
 impl DiskMonitor {
-    pub(super) fn new(dir: PathBuf, read_limit: Duration, write_limit: Duration) -> Self {
+    pub(super) fn new(config: &DiskConfig) -> Self {
         Self {
-            dir,
-            read: AccessBreaker::new(read_limit, READ_ERRORS),
-            write: AccessBreaker::new(write_limit, WRITE_ERRORS),
-            operations: Mutex::default(),
-            next: AtomicU64::new(0),
+            dir: config.dir.clone(),
+            read: AccessBreaker::new(config.read_limit, config.readers, READ_ERRORS),
+            write: AccessBreaker::new(config.write_limit, config.writers, WRITE_ERRORS),
+            stuck: Mutex::default(),
+            has_stuck: AtomicBool::new(false),
             newly_failing: Notify::new(),
         }
     }
@@ -95,12 +101,24 @@ impl DiskMonitor {
         self.breaker(access).admits.load(Ordering::Acquire)
     }
 
+    /// Reports whether reads use the disk, and none of this block hangs.
+    pub(super) fn admits_read(&self, id: &BlockId) -> bool {
+        self.admits(DiskAccess::Read)
+            && !(self.has_stuck.load(Ordering::Acquire) && self.stuck.lock().contains(id))
+    }
+
+    /// Returns the interval at which [`check_overdue`](Self::check_overdue) must be called.
+    pub(super) fn check_interval(&self) -> Duration {
+        // At least a millisecond, because a limit of 0 would make a busy loop.
+        (self.read.limit.min(self.write.limit) / CHECKS_PER_LIMIT).max(Duration::from_millis(1))
+    }
+
     /// Returns the breaker's state.
     pub(super) fn state(&self, access: DiskAccess) -> BreakerState {
         self.breaker(access).inner.lock().state()
     }
 
-    /// Returns the longest time for one operation.
+    /// Returns the longest time in which the disk may complete nothing.
     pub(super) const fn limit(&self, access: DiskAccess) -> Duration {
         self.breaker(access).limit
     }
@@ -126,37 +144,49 @@ impl DiskMonitor {
 
     /// Registers the start of an operation. The returned value ends it.
     pub(super) fn start(&self, access: DiskAccess) -> DiskOperation<'_> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let started = Instant::now();
-        self.operations.lock().insert(number, (access, started));
+        self.start_at(access, None)
+    }
+
+    /// Does the same as [`start`](Self::start) for a read of this block's file.
+    pub(super) fn start_read(&self, id: &BlockId) -> DiskOperation<'_> {
+        self.start_at(DiskAccess::Read, Some(*id))
+    }
+
+    fn start_at(&self, access: DiskAccess, block: Option<BlockId>) -> DiskOperation<'_> {
+        let progress = &self.breaker(access).progress;
         DiskOperation {
             monitor: self,
-            number,
+            number: progress.lock().start(block, Instant::now()),
             access,
-            started,
         }
     }
 
-    /// Makes requests bypass the disk if an operation has run for longer than its limit at `now`.
+    /// Makes requests bypass the disk if it hangs at `now`, or else the files that do.
     pub(super) fn check_overdue(&self, now: Instant, counters: &DiskCounters) {
         for access in DiskAccess::ALL {
-            if self.admits(access) && self.has_overdue(access, now) {
+            let mut progress = self.breaker(access).progress.lock();
+            progress.advance(now);
+            if self.admits(access) && progress.hangs() {
                 self.record_timeout(access, now, counters);
             }
         }
+        let mut stuck = self.stuck.lock();
+        let found = self.read.progress.lock().stuck_blocks();
+        for block in found.iter().filter(|block| !stuck.contains(block)) {
+            counters.overdue.inc();
+            warn!(dir = %self.dir.display(), %block, "a read hangs: its block counts as missing until it ends");
+        }
+        self.has_stuck.store(!found.is_empty(), Ordering::Release);
+        *stuck = found;
     }
 
-    /// Reports whether an operation has run for longer than its limit, even if its caller has given up.
-    fn has_overdue(&self, access: DiskAccess, now: Instant) -> bool {
-        let limit = self.limit(access);
-        let operations = self.operations.lock();
-        operations.values().any(|(kind, started)| {
-            *kind == access && now.saturating_duration_since(*started) > limit
-        })
+    /// Reports whether an operation has taken `times` its limit, even if its caller has given up.
+    pub(super) fn has_late(&self, access: DiskAccess, times: u32) -> bool {
+        self.breaker(access).progress.lock().has_late(times)
     }
 
-    /// Records that a request was given up because the disk did not answer in time.
-    pub(super) fn record_timeout(&self, access: DiskAccess, now: Instant, counters: &DiskCounters) {
+    /// Records that the disk hangs.
+    fn record_timeout(&self, access: DiskAccess, now: Instant, counters: &DiskCounters) {
         counters.overdue.inc();
         let limit = self.limit(access);
         let why = format_args!("not done after {limit:?}");
@@ -211,7 +241,7 @@ impl DiskMonitor {
         let hangs = Err("an operation still hangs".to_owned());
         let outcome = match outcome {
             // The small file of a probe may work on a disk where reads of whole blocks hang.
-            Ok(()) if self.has_overdue(access, now) => &hangs,
+            Ok(()) if self.has_late(access, 1) => &hangs,
             outcome => outcome,
         };
         let breaker = self.breaker(access);
@@ -234,19 +264,14 @@ impl DiskMonitor {
     pub(super) async fn wait_for_failure(&self) {
         self.newly_failing.notified().await;
     }
-
-    /// Returns the number of running operations.
-    #[cfg(test)]
-    fn running_operations(&self) -> usize {
-        self.operations.lock().len()
-    }
 }
 
 impl AccessBreaker {
-    /// Creates a breaker that admits requests until `tolerance` of them fail in a row, or one exceeds `limit`.
-    const fn new(limit: Duration, tolerance: u32) -> Self {
+    /// Creates a breaker that admits requests until `tolerance` of them fail in a row, or the disk hangs.
+    fn new(limit: Duration, threads: usize, tolerance: u32) -> Self {
         Self {
             limit,
+            progress: Mutex::new(Progress::new(limit, threads, Instant::now())),
             inner: Mutex::new(DiskBreaker::new(tolerance)),
             admits: AtomicBool::new(true),
             left_normal: Notify::const_new(),
@@ -260,17 +285,12 @@ pub(super) struct DiskOperation<'a> {
     monitor: &'a DiskMonitor,
     number: u64,
     access: DiskAccess,
-    started: Instant,
 }
 
 impl DiskOperation<'_> {
-    /// Reports success to the breaker, unless the operation exceeded its limit.
+    /// Reports success to the breaker.
     pub(super) fn succeeded(self) {
-        let breaker = self.monitor.breaker(self.access);
-        // A late success must not clear the count of failures.
-        if self.started.elapsed() <= breaker.limit {
-            breaker.inner.lock().succeeded();
-        }
+        self.monitor.breaker(self.access).inner.lock().succeeded();
     }
 
     /// Reports a failure to the breaker.
@@ -283,7 +303,8 @@ impl DiskOperation<'_> {
 
 impl Drop for DiskOperation<'_> {
     fn drop(&mut self) {
-        self.monitor.operations.lock().remove(&self.number);
+        let progress = &self.monitor.breaker(self.access).progress;
+        progress.lock().end(self.number, Instant::now());
     }
 }
 
@@ -292,8 +313,7 @@ mod tests {
     use super::*;
 
     fn monitor() -> DiskMonitor {
-        let limits = (Duration::from_secs(2), Duration::from_secs(5));
-        DiskMonitor::new(PathBuf::from("/nowhere"), limits.0, limits.1)
+        DiskMonitor::new(&DiskConfig::new("/nowhere".into(), 0, None))
     }
 
     #[test]
@@ -306,10 +326,7 @@ mod tests {
         assert_eq!(monitor.due_probes(now), [DiskAccess::Write]);
         monitor.record_probe(DiskAccess::Write, &Ok(()), now);
         assert!(monitor.admits(DiskAccess::Write));
-        assert_eq!(
-            (monitor.probe_at(), monitor.running_operations()),
-            (None, 0)
-        );
+        assert_eq!(monitor.probe_at(), None);
     }
 
     #[test]
@@ -320,7 +337,9 @@ mod tests {
         let now = Instant::now();
         monitor.check_overdue(before + Duration::from_secs(1), &counters);
         assert!(monitor.admits(DiskAccess::Read));
-        monitor.check_overdue(now + Duration::from_secs(3), &counters);
+        for check in 1..=12 {
+            monitor.check_overdue(now + check * monitor.check_interval(), &counters);
+        }
         assert!(!monitor.admits(DiskAccess::Read) && monitor.admits(DiskAccess::Write));
         assert_eq!(counters.overdue.value(), 1);
         read.succeeded();

@@ -7,7 +7,7 @@ use hashlink::LruCache;
 use millpond_proto::BlockId;
 use parking_lot::Mutex;
 
-use super::index::{BlockEntry, BlockFileState};
+use super::index::BlockEntry;
 
 /// The most files of one directory that stay open.
 const CAPACITY: usize = 64;
@@ -18,7 +18,7 @@ pub(super) struct OpenedBlock {
     pub(super) file: File,
     /// One CRC32C per page of the block.
     pub(super) checksums: Vec<u32>,
-    pub(super) entry: Arc<BlockEntry>,
+    pub(super) entry: BlockEntry,
 }
 
 /// Recently used files, the least recently used of which are closed. A file is closed when its block is removed, so
@@ -37,10 +37,15 @@ impl OpenFiles {
     }
 
     /// Keeps the file of a block open, unless the block was removed in the meantime.
-    pub(super) fn keep(&self, id: &BlockId, opened: Arc<OpenedBlock>) {
+    pub(super) fn keep(
+        &self,
+        id: &BlockId,
+        opened: Arc<OpenedBlock>,
+        is_current: impl FnOnce() -> bool,
+    ) {
         let mut files = self.0.lock();
-        // Checked with the lock: a removal changes the state first, and then waits for the lock to close the file.
-        if opened.entry.state() == BlockFileState::Ready {
+        // Checked with the lock: a removal changes the index first, and then waits for the lock to close the file.
+        if is_current() {
             files.insert(*id, opened);
         }
     }

@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use millpond_disk::{ClaimState, DirLock, DiskError};
 use millpond_proto::error::error_chain;
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::block_dir::BlockDir;
 use super::monitor::DiskAccess;
-use super::scan;
 
 /// Length in bytes of the file that a probe writes: one unit of disk space.
 const PROBE_LEN: usize = 4096;
@@ -73,7 +73,7 @@ impl BlockDir {
                 self.forget_all();
                 *lock = self.reopen_dir().map_err(|error| error_chain(&error))?;
                 let dir = self.monitor.dir().display();
-                let blocks = self.index.len();
+                let blocks = self.index().len();
                 warn!(%dir, blocks, "the block directory was removed and is created again");
                 Ok(())
             }
@@ -83,7 +83,8 @@ impl BlockDir {
     /// Creates and locks the directory again, and adds the blocks in it to the index.
     fn reopen_dir(&self) -> Result<DirLock, DiskError> {
         let lock = self.layout.claim(self.cluster.as_ref())?;
-        self.add_found(scan::scan(&self.layout, &self.codec)?);
+        self.codec.adopt(self.layout.dir())?;
+        self.scan(u64::MAX, &CancellationToken::new())?;
         Ok(lock)
     }
 

@@ -15,7 +15,6 @@ use super::block_dir::BlockDir;
 use super::files::{DiskFiles, is_cached};
 use super::format::BlockReadError;
 use super::monitor::DiskAccess;
-use super::scan;
 
 /// Longest time that the scrub waits for readers to finish before it reads a block.
 const MAX_YIELD: Duration = Duration::from_secs(1);
@@ -98,16 +97,6 @@ impl DiskTier {
         );
     }
 
-    /// Returns all blocks on disk. Reads the names of their files.
-    pub(crate) async fn list(&self) -> Vec<BlockId> {
-        let all = |blocks: &BlockDir| {
-            (0..=u8::MAX)
-                .flat_map(|first| blocks.list_fan(first))
-                .collect()
-        };
-        self.on_thread(all).await
-    }
-
     /// Waits while reads bypass the disk. Then waits until no reader uses it, at most for [`MAX_YIELD`].
     async fn yield_to_readers(&self) {
         let end = Instant::now() + MAX_YIELD;
@@ -141,14 +130,11 @@ impl DiskTier {
 impl BlockDir {
     /// Returns the blocks on disk whose file ids begin with the byte `first`. They share a top-level directory.
     fn list_fan(&self, first: u8) -> Vec<BlockId> {
-        let operation = self.monitor.start(DiskAccess::Read);
-        match scan::block_ids(&self.layout.dir().shard(first)) {
-            // Not reported as a success, which would reset the count of failed reads: names come from the kernel's
-            // memory even when the disk fails.
+        match self.block_ids(&self.layout.dir().shard(first)) {
             Ok(ids) => ids,
             Err(error) => {
                 self.counters.errors.inc();
-                operation.failed(&error);
+                self.monitor.start(DiskAccess::Read).failed(&error);
                 Vec::new()
             }
         }

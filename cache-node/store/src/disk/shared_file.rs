@@ -14,7 +14,6 @@ use super::block_dir::{BlockDir, FoundEntry};
 use super::files::{is_cached, read_ahead};
 use super::format::{self, BlockReadError};
 use super::index::BlockEntry;
-use super::monitor::DiskAccess;
 use super::open_files::OpenedBlock;
 use crate::block::has_expired;
 
@@ -111,7 +110,7 @@ impl BlockDir {
         FoundEntry { entry, .. }: &FoundEntry,
     ) -> Option<Arc<OpenedBlock>> {
         let opened = self.open_files.get(id)?;
-        let is_current = Arc::ptr_eq(entry, &opened.entry) && !has_expired(entry.expires_at);
+        let is_current = entry.number == opened.entry.number && !has_expired(entry.expires_at());
         let is_usable = is_current && has_whole_pages(entry, offset, len);
         (is_usable && is_cached(&opened.file, offset.into(), len)).then_some(opened)
     }
@@ -146,10 +145,11 @@ impl BlockDir {
             Ok(Some(Arc::new(OpenedBlock {
                 file: file.into_file(),
                 checksums,
-                entry: Arc::clone(entry),
+                entry: *entry,
             })))
         })?;
-        self.open_files.keep(id, Arc::clone(&opened));
+        let is_current = || self.index().is_current(id, &found.entry);
+        self.open_files.keep(id, Arc::clone(&opened), is_current);
         Some(opened)
     }
 }
@@ -183,8 +183,8 @@ impl FileRange {
             return true;
         }
         let (opened, start) = (Arc::clone(&self.opened), self.start + u64::from(offset));
-        let read = move |blocks: &BlockDir, _: &BlockId| {
-            let operation = blocks.monitor.start(DiskAccess::Read);
+        let read = move |blocks: &BlockDir, id: &BlockId| {
+            let operation = blocks.monitor.start_read(id);
             match read_ahead(&opened.file, start, len) {
                 Ok(is_whole) => {
                     operation.succeeded();
@@ -196,7 +196,7 @@ impl FileRange {
                 }
             }
         };
-        let read = self.tier.read_within_limit(&self.id, read).await;
+        let read = self.tier.read_unless_hanging(&self.id, read).await;
         read.is_some()
     }
 }

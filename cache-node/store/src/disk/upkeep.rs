@@ -1,6 +1,6 @@
 //! The background work of a disk tier: finds operations that hang, probes a failing disk, and leaves room for others.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use millpond_disk::{CacheLimit, DirKind};
 use tokio::task::spawn_blocking;
@@ -10,9 +10,6 @@ use tokio_util::sync::CancellationToken;
 use super::DiskTier;
 use super::monitor::DiskAccess;
 use super::probe::ProbeOutcome;
-
-/// Longest interval between two checks for hanging operations.
-const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl DiskTier {
     /// Does the background work until `stop` is cancelled. Must run once per open directory.
@@ -37,7 +34,10 @@ impl DiskTier {
         loop {
             let this = self.clone();
             let checking = spawn_blocking(move || {
-                this.inner.blocks.follow_limit(&mut limit);
+                // Files that are still to be found would seem to belong to others.
+                if !this.inner.blocks.is_scanning() {
+                    this.inner.blocks.follow_limit(&mut limit);
+                }
                 limit
             });
             let Ok(checked) = checking.await else { return };
@@ -49,13 +49,10 @@ impl DiskTier {
     /// Checks regularly for operations that exceed their limit.
     async fn watch_operations(&self) {
         let blocks = &self.inner.blocks;
-        let limits = DiskAccess::ALL.map(|access| blocks.monitor.limit(access) / 2);
         // Clients give up long before the limit. Without this check, a disk on which every reader gives up would never
         // be found to hang.
-        let every = limits.into_iter().fold(MAX_CHECK_INTERVAL, Duration::min);
         loop {
-            // At least a millisecond, because a limit of 0 would turn this into a busy loop.
-            sleep(every.max(Duration::from_millis(1))).await;
+            sleep(blocks.monitor.check_interval()).await;
             blocks
                 .monitor
                 .check_overdue(Instant::now(), &blocks.counters);

@@ -94,6 +94,7 @@ impl BlockStore {
         let mut stored = Vec::with_capacity(blocks.len());
         for id in blocks {
             self.inner.released.lock().remove(id);
+            self.discover(id).await;
             stored.push((self.locate(id) != Tier::None).then_some(*id));
             // A pending write would undo the change.
             self.inner.writes.wait_until_written(id).await;

@@ -14,7 +14,7 @@ use crate::disks::Disks;
 use crate::memory::MemoryTier;
 
 /// The blocks with an expiry time. Cheap to clone.
-#[derive(Debug, Clone)]
+#[derive(Debug, Default, Clone)]
 pub(super) struct Expiries(Arc<Mutex<ExpiryHeap>>);
 
 /// A heap with the earliest expiry time on top.
@@ -26,13 +26,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Largest number of blocks that are removed in one step.
 const MAX_BATCH: usize = 1000;
 
-impl Expiries {
-    /// Starts with the `known` blocks, such as those that were found on disk.
-    pub(super) fn new(known: Vec<(SystemTime, BlockId)>) -> Self {
-        let heap = known.into_iter().map(Reverse).collect();
-        Self(Arc::new(Mutex::new(heap)))
-    }
+/// Entries above twice their number after the last pruning at which evicted blocks are forgotten.
+const PRUNE_SLACK: usize = 4096;
 
+impl Expiries {
     /// Adds a block that expires at `expires_at`.
     pub(super) fn add(&self, expires_at: SystemTime, id: BlockId) {
         self.0.lock().push(Reverse((expires_at, id)));
@@ -40,7 +37,16 @@ impl Expiries {
 
     /// Removes blocks from memory and from the disks when they expire. Never returns.
     pub(super) async fn remove_expired_blocks(&self, memory: &MemoryTier, disks: &Arc<Disks>) {
+        let mut pruned_to = 0;
         loop {
+            for disk in disks.iter() {
+                self.0
+                    .lock()
+                    .extend(disk.take_expiries().into_iter().map(Reverse));
+            }
+            if self.0.lock().len() > 2 * pruned_to + PRUNE_SLACK {
+                pruned_to = self.prune(memory.clone(), Arc::clone(disks)).await;
+            }
             let expired = self.take_expired(SystemTime::now());
             if expired.is_empty() {
                 sleep(CHECK_INTERVAL).await;
@@ -59,6 +65,22 @@ impl Expiries {
             // Fails only if the task panics.
             let _ = removed.await;
         }
+    }
+
+    /// Forgets the blocks that were evicted before their time. Returns the number of the others.
+    async fn prune(&self, memory: MemoryTier, disks: Arc<Disks>) -> usize {
+        let heap = Arc::clone(&self.0);
+        let pruned = spawn_blocking(move || {
+            let mut kept = std::mem::take(&mut *heap.lock());
+            kept.retain(|Reverse((_, id))| {
+                memory.contains(id) || disks.iter().any(|disk| disk.has_entry(id))
+            });
+            let mut heap = heap.lock();
+            heap.append(&mut kept);
+            heap.len()
+        });
+        // Fails only if the task panics.
+        pruned.await.unwrap_or_default()
     }
 
     /// Takes the blocks that have expired by `now`, at most [`MAX_BATCH`].

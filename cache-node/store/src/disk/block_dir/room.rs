@@ -28,14 +28,12 @@ impl BlockDir {
             bytes,
             files: blocks * INODES_PER_BLOCK,
         };
-        let pinned = self.index.pinned();
-        let Room { bytes, files } = limit.check(
-            room(self.used(), self.index.len()),
-            room(pinned.bytes, pinned.files),
-        );
+        let pinned = self.index().pinned();
+        let count = self.index().len();
+        let Room { bytes, files } =
+            limit.check(room(self.used(), count), room(pinned.bytes, pinned.files));
         self.set_limit(bytes);
-        let _names = self.names.lock();
-        self.remove_evicted(self.index.set_max_blocks(files / INODES_PER_BLOCK));
+        self.evict(|index| index.set_inode_limit(files / INODES_PER_BLOCK));
     }
 
     /// Lets the files take `bytes` of the capacity, and evicts blocks that do not fit.
@@ -48,13 +46,12 @@ impl BlockDir {
             let dir = self.monitor.dir().display();
             warn!(%dir, bytes, "the file system has no room for the capacity of the disk tier, which keeps fewer blocks");
         }
-        let _names = self.names.lock();
-        self.remove_evicted(self.index.set_capacity(bytes));
+        self.evict(|index| index.set_capacity(bytes));
     }
 
     /// Reports whether the file system, and not the capacity, keeps further blocks out. Never waits.
     pub(in crate::disk) fn is_full(&self) -> bool {
-        self.backs_off() || self.index.is_cramped()
+        self.backs_off() || self.index().is_cramped()
     }
 
     /// Writes a block. If the file system refuses it, evicts others and tries once more: a quota
@@ -66,11 +63,8 @@ impl BlockDir {
         }
         let mut admission = self.try_write(id, block);
         if admission == FULL && !self.backs_off() && size <= self.limit.load(Ordering::Relaxed) {
-            {
-                let _names = self.names.lock();
-                // Twice as much leaves room for the block's directory.
-                self.remove_evicted(self.index.evict_for(2 * size, block.policy, block.demand));
-            }
+            // Twice as much leaves room for the block's directory.
+            self.evict(|index| index.evict_for(2 * size, block.policy, block.demand));
             admission = self.try_write(id, block);
             if admission == FULL {
                 self.back_off();
@@ -83,7 +77,7 @@ impl BlockDir {
     fn wait_for_pin_room(&self, size: u64) {
         let waited = wait_for_room(|| {
             let limit = self.limit.load(Ordering::Relaxed);
-            match limit < self.capacity && self.index.pinned().bytes + size > limit {
+            match limit < self.capacity && self.index().pinned().bytes + size > limit {
                 true => Err(io::ErrorKind::StorageFull.into()),
                 false => Ok(()),
             }
