@@ -136,8 +136,8 @@ millpond_process::settings! {
     /// Protocol for requests to other nodes: auto, quic or tcp [default: auto]
     ///
     /// With auto, the node uses QUIC, but fetches file data over TCP if the network has no jumbo
-    /// frames. If UDP is blocked, it uses TCP for everything. The node always accepts requests over
-    /// both protocols.
+    /// frames or UDP buffers are small. If UDP is blocked, it uses TCP for everything. The node
+    /// always accepts requests over both protocols.
     #[arg(long, value_name = "auto|quic|tcp")]
     transport: Option<String> => String = "auto".to_owned(),
     /// Number of QUIC endpoints, each of which uses up to one CPU

@@ -22,7 +22,7 @@ mod verified;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
@@ -105,6 +105,8 @@ struct FillsInner {
     verified: VerifiedFiles,
     unread: UnreadBlocks,
     queue: FillQueue,
+    /// The time at which the UFS last completed a block.
+    last_fetched: Mutex<Option<Instant>>,
     metrics: Arc<NodeMetrics>,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -129,6 +131,7 @@ impl Fills {
                 verified: VerifiedFiles::default(),
                 unread: UnreadBlocks::default(),
                 queue: FillQueue::default(),
+                last_fetched: Mutex::default(),
                 metrics,
                 tasks: TaskTracker::new(),
                 stop: CancellationToken::new(),
@@ -218,6 +221,14 @@ impl Fills {
         // In this order: a block enters the store before its fill leaves the table.
         let is_filling = self.inner.in_flight.lock().contains_key(block);
         is_filling || self.inner.store.locate(block) != Tier::None
+    }
+
+    /// Reports whether the UFS has completed any block within the last `period`.
+    pub(crate) fn has_fetched_within(&self, period: Duration) -> bool {
+        self.inner
+            .last_fetched
+            .lock()
+            .is_some_and(|at| at.age() < period)
     }
 
     /// Gives `policy` to those of `blocks` that are being filled. One for which that comes too late
@@ -374,6 +385,7 @@ async fn fill_block(
             let block =
                 source::read_from_ufs(job, fill, &inner.queue, limits.stall, &inner.metrics)
                     .await?;
+            *inner.last_fetched.lock() = Some(clock::now());
             (block, Tier::Ufs)
         }
     };

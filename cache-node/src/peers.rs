@@ -8,10 +8,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use millpond_net::block_client::health::{CallKind, Caller};
 use millpond_net::block_client::{BlockClient, PeerAddr};
+use millpond_proto::backoff::jittered;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::manage::{CacheCall, Presence};
 use millpond_proto::{BlockId, Epoch, ErrorKind, NodeId};
@@ -19,7 +20,10 @@ use millpond_store::Block;
 
 use self::search::{Leftovers, Search};
 use crate::fill::{FillJob, Peek};
-use crate::view::CurrentView;
+use crate::view::{CurrentView, is_joining};
+
+/// Pause before a node that has too many requests is asked again.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Reads blocks from the nodes of the present cluster view.
 #[derive(Debug)]
@@ -60,8 +64,11 @@ impl PeerBlocks {
         let placement = self.view.load();
         let hands_over = placement.has_changed_lately(now.into_std())
             || (self.search.as_ref()).is_some_and(|it| it.awaits_blocks_from(peer.id));
-        // The client that asks here has already given the present owner up.
-        let may_have_only_copy = hands_over && placement.ring().owner(&block) != Some(peer.id);
+        // The client that asks here has already given the present owner up. And a node that waits
+        // for its share is known to stall for long.
+        let may_have_only_copy = hands_over
+            && placement.ring().owner(&block) != Some(peer.id)
+            && !is_joining(placement.view(), peer.id);
         let kind = CallKind::Fill { may_have_only_copy };
         let watch = (self.client).watch_late(peer, kind, block, placement.epoch(), now..deadline);
         tokio::select! {
@@ -138,8 +145,14 @@ impl Peek for PeerBlocks {
             ..NodeRequest::new(NodeOp::Peek, placement.epoch(), job.block)
         };
         let block = async {
-            let answer = self.client.request(&peer, &request, deadline.into());
-            let response = answer.await.map_err(|error| error.kind())?;
+            let response = loop {
+                let answer = self.client.request(&peer, &request, deadline.into()).await;
+                match answer.map_err(|error| error.kind()) {
+                    Err(ErrorKind::Busy) => self.client.health(&peer).record_backlog(),
+                    answer => break answer?,
+                }
+                sleep(jittered(BUSY_RETRY_DELAY, rand::random())).await;
+            };
             // A longer answer is not worth receiving: only the whole block can be stored.
             if response.head.data_len != job.block_len() {
                 return Err(ErrorKind::Internal);

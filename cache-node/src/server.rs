@@ -277,21 +277,31 @@ impl NodeService {
     }
 
     /// Counts a client's failed peek. Reports whether there were many, or the client would read from
-    /// the store what this node, as the owner in its zone, can get from another one.
+    /// the store what this node, as the owner in its zone, can get from another one. A replica only
+    /// copies what another node has, since the owner is about to read the store for the same clients.
     async fn is_worth_filling(&self, block: BlockId) -> bool {
         let placement = self.view.load();
         let owners = placement.ring().owners(&block, MAX_OWNERS);
-        self.peek_misses.record_miss(block)
-            || placement.leads_zone(owners.as_slice(), self.me)
-                && self.fills.is_at_peer(block).await
+        let is_in_demand = self.peek_misses.record_miss(block);
+        match placement.leads_zone(owners.as_slice(), self.me) {
+            true => is_in_demand || self.fills.is_at_peer(block).await,
+            false => is_in_demand && self.fills.is_at_peer(block).await,
+        }
     }
 
     /// Answers which tier has the block. Fills it first if the request asks for that.
-    async fn probe(&self, request: &NodeRequest, reply: Reply) -> Result<(), NetError> {
+    async fn probe(&self, request: &NodeRequest, mut reply: Reply) -> Result<(), NetError> {
         self.discover_for_probe(request).await;
         let tier = self.store.locate(&request.block);
         if tier == Tier::None && request.cached_only {
             return Box::pin(self.fill_ahead(request, reply)).await;
+        }
+        if self
+            .fills
+            .has_fetched_within(self.view.timeouts().longest_stall())
+        {
+            // Reports a backlog: the caller's read is late because it waits behind those of others.
+            reply.effort().limited_percent = 100;
         }
         reply.send(tier, Bytes::new(), &[]).await
     }

@@ -115,7 +115,7 @@ impl Placement {
             let Some(owner) = ring.owner(block) else {
                 continue;
             };
-            if owner != me && !holders.contains(&owner) && answers_requests(&self.view, owner) {
+            if owner != me && !holders.contains(&owner) && serves_blocks(&self.view, owner) {
                 holders.push(owner);
             }
             if holders.len() == MAX_HOLDERS {
@@ -130,6 +130,18 @@ impl Placement {
 pub(crate) fn answers_requests(view: &ClusterView, node: NodeId) -> bool {
     let state = view.member(node).map(|member| member.state);
     matches!(state, Some(MemberState::Active | MemberState::Draining))
+}
+
+/// Reports whether `node` sends heartbeats, but waits for its share. That takes minutes if it has
+/// died repeatedly.
+pub(crate) fn is_joining(view: &ClusterView, node: NodeId) -> bool {
+    view.member(node)
+        .is_some_and(|member| member.state == MemberState::Joining)
+}
+
+/// Reports whether `node` is asked for the blocks that it has, before the store is.
+pub(crate) fn serves_blocks(view: &ClusterView, node: NodeId) -> bool {
+    answers_requests(view, node) || is_joining(view, node)
 }
 
 /// The placement in use, which all parts of the node share.

@@ -29,7 +29,7 @@ use crate::peers::PeerBlocks;
 use crate::quotas::Quotas;
 use crate::server::NodeService;
 use crate::ufs_table::UfsTable;
-use crate::view::{CurrentView, answers_requests};
+use crate::view::{CurrentView, is_joining, serves_blocks};
 
 /// The open resources and the settings of a node.
 #[derive(Debug)]
@@ -206,8 +206,16 @@ impl ViewApplier {
         service.metrics.epoch.set(epoch);
         service.ufs.retain(&view.mounts);
         let before = service.view.load();
+        // A node may have been asked before it listened. It must not enter service paused for that.
+        let asked_early: Vec<_> = view
+            .serving()
+            .map(|member| member.id)
+            .filter(|node| is_joining(before.view(), *node) && self.peers.is_down(*node))
+            .collect();
         self.peers.retain(|node| {
-            answers_requests(&view, node) && !was_restarted(node, before.view(), &view)
+            serves_blocks(&view, node)
+                && !asked_early.contains(&node)
+                && !was_restarted(node, before.view(), &view)
         });
         let ring = Arc::clone(&routing.ring);
         if service.view.advance(Arc::clone(&view), ring, clock::now()) {

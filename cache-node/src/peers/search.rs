@@ -10,7 +10,7 @@ use millpond_proto::ring::MAX_OWNERS;
 use millpond_proto::{BlockId, Epoch, Member, NodeId};
 use parking_lot::Mutex;
 
-use crate::view::{Placement, answers_requests};
+use crate::view::{Placement, serves_blocks};
 
 /// The blocks that a node has for others.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Search {
             .filter_map(|id| view.member(*id))
             .chain(others);
         let (answers, mut candidates, mut untold) = (self.answers.lock(), Vec::new(), 0);
-        for member in members.filter(|it| it.id != self.me && answers_requests(view, it.id)) {
+        for member in members.filter(|it| it.id != self.me && serves_blocks(view, it.id)) {
             let answer = answers
                 .get(&member.id)
                 .filter(|(at, _)| *at == (view.epoch, member.incarnation));

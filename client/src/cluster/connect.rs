@@ -42,6 +42,10 @@ const BUSY_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(25);
 // The pause is a hundredth of the time that the certificate is still valid.
 const RETRY: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(600);
 
+/// A client starts with at most one endpoint for so many bytes of its memory.
+// The CPUs of a large host are not one process's own: it may be one of dozens of loaders.
+const MEMORY_PER_BUSY_ENDPOINT: u64 = 128 << 20;
+
 /// Joins the cluster of `config.coordinators`: gets a certificate and the first view.
 pub(crate) async fn connect(
     config: ClientConfig,
@@ -139,9 +143,10 @@ pub(crate) async fn start(
     watch: ViewWatch,
     registry: &Mutex<Registry>,
 ) -> Result<Arc<ClusterService>, ClientError> {
+    let affordable = (config.memory / MEMORY_PER_BUSY_ENDPOINT) as usize;
     // Receiving takes more CPU time than sending, so one endpoint would limit even a small host.
-    let endpoint = quic::QuicEndpoint::client(identity)?.spread(quic::endpoint_count().max(2))?;
-    endpoint.limit_flows(config.memory);
+    let count = quic::endpoint_count().min(affordable).max(2);
+    let endpoint = quic::QuicEndpoint::client(identity)?.spread(count)?;
     start_on(config, endpoint, watch, registry).await
 }
 
@@ -283,6 +288,11 @@ async fn apply_views(
                 "the coordinator serves another cluster now: restart this client"
             );
             continue;
+        }
+        if let Some(peers) = &service.peers {
+            peers
+                .client
+                .limit_flows(service.config.memory, routing.view.serving().count());
         }
         service.advance(routing);
     }

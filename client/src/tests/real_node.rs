@@ -55,6 +55,16 @@ pub(super) async fn start_node(
     endpoint: quinn::Endpoint,
     feed: &ViewFeed,
 ) -> (ServingNode, BlockClient) {
+    start_limited_node(me, endpoint, feed, ServerLimits::default()).await
+}
+
+/// Does the same as [`start_node`] with these `limits`.
+pub(super) async fn start_limited_node(
+    me: &Member,
+    endpoint: quinn::Endpoint,
+    feed: &ViewFeed,
+    limits: ServerLimits,
+) -> (ServingNode, BlockClient) {
     let plan = MemoryPlan {
         tier: 8 * MIB,
         fills: 8 * MIB,
@@ -78,7 +88,7 @@ pub(super) async fn start_node(
         listeners: ExtraListeners::default(),
         limits: ServerLimits {
             drain_timeout: Duration::from_millis(10),
-            ..ServerLimits::default()
+            ..limits
         },
         first_view: views.current().unwrap(),
         views,

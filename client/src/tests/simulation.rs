@@ -7,10 +7,12 @@
 //! | `one_runtime` | the same network for an `async` test, whose hosts share its runtime |
 //! | `workload`, `faults`, `history`, `invariants` | the calls, the faults, and the checks of answers and of the protocol |
 //! | `seeds`, `leases`, `waits`, `blocks` | the tests: random runs; cases of the lease protocol; how long calls wait for a node; which blocks stay cached |
+//! | `cold_start` | ten hosts for each node that begin to read at once |
 //! | `listing_costs`, `trees`, `walks`, `look_ups` | the table of what names cost; cases of loaded trees, walks and single names |
 
 mod blocks;
 mod cluster;
+mod cold_start;
 mod faults;
 mod history;
 mod host;

@@ -23,6 +23,7 @@ mod response;
 mod tcp;
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -127,6 +128,8 @@ struct ClientState {
     timeouts: Timeouts,
     metrics: Arc<BlockClientMetrics>,
     peers: Mutex<HashMap<NodeId, Arc<PeerState>>>,
+    /// The most QUIC connections to one peer.
+    max_flows: AtomicUsize,
     tasks: TaskTracker,
     /// The task that closes idle connections. It starts with the first request.
     idle_closer: OnceLock<JoinSet<()>>,
@@ -169,6 +172,7 @@ impl BlockClient {
             timeouts,
             metrics,
             peers: Mutex::default(),
+            max_flows: AtomicUsize::new(quic::MAX_FLOWS),
             tasks: TaskTracker::new(),
             idle_closer: OnceLock::new(),
         };

@@ -1,6 +1,7 @@
 //! Serves block requests: accepts connections, decodes requests, limits what is in flight, and passes each request to a
 //! [`BlockService`].
 
+mod capacity;
 mod connection;
 mod local;
 mod memory;
@@ -28,7 +29,7 @@ use crate::quic::QuicEndpoint;
 use crate::tcp::TcpEndpoint;
 use crate::tls::PeerIdentity;
 
-use memory::ResponseMemory;
+use capacity::Capacity;
 
 pub use local::{LocalSocket, SharedBlock};
 pub use offer::DataOffer;
@@ -91,11 +92,14 @@ pub trait BlockService: Send + Sync + 'static {
 pub struct ServerLimits {
     /// The most open connections over QUIC, and the most over TCP. Further ones are refused.
     pub connections: usize,
-    /// The most requests served at one time, apart from those that wait for changes. Further ones fail with `Busy`.
+    /// The most requests for data that are served at one time. Further ones fail with `Busy`. Requests
+    /// to fill ahead have the same limit, and so have all others that do not wait for changes.
     pub requests: usize,
-    /// The most requests received and served at one time on one connection. Further ones fail with `Busy`.
+    /// The most requests for data and fills on one connection, which takes twice as many requests in
+    /// all. Further ones fail with `Busy`.
     pub requests_per_connection: usize,
-    /// The most bytes of responses that wait in memory for delivery. Further responses wait before they are read.
+    /// The most bytes of data that wait in memory for delivery, and the most of other answers. Further
+    /// responses wait before they are read.
     pub in_flight_bytes: u64,
     /// Longest time for which a response waits for memory. Then it fails with `Busy`, so that the caller has time left
     /// to ask another node.
@@ -183,11 +187,7 @@ impl BlockServer {
         let shared = Arc::new(ServerState {
             service,
             socket_guard: socket_guard.as_ref().map(Arc::clone),
-            requests: Arc::new(Semaphore::new(limits.requests)),
-            memory: Arc::new(ResponseMemory::new(
-                limits.in_flight_bytes,
-                Arc::clone(&metrics),
-            )),
+            capacity: Capacity::new(&limits, &metrics),
             connections: Arc::new(Semaphore::new(limits.connections)),
             limits,
             metrics,
@@ -246,8 +246,7 @@ struct ServerState<S> {
     limits: ServerLimits,
     metrics: Arc<BlockServerMetrics>,
     connections: Arc<Semaphore>,
-    requests: Arc<Semaphore>,
-    memory: Arc<ResponseMemory>,
+    capacity: Capacity,
     tasks: TaskTracker,
     stop: CancellationToken,
 }

@@ -28,6 +28,7 @@ pub mod control;
 pub mod cpu_shortage;
 mod error;
 mod file;
+mod lane;
 mod local;
 pub mod metrics;
 pub mod quic;

@@ -51,11 +51,6 @@ const MAX_ENDPOINTS: usize = 16;
 // EC2 gives a flow a twentieth of a card with 100 Gbit/s.
 pub(crate) const MAX_FLOWS: usize = 32;
 
-/// A client may have one flow for so many bytes of its memory, and at least [`MIN_FLOWS`].
-// An endpoint takes up to 2 MiB for the packets that it receives.
-const MEMORY_PER_FLOW: u64 = 32 << 20;
-const MIN_FLOWS: usize = 8;
-
 /// The most unread bytes of one stream: two blocks of the default size.
 const STREAM_WINDOW: u32 = 8 << 20;
 
@@ -75,6 +70,10 @@ pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// Size of the kernel's socket buffer in bytes, for each direction.
 const SOCKET_BUFFER: usize = 8 << 20;
 
+/// Smallest receive buffer that suits block data, as the kernel reports it: twice what was granted.
+// One flow of 5 Gbit/s fills the usual 416 KiB while its endpoint pauses for 0.7 ms.
+const MIN_DATA_BUFFER: usize = 4 << 20;
+
 /// An endpoint, together with its reports of peers whose process has ended. With them, a
 /// [`BlockClient`](crate::block_client::BlockClient) need not wait for such a peer.
 #[derive(Debug, Clone)]
@@ -89,6 +88,8 @@ pub struct QuicEndpoint {
     /// The identity with which it was made; `None` if that is not known.
     pub(crate) identity: Option<Arc<TlsIdentity>>,
     listens: bool,
+    /// True if the kernel has granted too small a buffer for receiving block data.
+    pub(crate) has_small_buffer: bool,
     /// The endpoints that [`spread`](Self::spread) has added.
     others: Vec<Self>,
     /// Endpoints that are opened when a peer needs more flows than there are others.
@@ -146,15 +147,6 @@ impl QuicEndpoint {
             });
         }
         Ok(self)
-    }
-
-    /// Keeps the endpoints for further flows to as many as a process with `memory` bytes can afford.
-    #[doc(hidden)]
-    pub fn limit_flows(&self, memory: u64) {
-        let flows = (memory / MEMORY_PER_FLOW) as usize;
-        for spare in self.spare.iter().skip(flows.max(MIN_FLOWS)) {
-            let _ = spare.set(None);
-        }
     }
 
     /// Uses `identity` for connections that are accepted from here on.
@@ -227,6 +219,7 @@ impl From<Endpoint> for QuicEndpoint {
             task: None,
             identity: None,
             listens: false,
+            has_small_buffer: false,
             others: Vec::new(),
             spare: Arc::default(),
         }
@@ -333,6 +326,8 @@ fn endpoint(
         // Packets of the peer grow only up to the size that this endpoint declares, so both ends have to declare it.
         .max_udp_payload_size(MAX_DATAGRAM)
         .map_err(|e| tls_error("set up QUIC", e))?;
+    let has_small_buffer =
+        sockopt::socket_recv_buffer_size(&socket).is_ok_and(|size| size < MIN_DATA_BUFFER);
     let failed = |source| NetError::Bind { addr, source };
     let closed_ports = ClosedPorts::new();
     let socket = Arc::new(EndpointSocket::new(socket, closed_ports.clone()).map_err(failed)?);
@@ -348,6 +343,7 @@ fn endpoint(
         task: Some(task),
         identity: Some(Arc::new(identity.clone())),
         listens,
+        has_small_buffer,
         others: Vec::new(),
         spare: Arc::default(),
     })
@@ -385,4 +381,27 @@ fn bind(addr: SocketAddr, shares: bool) -> io::Result<UdpSocket> {
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;
     Ok(socket.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond_proto::ClusterId;
+
+    use super::*;
+    use crate::ca::ClusterCa;
+    use crate::tls::PeerRole;
+
+    #[tokio::test]
+    async fn the_buffer_of_a_stock_host_counts_as_small() {
+        let ca = ClusterCa::create(&ClusterId([7; 16])).unwrap();
+        let identity = ca.issue(PeerRole::Client).unwrap();
+        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let socket = bind(addr, false).unwrap();
+        sockopt::set_socket_recv_buffer_size(&socket, 212_992).unwrap();
+        assert!(
+            endpoint(socket, &identity, false, addr)
+                .unwrap()
+                .has_small_buffer
+        );
+    }
 }

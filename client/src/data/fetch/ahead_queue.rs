@@ -15,9 +15,6 @@ use tokio::time::Instant;
 
 use super::link_limit::{LinkLimit, PieceSample};
 
-/// Fewest pieces in flight. Hosts with more CPUs get one for each two of them.
-const MIN_PIECES: u64 = 3;
-
 /// Multiple of the link's limit that a reader has requested. It takes the pieces in order, and
 /// those behind a late one must keep the link busy.
 const WINDOW_GAIN: u64 = 5;
@@ -87,7 +84,7 @@ impl Turn {
 impl AheadQueue {
     pub(crate) fn new() -> Arc<Self> {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
-        let link = LinkLimit::new(MIN_PIECES.max(cpus / 2));
+        let link = LinkLimit::new(cpus / 2);
         Arc::new(Self {
             limit: link.bytes().into(),
             state: Mutex::new(QueueState {

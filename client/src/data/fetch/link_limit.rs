@@ -13,6 +13,9 @@ use tokio::time::Instant;
 
 use crate::pieces::TRANSFER;
 
+/// Fewest pieces in flight.
+const MIN_PIECES: f64 = 3.0;
+
 /// Share of its time alone by which other flows may delay a piece.
 const QUEUED_SHARE: f64 = 0.25;
 
@@ -52,18 +55,17 @@ pub(super) struct PieceSample {
 pub(super) struct LinkLimit {
     /// The shortest time in which a piece has come from each node, and when that was.
     shortest: HashMap<NodeId, (Duration, Instant)>,
-    /// The most pieces in flight, and the lowest that this gets.
+    /// The most pieces in flight.
     pieces: f64,
-    min_pieces: f64,
     overdue: Duration,
 }
 
 impl LinkLimit {
-    pub(super) fn new(min_pieces: u64) -> Self {
+    /// Returns a limit that begins at `pieces`.
+    pub(super) fn new(pieces: u64) -> Self {
         Self {
             shortest: HashMap::new(),
-            pieces: min_pieces as f64,
-            min_pieces: min_pieces as f64,
+            pieces: MIN_PIECES.max(pieces as f64),
             overdue: MIN_OVERDUE,
         }
     }
@@ -103,7 +105,7 @@ impl LinkLimit {
         let allowed = (QUEUED_SHARE * alone).max(f64::EPSILON);
         let step = (1.0 - queued.as_secs_f64() / allowed).clamp(-0.5, most);
         let unproven = (MIN_RATE * round_trip).min(MAX_UNPROVEN) / TRANSFER as f64;
-        self.pieces = (self.pieces + step).max(self.min_pieces).max(unproven);
+        self.pieces = (self.pieces + step).max(MIN_PIECES).max(unproven);
     }
 }
 
@@ -115,6 +117,8 @@ mod tests {
     /// on the whole link, on one flow, and at the node's disk.
     fn pieces_after(rounds: u32, round_trip: u64, [link, flow, busy]: [u64; 3]) -> u64 {
         let mut limit = LinkLimit::new(1);
+        // The first piece has the link to itself.
+        limit.pieces = 1.0;
         for _ in 0..rounds {
             for _ in 0..limit.bytes() / TRANSFER {
                 let shared = link * (limit.bytes() / TRANSFER);
@@ -136,6 +140,22 @@ mod tests {
         assert!(pieces_after(100, 300, [5000, 5000, 0]) <= 3);
         assert!((11..=22).contains(&pieces_after(100, 50_000, [5000, 5000, 0])));
         assert!((11..=22).contains(&pieces_after(100, 1000, [5000, 5000, 50_000])));
+    }
+
+    #[test]
+    fn a_large_host_gives_way_when_its_pieces_queue() {
+        let mut limit = LinkLimit::new(96);
+        for millis in std::iter::once(2).chain([80; 200]) {
+            let sample = PieceSample {
+                node: NodeId(1),
+                took: Duration::from_millis(millis),
+                first: Duration::from_millis(millis - 1),
+                busy: Duration::ZERO,
+                round_trip: Duration::from_micros(100),
+            };
+            limit.record(sample, true, Instant::now());
+        }
+        assert_eq!(limit.bytes() / TRANSFER, 3);
     }
 
     #[test]

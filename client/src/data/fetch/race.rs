@@ -431,10 +431,12 @@ impl<'a> Race<'a> {
         let reason = fallback_reason(&error);
         tracing::debug!(%node, block = %self.part.block(), %error, "next source");
         self.service.cluster.metrics.count_fallback(reason);
-        if reason == Fallback::Hung {
-            health.suspect();
+        match reason {
+            Fallback::Hung => health.suspect(),
+            Fallback::Busy => health.record_backlog(),
+            _ => {}
         }
-        let is_owner = self.asked == 1 && !self.first_is_replica;
+        let is_owner = self.asked == 1 + u32::from(self.first_is_replica);
         let is_slow = matches!(reason, Fallback::Busy | Fallback::Timeout);
         if is_slow && is_owner && !health.allows_store(&self.caller()) {
             // Every other source would read the store. The caller repeats the race after a pause.

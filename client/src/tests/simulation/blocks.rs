@@ -81,6 +81,16 @@ fn joins_and_drains_lose_no_pinned_block() {
     assert_eq!(read_all(&mut cluster), 0);
 }
 
+#[test]
+fn a_node_that_waits_for_its_share_is_asked_before_the_store() {
+    let mut cluster = loaded_cluster();
+    for state in [MemberState::Dead, MemberState::Joining] {
+        cluster.set_state(1, state);
+        cluster.spread_view();
+    }
+    assert_eq!(read_all(&mut cluster), 0);
+}
+
 /// Lets each node run only for a moment after each pause of about `pause_ms`.
 fn starve_nodes(cluster: &mut SimulatedCluster, pause_ms: u64) {
     for node in 1..=3 {
@@ -101,7 +111,7 @@ fn short_stalls_cost_the_store_nothing() {
 
 #[test]
 fn only_the_first_long_stall_of_a_node_costs_the_store_anything() {
-    let bytes = [700, 2000, 2700].map(|pause_ms| {
+    let bytes = [700, 2000, 2700, 4500].map(|pause_ms| {
         let mut cluster = loaded_cluster();
         assert_eq!(read_all(&mut cluster), 0);
         starve_nodes(&mut cluster, pause_ms);
@@ -110,7 +120,7 @@ fn only_the_first_long_stall_of_a_node_costs_the_store_anything() {
         cluster.store.forget_requests();
         read_all(&mut cluster)
     });
-    assert_eq!(bytes, [0; 3]);
+    assert_eq!(bytes, [0; 4]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_cache_node::hand_over::HandOver;
+use millpond_net::block_server::ServerLimits;
 use millpond_net::ca::ClusterCa;
 use millpond_net::control::Routing;
 use millpond_net::tls::PeerRole;
@@ -25,7 +26,7 @@ use super::start_client;
 use super::store::SimulatedStore;
 use super::workload::{DIRECTORIES, Program};
 use crate::tests::node::{CLUSTER, member, mounts_with, view_of};
-use crate::tests::real_node::start_node;
+use crate::tests::real_node::start_limited_node;
 use crate::tests::small;
 use crate::{ClientConfig, FileSystem};
 
@@ -107,6 +108,11 @@ impl SimulatedCluster {
 
     /// Starts a process of the node `id`, which must have none, and puts it into service.
     pub(super) fn start_node(&mut self, id: HostId) {
+        self.start_limited_node(id, ServerLimits::default());
+    }
+
+    /// Does the same as [`start_node`](Self::start_node) with these `limits`.
+    pub(super) fn start_limited_node(&mut self, id: HostId, limits: ServerLimits) {
         let mut me = member(NodeId(id.into()), address(id));
         me.incarnation += self
             .routing
@@ -121,7 +127,7 @@ impl SimulatedCluster {
         let mut host = self.new_host(id);
         let identity = self.ca.issue(PeerRole::Node(me.id)).unwrap();
         let (node, peers) = host.block_on(async {
-            start_node(&me, host.socket.endpoint(&identity), &host.views).await
+            start_limited_node(&me, host.socket.endpoint(&identity), &host.views, limits).await
         });
         let service = Arc::clone(&node.service);
         host.node = Some((Arc::clone(&service), peers.clone()));
@@ -140,7 +146,7 @@ impl SimulatedCluster {
         host.spawn(async move { metadata.hand_over_trees().await })
     }
 
-    fn start_client(&mut self, id: HostId, config: ClientConfig) {
+    pub(super) fn start_client(&mut self, id: HostId, config: ClientConfig) {
         let host = self.new_host(id);
         let registry = Mutex::default();
         let fs = host.block_on(start_client(

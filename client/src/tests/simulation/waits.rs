@@ -16,6 +16,7 @@ use super::store::Trouble;
 
 /// For each call, the seconds until it ends, and who has asked the store. "next" is the same kind of
 /// call right afterwards. A former owner is one that drains.
+/// A waiting node is back from the dead, and has no share yet.
 const WAITS: &str = "
 Read, Dead:                  1.02 node    next 0.01 client
 Read, Frozen:                0.56 client  next 0.06 client
@@ -37,6 +38,11 @@ FillFromFormerOwner, Frozen: 3.02 node    next 0.01 node
 FillFromFormerOwner, CutOff: 0.52 node    next 0.04 node
 FillFromFormerOwner, Slow:   0.41 nobody  next 0.41 nobody
 FillFromFormerOwner, Busy:   0.03 node    next 0.02 node
+FillFromWaitingNode, Dead:   0.52 node    next 0.04 node
+FillFromWaitingNode, Frozen: 0.52 node    next 0.04 node
+FillFromWaitingNode, CutOff: 0.52 node    next 0.04 node
+FillFromWaitingNode, Slow:   0.41 nobody  next 0.41 nobody
+FillFromWaitingNode, Busy:   0.03 node    next 0.02 node
 ";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +66,7 @@ enum Call {
     /// Another node asks the owner for a block.
     Fill,
     FillFromFormerOwner,
+    FillFromWaitingNode,
 }
 
 /// Returns the keys of three files whose blocks and names `node` owns.
@@ -83,7 +90,7 @@ fn files_of(cluster: &mut SimulatedCluster, node: HostId) -> Vec<String> {
 }
 
 /// Returns the request for the only block of the file `key`.
-fn request_for(cluster: &mut SimulatedCluster, key: &str) -> NodeRequest {
+pub(super) fn request_for(cluster: &mut SimulatedCluster, key: &str) -> NodeRequest {
     let fs = cluster.programs[0].fs.clone();
     let path = format!("/data/{key}");
     let attr = cluster.call(CLIENTS[0], async move { fs.stat(&path).await.unwrap() });
@@ -125,7 +132,7 @@ fn make(
                     .attr
                     .is_none()
             ),
-            Call::Fill | Call::FillFromFormerOwner => {
+            Call::Fill | Call::FillFromFormerOwner | Call::FillFromWaitingNode => {
                 let peer = PeerAddr {
                     id: NodeId(other.into()),
                     addr: address(other).to_string(),
@@ -161,14 +168,19 @@ fn measure(condition: Condition, call: Call) -> [(Duration, &'static str); 2] {
         (1..=3).for_each(|id| cluster.host(id).state = state);
         cluster.run_ms(millis);
     }
-    if call == Call::FillFromFormerOwner {
-        cluster.set_state(node, MemberState::Draining);
+    let state = match call {
+        Call::FillFromFormerOwner => Some(MemberState::Draining),
+        Call::FillFromWaitingNode => Some(MemberState::Joining),
+        Call::Read | Call::LookUp | Call::Fill => None,
+    };
+    if let Some(state) = state {
+        cluster.set_state(node, state);
         cluster.host(node).next_view = None;
         cluster.spread_view();
     }
     let caller = match call {
         Call::Read | Call::LookUp => READER,
-        Call::Fill | Call::FillFromFormerOwner => other,
+        Call::Fill | Call::FillFromFormerOwner | Call::FillFromWaitingNode => other,
     };
     match condition {
         Condition::Dead => drop(cluster.hosts.remove(&node)),
@@ -202,6 +214,7 @@ fn each_call_waits_as_long_as_the_table_says() {
         Call::LookUp,
         Call::Fill,
         Call::FillFromFormerOwner,
+        Call::FillFromWaitingNode,
     ] {
         for condition in [Dead, Frozen, CutOff, Slow, Busy] {
             let [(first, source), (next, next_source)] = measure(condition, call);

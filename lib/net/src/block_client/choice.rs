@@ -2,6 +2,7 @@
 //!
 //! With packets of 1,500 bytes, QUIC costs two to three times the CPU time of TCP, whose packets the kernel and the
 //! network card make. With jumbo frames the difference is small, and QUIC needs fewer connections.
+//! But it loses packets where the host limits the buffers of UDP sockets, while those of TCP grow.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration:
 /// The transport for requests to peers.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
-    /// QUIC, except that block data take TCP where packets are small, and all requests where UDP is blocked.
+    /// QUIC, except that block data take TCP where packets or UDP buffers are small, and all requests
+    /// where UDP is blocked.
     #[default]
     Auto,
     /// QUIC for all requests: one connection per peer, and several while much is read.
@@ -46,7 +48,7 @@ impl std::str::FromStr for Transport {
 /// The transport in use for a peer, by the reason for it. `Display` prints that reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TransportChoice {
-    /// The configuration names this transport.
+    /// The configuration names this transport. With `Auto`, see [`Self::SMALL_BUFFERS`].
     Configured(Transport),
     /// QUIC carries everything, because the route allows packets of this many bytes.
     LargePackets(u32),
@@ -61,6 +63,10 @@ pub enum TransportChoice {
 }
 
 impl TransportChoice {
+    /// TCP carries block data, because this host is configured with small buffers for UDP.
+    // A further variant would break programs that match on this type.
+    pub const SMALL_BUFFERS: Self = Self::Configured(Transport::Auto);
+
     /// Returns the transport of block data: `quic` or `tcp`.
     pub const fn name(&self) -> &'static str {
         if self.takes_tcp() { "tcp" } else { "quic" }
@@ -69,7 +75,7 @@ impl TransportChoice {
     /// Reports whether block data take TCP.
     pub(super) const fn takes_tcp(&self) -> bool {
         match self {
-            Self::Configured(transport) => matches!(transport, Transport::Tcp),
+            Self::Configured(transport) => !matches!(transport, Transport::Quic),
             Self::LargePackets(_) | Self::TcpFails(_) => false,
             Self::SmallPackets(_) | Self::Unencrypted | Self::UdpBlocked => true,
         }
@@ -79,6 +85,9 @@ impl TransportChoice {
 impl fmt::Display for TransportChoice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Configured(Transport::Auto) => f.write_str(
+                "UDP buffers are small (net.core.rmem_max), so QUIC carries only metadata",
+            ),
             Self::Configured(_) => f.write_str("set by --transport"),
             Self::LargePackets(mtu) => write!(f, "packets are large (MTU {mtu})"),
             Self::SmallPackets(mtu) => write!(
@@ -97,6 +106,7 @@ impl fmt::Display for TransportChoice {
 pub(super) struct PathFacts {
     /// The time at which QUIC has connected, and the MTU of the route. `None` if UDP is blocked.
     quic: Option<(Instant, u32)>,
+    has_small_buffer: bool,
     /// The error of the last attempt to connect over TCP, if it failed.
     tcp_failure: Option<Arc<str>>,
     /// The time from which on the transport that has failed is tried again.
@@ -106,9 +116,10 @@ pub(super) struct PathFacts {
 
 impl PathFacts {
     /// Returns the facts of a peer that has just answered over QUIC. `route_mtu` is that of this host's route to it.
-    pub(super) fn over_quic(route_mtu: u32, now: Instant) -> Self {
+    pub(super) fn over_quic(route_mtu: u32, has_small_buffer: bool, now: Instant) -> Self {
         Self {
             quic: Some((now, route_mtu)),
+            has_small_buffer,
             ..Self::without_udp(now)
         }
     }
@@ -117,6 +128,7 @@ impl PathFacts {
     pub(super) const fn without_udp(now: Instant) -> Self {
         Self {
             quic: None,
+            has_small_buffer: false,
             tcp_failure: None,
             retry_at: now,
             pauses: RETRY_PAUSES,
@@ -144,6 +156,7 @@ impl PathFacts {
             _ if wants_clear => TransportChoice::Unencrypted,
             ..LARGE_PACKET => TransportChoice::SmallPackets(route_mtu),
             _ if is_narrowed => TransportChoice::SmallPackets(found),
+            _ if self.has_small_buffer => TransportChoice::SMALL_BUFFERS,
             _ => return TransportChoice::LargePackets(route_mtu),
         };
         (self.tcp_failure.clone()).map_or(choice, TransportChoice::TcpFails)
@@ -178,21 +191,33 @@ mod tests {
     fn data_take_tcp_if_the_route_or_the_path_has_small_packets() {
         let (now, later) = (Instant::now(), Instant::now() + DISCOVERY_TIME);
         let (usual, jumbo) = (1500, 9000);
-        let choice = |mtu, found, at| PathFacts::over_quic(mtu, now).choose(found, false, at);
+        let choice =
+            |mtu, found, at| PathFacts::over_quic(mtu, false, now).choose(found, false, at);
         assert_eq!(choice(usual, 1200, now), SmallPackets(usual));
         assert_eq!(choice(jumbo, 1200, now), LargePackets(jumbo));
         assert_eq!(choice(jumbo, 8952, later), LargePackets(jumbo));
         assert_eq!(choice(jumbo, 1472, later), SmallPackets(usual));
-        let clear = PathFacts::over_quic(jumbo, now).choose(8952, true, now);
+        let clear = PathFacts::over_quic(jumbo, false, now).choose(8952, true, now);
         assert_eq!(clear, Unencrypted);
         let blocked = PathFacts::without_udp(now).choose(0, false, now);
         assert_eq!(blocked, UdpBlocked);
     }
 
     #[test]
+    fn data_take_tcp_while_it_works_if_udp_buffers_are_small() {
+        let now = Instant::now();
+        let mut facts = PathFacts::over_quic(9000, true, now);
+        let choice = facts.choose(8952, false, now);
+        assert_eq!(choice.name(), "tcp");
+        assert!(choice.to_string().contains("rmem_max"), "{choice}");
+        facts.record_tcp(Some("refused".into()), now);
+        assert_eq!(facts.choose(8952, false, now).name(), "quic");
+    }
+
+    #[test]
     fn tcp_is_left_when_it_fails_and_tried_again_after_growing_pauses() {
         let start = Instant::now();
-        let mut facts = PathFacts::over_quic(1500, start);
+        let mut facts = PathFacts::over_quic(1500, false, start);
         facts.record_tcp(Some("refused".into()), start);
         assert_eq!(facts.choose(1452, false, start), TcpFails("refused".into()));
         let is_tried = |tenth: &u64| facts.take_retry(start + Duration::from_millis(100 * tenth));

@@ -18,8 +18,35 @@ use super::idle::MAX_IDLE;
 use super::peer::PeerState;
 use super::response::FetchedData;
 use super::tcp::DIAL_PATIENCE;
-use super::{CLOSE_CODE, ClientState};
+use super::{BlockClient, CLOSE_CODE, ClientState};
 use crate::quic::{MAX_FLOWS, QuicEndpoint};
+
+/// A client may have one endpoint for so many bytes of its memory, and at least [`MIN_ENDPOINTS`].
+/// Each flow to a node needs another one.
+// An endpoint takes up to 2 MiB for the packets that it receives.
+const MEMORY_PER_ENDPOINT: u64 = 32 << 20;
+const MIN_ENDPOINTS: usize = 8;
+
+/// The flows to all nodes together, for each of those endpoints.
+// Many nodes give many flows by themselves. And each has to take those of thousands of loaders.
+const FLOWS_PER_ENDPOINT: usize = 8;
+
+/// The flows to each node that a client may have in any cluster.
+const MIN_FLOWS: usize = 2;
+
+impl BlockClient {
+    /// Limits the flows to those that suit a process with `memory` bytes which reads from `nodes`.
+    #[doc(hidden)]
+    pub fn limit_flows(&self, memory: u64, nodes: usize) {
+        let flows = flows_per_node(memory, nodes);
+        self.shared.max_flows.store(flows, Ordering::Relaxed);
+    }
+}
+
+fn flows_per_node(memory: u64, nodes: usize) -> usize {
+    let endpoints = MIN_ENDPOINTS.max((memory / MEMORY_PER_ENDPOINT) as usize);
+    (endpoints * FLOWS_PER_ENDPOINT / nodes.max(1)).clamp(MIN_FLOWS, endpoints.min(MAX_FLOWS))
+}
 
 /// The flows to one peer. Number 0 is its first connection, which is not kept here.
 #[derive(Debug)]
@@ -110,10 +137,9 @@ impl Flows {
         (best, !is_busy)
     }
 
-    /// Returns the number of a flow that is neither open nor was tried lately.
-    fn unused(&mut self) -> Option<usize> {
-        let number =
-            (1..MAX_FLOWS).find(|it| self.0.get(*it).is_none_or(|it| it.used.is_none()))?;
+    /// Returns the number of a flow below `limit` that is neither open nor was tried lately.
+    fn unused(&mut self, limit: usize) -> Option<usize> {
+        let number = (1..limit).find(|it| self.0.get(*it).is_none_or(|it| it.used.is_none()))?;
         if number == self.0.len() {
             self.0.push(Flow::default());
         }
@@ -162,7 +188,8 @@ impl PeerState {
             let (best, has_room) = link.flows.best(&self.times);
             // Reads that wait for the store leave their flows idle.
             let needs_more = !has_room && !self.is_filling.load(Ordering::Relaxed);
-            let Some(new) = needs_more.then(|| link.flows.unused()).flatten() else {
+            let limit = shared.max_flows.load(Ordering::Relaxed);
+            let Some(new) = needs_more.then(|| link.flows.unused(limit)).flatten() else {
                 return Some(link.flows.take(best, len));
             };
             let opening = Arc::clone(self).open_flow(Arc::clone(shared), new, first);
@@ -205,5 +232,18 @@ impl PeerState {
             connection,
             endpoint,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loader_has_few_flows_to_each_of_many_nodes() {
+        let flows = |memory| [0, 3, 50, 200].map(|nodes| flows_per_node(memory, nodes));
+        assert_eq!(flows(256 << 20), [8, 8, 2, 2]);
+        assert_eq!(flows(1 << 30), [32, 32, 5, 2]);
+        assert_eq!(flows(16 << 30), [32, 32, 32, 20]);
     }
 }

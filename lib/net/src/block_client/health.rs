@@ -40,7 +40,8 @@ pub use patience::{CallKind, Caller, NextSource};
 use record::HealthRecord;
 
 /// Longest time for which a stalled peer is waited for. After it, the coordinators call a node silent, too.
-/// A process that is [short of CPU time](crate::cpu_shortage) waits longer.
+/// A process that is [short of CPU time](crate::cpu_shortage) waits longer, and so does one whose
+/// peer has lately come back from a stall.
 pub const LONGEST_STALL: Duration = Timeouts::USUAL.longest_stall();
 
 /// Shortest time between two probes of one port.
@@ -123,6 +124,11 @@ impl NodeHealth {
         self.record.lock().suspect(clock::now());
     }
 
+    /// Records that the node is at work for others, which counts as if it had delivered.
+    pub fn record_backlog(&self) {
+        self.extend_delivery();
+    }
+
     /// Reports whether `caller` may ask the store in place of the node, which has refused it as busy.
     pub fn allows_store(&self, caller: &impl Caller) -> bool {
         let seen = self.observe(Presence::Responsive);
@@ -182,10 +188,11 @@ impl NodeHealth {
     /// Returns how long a silent connection to the node is kept for its sake: not at all, unless it
     /// is stalled.
     pub(super) fn stall_allowance(&self) -> Duration {
-        match self.is_listening() {
-            true => stretch(self.timeouts.longest_stall()),
-            false => Duration::ZERO,
+        if !self.is_listening() {
+            return Duration::ZERO;
         }
+        let is_shared = cpu_shortage::is_short();
+        self.record.lock().longest_stall(clock::now(), is_shared)
     }
 
     /// Records that the head of a response has arrived.
@@ -201,6 +208,10 @@ impl NodeHealth {
     /// Records that bytes of a block have arrived.
     pub(super) fn record_data(&self) {
         self.record_head();
+        self.extend_delivery();
+    }
+
+    fn extend_delivery(&self) {
         let until = self.created.elapsed() + self.timeouts.longest_stall();
         (self.delivers_until).store(until.as_millis() as u64, Ordering::Relaxed);
     }
@@ -348,7 +359,8 @@ impl BlockClient {
         })
     }
 
-    /// Reports whether `node` has sent bytes of any block within the last [`LONGEST_STALL`].
+    /// Reports whether `node` has sent bytes of any block, or reported a backlog, within the last
+    /// [`LONGEST_STALL`].
     pub fn is_delivering(&self, node: NodeId) -> bool {
         let state = self.shared.known_peer(node);
         state.is_some_and(|state| state.health.is_delivering())

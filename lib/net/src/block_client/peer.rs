@@ -26,6 +26,7 @@ use super::response::{EncryptedRepetition, IncomingData, Response, ResponseBody}
 use super::tcp::{TcpLease, TcpPool};
 use super::{BlockClient, BlockClientConfig, ClientState, PeerAddr, local};
 use crate::NetError;
+use crate::lane::Lane;
 use crate::metrics::BlockClientMetrics;
 use crate::roster::RosterQuestion;
 use crate::stream::{ReceiveError, ReceiveHalf, SendHalf};
@@ -145,7 +146,7 @@ impl PeerState {
         deadline: Instant,
     ) -> Result<Response, NetError> {
         let opened = self
-            .open_exchange(shared, request.op, encryption, deadline, AWAITING)
+            .open_exchange(shared, Lane::of(request), encryption, deadline, AWAITING)
             .await?;
         self.exchange(shared, request, opened, deadline).await
     }
@@ -236,23 +237,19 @@ impl PeerState {
         Response::new(head, request, Arc::clone(self), body)
     }
 
-    /// Opens the two directions for one request for `op`, by `deadline`.
+    /// Opens the two directions for one request in `lane`, by `deadline`.
     pub(super) async fn open_exchange(
         self: &Arc<Self>,
         shared: &Arc<ClientState>,
-        op: NodeOp,
+        lane: Lane,
         encryption: Encryption,
         deadline: Instant,
         doing: &'static str,
     ) -> Result<PeerExchange, NetError> {
         let Some(connection) = self.connect(shared, deadline).await? else {
-            return self.open_tcp(shared, encryption, deadline).await;
+            return self.open_tcp(shared, lane, encryption, deadline).await;
         };
-        let moves_data = matches!(
-            op,
-            NodeOp::Read | NodeOp::Peek | NodeOp::Batch | NodeOp::Put | NodeOp::Store
-        );
-        if moves_data
+        if lane == Lane::Data
             && let Some(exchange) = (self.try_tcp(shared, &connection, encryption, deadline)).await
         {
             return Ok(exchange);

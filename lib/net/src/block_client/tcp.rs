@@ -23,10 +23,12 @@ use super::idle::MAX_IDLE;
 use super::link::datagram_len;
 use super::peer::{PeerExchange, PeerState};
 use crate::NetError;
+use crate::lane::Lane;
 use crate::stream::{ReceiveHalf, SendHalf};
 use crate::tcp::{self, Encryption, TcpConnection, configure_socket};
 
-/// The most connections to one peer. Further requests wait, or take QUIC if they may.
+/// The most connections to one peer for blocks, and the most for questions. Further requests wait,
+/// or take QUIC if they may.
 const MAX_CONNECTIONS: usize = 128;
 
 /// Longest wait for a new connection, if the request may take an open one over QUIC instead.
@@ -38,6 +40,7 @@ pub(super) struct TcpPool {
     // Taking the most recent first leaves the others unused, so that a pool shrinks after a burst.
     idle: Mutex<Vec<(TcpConnection, StdInstant)>>,
     permits: Arc<Semaphore>,
+    question_permits: Arc<Semaphore>,
     /// Set once the log says that the peer demands encryption.
     told_encrypted: AtomicBool,
 }
@@ -54,6 +57,7 @@ impl TcpPool {
         Self {
             idle: Mutex::default(),
             permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            question_permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             told_encrypted: AtomicBool::new(false),
         }
     }
@@ -149,6 +153,7 @@ impl PeerState {
     pub(super) async fn open_tcp(
         self: &Arc<Self>,
         shared: &Arc<ClientState>,
+        lane: Lane,
         encryption: Encryption,
         deadline: Instant,
     ) -> Result<PeerExchange, NetError> {
@@ -157,7 +162,11 @@ impl PeerState {
             doing: "connecting to",
         };
         let pool = self.pool_for(encryption);
-        let permit = Arc::clone(&pool.permits).acquire_owned();
+        let permits = match lane {
+            Lane::Data | Lane::FillAhead => &pool.permits,
+            Lane::Question => &pool.question_permits,
+        };
+        let permit = Arc::clone(permits).acquire_owned();
         // The semaphore is never closed.
         let permit = timeout_at(deadline, permit).await.map_err(|_| timeout())?;
         let lease = match pool.lend(permit.map_err(|_| timeout())?) {

@@ -11,7 +11,7 @@ use millpond_proto::wire::frame::{
 use millpond_proto::wire::query;
 use millpond_proto::{BlockSize, ErrorKind};
 use quinn::{Connection, Incoming, VarInt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -19,6 +19,7 @@ use tracing::debug;
 use super::offer::DataOffer;
 use super::reply::{Reply, ReplyContext};
 use super::{BlockService, ServerState};
+use crate::lane::Lane;
 use crate::metrics::RejectReason;
 use crate::quic::closed_ports::ClosedPortListener;
 use crate::stream::{ReceiveError, ReceiveHalf, SendHalf, SendOutcome};
@@ -52,7 +53,8 @@ pub(super) async fn run<S: BlockService>(
         }
     };
     shared.metrics.connections.inc();
-    let own = Arc::new(Semaphore::new(shared.limits.requests_per_connection));
+    let own = Arc::new(Semaphore::new(2 * shared.limits.requests_per_connection));
+    let block_requests = Arc::new(Semaphore::new(shared.limits.requests_per_connection));
     let closed = Arc::new(CancellationToken::new());
     let _on_return = closed.drop_guard_ref();
     let mut killed = std::pin::pin!(closed_ports.wait_for(connection.remote_address()));
@@ -69,6 +71,7 @@ pub(super) async fn run<S: BlockService>(
                     caller: Arc::clone(&caller),
                     closed: Arc::clone(&closed),
                     permit: Arc::clone(&own).try_acquire_owned().ok(),
+                    block_requests: Some(Arc::clone(&block_requests)),
                 };
                 let (send, recv) = (SendHalf::Quic(send), ReceiveHalf::Quic(recv));
                 shared.tasks.spawn(stream.run(send, recv));
@@ -100,13 +103,15 @@ pub(super) struct RequestStream<S> {
     pub(super) closed: Arc<CancellationToken>,
     /// The request's share of the connection's limit; `None` if the limit is reached.
     pub(super) permit: Option<OwnedSemaphorePermit>,
+    /// The part of that limit which data and fills may take; `None` if requests come one by one.
+    pub(super) block_requests: Option<Arc<Semaphore>>,
 }
 
 impl<S: BlockService> RequestStream<S> {
     /// Receives the request, has the service answer it, and waits until the answer is delivered.
     pub(super) async fn run(self, send: SendHalf, mut recv: ReceiveHalf) {
-        // The permit for the request is free again when this function ends.
-        let (request, _permit) = match self.admit(&mut recv).await {
+        // The permits for the request are free again when this function ends.
+        let (request, _permits) = match self.admit(&mut recv).await {
             Ok(admitted) => admitted,
             Err(RequestError::Gone) => return,
             Err(RequestError::Refused(reason, kind, message)) => {
@@ -129,7 +134,7 @@ impl<S: BlockService> RequestStream<S> {
     async fn admit(
         &self,
         recv: &mut ReceiveHalf,
-    ) -> Result<(NodeRequest, Option<OwnedSemaphorePermit>), RequestError> {
+    ) -> Result<(NodeRequest, [Option<SemaphorePermit<'_>>; 2]), RequestError> {
         let busy = || {
             let message = "too many requests in flight".to_owned();
             RequestError::Refused(RejectReason::Busy, ErrorKind::Busy, message)
@@ -152,12 +157,17 @@ impl<S: BlockService> RequestStream<S> {
         }
         // Each client always has a request for changes waiting. Those must not crowd out reads.
         if request.op == NodeOp::Watch {
-            return Ok((request, None));
+            return Ok((request, [None, None]));
         }
+        let lane = Lane::of(&request);
+        let of_connection = match &self.block_requests {
+            Some(limit) if lane != Lane::Question => Some(limit.try_acquire().map_err(|_| busy())?),
+            _ => None,
+        };
         // The server-wide limit counts only requests that have arrived. Idle streams use up the limit of their own
         // connection alone.
-        let permit = Arc::clone(&self.shared.requests).try_acquire_owned();
-        Ok((request, Some(permit.map_err(|_| busy())?)))
+        let of_server = self.shared.capacity.try_admit(lane).ok_or_else(busy)?;
+        Ok((request, [of_connection, Some(of_server)]))
     }
 
     /// Returns what a reply needs to know. `request` is `None` if there is none that could be read.
@@ -168,6 +178,7 @@ impl<S: BlockService> RequestStream<S> {
             None | Some(0) => limits.longest_deadline,
             Some(ms) => Duration::from_millis(u64::from(ms)).min(limits.longest_deadline),
         };
+        let lane = request.map_or(Lane::Question, Lane::of);
         let arrived = Instant::now();
         ReplyContext {
             arrived,
@@ -181,7 +192,7 @@ impl<S: BlockService> RequestStream<S> {
             deadline: arrived + wait,
             slow_reader_timeout: limits.slow_reader_timeout,
             longest_wait: limits.longest_wait,
-            memory: Arc::clone(&self.shared.memory),
+            memory: Arc::clone(self.shared.capacity.memory(lane)),
             metrics: Arc::clone(&self.shared.metrics),
         }
     }

@@ -123,6 +123,7 @@ async fn run<S: BlockService>(
             caller: Arc::clone(&caller),
             closed: Arc::clone(&closed),
             permit: Arc::clone(&own).try_acquire_owned().ok(),
+            block_requests: None,
         };
         stream
             .run(SendHalf::Tcp(send), ReceiveHalf::Tcp(recv))

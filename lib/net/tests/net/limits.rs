@@ -172,6 +172,17 @@ async fn requests_beyond_the_limits_fail_with_busy_at_once() {
     assert_eq!(rejected(&node, RejectReason::Busy), 2);
 
     node.behave(Behaviour::Serve);
+    // Probes have places of their own, at the server and on the connection. Fills have at the server.
+    for (connection, cached_only) in [(&one, false), (&two, true)] {
+        let probe = NodeRequest {
+            op: NodeOp::Probe,
+            cached_only,
+            ..read(0, 0)
+        };
+        let (mut send, mut recv) = connection.open_bi().await.unwrap();
+        send.write_all(&probe.encode().unwrap()).await.unwrap();
+        assert_eq!(head(&mut recv).await.outcome, Ok(()));
+    }
     drop(held);
     eventually("the places are free again", || inside() == 0).await;
     TestClient::new(&ca)
@@ -262,6 +273,12 @@ async fn a_response_that_waits_too_long_for_memory_fails_with_busy() {
     let peer = node.peer();
     let answer = client.inner.request(&peer, &stats, deadline_in(20_000));
     assert_eq!(answer.await.unwrap().head.data_len, 0);
+    // So is one whose answer is no block data.
+    client
+        .inner
+        .stats(&peer, deadline_in(20_000))
+        .await
+        .unwrap();
     greedy.close(0u32.into(), b"");
     eventually("it is given back", || {
         node.metrics.in_flight_bytes.get() == 0
@@ -275,7 +292,7 @@ async fn a_response_that_waits_too_long_for_memory_fails_with_busy() {
 async fn idle_streams_do_not_block_other_connections() {
     let limits = ServerLimits {
         requests: 4,
-        requests_per_connection: 16,
+        requests_per_connection: 8,
         request_timeout: Duration::from_secs(600),
         ..ServerLimits::default()
     };

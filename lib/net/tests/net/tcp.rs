@@ -194,3 +194,28 @@ async fn connections_to_other_clusters_and_stopped_nodes_fail() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
+
+#[tokio::test]
+async fn a_question_does_not_wait_for_the_connections_of_reads() {
+    let ca = ca();
+    let node = Node::start(&ca, Behaviour::Hang);
+    let client = over_tcp(&ca);
+    let peer = node.peer();
+    let reads = TaskTracker::new();
+    for count in 1..=128 {
+        let client = client.inner.clone();
+        let peer = peer.clone();
+        reads.spawn(async move { client.fetch(&peer, read(0, 10), deadline_in(60_000)).await });
+        eventually("the read", || {
+            node.service.inside.load(Ordering::SeqCst) == count
+        })
+        .await;
+    }
+    node.behave(Behaviour::Serve);
+    client
+        .inner
+        .stats(&peer, deadline_in(20_000))
+        .await
+        .unwrap();
+    assert_eq!(reads.len(), 128);
+}

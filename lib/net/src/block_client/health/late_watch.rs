@@ -161,7 +161,12 @@ impl LateWatch<'_> {
                 Err(_) => peer.health.probe_port_during(asking).await,
             };
             match answer {
-                Ok(response) => Some(response.head.tier),
+                Ok(response) => {
+                    if response.head.effort.limited_percent > 0 {
+                        peer.health.record_backlog();
+                    }
+                    Some(response.head.tier)
+                }
                 // Any answer shows that the node responds, even a refusal.
                 Err(NetError::Refused { .. } | NetError::Reset { .. }) => Some(Tier::None),
                 Err(_) => None,

@@ -10,7 +10,7 @@
 //! | is stalled, and may be frozen | asks the store, once somebody waits |
 //! | is stalled, but that is [expected to pass](StallOutlook) | asks the store only within the budget |
 //! | responds, and is overloaded | likewise, and only seconds later |
-//! | responds, and is idle | asks the store seconds later |
+//! | responds, and is idle | asks the store seconds later, unless another probe then reports a backlog |
 //!
 //! A node that fills a block from a slow store does so for all clients, and a second request would
 //! only slow it down. And a node that is short of CPU time has the data for which the store would
@@ -111,7 +111,7 @@ pub(super) struct Observation {
     pub(super) presence: Presence,
     /// True if the probe has just ended, with that presence.
     pub(super) has_probe_ended: bool,
-    /// True if the node has lately sent bytes of any block.
+    /// True if the node has lately sent bytes of any block, or reported a backlog.
     pub(super) is_delivering: bool,
     pub(super) is_short_of_cpu: bool,
 }
@@ -137,6 +137,9 @@ enum Phase {
     Probed { silent_since: Instant },
     /// The node responds, and is at work.
     Responsive,
+    /// The node has had its time and sent this process nothing. It is probed for a backlog, since it
+    /// may be filling the blocks of hundreds of others first.
+    ProbedForBacklog,
 }
 
 impl Observation {
@@ -223,10 +226,18 @@ impl Patience {
                 Presence::Stalled => self.judge_stall(record, silent_since, seen, caller),
                 Presence::Responsive => self.judge_response(record, seen),
             },
-            Phase::Responsive if seen.allows_store(record, caller) => {
+            Phase::Responsive if self.kind == CallKind::Read && !seen.is_overloaded(record) => {
+                self.phase = Phase::ProbedForBacklog;
+                self.due = seen.now + seen.probe_timeout(record, false);
+                Step::Probe
+            }
+            Phase::Responsive | Phase::ProbedForBacklog if seen.allows_store(record, caller) => {
                 Step::Leave(NextSource::Store)
             }
-            Phase::Responsive => self.wait_until(seen.now + RECHECK_PAUSE),
+            Phase::Responsive | Phase::ProbedForBacklog => {
+                self.phase = Phase::Responsive;
+                self.wait_until(seen.now + RECHECK_PAUSE)
+            }
         }
     }
 
@@ -290,7 +301,7 @@ impl Patience {
 
     /// Reports whether the end of the probe would decide anything.
     pub(super) const fn awaits_probe(&self) -> bool {
-        matches!(self.phase, Phase::Probed { .. })
+        matches!(self.phase, Phase::Probed { .. } | Phase::ProbedForBacklog)
     }
 }
 

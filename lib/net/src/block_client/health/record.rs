@@ -99,7 +99,7 @@ impl HealthRecord {
         let present = self.stall.filter(|(_, seen)| now < *seen + UNSEEN * factor);
         let since = present.map_or(since, |(earlier, _)| earlier.min(since));
         self.stall = Some((since, now));
-        let outlook = if now >= since + self.timeouts.longest_stall() * factor {
+        let outlook = if now >= since + self.longest_stall(now, is_shared) {
             self.recovered = None;
             StallOutlook::Lasting
         } else if is_shared || self.has_recovered(now) {
@@ -111,6 +111,12 @@ impl HealthRecord {
         outlook
     }
 
+    /// Returns the time after which a stall has lasted. One that is expected to pass gets longer.
+    pub(super) fn longest_stall(&self, now: Instant, is_shared: bool) -> Duration {
+        let is_starved = is_shared || self.has_recovered(now);
+        self.timeouts.longest_stall() * if is_starved { STRETCH } else { 1 }
+    }
+
     /// Reports whether the node has lately come back from a short stall.
     pub(super) fn has_recovered(&self, now: Instant) -> bool {
         self.recovered.is_some_and(|at| now < at + RECOVERY_MEMORY)
@@ -119,10 +125,11 @@ impl HealthRecord {
     /// Records that the node responds, and by its own account has just been `stalled` so long.
     pub(super) fn record_response(&mut self, stalled: Duration, now: Instant) {
         self.suspected = None;
+        let longest = self.timeouts.longest_stall() * STRETCH;
         if let Some((since, _)) = self.stall.take() {
-            self.recovered = (now < since + self.timeouts.longest_stall()).then_some(now);
+            self.recovered = (now < since + longest).then_some(now);
         }
-        if (NOTABLE_STALL..self.timeouts.longest_stall()).contains(&stalled) {
+        if (NOTABLE_STALL..longest).contains(&stalled) {
             self.recovered = Some(now);
         }
     }
@@ -185,17 +192,19 @@ mod tests {
         assert_eq!(stall(&mut node, 0), Unknown);
         assert!(node.is_suspect(at(100)));
         node.record_response(Duration::ZERO, at(500));
-        let outlooks = [1000, 1900, 2800, 3700].map(|time| stall(&mut node, time));
-        assert_eq!(outlooks, [Passing; 4]);
-        assert!(!node.is_suspect(at(3700)));
-        assert_eq!(stall(&mut node, 4000), Lasting);
-        assert!(node.is_suspect(at(4000)));
+        for time in (1000..13_000).step_by(900) {
+            assert_eq!(stall(&mut node, time), Passing);
+        }
+        assert!(!node.is_suspect(at(12_700)));
+        assert_eq!(stall(&mut node, 13_000), Lasting);
+        assert!(node.is_suspect(at(13_000)));
 
-        node.record_response(Duration::ZERO, at(5000));
-        assert_eq!(stall(&mut node, 6000), Unknown, "it came back late");
-        node.record_response(Duration::ZERO, at(6100));
-        assert_eq!(stall(&mut node, 70_000), Unknown, "that was long ago");
-        assert_eq!(stall(&mut node, 80_000), Unknown, "nobody has watched");
+        node.record_response(Duration::ZERO, at(14_000));
+        assert_eq!(stall(&mut node, 15_000), Unknown, "it came back late");
+        node.record_response(Duration::ZERO, at(15_100));
+        assert_eq!(stall(&mut node, 80_000), Unknown, "that was long ago");
+        assert_eq!(stall(&mut node, 90_000), Unknown, "nobody has watched");
+        assert_eq!(node.record_stall(at(90_000), at(93_000), false), Lasting);
     }
 
     #[test]

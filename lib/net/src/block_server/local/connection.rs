@@ -20,6 +20,7 @@ use super::super::{BlockService, ServerState as Server};
 use super::{SharedBlock, SocketGuard, connection_error};
 use crate::NetError;
 use crate::assembly::encode_checksums;
+use crate::lane::Lane;
 use crate::local::{SocketEnd, send, unread_bytes};
 use crate::metrics::{LocalAnswer, RejectReason};
 
@@ -106,13 +107,13 @@ async fn answer<S: BlockService>(
     server: &Arc<Server<S>>,
 ) -> Result<(), NetError> {
     let metrics = &server.metrics;
-    let Ok(_permit) = Arc::clone(&server.requests).try_acquire_owned() else {
+    let Some(_permit) = server.capacity.try_admit(Lane::Data) else {
         metrics.count_rejected(RejectReason::Busy);
         return send_elsewhere(stream, server).await;
     };
     // Responses over the network wait for memory. A client of the socket can ask there, so it does not wait here.
     let reserve = || {
-        let reserved = server.memory.try_reserve(request.len);
+        let reserved = server.capacity.memory(Lane::Data).try_reserve(request.len);
         if reserved.is_none() {
             metrics.count_rejected(RejectReason::Busy);
         }

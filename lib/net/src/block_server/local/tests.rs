@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::super::{Reply, ResponseMemory, ServerLimits};
+use super::super::{Capacity, Reply, ServerLimits};
 use super::*;
 use crate::local::{SocketEnd, receive_all, send};
 use crate::metrics::{BlockServerMetrics, LocalAnswer, LocalAnswerLabels, RejectLabels};
@@ -127,11 +127,7 @@ impl Node {
                 damaged: AtomicUsize::new(0),
             }),
             socket_guard: Some(Arc::clone(&guard)),
-            requests: Arc::new(Semaphore::new(limits.requests)),
-            memory: Arc::new(ResponseMemory::new(
-                limits.in_flight_bytes,
-                Arc::clone(&metrics),
-            )),
+            capacity: Capacity::new(&limits, &metrics),
             connections: Arc::new(Semaphore::new(1)),
             limits,
             metrics: Arc::clone(&metrics),
