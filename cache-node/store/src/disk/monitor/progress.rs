@@ -10,6 +10,9 @@ use millpond_proto::BlockId;
 /// Number of checks within the limit of an operation.
 pub(super) const CHECKS_PER_LIMIT: u32 = 8;
 
+/// A stuck operation has taken this many times as long as any that ended meanwhile.
+const STUCK_FACTOR: u32 = 16;
+
 /// The operations of one kind on one disk, including those whose callers have given up.
 #[derive(Debug)]
 pub(super) struct Progress {
@@ -30,6 +33,8 @@ pub(super) struct Progress {
 struct Running {
     started: Duration,
     block: Option<BlockId>,
+    /// The duration of the slowest operation that has ended since this one started.
+    slowest_other: Duration,
 }
 
 impl Progress {
@@ -58,14 +63,24 @@ impl Progress {
         self.advance(now);
         self.next_number += 1;
         let started = self.clock;
-        self.running
-            .insert(self.next_number, Running { started, block });
+        self.running.insert(
+            self.next_number,
+            Running {
+                started,
+                block,
+                slowest_other: Duration::ZERO,
+            },
+        );
         self.next_number
     }
 
     pub(super) fn end(&mut self, number: u64, now: Instant) {
         self.advance(now);
-        self.running.remove(&number);
+        if let Some(ended) = self.running.remove(&number) {
+            for other in self.running.values_mut() {
+                other.slowest_other = other.slowest_other.max(self.clock - ended.started);
+            }
+        }
         self.latest_ended = self.latest_ended.max(number);
         self.last_end = self.clock;
     }
@@ -89,15 +104,13 @@ impl Progress {
     }
 
     /// Returns the late operations that do not just wait for their turn: the disk has completed one
-    /// that began a whole round of the threads later.
+    /// that began a whole round of the threads later, and is much faster with all others.
     fn stuck(&self) -> impl Iterator<Item = &Running> {
         self.running.iter().filter_map(|(number, it)| {
-            (number + (self.threads as u64) < self.latest_ended && self.is_late(it)).then_some(it)
+            let is_passed = number + (self.threads as u64) < self.latest_ended;
+            let allowed = self.limit.max(it.slowest_other * STUCK_FACTOR);
+            (is_passed && self.clock - it.started >= allowed).then_some(it)
         })
-    }
-
-    fn is_late(&self, operation: &Running) -> bool {
-        self.clock - operation.started >= self.limit
     }
 }
 
@@ -131,6 +144,18 @@ mod tests {
         }
         wait(&mut disk, CHECKS_PER_LIMIT);
         assert!(disk.hangs());
+    }
+
+    #[test]
+    fn a_long_read_is_not_stuck_while_those_that_pass_it_are_slow_too() {
+        let mut disk = Progress::new(LIMIT, 2, Instant::now());
+        disk.start(Some(BLOCK), disk.clock_read_at);
+        for _ in 0..10 {
+            let other = disk.start(None, disk.clock_read_at);
+            let now = wait(&mut disk, 2);
+            disk.end(other, now);
+        }
+        assert!(disk.has_late(2) && disk.stuck_blocks().is_empty());
     }
 
     #[test]
