@@ -21,9 +21,6 @@ use tokio::time::{sleep, sleep_until, timeout};
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 
-/// Time after which a call counts as slow.
-const SLOW_CALL: Duration = Duration::from_secs(2);
-
 /// Pause between the starts of two probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -75,7 +72,8 @@ impl MetadataService {
     pub(super) async fn wait_for_outage(self: &Arc<Self>, mount: MountId) {
         loop {
             let since = clock::now();
-            sleep(SLOW_CALL.min(self.cluster.config.deadline / 4)).await;
+            let slow_call = self.cluster.timeouts().look_up();
+            sleep(slow_call.min(self.cluster.config.deadline / 4)).await;
             // Overload makes all calls slow. Probes would add to it, and the verdict is not due yet.
             if (self.cluster.peers.as_ref()).is_some_and(|peers| peers.client.is_any_starved()) {
                 sleep_until((since + self.cluster.inner_deadline() / 2).into()).await;
