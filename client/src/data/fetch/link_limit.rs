@@ -23,6 +23,9 @@ const QUEUED_SHARE: f64 = 0.25;
 /// needs some rounds to show that.
 const SHARED_FLOW_STEP: f64 = 0.25;
 
+/// The same as a share of the limit. On a link that few pieces fill, one more overflows its queue.
+const SHARED_FLOW_GROWTH: f64 = 1.0 / 128.0;
+
 /// Least time after which a piece seems to wait for something else, such as a frozen node.
 const MIN_OVERDUE: Duration = Duration::from_millis(250);
 
@@ -98,7 +101,7 @@ impl LinkLimit {
         let queued = (on_link.0 - shortest.0).saturating_sub(waited.min(flow_queue));
         let most = match holds_back {
             true if shortest.0 > flow_queue => 1.0,
-            true => SHARED_FLOW_STEP,
+            true => SHARED_FLOW_STEP.min(SHARED_FLOW_GROWTH * self.pieces),
             false => 0.0,
         };
         // A round of late pieces halves the limit at most.
