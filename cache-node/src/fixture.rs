@@ -20,9 +20,9 @@ use tempfile::TempDir;
 
 use crate::catalog::CatalogEntry;
 use crate::fill::{FillLimits, Fills};
-use crate::jobs::ListStore;
 use crate::metadata::NodeMetadata;
 use crate::metrics::NodeMetrics;
+use crate::node::serving::new_service;
 use crate::peers::PeerBlocks;
 use crate::server::NodeService;
 use crate::ufs_table::UfsTable;
@@ -96,30 +96,14 @@ async fn lone_node(uri: String) -> (NodeService, BlockClient) {
     let store = BlockStore::open(StoreConfig::new(16 << 20, None, None));
     let store = store.await.unwrap();
     let metrics = NodeMetrics::new(&mut Registry::default());
-    let service = NodeService {
-        me,
-        fills: Fills::new(
-            store.clone(),
-            Arc::new(PeerBlocks::new(peers.clone(), Arc::clone(&view))),
-            FillLimits::for_memory(16 << 20),
-            Arc::clone(&metrics),
-        ),
-        view,
-        store,
-        ufs: Arc::new(UfsTable::new(UfsContext::detached())),
-        metadata: NodeMetadata::new(4 << 20, Arc::clone(&metrics)),
-        metrics,
-        // No test here stores a list.
-        lists: ListStore::new("/nonexistent".as_ref()),
-        peek_misses: Default::default(),
-        heat: Default::default(),
-        quotas: Default::default(),
-        pins: Default::default(),
-        suspects: Default::default(),
-        renames: Default::default(),
-        usage: Default::default(),
-        stalls: Default::default(),
-        stores: Default::default(),
-    };
+    let fills = Fills::new(
+        store.clone(),
+        Arc::new(PeerBlocks::new(peers.clone(), Arc::clone(&view))),
+        FillLimits::for_memory(16 << 20),
+        Arc::clone(&metrics),
+    );
+    let ufs = UfsTable::new(UfsContext::detached());
+    let metadata = NodeMetadata::new(4 << 20, Arc::clone(&metrics));
+    let service = new_service(me, view, store, fills, ufs, metadata, metrics);
     (service, peers)
 }

@@ -20,6 +20,9 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most directories outside of a job's own paths that are checked.
 const MAX_OTHER_DIRS: usize = 10_000;
 
+/// Most trees outside of those paths that nodes are to remember. More would push out other loads'.
+const MAX_OTHER_TREES: usize = 512;
+
 /// The places where a job has found its files.
 pub(super) struct ListedPaths<'a> {
     began: Instant,
@@ -28,6 +31,8 @@ pub(super) struct ListedPaths<'a> {
     other_dirs: BTreeSet<String>,
     /// The job's paths in which directories were listed, once for each mount that they reach into.
     listed_trees: BTreeSet<(MountId, &'a MountPath)>,
+    /// The topmost of the other directories that were listed. One too many stands for any number.
+    other_trees: Vec<LoadedTree>,
 }
 
 impl<'a> ListedPaths<'a> {
@@ -38,6 +43,7 @@ impl<'a> ListedPaths<'a> {
             trees,
             other_dirs: BTreeSet::new(),
             listed_trees: BTreeSet::new(),
+            other_trees: Vec::new(),
         }
     }
 
@@ -62,7 +68,19 @@ impl<'a> ListedPaths<'a> {
                 .trees
                 .iter()
                 .filter(|tree| is_below(&path, tree.as_str()));
-            self.listed_trees.extend(around.map(|tree| (mount, tree)));
+            self.listed_trees
+                .extend(around.clone().map(|tree| (mount, tree)));
+            if around.count() == 0
+                && self.other_trees.len() <= MAX_OTHER_TREES
+                && let Some(dir) = parent(&path)
+                && !self.other_trees.iter().any(|tree| tree.covers(mount, dir))
+            {
+                self.other_trees.push(LoadedTree {
+                    mount,
+                    path: dir.to_owned(),
+                    is_flat: false,
+                });
+            }
         }
         if let Some(path) = found.files().next().map(|file| found.path_of(file))
             && self.other_dirs.len() < MAX_OTHER_DIRS
@@ -79,8 +97,9 @@ impl<'a> ListedPaths<'a> {
             path: tree.to_string(),
             is_flat: false,
         });
+        let others = Some(self.other_trees).filter(|trees| trees.len() <= MAX_OTHER_TREES);
         // A node that misses this hears it from the others.
-        for some in split_for_calls(loaded) {
+        for some in split_for_calls(loaded.chain(others.unwrap_or_default())) {
             let call = TreeCall::Remember(some);
             nodes.ask_about_trees::<()>(&call, CHECK_TIMEOUT).await;
         }

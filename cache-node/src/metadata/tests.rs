@@ -209,10 +209,10 @@ async fn names_that_replace_others_are_pinned_beyond_the_share_of_loaded_ones() 
     let blocks = BlockStore::open(StoreConfig::new(6 << 20, None, None))
         .await
         .unwrap();
-    let names = NodeNames::new(millpond_names::NameLimits::new(0, 0), Some(blocks.clone()));
+    let names = NodeNames::new(NameLimits::new(0, 0), Some(blocks.clone()));
     let entries = Vec::from_iter((0..1000).map(|number| millpond_ufs::UfsEntry {
         name: format!("{number:04}{}", "x".repeat(100)),
-        metadata: millpond_ufs::Metadata::file(1, None, None),
+        metadata: Metadata::file(1, None, None),
     }));
     let page = millpond_names::NamesPage::encode(&entries).remove(0);
     let in_a_third = (blocks.stats().memory_capacity / 3 / page.bytes().len() as u64) as u32;

@@ -86,29 +86,24 @@ impl ServingNode {
             view.timeouts(),
         );
         metadata.standing.begin(parts.is_restart);
+        let fills = Fills::new(
+            store.clone(),
+            Arc::new(at_peers),
+            FillLimits::for_memory(plan.fills),
+            Arc::clone(&metrics),
+        );
         let service = Arc::new(NodeService {
-            me,
-            view,
-            store: store.clone(),
-            fills: Fills::new(
-                store.clone(),
-                Arc::new(at_peers),
-                FillLimits::for_memory(plan.fills),
-                Arc::clone(&metrics),
-            ),
-            ufs: Arc::new(parts.ufs),
-            metadata: Arc::clone(&metadata),
-            metrics,
             quotas: parts.quotas,
             lists: ListStore::new(&parts.data_dir),
-            peek_misses: Default::default(),
-            heat: Default::default(),
-            pins: Default::default(),
-            suspects: Default::default(),
-            renames: Default::default(),
-            usage: Default::default(),
-            stalls: Default::default(),
-            stores: Default::default(),
+            ..new_service(
+                me,
+                view,
+                store,
+                fills,
+                parts.ufs,
+                Arc::clone(&metadata),
+                metrics,
+            )
         });
         let node = Self {
             server: BlockServer::start_with(
@@ -167,6 +162,37 @@ impl ServingNode {
             self.tasks.close();
             self.tasks.wait().await;
         })
+    }
+}
+
+/// Returns a service that knows no file yet, and has no directory for the lists of jobs.
+pub fn new_service(
+    me: NodeId,
+    view: Arc<CurrentView>,
+    store: BlockStore,
+    fills: Fills,
+    ufs: UfsTable,
+    metadata: Arc<NodeMetadata>,
+    metrics: Arc<NodeMetrics>,
+) -> NodeService {
+    NodeService {
+        me,
+        view,
+        store,
+        fills,
+        ufs: Arc::new(ufs),
+        metadata,
+        metrics,
+        quotas: Arc::default(),
+        lists: ListStore::new("/nonexistent".as_ref()),
+        peek_misses: Default::default(),
+        heat: Default::default(),
+        pins: Default::default(),
+        suspects: Default::default(),
+        renames: Default::default(),
+        usage: Default::default(),
+        stalls: Default::default(),
+        stores: Default::default(),
     }
 }
 

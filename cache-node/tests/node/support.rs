@@ -7,15 +7,15 @@ use prometheus_client::registry::Registry;
 use millpond_cache_node::fill::{FillLimits, Fills};
 use millpond_cache_node::metadata::NodeMetadata;
 use millpond_cache_node::metrics::NodeMetrics;
+use millpond_cache_node::node::serving::new_service;
 use millpond_cache_node::peers::PeerBlocks;
-use millpond_cache_node::server::{Heat, NodeService, PeekMisses};
+use millpond_cache_node::server::NodeService;
 use millpond_cache_node::ufs_table::UfsTable;
 use millpond_cache_node::view::CurrentView;
 use millpond_net::block_client::BlockClient;
 use millpond_proto::{ClusterView, NodeId, Ring};
 use millpond_store::BlockStore;
 use millpond_ufs::UfsContext;
-use millpond_ufs::remote::CallServer;
 
 /// Creates the service of node `me`, which starts with the view `first`. It keeps its blocks in `store`, and reads
 /// those of other nodes through `peers`.
@@ -45,24 +45,7 @@ pub(crate) fn searching_service(
         FillLimits::for_memory(16 << 20),
         Arc::clone(&metrics),
     );
-    NodeService {
-        me,
-        view,
-        store,
-        fills,
-        ufs: Arc::new(UfsTable::new(UfsContext::detached())),
-        metadata: NodeMetadata::new(4 << 20, Arc::clone(&metrics)),
-        metrics,
-        peek_misses: PeekMisses::default(),
-        heat: Heat::default(),
-        quotas: Arc::default(),
-        pins: Default::default(),
-        suspects: Default::default(),
-        renames: Default::default(),
-        // No test of this service stores a list.
-        lists: millpond_cache_node::jobs::ListStore::new("/nonexistent".as_ref()),
-        usage: Default::default(),
-        stalls: Default::default(),
-        stores: CallServer::default(),
-    }
+    let ufs = UfsTable::new(UfsContext::detached());
+    let metadata = NodeMetadata::new(4 << 20, Arc::clone(&metrics));
+    new_service(me, view, store, fills, ufs, metadata, metrics)
 }

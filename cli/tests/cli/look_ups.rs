@@ -74,3 +74,19 @@ fn status_and_doctor_say_when_readers_mostly_wait_for_look_ups() {
         });
     }
 }
+
+#[test]
+fn nodes_remember_the_directories_of_a_load_with_many_paths() {
+    let mut lake = Lake::start(1, 0, &["flat_listing=false"]);
+    lake.node("only", 0);
+    let mut load = ["load", "--wait"].map(str::to_owned).to_vec();
+    for dir in 0..70 {
+        lake.put_files(&format!("set/{dir}"), 1, 0);
+        load.push(format!("/data/set/{dir}"));
+    }
+    lake.run(&Vec::from_iter(load.iter().map(String::as_str)));
+    wait_for("the loaded trees", || {
+        let saved = std::fs::read_to_string(lake.path("only").join("loaded-trees"));
+        saved.is_ok_and(|trees| trees.matches("/data/set/").count() == 70)
+    });
+}

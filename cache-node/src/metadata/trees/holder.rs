@@ -495,6 +495,22 @@ impl HeldTree {
         self.tree.ufs.lists_from_any_key() || self.listing.has_passed(dir)
     }
 
+    /// Reports whether the pages show all entries of `dir`. A part may lack the rest of a
+    /// subdirectory, since its pages end at keys that exist.
+    fn has_entries_of(&self, dir: &str) -> bool {
+        if !self.usage.is_part {
+            return self.listing.has_all_of(dir);
+        }
+        let key = dir[self.tree.path.len()..].trim_start_matches('/');
+        let depth = key.split_terminator('/').count();
+        let gaps = self.listing.gaps_within(&KeyRange::of_directory(key));
+        gaps.iter().all(|gap| {
+            let end = gap.after.match_indices('/').nth(depth);
+            end.zip(gap.last.as_ref())
+                .is_some_and(|((end, _), last)| last.starts_with(&gap.after[..=end]))
+        })
+    }
+
     fn age_ms(&self) -> u64 {
         age_in_ms(self.asked_at, clock::now())
     }

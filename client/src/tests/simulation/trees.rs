@@ -509,7 +509,10 @@ fn large_directories_survive_a_rolling_restart_after_one_load() {
             fs.list("/data/set/1").try_concat().await.unwrap().len(),
             150
         );
-        fs.unlink("/data/set/0/0000").await.unwrap();
     });
+    assert_eq!(take_requests(&cluster), 0);
+    let fs = cluster.programs[0].fs.clone();
+    let removal = async move { fs.unlink("/data/set/0/0000").await };
+    cluster.call(CLIENTS[0], removal).unwrap();
     assert_eq!(look_up(&mut cluster, key(0)), None);
 }

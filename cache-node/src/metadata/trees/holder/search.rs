@@ -116,7 +116,7 @@ impl<'a> TreeSearch<'a> {
             }
             return Ok(TreeAnswer::State { state, age_ms });
         }
-        let can_finish = self.has_begun() || tree.is_awaited || listing.has_all_of(&self.at.path);
+        let can_finish = self.has_begun() || tree.is_awaited || tree.has_entries_of(&self.at.path);
         if !can_finish || !tree.shows_absence_in(&self.at.path) {
             return Err(FlatMiss::Unlisted);
         }
