@@ -117,8 +117,10 @@ mod tests {
                 .split(|c: char| !c.is_alphanumeric() && c != '-')
                 .collect();
             for command in visible_commands(&program, "millpond") {
-                let name = command.rsplit('-').next().unwrap();
-                assert!(words.contains(name), "{shell:?} lacks {command}");
+                // A command's own name may have hyphens too.
+                let mut tails = command.match_indices('-').map(|(at, _)| &command[at + 1..]);
+                let is_named = command == "millpond" || tails.any(|name| words.contains(name));
+                assert!(is_named, "{shell:?} lacks {command}");
             }
             for hidden in ["dev-node", "supervised-again"] {
                 assert!(!script.contains(hidden), "{shell:?} shows {hidden}");

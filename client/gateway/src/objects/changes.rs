@@ -160,7 +160,13 @@ pub(crate) async fn provide_bucket(served: &ServedFiles, path: &str) -> S3Result
 pub(crate) async fn delete(served: &ServedFiles, place: &KeyPath) -> S3Result<()> {
     let (fs, path) = (&served.fs, place.path());
     fs.check_writable(path).await.map_err(s3_error)?;
-    let is_directory = attr_of(fs, path).await?.is_some_and(|attr| attr.is_dir());
+    let mut attr = attr_of(fs, path).await?;
+    // An object that was found by its key alone may stand beside the directory.
+    if matches!(place, KeyPath::Marker(_)) && attr.as_ref().is_some_and(|attr| !attr.is_dir()) {
+        fs.refresh(path, false).await.map_err(s3_error)?;
+        attr = attr_of(fs, path).await?;
+    }
+    let is_directory = attr.is_some_and(|attr| attr.is_dir());
     let (removed, dir) = match place {
         KeyPath::Marker(_) if !is_directory => return Ok(()),
         KeyPath::Marker(_) => (remove_marker(fs, path).await, path),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::TryStreamExt as _;
 use millpond_client::FileSystem;
-use millpond_proto::{ErrorKind, FileVersion};
+use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use millpond_ufs::object_call::{
     ObjectCall, ObjectHeaders, ObjectTags, STANDARD_HEADERS, STORAGE_CLASS,
 };
@@ -49,11 +49,20 @@ impl ObjectCopy {
         let digest = found.digest().unwrap_or_default();
         if self.can_stay_in_store(fs, &found, to).await {
             let (from, to) = (self.source.place.path(), to.path());
+            let copy = || async {
+                match fs.copy(from, to).await {
+                    // The source was found by its key alone, and a directory hides it.
+                    Err(error) if error.refusal() == Some(Refusal::IsADirectory) => Ok(None),
+                    copied => copied.map(Some),
+                }
+            };
             let attr = NewPlace::of_file(fs, to)
                 .await?
-                .write(served, &self.condition, || fs.copy(from, to))
+                .write(served, &self.condition, copy)
                 .await?;
-            return Ok(StoredObject::of(served, to, &attr, digest).await);
+            if let Some(attr) = attr {
+                return Ok(StoredObject::of(served, to, &attr, digest).await);
+            }
         }
         let headers = self.headers(fs, &found).await?;
         let (source, digest) = match (&found.file, self.changes.algorithm) {

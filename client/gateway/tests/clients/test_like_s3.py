@@ -117,6 +117,15 @@ def test_an_object_stands_beside_the_keys_below_it(s3: Any, bucket: str) -> None
     assert [read(s3, bucket, key) for key in keys(s3, bucket, "both")] == [b"both/a/b", b"both/a"]
 
 
+@pytest.mark.parametrize("bucket", ["plain"], indirect=True)
+def test_a_marker_is_deleted_after_a_read_of_the_object_that_stands_beside_it(s3: Any, bucket: str) -> None:
+    s3.put_object(Bucket=bucket, Key="twins/a/")
+    s3.put_object(Bucket=bucket, Key="twins/a", Body=b"x")
+    assert read(s3, bucket, "twins/a") == b"x"
+    s3.delete_object(Bucket=bucket, Key="twins/a/")
+    assert keys(s3, bucket, "twins") == ["twins/a"]
+
+
 @pytest.mark.parametrize("bucket", ["plain", "azure"], indirect=True)
 def test_storage_classes_reach_the_stores_that_have_them(s3: Any, bucket: str, local: str) -> None:
     s3.put_object(Bucket=bucket, Key="cool", StorageClass="STANDARD_IA", ServerSideEncryption="AES256")
