@@ -299,7 +299,12 @@ impl Control for ControlService {
             self.authorize(&request, Right::Change)?;
             leave_to_leader!(self, request, transfer_lead, within ENTER_TIMEOUT);
             let by = caller_name(&request);
-            Box::pin(group_admin::transfer(&self.context, request.get_ref().id, by)).await
+            Box::pin(group_admin::transfer(
+                &self.context,
+                request.get_ref().id,
+                by,
+            ))
+            .await
         };
         self.answer_call(ControlRpc::TransferLead, call).await
     }
