@@ -62,6 +62,7 @@ pub fn try_out_opened<'a>(
             Err(error) => return vec![fatal_finding("reach", &error)],
         }
         let mut findings = Vec::new();
+        let mut is_down = false;
         match first_entries(&*ufs, "").await {
             Ok(entries) => {
                 findings.push(Finding::success("list"));
@@ -70,9 +71,13 @@ pub fn try_out_opened<'a>(
                 }
                 findings.extend(try_read(&*ufs, &entries.unwrap_or_default()).await);
             }
-            Err(error) => findings.push(fatal_finding("list", &error)),
+            Err(error) => {
+                is_down = error.kind().is_transient();
+                findings.push(fatal_finding("list", &error));
+            }
         }
-        if let Some(written) = try_write(&*ufs).await {
+        // A write would fail as slowly, and the caller might give up before it learns the cause.
+        if !is_down && let Some(written) = try_write(&*ufs).await {
             let is_written = written.problem.is_none();
             findings.push(written);
             if is_written && UfsUri::parse(uri).is_ok_and(|uri| uri.scheme() == Scheme::S3) {

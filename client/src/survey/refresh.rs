@@ -6,15 +6,18 @@ use std::time::Instant;
 
 use futures::future::join_all;
 use millpond_net::clock;
+use millpond_proto::ErrorKind;
 use millpond_proto::change::{is_below, parent};
 use millpond_ufs::hub::outwait_pauses;
+use millpond_ufs::{Metadata, Ufs};
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout_at};
 
 use super::pattern::literal_prefix;
 use crate::cluster::ClusterService;
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
+use crate::retry::StoreRetries;
 
 /// Most trees that are refreshed for one batch of paths. Each costs a message to every client.
 const MAX_TREES: usize = 64;
@@ -79,12 +82,7 @@ impl Refresher {
     async fn refresh(&self, tree: &str) -> Result<(), ClientError> {
         let mut renewal = None;
         if let Ok(Some(target)) = self.cluster.find_target(tree).await {
-            let look_up = || async {
-                let found = timeout(self.cluster.config.deadline, target.ufs.stat(&target.below));
-                let late = |_| self.cluster.timeout_error("looking up", tree);
-                Ok::<_, ClientError>(found.await.map_err(late)??)
-            };
-            match outwait_pauses(look_up).await {
+            match outwait_pauses(|| self.look_up(tree, &*target.ufs, &target.below)).await {
                 Err(error) if error.kind().is_transient() => return Err(error),
                 Ok(found) if found.is_directory() => {
                     renewal = Some(self.metadata.renew_flat_listing(tree).await);
@@ -97,6 +95,29 @@ impl Refresher {
             None => self.metadata.refresh(tree, true).await,
         };
         refreshed.map(drop)
+    }
+
+    /// Asks `ufs` for `tree`, which it calls `below`. A late answer is asked for again until the
+    /// deadline: the model hub lists a large commit for longer than one request may take.
+    async fn look_up(
+        &self,
+        tree: &str,
+        ufs: &dyn Ufs,
+        below: &str,
+    ) -> Result<Metadata, ClientError> {
+        let deadline = (clock::now() + self.cluster.config.deadline).into();
+        let mut retries = StoreRetries::until(deadline);
+        let mut late = self.cluster.timeout_error("looking up", tree);
+        while let Ok(found) = timeout_at(deadline, ufs.stat(below)).await {
+            match (found, retries.next_pause()) {
+                (Err(error), Some(pause)) if error.kind() == ErrorKind::Timeout => {
+                    late = error.into();
+                    sleep(pause).await;
+                }
+                (found, _) => return Ok(found?),
+            }
+        }
+        Err(late)
     }
 }
 

@@ -32,6 +32,24 @@ fn the_hub_lists_a_commit_once_for_all_nodes_and_clients() {
 }
 
 #[test]
+fn a_load_outlasts_a_request_that_times_out() {
+    let tier = start();
+    let commit = tier.hub.commit("org/m", &[("empty", b"")]);
+    tier.lake.run(&[
+        "mounts",
+        "update",
+        "/hub",
+        "--no-check",
+        "--option",
+        "timeout=5s",
+    ]);
+    tier.hub.state().hangs_once = true;
+    tier.lake
+        .run(&["load", &format!("/hub/org/m@{commit}"), "--wait"]);
+    assert!(!tier.hub.state().hangs_once);
+}
+
+#[test]
 fn a_pinned_commit_needs_no_hub_after_restarts_and_a_join() {
     let mut tier = start();
     let names: Vec<_> = (0..400).map(|n| format!("small/{n:03}")).collect();

@@ -116,8 +116,9 @@ impl Drop for MountFixture {
 /// Returns the output of a command that must have succeeded.
 pub(crate) fn succeeds(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{stderr}{stdout}");
+    stdout.into_owned()
 }
 
 /// Runs `millpond` with `args` and `path`.

@@ -1,5 +1,5 @@
 /* Preloaded into a cache node: while the file named by SLOW_DISK_SWITCH exists, nothing is in the page cache, and opening
- * a block's file takes 100 ms. */
+ * a block's file takes 250 ms. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -27,7 +27,7 @@ int open64(const char *path, int flags, ...) {
     int mode = va_arg(rest, int);
     va_end(rest);
     if (is_block(path) && is_slow()) {
-        usleep(100000);
+        usleep(250000);
     }
     return syscall(SYS_openat, AT_FDCWD, path, flags, mode);
 }
