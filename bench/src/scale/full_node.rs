@@ -31,8 +31,9 @@ const WORKERS: usize = 32;
 const MAX_READS: usize = 100_000;
 /// Longest wait for a node to write or find all its blocks.
 const DISK_TIMEOUT: Duration = Duration::from_secs(600);
-/// Time in which a node ends the passes over its blocks that follow a start.
-const SETTLING_TIME: Duration = Duration::from_secs(20);
+/// Seconds for which the memory is sampled. The passes over all blocks that follow a start take
+/// more for a moment, so the median counts.
+const MEMORY_SAMPLES: usize = 40;
 
 fn key(file: usize) -> String {
     let load = file / FILES_PER_LOAD;
@@ -72,8 +73,13 @@ fn measure_restarts(context: &Context, files: usize) -> Result<Vec<Row>> {
     let began = restart(&mut cluster)?;
     wait_for_blocks(&cluster, files)?;
     let scan = began.elapsed();
-    interrupt::sleep(SETTLING_TIME)?;
-    let memory = rss(cluster.node(0).pid())?.saturating_sub(when_empty);
+    let mut memory = Vec::new();
+    for _ in 0..MEMORY_SAMPLES {
+        interrupt::sleep(Duration::from_secs(1))?;
+        let bytes = rss(cluster.node(0).pid())?.saturating_sub(when_empty);
+        memory.push(bytes as f64 / files as f64);
+    }
+    memory.sort_by(f64::total_cmp);
 
     context.step("reading during a restart");
     let mut order = Vec::from_iter(0..files);
@@ -98,8 +104,9 @@ fn measure_restarts(context: &Context, files: usize) -> Result<Vec<Row>> {
             CASE,
             "node-memory",
             "bytes/file",
-            memory as f64 / files as f64,
-        ),
+            memory[MEMORY_SAMPLES / 2],
+        )
+        .with_extra("peak", memory[MEMORY_SAMPLES - 1]),
         row(CASE, "until-served", "s", until_served.as_secs_f64())
             .with_extra("scan seconds", scan.as_secs_f64()),
         row(CASE, "from-store", "%", 100.0 * from_store)

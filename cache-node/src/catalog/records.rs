@@ -1,5 +1,6 @@
 //! The entries of the catalog in numbered slots, packed without an allocation for each.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -27,7 +28,10 @@ pub(super) struct Records {
 #[derive(Debug, Default)]
 struct Page {
     heads: Vec<Head>,
-    /// For each slot its [`path_key`], and then its size and version.
+    /// The beginning of the first key that the page got. Most others begin alike.
+    base: Box<[u8]>,
+    /// For each slot: a byte that says how much of `base` its [`path_key`] begins with, the rest of
+    /// that key, and then its size and version.
     packed: Vec<u8>,
 }
 
@@ -38,7 +42,8 @@ pub(super) struct Head {
     pub(super) read_ms: AtomicU64,
     /// The end of the slot's packed bytes, where those of the next one begin.
     end: u32,
-    key_len: u16,
+    /// The length of the key without the part that it shares.
+    own_key_len: u16,
     rule: Option<Policy>,
     pub(super) state: SlotState,
 }
@@ -78,9 +83,15 @@ impl Records {
         &self.pages[slot as usize / PAGE_LEN].heads[slot as usize % PAGE_LEN]
     }
 
-    /// Returns the place of an entry in the order of paths.
-    pub(super) fn key(&self, slot: u32) -> (&[u8], FileId) {
-        (self.packed(slot).0, self.head(slot).file)
+    /// Returns the [`path_key`] of the entry in `slot`.
+    pub(super) fn key(&self, slot: u32) -> Vec<u8> {
+        self.packed(slot).0.concat()
+    }
+
+    /// Compares the [`path_key`] of the entry in `slot` with `key`.
+    pub(super) fn compare_key(&self, slot: u32, key: &[u8]) -> Ordering {
+        let [shared, own] = self.packed(slot).0;
+        (shared, own).cmp(&key.split_at(shared.len().min(key.len())))
     }
 
     /// Returns the entry in `slot`; `None` if that is free or does not exist.
@@ -88,7 +99,8 @@ impl Records {
         let head = (slot < self.slots).then(|| self.head(slot));
         let head = head.filter(|head| head.state != SlotState::Free)?;
         let (key, rest) = self.packed(slot);
-        let (mount, below) = postcard::take_from_bytes(key).ok()?;
+        let key = key.concat();
+        let (mount, below) = postcard::take_from_bytes(&key).ok()?;
         let (size, version): (u64, Option<PackedVersion>) = postcard::from_bytes(rest).ok()?;
         let entry = CatalogEntry {
             mount,
@@ -111,23 +123,27 @@ impl Records {
 
     /// Puts an entry into `slot`, which exists or is the next one.
     pub(super) fn set(&mut self, slot: u32, file: FileId, entry: &CatalogEntry) {
-        let mut packed = path_key(entry.mount, &entry.below);
-        let key_len = packed.len() as u16;
-        packed.extend(encode(&(
-            entry.size,
-            entry.version.as_ref().map(PackedVersion::new),
-        )));
+        let key = path_key(entry.mount, &entry.below);
         if slot as usize / PAGE_LEN == self.pages.len() {
-            self.pages.push(Page::default());
+            let base = &key[..key.len().min(u8::MAX.into())];
+            self.packed_bytes += base.len();
+            self.pages.push(Page {
+                base: base.into(),
+                ..Page::default()
+            });
         }
         let page = &mut self.pages[slot as usize / PAGE_LEN];
+        let pairs = page.base.iter().zip(&key);
+        let shared = pairs.take_while(|(base, key)| base == key).count();
+        let rest = encode(&(entry.size, entry.version.as_ref().map(PackedVersion::new)));
+        let packed = [&[shared as u8], &key[shared..], &rest].concat();
         let at = slot as usize % PAGE_LEN;
         let old = page.range(at);
         let head = Head {
             file,
             read_ms: entry.read_ms.into(),
             end: old.end as u32,
-            key_len,
+            own_key_len: (key.len() - shared) as u16,
             rule: entry.rule,
             state: match entry.version {
                 _ if entry.is_gone => SlotState::Gone,
@@ -161,11 +177,13 @@ impl Records {
         self.free.push(slot);
     }
 
-    /// Returns the key of a slot, and the rest of its packed bytes.
-    fn packed(&self, slot: u32) -> (&[u8], &[u8]) {
+    /// Returns the two parts of a slot's key, and the rest of its packed bytes.
+    fn packed(&self, slot: u32) -> ([&[u8]; 2], &[u8]) {
         let page = &self.pages[slot as usize / PAGE_LEN];
         let at = slot as usize % PAGE_LEN;
-        page.packed[page.range(at)].split_at(page.heads[at].key_len.into())
+        let packed = &page.packed[page.range(at)];
+        let (own, rest) = packed[1..].split_at(page.heads[at].own_key_len.into());
+        ([&page.base[..packed[0].into()], own], rest)
     }
 }
 

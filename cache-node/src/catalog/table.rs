@@ -52,7 +52,7 @@ impl FileTable {
     /// Sets the entry of `file`. A known file keeps its slot.
     pub(super) fn insert(&mut self, file: FileId, entry: &CatalogEntry) {
         match self.slot_of(file) {
-            Some(slot) if self.records.key(slot).0 == path_key(entry.mount, &entry.below) => {
+            Some(slot) if self.records.key(slot) == path_key(entry.mount, &entry.below) => {
                 self.records.set(slot, file, entry);
             }
             Some(slot) => {
@@ -85,9 +85,13 @@ impl FileTable {
     /// Returns the run and the place of the first entry `from` a key on, or else the end of the
     /// last run. Returns `None` if there is no run.
     fn position(&self, from: Bound<Key<'_>>) -> Option<(usize, usize)> {
+        let compare = |slot: u32, (key, file): Key<'_>| {
+            let by_file = || self.records.head(slot).file.cmp(&file);
+            self.records.compare_key(slot, key).then_with(by_file)
+        };
         let is_before = |slot: &u32| match from {
-            Bound::Included(key) => self.records.key(*slot) < key,
-            Bound::Excluded(key) => self.records.key(*slot) <= key,
+            Bound::Included(key) => compare(*slot, key).is_lt(),
+            Bound::Excluded(key) => compare(*slot, key).is_le(),
             Bound::Unbounded => false,
         };
         let (_, earlier) = self.by_path.split_last()?;
@@ -95,8 +99,14 @@ impl FileTable {
         Some((run, self.by_path[run].partition_point(is_before)))
     }
 
+    /// Returns the run and the place where the entry in `slot` belongs.
+    fn position_of(&self, slot: u32) -> Option<(usize, usize)> {
+        let key = self.records.key(slot);
+        self.position(Bound::Included((&key, self.records.head(slot).file)))
+    }
+
     fn insert_path(&mut self, slot: u32) {
-        let Some((run, at)) = self.position(Bound::Included(self.records.key(slot))) else {
+        let Some((run, at)) = self.position_of(slot) else {
             self.by_path.push(vec![slot]);
             return;
         };
@@ -104,12 +114,14 @@ impl FileTable {
         slots.insert(at, slot);
         if slots.len() == RUN_LEN {
             let upper = slots.split_off(RUN_LEN / 2);
+            // Loads add files in order, so the lower half rarely grows again.
+            slots.shrink_to_fit();
             self.by_path.insert(run + 1, upper);
         }
     }
 
     fn remove_path(&mut self, slot: u32) {
-        let Some((run, at)) = self.position(Bound::Included(self.records.key(slot))) else {
+        let Some((run, at)) = self.position_of(slot) else {
             return;
         };
         let slots = &mut self.by_path[run];

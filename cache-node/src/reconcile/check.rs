@@ -27,14 +27,18 @@ const PATHS_PER_PAGE: usize = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// Most versions of a volume's file, the oldest first, that are searched for overwritten blocks.
 const MAX_SEARCHED_VERSIONS: usize = 16;
-/// Most parts in which the files are checked after a start. A file takes four times its usual
-/// memory meanwhile, and a directory is listed for each part that it reaches into.
-const START_PARTS: usize = 12;
-/// Fewest files in such a part.
-const MIN_START_PART: usize = 16_384;
+/// After a start, files are checked in parts, since each takes four times its usual memory
+/// meanwhile. A part with so many files ends with its directory.
+const MIN_START_PART: usize = 8192;
+/// Most parts into which a directory is cut. It is listed for each.
+const MAX_PARTS_OF_DIR: usize = 12;
 
 /// The cached versions at each path of one directory.
 type Versions = HashMap<Arc<str>, Vec<CachedFile>>;
+
+fn dir_of(entry: &CatalogEntry) -> &str {
+    entry.below.rsplit_once('/').map_or("", |(dir, _)| dir)
+}
 
 impl Reconciler {
     /// Checks the pinned and held files, which may have changed while this node was down.
@@ -49,15 +53,15 @@ impl Reconciler {
         };
         for mount in placement.view().mounts.iter() {
             let catalog = &service.quotas.catalog;
-            let part_len = (catalog.file_count() / START_PARTS).max(MIN_START_PART);
+            let part_len = (catalog.file_count() / MAX_PARTS_OF_DIR).max(2 * MIN_START_PART);
             let mut part = Vec::new();
             for file in catalog.files_at(mount.id, "", Depth::Tree) {
-                // The versions of one path are checked together.
-                if part.len() >= part_len
-                    && part
-                        .last()
-                        .is_some_and(|last: &CachedFile| last.1.below != file.1.below)
-                {
+                let ends_after = |(_, last): &CachedFile| match part.len() >= part_len {
+                    // The versions of one path are checked together.
+                    true => last.below != file.1.below,
+                    false => !file.1.below.starts_with(dir_of(last)),
+                };
+                if part.len() >= MIN_START_PART && part.last().is_some_and(ends_after) {
                     self.check_if_mounted(mount, std::mem::take(&mut part))
                         .await;
                 }
@@ -86,7 +90,7 @@ impl Reconciler {
     pub(super) async fn check(&self, files: Vec<CachedFile>) {
         let mut dirs: BTreeMap<_, Versions> = BTreeMap::new();
         for (file, entry) in files {
-            let dir = entry.below.rsplit_once('/').map_or("", |(dir, _)| dir);
+            let dir = dir_of(&entry);
             let paths = dirs.entry((entry.mount, dir.to_owned())).or_default();
             paths
                 .entry(Arc::clone(&entry.below))
