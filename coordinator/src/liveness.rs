@@ -15,8 +15,11 @@ use crate::engine::is_live;
 
 use death_history::DeathHistory;
 
-/// Number of death timeouts for which nodes may be silent while the cluster is overloaded.
+/// Number of death timeouts for which nodes may be silent while they seem overloaded.
 const OVERLOAD_PATIENCE: u32 = 6;
+
+/// Thousandths of its time in stalls from which on a node is starved of CPU time.
+const STARVED_PERMILLE: u64 = 600;
 
 /// The last heartbeat of every node, and the time since which silence counts.
 ///
@@ -196,14 +199,17 @@ impl NodeLiveness {
         .collect()
     }
 
-    /// Reports whether the silence of the overdue `node` may be due to overload: most nodes are late with it, and not for
-    /// long. Without them, all clients would turn to the store.
+    /// Reports whether the silence of the overdue `node` may be due to overload: it is not long, and
+    /// most nodes are late too, or this one was starved at its last heartbeat. Such nodes still
+    /// deliver, and without them their clients would turn to the store.
     pub fn may_be_overloaded(&self, view: &ClusterView, node: NodeId, now: Instant) -> bool {
         let silence =
             |node| Some(now.saturating_duration_since(self.last_heartbeats.get(&node)?.at));
         let live = || view.members.iter().filter(|member| is_live(member.state));
         let late = live().filter(|it| silence(it.id).is_none_or(|it| it > self.death_timeout / 2));
-        late.count() > (live().count() / 2).max(1)
+        let stats = self.last_heartbeats.get(&node).and_then(|last| last.stats);
+        let is_starved = stats.is_some_and(|stats| stats.stalled_permille >= STARVED_PERMILLE);
+        (is_starved || late.count() > (live().count() / 2).max(1))
             && silence(node).is_some_and(|it| it < self.death_timeout * OVERLOAD_PATIENCE)
     }
 }
@@ -335,5 +341,23 @@ mod tests {
         liveness.record_heartbeat(NodeId(1), 1, Some(NodeStats::default()), now);
         liveness.reset();
         assert!(liveness.last_heartbeat(NodeId(1)).is_none());
+    }
+
+    #[test]
+    fn the_silence_of_one_node_may_be_overload_if_it_was_starved() {
+        let view = view(&[(1, MemberState::Active, 1)]);
+        let may_be = |stalled_permille, seconds| {
+            let mut liveness = NodeLiveness::new(5 * SECOND);
+            let start = Instant::now();
+            let stats = NodeStats {
+                stalled_permille,
+                ..NodeStats::default()
+            };
+            liveness.record_heartbeat(NodeId(1), 1, Some(stats), start);
+            liveness.may_be_overloaded(&view, NodeId(1), start + SECOND * seconds)
+        };
+        assert!(may_be(900, 5));
+        assert!(!may_be(900, 30), "it is silent for too long");
+        assert!(!may_be(300, 5), "its host was only busy");
     }
 }

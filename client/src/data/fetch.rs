@@ -186,7 +186,7 @@ impl DataService {
             mut here, flights, ..
         } = self.start_fetches(file, part, mode);
         for flight in flights {
-            match timeout_at(deadline, flight.outcome_for_reader()).await {
+            match timeout_at(deadline, flight.outcome_for_reader(deadline)).await {
                 Ok(Some(fetched)) => here.push(fetched?),
                 Ok(None) if self.cluster.tasks.is_cancelled() => return Err(ClientError::ShutDown),
                 // The fetch was cancelled. Another one is needed.

@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce};
+use tokio::time::Instant;
 
 use super::Fetched;
 use crate::data::memory::{Extent, MemoryLookup, StreamId};
@@ -46,8 +46,8 @@ pub(crate) struct RangeFetch {
     outcome: SetOnce<Option<Fetched>>,
     /// Notified when a reader waits for the range.
     wanted: Notify,
-    /// True from then on.
-    is_wanted: AtomicBool,
+    /// The deadline of the first such reader.
+    wanted_by: OnceLock<Instant>,
 }
 
 /// The duty to fetch a range. If it is dropped before [`finish`](Self::finish), the fetch counts as cancelled.
@@ -106,7 +106,7 @@ impl FetchesInFlight {
                     range: at..end,
                     outcome: SetOnce::new(),
                     wanted: Notify::new(),
-                    is_wanted: AtomicBool::new(false),
+                    wanted_by: OnceLock::new(),
                 });
                 under_way.push(TrackedFetch {
                     flight: Arc::clone(&flight),
@@ -172,11 +172,12 @@ impl TrackedFetch {
 }
 
 impl RangeFetch {
-    /// Waits for the outcome on behalf of a reader, so that the fetch may be hedged; `None` if the fetch was cancelled.
-    pub(crate) async fn outcome_for_reader(&self) -> Option<Fetched> {
+    /// Waits for the outcome on behalf of a reader with `deadline`, so that the fetch may be hedged;
+    /// `None` if the fetch was cancelled.
+    pub(crate) async fn outcome_for_reader(&self, deadline: Instant) -> Option<Fetched> {
         if self.outcome.get().is_none() {
             // This is remembered until the fetch looks for it, which it does only once it is late.
-            self.is_wanted.store(true, Ordering::Relaxed);
+            self.wanted_by.get_or_init(|| deadline);
             self.wanted.notify_one();
         }
         self.outcome().await
@@ -203,7 +204,12 @@ impl FetchTicket {
 
     /// Reports whether a reader has begun to wait for the range.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.flight.is_wanted.load(Ordering::Relaxed)
+        self.wanted_by().is_some()
+    }
+
+    /// Returns the deadline of the first reader that has waited for the range.
+    pub(crate) fn wanted_by(&self) -> Option<Instant> {
+        self.flight.wanted_by.get().copied()
     }
 
     /// Returns the fetch that this ticket is for.
@@ -323,7 +329,12 @@ mod tests {
         let second = plan();
         assert!(second.tickets.is_empty());
         drop(first.tickets);
-        assert!(second.flights[0].outcome_for_reader().await.is_none());
+        assert!(
+            second.flights[0]
+                .outcome_for_reader(Instant::now())
+                .await
+                .is_none()
+        );
         assert_eq!(fetches.count(), 0);
         assert_eq!(plan().tickets.len(), 1, "the next caller fetches the range");
     }

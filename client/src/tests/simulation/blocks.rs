@@ -23,7 +23,7 @@ fn path_of(file: u64) -> String {
 
 /// Returns a cluster whose nodes have all files, and whose reader has seen none.
 fn loaded_cluster() -> SimulatedCluster {
-    // After half of its deadline, a read would need no budget.
+    // Near its deadline, a read would need no budget.
     let config = ClientConfig {
         deadline: Duration::from_secs(120),
         ..small()
@@ -46,10 +46,15 @@ fn loaded_cluster() -> SimulatedCluster {
 
 /// Reads all files, and returns the bytes that the store has sent since they were loaded.
 fn read_all(cluster: &mut SimulatedCluster) -> u64 {
+    read_files(cluster, FILES)
+}
+
+/// Does the same for the first `count` files.
+fn read_files(cluster: &mut SimulatedCluster, count: u64) -> u64 {
     let fs = cluster.programs[2].fs.clone();
     cluster.call(READER, async move {
         fs.services.data.memory.clear();
-        for number in 0..FILES {
+        for number in 0..count {
             let file = fs.open(&path_of(number)).await.unwrap();
             let content = pattern(number, SIZE);
             for (block, wanted) in (0..).zip(content.chunks(BLOCK as usize)) {
@@ -111,7 +116,7 @@ fn short_stalls_cost_the_store_nothing() {
 
 #[test]
 fn only_the_first_long_stall_of_a_node_costs_the_store_anything() {
-    let bytes = [700, 2000, 2700, 4500].map(|pause_ms| {
+    let bytes = [700, 2000, 2700].map(|pause_ms| {
         let mut cluster = loaded_cluster();
         assert_eq!(read_all(&mut cluster), 0);
         starve_nodes(&mut cluster, pause_ms);
@@ -120,7 +125,21 @@ fn only_the_first_long_stall_of_a_node_costs_the_store_anything() {
         cluster.store.forget_requests();
         read_all(&mut cluster)
     });
-    assert_eq!(bytes, [0; 4]);
+    assert_eq!(bytes, [0; 3]);
+}
+
+#[test]
+fn a_node_that_has_come_back_from_a_stall_is_waited_for_beyond_three_seconds() {
+    let mut cluster = loaded_cluster();
+    assert_eq!(read_all(&mut cluster), 0);
+    // A first stall of over three seconds would count as a failure.
+    starve_nodes(&mut cluster, 2000);
+    read_all(&mut cluster);
+    cluster.run_ms(2000);
+    cluster.store.forget_requests();
+    starve_nodes(&mut cluster, 4500);
+    // Only one file, since a recovery is remembered for a minute.
+    assert_eq!(read_files(&mut cluster, 1), 0);
 }
 
 #[test]

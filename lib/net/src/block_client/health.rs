@@ -180,6 +180,11 @@ impl NodeHealth {
         }
     }
 
+    /// Reports whether the node or this process is short of CPU time.
+    pub(super) fn is_starved(&self) -> bool {
+        cpu_shortage::is_short() || self.record.lock().has_recovered(clock::now())
+    }
+
     fn is_delivering(&self) -> bool {
         let until = self.delivers_until.load(Ordering::Relaxed);
         self.created.elapsed() < Duration::from_millis(until)

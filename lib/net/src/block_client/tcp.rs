@@ -212,7 +212,11 @@ impl PeerState {
             Ok(idle) => idle,
             Err(permit) => {
                 let dial = self.start_tcp_dial(shared, encryption, permit, Some(quic.clone()));
-                let until = deadline.min(Instant::now() + DIAL_PATIENCE);
+                // QUIC sends only while its process runs, so a starved node would need far longer.
+                let until = match self.health.is_starved() {
+                    true => deadline,
+                    false => deadline.min(Instant::now() + DIAL_PATIENCE),
+                };
                 timeout_at(until, dial).await.ok()?.ok()?.ok()?
             }
         };

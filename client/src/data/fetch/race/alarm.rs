@@ -46,7 +46,11 @@ impl Caller for RaceCaller<'_> {
     }
 
     fn is_urgent(&self) -> bool {
-        Instant::now() + self.service.cluster.inner_deadline() / 2 > self.deadline
+        // Not by the fetch's own deadline: it may have begun long before its reader, or be a
+        // second attempt for it.
+        let reserve = self.service.cluster.config.deadline / 4;
+        let deadline = self.ticket.and_then(FetchTicket::wanted_by);
+        deadline.is_some_and(|deadline| Instant::now() + reserve > deadline)
     }
 
     fn try_spend(&self) -> bool {

@@ -14,7 +14,7 @@
 //!
 //! A node that fills a block from a slow store does so for all clients, and a second request would
 //! only slow it down. And a node that is short of CPU time has the data for which the store would
-//! bill. But a call that has used half of its time needs no budget.
+//! bill. But a call that is running out of time needs no budget.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -73,7 +73,7 @@ pub trait Caller {
     /// Reports whether a program waits for the answer. None does for read-ahead.
     fn is_awaited(&self) -> bool;
 
-    /// Reports whether half of the time for the call has passed.
+    /// Reports whether the store needs the rest of the time for the call.
     fn is_urgent(&self) -> bool;
 
     /// Reports whether the budget allows a request to the store, and counts it if so.
