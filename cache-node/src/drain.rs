@@ -1,12 +1,14 @@
 //! Draining: a node that is about to leave hands its blocks to their new owners, so that nobody has to read them from
 //! the UFS again.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +21,7 @@ use crate::agent::LeaveNotice;
 use crate::catalog::CatalogEntry;
 use crate::metrics::PutOutcome;
 use crate::server::NodeService;
-use crate::transfer::{PUT_TIMEOUT, Pace, blocks_by_priority, send_block};
+use crate::transfer::{PUT_TIMEOUT, Pace, blocks_by_priority, send_unless_scanning};
 
 /// Name of the file in the data directory with which a node drains at its next stop.
 const DRAIN_MARKER: &str = "drain-on-exit";
@@ -31,11 +33,24 @@ const VIEW_PATIENCE: Duration = Duration::from_secs(10);
 /// is stopped, the last view may name owners that are gone, and each block would wait for them.
 const UNANSWERED_ROUNDS: usize = 2;
 
+/// Pause before a node that scans its disks hands over the blocks that it has found since.
+const SCAN_PAUSE: Duration = Duration::from_secs(1);
+
+/// The end of an attempt to hand a block over.
+enum Attempt {
+    Offered(PutOutcome),
+    /// The block or its file no longer exists.
+    Gone,
+    /// The owner takes no blocks before it has scanned its disks.
+    OwnerScans,
+}
+
 /// Hands all blocks of a node to their new owners.
 ///
 /// - Each block is offered to its first owner: pinned, held and much read blocks first.
 /// - The node goes on serving meanwhile, also new owners that lack a block.
 /// - A block for which its new owner has no room is left out and counted.
+/// - A scan of disks, here or at an owner, holds up only the blocks that it concerns.
 /// - The drain ends early if no other node is left, or none answers.
 #[derive(Debug)]
 pub struct Drain {
@@ -69,44 +84,85 @@ impl Drain {
         if let Some(node) = &self.service.ufs.write_back {
             node.wait_until_unneeded().await;
         }
-        let blocks = blocks_by_priority(&self.service).await;
-        info!(node = %me, blocks = blocks.len(), "handing blocks over to their owners");
-        let left = metrics.start_drain(blocks.len());
-        let pace = Pace::new(self.rate);
+        info!(node = %me, "handing blocks over to their owners");
+        let has_owners = self.hand_over_all().await.is_some();
+        let handed_over = metrics.node_stats(&self.service.store).drained;
+        if has_owners {
+            info!(node = %me, handed_over, "all blocks are handed over or refused");
+        } else {
+            warn!(node = %me, handed_over, "no other node takes blocks: the remaining ones stay here");
+        }
+    }
+
+    /// Makes passes until each block has been offered. Returns `None` if no node takes blocks.
+    async fn hand_over_all(&self) -> Option<()> {
+        let service = &self.service;
+        service.quotas.catalog.wait_until_loaded().await;
+        let mut offered = HashSet::new();
+        while service.store.disks_scanning() > 0 {
+            let mut found = blocks_by_priority(service).await;
+            found.retain(|id| offered.insert(*id));
+            for id in self.make_pass(found).await? {
+                offered.remove(&id);
+            }
+            let _ = timeout(SCAN_PAUSE, service.warmed_up()).await;
+        }
+        let mut blocks = blocks_by_priority(service).await;
+        blocks.retain(|id| !offered.contains(id));
+        while !blocks.is_empty() {
+            blocks = self.make_pass(blocks).await?;
+        }
+        Some(())
+    }
+
+    /// Offers `blocks` to their owners, and returns those whose owners are scanning their disks.
+    /// Returns `None` if no node takes blocks.
+    async fn make_pass(&self, blocks: Vec<BlockId>) -> Option<Vec<BlockId>> {
+        let NodeService { view, metrics, .. } = &*self.service;
+        let left = &metrics.start_drain(blocks.len());
+        let pace = &Pace::new(self.rate);
         let parallel = pace.parallel_blocks();
-        let unanswered = AtomicUsize::new(0);
-        let no_owners = CancellationToken::new();
-        let (left, pace, unanswered, no_owners) = (&left, &pace, &unanswered, &no_owners);
+        let unanswered = &AtomicUsize::new(0);
+        let no_owners = &CancellationToken::new();
+        let scanning = &Mutex::new(HashSet::new());
+        let put_aside = &Mutex::new(Vec::new());
         let all = stream::iter(blocks).for_each_concurrent(parallel, |id| async move {
-            if view.load().ring().is_empty()
-                || unanswered.load(Ordering::Relaxed) >= UNANSWERED_ROUNDS * parallel
+            tokio::task::coop::consume_budget().await;
+            let owner = view.load().ring().owner(&id);
+            if owner.is_none() || unanswered.load(Ordering::Relaxed) >= UNANSWERED_ROUNDS * parallel
             {
                 no_owners.cancel();
                 return;
             }
-            if let Some(outcome) = self.hand_over(id, pace).await {
-                metrics.count_drained(outcome);
-                match outcome {
-                    PutOutcome::Refused(ErrorKind::Unavailable | ErrorKind::Timeout) => {
-                        unanswered.fetch_add(1, Ordering::Relaxed);
+            let is_scanning = scanning.lock().contains(&owner);
+            let attempt = match is_scanning {
+                true => Attempt::OwnerScans,
+                false => self.hand_over(id, pace).await,
+            };
+            match attempt {
+                Attempt::Offered(outcome) => {
+                    metrics.count_drained(outcome);
+                    match outcome {
+                        PutOutcome::Refused(ErrorKind::Unavailable | ErrorKind::Timeout) => {
+                            unanswered.fetch_add(1, Ordering::Relaxed);
+                        }
+                        _ => unanswered.store(0, Ordering::Relaxed),
                     }
-                    _ => unanswered.store(0, Ordering::Relaxed),
+                    left.finish_one();
+                }
+                Attempt::Gone => left.finish_one(),
+                Attempt::OwnerScans => {
+                    scanning.lock().insert(owner);
+                    put_aside.lock().push(id);
                 }
             }
-            left.finish_one();
         });
         no_owners.run_until_cancelled(all.boxed()).await;
-        let handed_over = metrics.node_stats(&self.service.store).drained;
-        if no_owners.is_cancelled() {
-            warn!(node = %me, handed_over, "no other node takes blocks: the remaining ones stay here");
-        } else {
-            info!(node = %me, handed_over, "all blocks are handed over or refused");
-        }
+        (!no_owners.is_cancelled()).then(|| std::mem::take(&mut *put_aside.lock()))
     }
 
-    /// Offers a block to its new owner, and again after temporary failures. Returns `None` if the
-    /// block or its file is gone.
-    async fn hand_over(&self, id: BlockId, pace: &Pace) -> Option<PutOutcome> {
+    /// Offers a block to its new owner, and again after temporary failures.
+    async fn hand_over(&self, id: BlockId, pace: &Pace) -> Attempt {
         let block_size = self.service.view.load().view().block_size;
         // Shares the memory limit of fills, so that draining takes no additional memory.
         let reserving = self
@@ -114,17 +170,20 @@ impl Drain {
             .fills
             .reserve_memory(block_size.into(), PUT_TIMEOUT);
         let Some(_memory) = reserving.await else {
-            return Some(PutOutcome::Refused(ErrorKind::Busy));
+            return Attempt::Offered(PutOutcome::Refused(ErrorKind::Busy));
         };
-        let block = self.service.store.read_whole(&id).await?;
+        let Some(block) = self.service.store.read_whole(&id).await else {
+            return Attempt::Gone;
+        };
         pace.wait(block.len()).await;
         let entry = self.service.quotas.catalog.get(id.file);
         if entry.as_ref().is_some_and(|entry| entry.is_gone) {
-            return None;
+            return Attempt::Gone;
         }
         let source = entry.as_ref().and_then(CatalogEntry::source);
         let file = source.as_ref().zip(entry.map(|entry| entry.size));
-        Some(send_block(&self.service.view, &self.peers, None, id, &block, file).await)
+        let sending = send_unless_scanning(&self.service.view, &self.peers, None, id, &block, file);
+        sending.await.map_or(Attempt::OwnerScans, Attempt::Offered)
     }
 }
 

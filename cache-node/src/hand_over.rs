@@ -205,6 +205,7 @@ impl HandOver {
         placement: &Arc<Placement>,
         settled: &Arc<Placement>,
     ) -> Vec<BlockId> {
+        self.service.warmed_up().await;
         let mut blocks = blocks_by_priority(&self.service).await;
         let (service, crosses_zones) = (Arc::clone(&self.service), self.crosses_zones);
         let (placement, settled) = (Arc::clone(placement), Arc::clone(settled));

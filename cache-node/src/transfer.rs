@@ -72,11 +72,10 @@ impl Pace {
     }
 }
 
-/// Returns all blocks of files: pinned ones, held ones, and then the others. Of each kind, the
-/// most read ones come first, and then those in memory.
+/// Returns all blocks of files that have been found: pinned ones, held ones, and then the others.
+/// Of each kind, the most read ones come first, and then those in memory.
 pub(crate) async fn blocks_by_priority(service: &Arc<NodeService>) -> Vec<BlockId> {
-    service.warmed_up().await;
-    let mut stored = service.store.list().await;
+    let mut stored = service.store.list_found().await;
     // Only this process can use them.
     stored.retain(|id| !millpond_store::is_name_page(id));
     let service = Arc::clone(service);
@@ -112,15 +111,29 @@ pub(crate) async fn send_block(
     block: &Block,
     file: Option<(&BlockSource, u64)>,
 ) -> PutOutcome {
+    loop {
+        if let Some(outcome) = send_unless_scanning(view, peers, to, id, block, file).await {
+            return outcome;
+        }
+    }
+}
+
+/// Does the same, but returns `None` after a while if the node is still scanning its disks.
+pub(crate) async fn send_unless_scanning(
+    view: &CurrentView,
+    peers: &BlockClient,
+    to: Option<NodeId>,
+    id: BlockId,
+    block: &Block,
+    file: Option<(&BlockSource, u64)>,
+) -> Option<PutOutcome> {
     let mut pauses = PAUSES.into_iter();
     loop {
         // Loaded for each attempt, because the block may have another owner after a failure.
-        let Some(outcome) = Box::pin(offer(&view.load(), peers, to, id, block, file)).await else {
-            continue;
-        };
+        let outcome = Box::pin(offer(&view.load(), peers, to, id, block, file)).await?;
         match (outcome, pauses.next()) {
             (PutOutcome::Refused(kind), Some(pause)) if kind.is_transient() => sleep(pause).await,
-            _ => return outcome,
+            _ => return Some(outcome),
         }
     }
 }

@@ -244,7 +244,7 @@ impl<'a> Loader<'a> {
             Pass::First | Pass::Repair => self.load_block(block, holders).await,
             Pass::Check if self.owners(&block.id).iter().all(|owner| holders.contains(owner)) || self.has_ring_changed() => Ok(()),
             Pass::Check => Err(
-                "the cache did not keep all of it: there is no room in the nodes or in the mount's cache_quota, or its cache_ttl has passed"
+                "the cache did not keep all of it: there is no room in the nodes or in the mount's cache_quota, or its cache_ttl has passed. `millpond status` says if the nodes' --memory allows no more files"
                     .to_owned(),
             ),
         };

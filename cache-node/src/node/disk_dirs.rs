@@ -19,8 +19,7 @@ const MIN_DEFAULT_CAPACITY: Size = Size::mib(64);
 /// A directory of the disk tier with its limit in bytes.
 pub(super) type DiskTierDir = (PathBuf, u64);
 
-/// Most entries of a directory that a start looks at for its default capacity. With more, all that
-/// the file system holds counts as cached.
+/// Most entries of a directory that a start looks at for its default capacity.
 const MAX_COUNTED_ENTRIES: u32 = 12_000;
 
 /// Creates the directories of the disk tier and checks that they can be written. Returns them with their limits. The
@@ -116,7 +115,7 @@ fn dir_capacity(dir: &Path, configured: Option<Size>) -> anyhow::Result<Option<u
     let free = space.f_bavail.saturating_mul(space.f_frsize);
     // The tier's own blocks count as free space. Otherwise the default would shrink with each restart.
     let mut entries_left = MAX_COUNTED_ENTRIES;
-    let cached = file_bytes(dir, &mut entries_left).unwrap_or_else(|| total.saturating_sub(free));
+    let cached = file_bytes(dir, &mut entries_left);
     // Nor do they go because others have filled the disk: the tier gives way by itself.
     let capacity = default_disk_capacity(free.max(cached), cached);
     if capacity < MIN_DEFAULT_CAPACITY && cached == 0 {
@@ -127,19 +126,25 @@ fn dir_capacity(dir: &Path, configured: Option<Size>) -> anyhow::Result<Option<u
 }
 
 /// Returns the total size of all files below `dir` in bytes. Ignores what cannot be read.
-/// Returns `None` if there are more than `entries_left`.
-fn file_bytes(dir: &Path, entries_left: &mut u32) -> Option<u64> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries
-        .map(|entry| {
-            *entries_left = entries_left.checked_sub(1)?;
-            match entry.metadata() {
-                Ok(metadata) if metadata.is_dir() => file_bytes(&entry.path(), entries_left),
-                Ok(metadata) => Some(metadata.len()),
-                Err(_) => Some(0),
-            }
-        })
-        .sum()
+/// Blocks are spread evenly, so those beyond `entries_left` are taken to be like the first.
+fn file_bytes(dir: &Path, entries_left: &mut u32) -> u64 {
+    let mut bytes = 0;
+    let mut counted = 0;
+    let mut all = 0;
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        all += 1;
+        if *entries_left == 0 && counted > 0 {
+            continue;
+        }
+        counted += 1;
+        *entries_left = entries_left.saturating_sub(1);
+        bytes += match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => file_bytes(&entry.path(), entries_left),
+            Ok(metadata) => metadata.len(),
+            Err(_) => 0,
+        };
+    }
+    bytes.saturating_mul(all) / counted.max(1)
 }
 
 #[cfg(test)]
@@ -205,7 +210,19 @@ mod tests {
         fs::create_dir_all(dir.path().join("a/b")).unwrap();
         fs::write(dir.path().join("a/b/c"), [0; 300]).unwrap();
         fs::write(dir.path().join("d"), [0; 7]).unwrap();
-        assert!(file_bytes(dir.path(), &mut 100) >= Some(307));
-        assert_eq!(file_bytes(dir.path(), &mut 1), None);
+        assert!(file_bytes(dir.path(), &mut 100) >= 307);
+    }
+
+    #[test]
+    fn the_size_of_a_large_tier_is_estimated_from_its_own_files() {
+        let dir = tempfile::tempdir().unwrap();
+        for number in 0..100 {
+            let fan = dir.path().join((number / 10).to_string());
+            fs::create_dir_all(&fan).unwrap();
+            fs::write(fan.join(number.to_string()), [0; 7]).unwrap();
+        }
+        for mut entries in [1, 12, 25, 1000] {
+            assert_eq!(file_bytes(dir.path(), &mut entries), 700);
+        }
     }
 }

@@ -27,7 +27,7 @@ impl NodeService {
                 | TreeCall::CachedCommits(_)
                 | TreeCall::Keys(_)
                 | TreeCall::NewKey { .. }
-                | TreeCall::UnusedDisk
+                | TreeCall::DiskState
         );
         if !is_for_clients && !matches!(caller.role, PeerRole::Node(_)) {
             let message = format!("only nodes may make this call about trees, and not {caller}");
@@ -54,7 +54,10 @@ impl NodeService {
                 self.metadata.remember_trees(trees);
                 encode_answer(&())
             }
-            TreeCall::UnusedDisk => encode_answer(&self.metrics.unused_disk.get().unsigned_abs()),
+            TreeCall::DiskState => encode_answer(&(
+                self.metrics.unused_disk.get().unsigned_abs(),
+                self.store.disks_scanning(),
+            )),
             TreeCall::Recall => encode_answer(&self.metadata.loaded_trees()),
             TreeCall::RememberParts(trees) => {
                 self.metadata.remember_parts(trees);

@@ -68,10 +68,6 @@ use files::ReadFrom;
 /// tasks wait meanwhile.
 const MAX_READ_IN_PLACE: u32 = 1 << 20;
 
-/// Number of read limits for which a scan may hang before nobody waits for it. Its remaining blocks
-/// then look evicted to catalog and quotas, which a short pause of the disk must not cause.
-const SCAN_HANG_LIMITS: u32 = 30;
-
 /// Location and limits of a [`DiskTier`].
 #[derive(Debug, Clone)]
 pub struct DiskConfig {
@@ -171,7 +167,7 @@ impl DiskTier {
     /// Reports whether the scan has not ended, and is worth waiting for. Never waits.
     pub(crate) fn is_scanning(&self) -> bool {
         let blocks = &self.inner.blocks;
-        blocks.is_scanning() && !blocks.monitor.has_late(DiskAccess::Read, SCAN_HANG_LIMITS)
+        blocks.is_scanning() && !blocks.is_scan_hanging()
     }
 
     /// Looks for the file of a block that the scan may not have reached.

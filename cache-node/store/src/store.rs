@@ -246,6 +246,11 @@ impl BlockStore {
     /// Waits for the scan, and returns every block in the store once. Those in memory come first.
     pub async fn list(&self) -> Vec<BlockId> {
         self.wait_for_scan().await;
+        self.list_found().await
+    }
+
+    /// Does the same at once, without the blocks that the scans have yet to find.
+    pub async fn list_found(&self) -> Vec<BlockId> {
         let in_memory = self.inner.memory.list();
         if self.inner.disks.is_empty() {
             return in_memory;

@@ -14,7 +14,7 @@ use super::one_node::OneNode;
 
 /// Holds the listing of directories while the lock is taken.
 #[derive(Debug, Default)]
-struct ScanGate(RwLock<()>);
+pub(super) struct ScanGate(pub(super) RwLock<()>);
 
 impl DiskFaults for ScanGate {
     fn before(&self, _: FileOp, path: &Path) -> io::Result<()> {

@@ -33,6 +33,7 @@ use millpond_store::disk::{DiskFaults, FileOp};
 use millpond_store::{Block, BlockStore, Policy, StoreConfig};
 use millpond_ufs::{Ufs, UfsContext};
 
+use super::restart::ScanGate;
 use super::support::searching_service;
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
@@ -58,15 +59,25 @@ struct Node {
 impl Node {
     /// Starts node number `id`, first with a view that has no members.
     async fn start(ca: &ClusterCa, id: u64, mounts: &MountTable, store: StoreConfig) -> Self {
-        Self::start_searching(ca, id, mounts, store, true).await
+        let store = BlockStore::open(store).await.unwrap();
+        Self::start_searching(ca, id, mounts, store, true)
+    }
+
+    /// Waits until no fill runs. A fill answers its readers before it stores the block.
+    async fn wait_for_fills(&self) {
+        let deadline = Instant::now() + PATIENCE;
+        while self.metrics.fills_in_flight.get() > 0 {
+            assert!(Instant::now() < deadline, "a fill does not end");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
     }
 
     /// Starts a node that looks for blocks in other zones if it `crosses_zones`.
-    async fn start_searching(
+    fn start_searching(
         ca: &ClusterCa,
         id: u64,
         mounts: &MountTable,
-        store: StoreConfig,
+        store: BlockStore,
         crosses_zones: bool,
     ) -> Self {
         let id = NodeId(id);
@@ -74,7 +85,6 @@ impl Node {
         let endpoint = quic::server_endpoint("127.0.0.1:0".parse().unwrap(), &identity).unwrap();
         let addr = endpoint.local_addr().unwrap().to_string();
         let first = view(1, &[], mounts);
-        let store = BlockStore::open(store).await.unwrap();
         let peers = client(endpoint.clone());
         let service = Arc::new(searching_service(
             id,
@@ -261,7 +271,8 @@ impl World {
         Ok((tier, answer.read_data().await?.bytes))
     }
 
-    /// Reads block `index` and checks its bytes. Returns the tier that they came from.
+    /// Reads block `index`, checks its bytes, and lets the node store them. Returns the tier that they
+    /// came from.
     async fn read(&self, node: &Node, index: u64) -> Result<Tier, NetError> {
         let (tier, bytes) = self.ask(node, &self.request(NodeOp::Read, index)).await?;
         let from = (index * BLOCK) as usize;
@@ -269,6 +280,7 @@ impl World {
             bytes[..] == self.data[from..][..bytes.len()],
             "block {index} is wrong"
         );
+        node.wait_for_fills().await;
         Ok(tier)
     }
 
@@ -365,19 +377,13 @@ async fn a_mount_keeps_no_more_than_its_quota() {
             assert_eq!(world.read(&one, index).await.unwrap(), Tier::Ufs);
         }
         let is_here = |index: &u64| one.store.locate(&world.block(*index)) != Tier::None;
-        let here = async || {
-            // The last answer is sent before its block is in the store.
-            while one.metrics.fills_in_flight.get() > 0 {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-            (0..8).filter(is_here).collect::<Vec<_>>()
-        };
-        assert_eq!(here().await, kept, "{profile}");
+        let here = || (0..8).filter(is_here).collect::<Vec<_>>();
+        assert_eq!(here(), kept, "{profile}");
         // A block that is read again stays, whatever else is read.
         for index in [kept[0], 8] {
             world.read(&one, index).await.unwrap();
         }
-        assert!(here().await.contains(&kept[0]), "{profile}");
+        assert!(here().contains(&kept[0]), "{profile}");
         one.server.shutdown().await;
         two.server.shutdown().await;
     }
@@ -742,13 +748,8 @@ async fn a_block_is_filled_ahead_only_where_it_stays_and_its_first_read_is_no_hi
             world.ask(&node, &probe).await.unwrap(),
             (answer, Bytes::new())
         );
-        let fills_ended = || async {
-            while node.metrics.fills_in_flight.get() > 0 {
-                tokio::task::yield_now().await;
-            }
-        };
+        node.wait_for_fills().await;
         for counted_as in [Tier::Ufs, Tier::Memory] {
-            tokio::time::timeout(PATIENCE, fills_ended()).await.unwrap();
             assert_eq!(world.read(&node, 0).await.unwrap(), counted_as);
         }
     }

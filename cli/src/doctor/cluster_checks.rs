@@ -60,6 +60,7 @@ pub(super) fn check(cluster: &ClusterFacts, now: SystemTime) -> Vec<DoctorFindin
     }
     findings.extend(node_reports(status, cluster.clock_ahead_ms));
     findings.extend(node_checks::unused_disks(&cluster.nodes));
+    findings.extend(node_checks::scans(&cluster.nodes));
     findings.extend(cluster.authority_end.map(|end| authority(end, now)));
     findings.extend(cluster.tokens.as_deref().and_then(|all| tokens(all, now)));
     if cluster.is_incomplete {

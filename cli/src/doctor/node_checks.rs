@@ -86,6 +86,18 @@ pub(super) fn unused_disks(nodes: &[NodeContact]) -> Option<DoctorFinding> {
     ))
 }
 
+/// Names the nodes that are scanning their disks. That is no fault, but it explains a waiting job.
+pub(super) fn scans(nodes: &[NodeContact]) -> Option<DoctorFinding> {
+    let scanning = nodes.iter().filter(|it| it.disks_scanning > 0);
+    let names: Vec<_> = scanning.map(|it| it.node.to_string()).collect();
+    (!names.is_empty()).then(|| {
+        DISKS.ok(format!(
+            "disks are being scanned after a start at {}: their blocks are served, and jobs wait",
+            names.join(", ")
+        ))
+    })
+}
+
 /// Judges the disk counters of the nodes that have reported some.
 pub(super) fn disks(nodes: &[(NodeId, NodeStats)]) -> Vec<DoctorFinding> {
     let remedy = "find the disk in the node's log and in `dmesg`, and replace it; the node refills it from the stores";
@@ -151,6 +163,7 @@ mod tests {
                 quic: outcome(quic),
                 tcp: outcome(tcp),
                 unused_disk: 0,
+                disks_scanning: 0,
             };
             let found = reachability(&[node], &[setting.to_owned()]);
             assert!(
@@ -181,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_with_unused_disks_share_one_warning() {
+    fn nodes_with_unused_disks_share_one_warning_and_scans_are_named() {
         let nodes = [0, 1, 2].map(|number| NodeContact {
             node: NodeId(number),
             addr: String::new(),
@@ -189,7 +202,10 @@ mod tests {
             quic: Ok(Duration::ZERO),
             tcp: Ok(Duration::ZERO),
             unused_disk: if number == 0 { 0 } else { 100 << 30 },
+            disks_scanning: usize::from(number == 2),
         });
+        assert!(scans(&nodes[..2]).is_none());
+        assert!(scans(&nodes).unwrap().message.contains("at node-2:"));
         assert!(unused_disks(&nodes[..1]).is_none());
         let message = unused_disks(&nodes).unwrap().message;
         assert!(

@@ -29,6 +29,8 @@ pub(super) struct NodeContact {
     pub(super) tcp: Result<Duration, String>,
     /// The bytes of its disks that their default capacity leaves unused; 0 if it does not tell.
     pub(super) unused_disk: u64,
+    /// The number of disks that it is scanning after its start.
+    pub(super) disks_scanning: usize,
 }
 
 /// Contacts all `members` that have not left. Each has `patience` to accept a connection and answer.
@@ -58,12 +60,13 @@ pub(super) async fn contact_all(
         // A whole request over TCP, too: the kernel accepts connections for a process that hangs.
         let (over_quic, over_tcp) =
             tokio::join!(ask(quic, &peer, patience), ask(tcp, &peer, patience));
-        let mut unused_disk = 0;
+        let mut disks = None;
         if over_quic.is_ok() || over_tcp.is_ok() {
             let client = if over_quic.is_ok() { quic } else { tcp };
-            let asking = client.manage_trees(&peer, MountId(0), &TreeCall::UnusedDisk, patience);
-            unused_disk = asking.await.unwrap_or(0);
+            let asking = client.manage_trees(&peer, MountId(0), &TreeCall::DiskState, patience);
+            disks = asking.await.ok();
         }
+        let (unused_disk, disks_scanning) = disks.unwrap_or_default();
         NodeContact {
             node: peer.id,
             addr: peer.addr,
@@ -71,6 +74,7 @@ pub(super) async fn contact_all(
             quic: over_quic,
             tcp: over_tcp,
             unused_disk,
+            disks_scanning,
         }
     });
     let contacts = join_all(contacts).await;

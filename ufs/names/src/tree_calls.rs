@@ -11,7 +11,7 @@ use crate::page::NamesPage;
 use crate::wire::NameState;
 
 /// A call about trees. Paths are relative to the mount that the request names. Clients may send
-/// only `ListFlat`, `CachedCommits`, `Keys`, `NewKey` and `UnusedDisk`.
+/// only `ListFlat`, `CachedCommits`, `Keys`, `NewKey` and `DiskState`.
 /// Nodes before 0.7.0 refuse the calls from `Keys` on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -95,9 +95,10 @@ pub enum TreeCall {
         /// The greatest age of a cached answer.
         max_age_ms: u64,
     },
-    /// Asks for the bytes of the node's disks that their default capacity leaves unused.
+    /// Asks for the bytes of the node's disks that their default capacity leaves unused, and for the
+    /// number of disks that it is scanning.
     // No tree is concerned, but the released `CacheCall` and `NodeStats` cannot grow.
-    UnusedDisk,
+    DiskState,
 }
 
 /// The request of a walk for one page of keys.

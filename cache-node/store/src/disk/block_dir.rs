@@ -260,7 +260,10 @@ impl BlockDir {
             return Admission::Refused(RefusalReason::Bypassed);
         }
         if self.is_scanning() {
-            return Admission::Refused(RefusalReason::Busy);
+            return Admission::Refused(match self.is_scan_hanging() {
+                true => RefusalReason::Bypassed,
+                false => RefusalReason::Busy,
+            });
         }
         let operation = self.monitor.start(DiskAccess::Write);
         let len = block.data.len() as u32;

@@ -34,9 +34,9 @@ impl DiskTier {
         loop {
             let this = self.clone();
             let checking = spawn_blocking(move || {
-                // Files that are still to be found would seem to belong to others.
-                if !this.inner.blocks.is_scanning() {
-                    this.inner.blocks.follow_limit(&mut limit);
+                match this.inner.blocks.is_scanning() {
+                    true => this.inner.blocks.give_way_during_scan(&mut limit),
+                    false => this.inner.blocks.follow_limit(&mut limit),
                 }
                 limit
             });

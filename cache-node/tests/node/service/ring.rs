@@ -30,9 +30,14 @@ impl Cluster {
         let (world, mut nodes) = (World::with_options(BLOCKS, options).await, Vec::new());
         for id in 1..=12 {
             let store = StoreConfig::new(64 << 20, None, None);
-            nodes.push(
-                Node::start_searching(&world.ca, id, &world.mounts, store, crosses_zones).await,
-            );
+            let store = BlockStore::open(store).await.unwrap();
+            nodes.push(Node::start_searching(
+                &world.ca,
+                id,
+                &world.mounts,
+                store,
+                crosses_zones,
+            ));
         }
         Self {
             world,
@@ -226,4 +231,59 @@ async fn a_zone_fills_from_another_unless_that_is_turned_off() {
         tier.hand_over(1 << 30);
         tier.wait_for_copies(&ring, 3).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scans_of_disks_hold_up_only_the_blocks_of_a_drain_that_they_concern() {
+    let world = World::new(40).await;
+    let dir = tempfile::tempdir().unwrap();
+    let gate = Arc::new(ScanGate::default());
+    let closed = gate.0.write().await;
+    let start_scanning = async |id: u64| {
+        let disk = dir.path().join(id.to_string());
+        let mut config = StoreConfig::new(64 << 20, Some((disk.clone(), 16 << 20)), None);
+        BlockStore::open(config.clone())
+            .await
+            .unwrap()
+            .shutdown()
+            .await;
+        std::fs::create_dir_all(disk.join("00")).unwrap();
+        config.disks[0].faults = Some(Arc::clone(&gate) as Arc<dyn DiskFaults>);
+        config.disks[0].read_limit = PATIENCE;
+        let store = BlockStore::start(config, u64::MAX).await.unwrap();
+        Node::start_searching(&world.ca, id, &world.mounts, store, true)
+    };
+    let leaves = start_scanning(1).await;
+    let scans = start_scanning(2).await;
+    let ready = world.node(3).await;
+    let all = [&leaves, &scans, &ready];
+    world.set_members(2, &[&leaves], &all);
+    for index in 0..40 {
+        world.read(&leaves, index).await.unwrap();
+    }
+    let mut drains = (*view(3, &all, &world.mounts)).clone();
+    drains.members[0].state = MemberState::Draining;
+    let ring = Arc::new(Ring::new(drains.epoch, &drains.members));
+    for node in all {
+        node.view
+            .advance(Arc::new(drains.clone()), Arc::clone(&ring), Instant::now());
+    }
+    let has_its_blocks = |node: &Node| {
+        let blocks = (0..40).map(|index| world.block(index));
+        blocks
+            .filter(|block| ring.owner(block) == Some(node.id))
+            .all(|block| node.store.locate(&block) != Tier::None)
+    };
+    let drain = Drain {
+        service: Arc::clone(&leaves.service),
+        peers: leaves.peers.clone(),
+        rate: 256 << 20,
+    };
+    let end_scans = async {
+        until(|| has_its_blocks(&ready)).await;
+        assert!(!has_its_blocks(&scans));
+        drop(closed);
+    };
+    tokio::join!(drain.run(), end_scans);
+    assert!(has_its_blocks(&scans));
 }

@@ -5,10 +5,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::UNIX_EPOCH;
+use std::time::{Instant, UNIX_EPOCH};
 
-use millpond_disk::DiskError;
+use millpond_disk::{CacheLimit, DiskError, Room};
 use millpond_proto::BlockId;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -16,11 +17,20 @@ use super::BlockDir;
 use crate::disk::format;
 use crate::disk::index::BlockEntry;
 use crate::disk::monitor::DiskAccess;
+use crate::policy::{Demand, Policy};
+
+/// Number of read limits for which a scan may hang before nobody waits for it. Its remaining blocks
+/// then look evicted to catalog and quotas, which a short pause of the disk must not cause.
+const SCAN_HANG_LIMITS: u32 = 30;
 
 /// The state of a directory's scan.
 #[derive(Debug, Default)]
 pub(super) struct ScanState {
     has_ended: AtomicBool,
+    /// The time at which the scan last came to a file.
+    advanced: Mutex<Option<Instant>>,
+    /// The bytes that were evicted because the file system was short of room.
+    given_up: AtomicU64,
     /// True if a load has begun since the directory was opened.
     has_load: AtomicBool,
     /// The number of removed block files. It changes while the names are locked.
@@ -31,6 +41,39 @@ impl BlockDir {
     /// Reports whether the index may lack blocks that are on the disk. Never waits.
     pub(in crate::disk) fn is_scanning(&self) -> bool {
         !self.scan.has_ended.load(Ordering::Acquire)
+    }
+
+    /// Reports whether the scan has stood still for so long that nobody waits for it. Never waits.
+    pub(in crate::disk) fn is_scan_hanging(&self) -> bool {
+        let limit = self.monitor.limit(DiskAccess::Read);
+        // The monitor leaves out the pauses of this process, but its late read may be a client's.
+        self.monitor.has_late(DiskAccess::Read, SCAN_HANG_LIMITS)
+            && self
+                .scan
+                .advanced
+                .lock()
+                .is_none_or(|at| at.elapsed() / SCAN_HANG_LIMITS >= limit)
+    }
+
+    /// Evicts as many bytes of unpinned blocks as the file system lacks. That needs no true total,
+    /// so `limit` is told that the directory was full when it was opened.
+    pub(in crate::disk) fn give_way_during_scan(&self, limit: &mut CacheLimit) {
+        let given_up = &self.scan.given_up;
+        let assumed = Room {
+            bytes: self
+                .capacity
+                .saturating_sub(given_up.load(Ordering::Relaxed)),
+            files: u32::MAX.into(),
+        };
+        let allowed = limit.check(assumed, Room::default()).bytes;
+        if allowed < assumed.bytes {
+            self.evict(|index| {
+                let evicted = index.evict_for(assumed.bytes - allowed, Policy::Pin, Demand::Read);
+                let bytes = evicted.iter().map(|(_, entry)| entry.size()).sum();
+                given_up.fetch_add(bytes, Ordering::Relaxed);
+                evicted
+            });
+        }
     }
 
     /// Lets loaded blocks take the room of held ones that are not used from now on. Never waits.
@@ -65,6 +108,7 @@ impl BlockDir {
         let mut by_age = self.layout.dir().scan(|fan| {
             let mut found = Vec::new();
             for file in list(fan).flat_map(|dir| list(&dir)) {
+                *self.scan.advanced.lock() = Some(Instant::now());
                 let Some(id) = block_id(&file) else {
                     warn!(path = %file.display(), "not a block file, ignored");
                     continue;
