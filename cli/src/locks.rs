@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::connect::ClusterArgs;
 use crate::output::PrintArgs;
 
-/// List file locks of mounts with --locks cluster
+/// List file locks that the coordinators keep
 ///
 /// The list includes requests that wait for a lock. If a program dies, its mount releases its locks
 /// at once. If a mount dies, its locks are released after the coordinator's --lock-lease, 10 s by

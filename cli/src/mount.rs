@@ -31,6 +31,7 @@ use millpond_process::{
 use millpond_proto::ErrorKind;
 
 use crate::options::{StoreLimitArgs, parse_option};
+pub(crate) use locks::describe_locks;
 pub use memory::BESIDE_DATA;
 pub(crate) use memory::{MemoryCollector, data_limit, names_limit, shrink_under_pressure};
 use process::MountProcess;

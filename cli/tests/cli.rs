@@ -42,6 +42,7 @@ mod cli {
     mod released;
     mod retention;
     mod s3_server;
+    mod shared_option;
     mod stopped;
     mod takeover;
     mod telemetry;

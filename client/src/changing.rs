@@ -24,6 +24,7 @@ use names::journal::RenameJournal;
 use names::link_by_copy::WrittenFiles;
 use names::markers::MarkedDirectories;
 use names::new_parents::FilledDirectories;
+use names::option_hints::OptionHints;
 use write::{Drafts, Staging};
 
 /// Changes of one client that are in progress.
@@ -42,6 +43,7 @@ pub(crate) struct ChangeService {
     emptied: EmptiedDirectories,
     filled: FilledDirectories,
     written: WrittenFiles,
+    hints: OptionHints,
     /// Notes of directory renames in progress.
     journal: RenameJournal,
 }
@@ -57,6 +59,7 @@ shareable!(ChangeService {
     emptied,
     filled,
     written,
+    hints,
     journal
 });
 
@@ -79,6 +82,7 @@ impl ChangeService {
             emptied: EmptiedDirectories::default(),
             filled: FilledDirectories::default(),
             written: WrittenFiles::default(),
+            hints: OptionHints::default(),
             journal: RenameJournal::new(config.rename_journal.clone()),
             metadata: Arc::clone(&reading.metadata),
             cluster,

@@ -37,6 +37,7 @@ use prometheus_client::registry::Registry;
 
 use crate::attr::StatFs;
 use crate::cluster::locks::ClusterLocks;
+use crate::cluster::snapshot::is_shared;
 use crate::cluster::{ClusterService, connect};
 use crate::config::ClientConfig;
 use crate::error::ClientError;
@@ -147,6 +148,26 @@ impl FileSystem {
     pub fn block_client(&self) -> Option<BlockClient> {
         let peers = self.services.cluster.peers.as_ref();
         peers.map(|peers| peers.client.clone())
+    }
+
+    /// Reports whether the normalized `path` is in a mount with the option `shared`.
+    #[doc(hidden)]
+    pub fn is_shared(&self, path: &str) -> bool {
+        let snapshot = self.services.cluster.snapshot();
+        let found = snapshot.view().mounts.resolve(path);
+        found.is_some_and(|(mount, _)| is_shared(mount))
+    }
+
+    /// Returns the paths of the mounts with the option `shared` that hold `root` or lie below it.
+    #[doc(hidden)]
+    pub fn shared_mounts(&self, root: &str) -> Vec<String> {
+        let view = self.view();
+        let holder = view.mounts.resolve(root).map(|(mount, _)| mount.id);
+        let shown = view.mounts.iter().filter(|mount| {
+            holder == Some(mount.id) || millpond_proto::change::is_below(mount.path.as_str(), root)
+        });
+        let shared = shown.filter(|mount| is_shared(mount));
+        shared.map(|mount| mount.path.to_string()).collect()
     }
 
     /// Returns locks that hold for all clients of the cluster. Lists of locks show them as those of `client`.

@@ -14,7 +14,7 @@ use crate::mount::MountTableError;
 use crate::price::PRICE_OPTIONS;
 use crate::profile::{
     CACHE_IDLE_OPTION, CACHE_QUOTA_OPTION, CACHE_TTL_OPTION, CACHE_WRITES_OPTION,
-    COPY_ON_LINK_OPTION, PREFETCH_MODELS_OPTION, PROFILE_OPTION, Profile,
+    COPY_ON_LINK_OPTION, PREFETCH_MODELS_OPTION, PROFILE_OPTION, Profile, SHARED_OPTION,
 };
 use crate::schedule::{LOAD_PATH_OPTION, LOAD_SCHEDULE_OPTION};
 
@@ -140,6 +140,10 @@ impl MetadataOptions {
                 .iter()
                 .filter_map(|key| options.get_key_value(*key));
             passed.extend(found.map(|(key, value)| (key.clone(), value.clone())));
+        }
+        if StoreKind::of(uri) == StoreKind::Volume {
+            // Its database keeps links and modes, so the store below it need not.
+            passed.remove(SHARED_OPTION);
         }
         passed
     }

@@ -12,7 +12,8 @@ use crate::id::MountId;
 use crate::metadata::MetadataOptions;
 use crate::price::Prices;
 use crate::profile::{
-    Profile, cache_idle, cache_quota, cache_ttl, caches_writes, copies_on_link, prefetches_models,
+    Profile, cache_idle, cache_quota, cache_ttl, caches_writes, copies_on_link, is_shared,
+    prefetches_models,
 };
 use crate::schedule::LoadSchedule;
 
@@ -184,6 +185,7 @@ pub fn check_options(options: &BTreeMap<String, String>) -> Result<(), MountTabl
     cache_quota(options)?;
     caches_writes(options)?;
     copies_on_link(options)?;
+    is_shared(options)?;
     prefetches_models(options)?;
     HedgeLimit::from_options(options)?;
     is_nodes_only(options)?;

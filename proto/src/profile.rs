@@ -72,6 +72,17 @@ pub fn copies_on_link(options: &BTreeMap<String, String>) -> Result<bool, MountT
     flag(options, COPY_ON_LINK_OPTION)
 }
 
+/// Mount option for a working directory of several hosts: locks between them, symbolic links and modes.
+pub const SHARED_OPTION: &str = "shared";
+
+/// Returns the value of [`SHARED_OPTION`]; false if it is not set.
+///
+/// # Errors
+/// [`MountTableError::BadOption`] for a value that is neither true nor false.
+pub fn is_shared(options: &BTreeMap<String, String>) -> Result<bool, MountTableError> {
+    flag(options, SHARED_OPTION)
+}
+
 /// Mount option that lets clients fetch a whole model once its tensors are read.
 pub const PREFETCH_MODELS_OPTION: &str = "prefetch_models";
 

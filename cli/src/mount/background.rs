@@ -46,6 +46,7 @@ pub(super) async fn start(dir: &Path, state_dir: &Path) -> anyhow::Result<()> {
         }
     };
     if let Some(line) = ready {
+        super::locks::print_notes(dir);
         let mut out = std::io::stdout().lock();
         writeln!(out, "{line}")?;
         out.flush()?;

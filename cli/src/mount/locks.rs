@@ -3,17 +3,101 @@
 use std::path::Path;
 
 use millpond_client::{ClientError, ClusterLocks, FileSystem};
+use millpond_fuse::control::{Config, ConfigMount};
 use millpond_fuse::settings::LocksMode;
+use millpond_fuse::takeover::Takeover;
+use millpond_proto::StoreKind;
 
-/// Connects the mount of `fs` at `dir` to the cluster's locks. Returns `None` if the kernel keeps them.
-pub(super) fn open(
-    mode: LocksMode,
-    fs: &FileSystem,
-    dir: &Path,
-) -> Result<Option<ClusterLocks>, ClientError> {
-    match mode {
-        LocksMode::Local => Ok(None),
-        LocksMode::Cluster => fs.cluster_locks(&client_name(dir)).map(Some),
+use super::settings::MountSetup;
+use crate::local_mount::LocalMount;
+use crate::output;
+
+/// The note of a mount whose locks no coordinator keeps.
+const LOCAL_LOCKS: &str = "file locks hold on this host only; \
+    for locks between hosts, give a cluster mount the option shared=true";
+
+/// The files whose locks the coordinators keep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LockScope {
+    Nowhere,
+    /// Files in cluster mounts with the option `shared`.
+    SharedMounts,
+    Everywhere,
+}
+
+impl LockScope {
+    /// Chooses the scope of a new mount, and logs it if locks hold on this host only.
+    pub(super) fn choose(setup: &MountSetup, flag: Option<LocksMode>, fs: &FileSystem) -> Self {
+        let root = &setup.mount.subtree;
+        if setup.locks == LocksMode::Cluster {
+            return Self::Everywhere;
+        }
+        if fs.shared_mounts(root).is_empty() {
+            if !fs.is_volume(root) {
+                tracing::info!("{LOCAL_LOCKS}");
+            }
+            return Self::Nowhere;
+        }
+        // Only the flag declines the option: each printed configuration has `locks = "local"`.
+        match flag == Some(LocksMode::Local) || setup.client.coordinators.is_empty() {
+            true => Self::Nowhere,
+            false => Self::SharedMounts,
+        }
+    }
+
+    /// Returns the scope with which the mount was made, because the kernel relies on it.
+    pub(super) const fn of_takeover(takeover: &Takeover) -> Self {
+        if takeover.has_cluster_locks() {
+            Self::Everywhere
+        } else if takeover.has_shared_locks() {
+            Self::SharedMounts
+        } else {
+            Self::Nowhere
+        }
+    }
+
+    /// Connects the mount of `fs` at `dir` to the cluster's locks, if it uses them.
+    pub(super) fn open(
+        self,
+        fs: &FileSystem,
+        dir: &Path,
+    ) -> Result<Option<ClusterLocks>, ClientError> {
+        let connect = || fs.cluster_locks(&client_name(dir));
+        Ok(match self {
+            Self::Nowhere => None,
+            Self::SharedMounts => Some(connect()?.for_shared_mounts()),
+            Self::Everywhere => Some(connect()?),
+        })
+    }
+}
+
+/// Tells the user if the locks of the new mount of a cluster at `dir` hold on this host only.
+pub(super) fn print_notes(dir: &Path) {
+    let mount = LocalMount::at(dir.to_owned());
+    let Some(config) = mount.config().ok().filter(|it| it.cluster.is_some()) else {
+        return;
+    };
+    for (path, text) in config.unshared_locks() {
+        output::notice(format!("{path}: {text}"));
+    }
+    if config.locks == "local" && config.unshared_locks().next().is_none() {
+        output::notice(describe_locks(&config));
+    }
+}
+
+/// Says where the locks of a mount hold.
+pub(crate) fn describe_locks(config: &Config) -> String {
+    let is_volume = |it: &ConfigMount| StoreKind::of(&it.ufs) == StoreKind::Volume;
+    let text = match config.locks.as_str() {
+        "cluster" => return "file locks hold between hosts".to_owned(),
+        "shared" => {
+            "file locks hold between hosts in cluster mounts with shared=true, elsewhere on this host only"
+        }
+        _ => LOCAL_LOCKS,
+    };
+    match config.mounts.iter().any(is_volume) {
+        true => format!("outside formatted volumes, {text}"),
+        false => text.to_owned(),
     }
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use millpond_client::FileSystem;
-use millpond_fuse::settings::LocksMode;
 use millpond_fuse::takeover::Takeover;
 use millpond_fuse::{FuseMetrics, MountOptions, MountedFs, dead};
 use millpond_process::ready::address_or_none;
@@ -16,6 +15,7 @@ use millpond_proto::Epoch;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use super::locks::LockScope;
 use super::settings::MountSetup;
 use super::supervised::SupervisorLink;
 use super::{MountArgs, background, mount_error, shrink_under_pressure};
@@ -42,7 +42,7 @@ impl MountProcess<'_> {
             tracing::info!(mount = %dir.display(), "unmounted by another process; not mounting again");
             return Ok(None);
         }
-        let mut options = self.options(self.setup.locks)?;
+        let mut options = self.options(LockScope::choose(self.setup, args.settings.locks, fs))?;
         if !options.read_only && !fs.can_be_written().await {
             tracing::info!("no store of this namespace can be written: mounting read-only");
             options.read_only = true;
@@ -50,6 +50,8 @@ impl MountProcess<'_> {
             // times faster.
             options.kernel_opens = self.setup.opens_if_read_only;
         }
+        // Locks need handles.
+        options.kernel_opens &= options.locks.is_none();
         // Changes that a killed mount left unfinished come first: a program must not see a half-renamed directory.
         if !options.read_only {
             fs.finish_renames().await;
@@ -66,10 +68,7 @@ impl MountProcess<'_> {
         if writes {
             fs.finish_renames().await;
         }
-        let options = self.options(match takeover.has_cluster_locks() {
-            true => LocksMode::Cluster,
-            false => LocksMode::Local,
-        })?;
+        let options = self.options(LockScope::of_takeover(&takeover))?;
         let mounted = takeover
             .resume(fs.clone(), Handle::current(), &options)
             .await?;
@@ -109,14 +108,14 @@ impl MountProcess<'_> {
     }
 
     /// Returns the options of the mount.
-    fn options(&self, locks: LocksMode) -> anyhow::Result<MountOptions> {
+    fn options(&self, locks: LockScope) -> anyhow::Result<MountOptions> {
         let mut options = self.setup.mount.clone();
         if options.fs_name.is_empty() {
             options.fs_name = file_system_name(self.fs);
         }
         options.admin = self.admin;
         options.registry = Some(Arc::clone(self.registry));
-        options.locks = super::locks::open(locks, self.fs, self.dir)?;
+        options.locks = locks.open(self.fs, self.dir)?;
         options.metrics = Some(Arc::new(FuseMetrics::new(&mut self.registry.lock())));
         Ok(options)
     }

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::memory::MountMemory;
 use crate::local_mount::{LocalMount, StoreFindings};
+use crate::mount::describe_locks;
 use crate::node_transport::NodeTransport;
 use crate::output::{self, PrintArgs, human};
 
@@ -130,7 +131,10 @@ fn lines(config: &Config) -> Vec<(&'static str, String)> {
             "metadata",
             format!("{}, {} s", config.metadata_mode, config.metadata_ttl),
         ),
-        ("locks", config.locks.clone()),
+        (
+            "locks",
+            format!("{}: {}", config.locks, describe_locks(config)),
+        ),
         ("hints", hints.to_owned()),
         ("version", config.version.clone()),
     ];

@@ -68,7 +68,7 @@ pub(crate) struct Control {
     /// The mount point.
     dir: PathBuf,
     /// The options of the mount.
-    options: MountOptions,
+    pub(crate) options: MountOptions,
     /// The pipes, and what serves them.
     pub(crate) pipes: ControlPipes,
     /// The access log.

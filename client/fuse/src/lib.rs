@@ -14,6 +14,7 @@
 //! | `adapter`, `reply` | receives and answers the kernel's calls; the replies |
 //! | `inode` | inode numbers, lookup counts, and the file version of each inode |
 //! | `open_files` | open files and directories, and their locks |
+//! | `lock_scope` | decides which locks hold between hosts |
 //! | `kernel_cache` | decides what the kernel caches, and keeps that current |
 //! | `callers` | the programs that send requests |
 //! | `attr`, `directory_times` | converts the client's attributes into the kernel's; times of directories |
@@ -42,6 +43,7 @@ pub mod errno;
 mod inode;
 mod kernel_cache;
 mod latency;
+mod lock_scope;
 pub mod metrics;
 mod mount_state;
 mod mounting;

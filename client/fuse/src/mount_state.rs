@@ -114,9 +114,9 @@ impl MountState {
         let may_have_files = fs.has_disk() || is_resumed;
         let wants_passthrough = options.passthrough && !options.kernel_opens && may_have_files;
         let inodes = InodeTable::new(binding).with_root(&options.subtree);
-        let open_attr_ttl = match &options.locks {
-            Some(_) => Duration::ZERO,
-            None => fs.metadata_ttl().min(MAX_KERNEL_TTL),
+        let open_attr_ttl = match options.locks_everywhere() {
+            true => Duration::ZERO,
+            false => fs.metadata_ttl().min(MAX_KERNEL_TTL),
         };
         Self {
             open_attr_ttl,
@@ -151,9 +151,9 @@ impl MountState {
     pub(crate) fn kernel_ttl(&self, valid: Duration) -> Duration {
         // With cluster locks the client forgets its metadata whenever it gets a lock that others
         // had. The kernel would not, so it caches nothing.
-        match self.open.locks {
-            Some(_) => Duration::ZERO,
-            None => valid.min(MAX_KERNEL_TTL),
+        match self.open.locks_everywhere() {
+            true => Duration::ZERO,
+            false => valid.min(MAX_KERNEL_TTL),
         }
     }
 

@@ -78,6 +78,18 @@ impl OpenFiles {
             log_names: options.log_names.clone(),
         }
     }
+
+    /// Reports whether the coordinators keep the locks of all objects.
+    pub(crate) fn locks_everywhere(&self) -> bool {
+        self.locks.is_some() && self.shared_locks().is_none()
+    }
+
+    /// Returns the locks of the coordinators, if they keep only those of shared cluster mounts.
+    pub(crate) fn shared_locks(&self) -> Option<&FileLocks> {
+        self.locks
+            .as_ref()
+            .filter(|it| it.cluster.is_for_shared_mounts())
+    }
 }
 
 /// An open file: what one file handle of the kernel stands for.

@@ -11,6 +11,7 @@
 //! | `markers`, `emptied` | directories that remain when they become empty, and those that go |
 //! | `drafts` | the consequences for files that are being written |
 //! | `attributes` | modes, owners, times, extended attributes |
+//! | `option_hints` | names the store option for links and modes in the log |
 //!
 //! # Invariants
 //! - A refused change has changed nothing.
@@ -28,6 +29,7 @@ pub(crate) mod markers;
 mod move_tree;
 pub(crate) mod new_parents;
 mod objects;
+pub(crate) mod option_hints;
 mod remove;
 mod remove_all;
 mod rename;

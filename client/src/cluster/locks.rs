@@ -57,6 +57,7 @@ pub struct ClusterLocks {
     ended: watch::Receiver<u64>,
     session: Arc<ArcSwapOption<LockSession>>,
     closing: CancellationToken,
+    is_for_shared_mounts: bool,
 }
 
 /// A lock that was granted.
@@ -142,11 +143,26 @@ impl ClusterService {
             ended,
             session,
             closing,
+            is_for_shared_mounts: false,
         })
     }
 }
 
 impl ClusterLocks {
+    /// Asks a FUSE mount to use these locks only in cluster mounts with the option `shared`.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn for_shared_mounts(mut self) -> Self {
+        self.is_for_shared_mounts = true;
+        self
+    }
+
+    /// Reports whether these locks come from [`for_shared_mounts`](Self::for_shared_mounts).
+    #[doc(hidden)]
+    pub const fn is_for_shared_mounts(&self) -> bool {
+        self.is_for_shared_mounts
+    }
+
     /// Takes `lock`, and replaces what its owner holds of the range. If other owners hold it, waits until `patience`
     /// ends; with `None` it does not wait.
     ///

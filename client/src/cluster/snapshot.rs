@@ -39,6 +39,11 @@ pub(crate) fn is_volume(mount: &Mount) -> bool {
     StoreKind::of(&mount.ufs) == StoreKind::Volume
 }
 
+/// Reports whether the coordinators are to keep the locks of `mount`. A volume keeps its own.
+pub(crate) fn is_shared(mount: &Mount) -> bool {
+    millpond_proto::profile::is_shared(&mount.options).unwrap_or_default() && !is_volume(mount)
+}
+
 /// A view and everything derived from it. Immutable: a later view replaces the whole snapshot.
 #[derive(Debug)]
 pub(crate) struct Snapshot {

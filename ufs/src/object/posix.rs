@@ -25,6 +25,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use millpond_proto::SpecialFile;
+use millpond_proto::profile::SHARED_OPTION;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::error::UfsError;
@@ -48,8 +49,11 @@ pub(crate) enum PosixAttributes {
 }
 
 impl PosixAttributes {
-    /// Reads the option `posix_attributes`.
+    /// Reads the option `posix_attributes`, whose default follows the option `shared`.
     pub(crate) fn from_options(options: &OptionSet<'_>) -> Result<Self, UfsError> {
+        if options.text("posix_attributes").is_none() && options.flag(SHARED_OPTION, false)? {
+            return Ok(Self::Full);
+        }
         let values = [
             ("off", Self::Off),
             ("read", Self::Read),

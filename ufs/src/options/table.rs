@@ -128,6 +128,13 @@ pub(super) const COMMON: &[OptionSpec] = &[
          for checkpoints, so that other hosts read them from the cache.",
     ),
     plain(
+        "shared",
+        "false",
+        "Makes a cluster mount a working directory for several hosts: true or false. Its file \
+         locks then hold between all hosts, and it keeps symbolic links and modes. Set it before \
+         the hosts mount.",
+    ),
+    plain(
         "copy_on_link",
         "false",
         "Imitates hard links in a store that has none, as Lance and zarr need: true or false. \
@@ -339,7 +346,7 @@ pub(super) const KEYED: &[OptionSpec] = &[
     ),
     plain(
         "posix_attributes",
-        "off",
+        "off, or full with shared=true",
         "Keeps permissions, owners, times, extended attributes and symbolic links in the objects' \
          user metadata, as s3fs does: off, read or full. With read, they are shown, which costs \
          one more request for each stat and each listed file. With full, they can also be changed, \

@@ -17,7 +17,7 @@ pub(super) fn getlk(mount: &Arc<MountState>, wanted: LockRequest, reply: ReplyLo
     let timer = mount.metrics.start(FuseOp::Other);
     let task = Arc::clone(mount);
     let request = async move {
-        let found = match kept_locks::keeps(&task, wanted.ino) {
+        let found = match kept_locks::keeps(&task, wanted) {
             true => kept_locks::conflicting_lock(&task, wanted).await,
             false => cluster_locks::conflicting_lock(&task, wanted).await,
         };

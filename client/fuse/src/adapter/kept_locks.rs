@@ -1,5 +1,5 @@
-//! Lock requests for [kept locks](crate::open_files::kept_locks): those of volumes, and those of other files on
-//! a mount that has a volume and no cluster locks.
+//! Lock requests for [kept locks](crate::open_files::kept_locks): those of volumes, and those of other files
+//! that the kernel sends although the coordinators do not keep them.
 //!
 //! Locks on a volume order writes. What was written is committed before others can get a lock, and
 //! whoever gets one sees all open files as the database has them.
@@ -45,15 +45,44 @@ const MIN_RENEWAL_PAUSE: Duration = Duration::from_millis(20);
 /// The mount ends a lease earlier than the database does, by this fraction of its length.
 const LEASE_MARGIN: u32 = 10;
 
-/// Reports whether the locks of `ino` are kept here, and not by the coordinators.
-pub(super) fn keeps(mount: &MountState, ino: INodeNo) -> bool {
-    if mount.open.locks.is_none() {
+/// Reports whether the `wanted` lock is kept here, and not by the coordinators.
+pub(super) fn keeps(mount: &MountState, wanted: LockRequest) -> bool {
+    let Some(locks) = &mount.open.locks else {
+        return true;
+    };
+    match resolve::inode(mount, wanted.ino) {
+        Resolved::Volume(_) => return true,
+        Resolved::Control | Resolved::Object(_) => {}
+    }
+    let ino = wanted.ino.0;
+    // A file that has locks stays with their keeper, also if the option `shared` has changed.
+    if mount.open.locks_everywhere() || locks.holder(ino, wanted.owner).is_some() {
+        return false;
+    }
+    if mount.open.kept_locks.has(ino, |_, _| true) {
         return true;
     }
-    match resolve::inode(mount, ino) {
-        Resolved::Control | Resolved::Object(_) => false,
-        Resolved::Volume(_) => true,
+    let path = mount.inodes.lock().path(ino);
+    locks.locked_path(ino).is_none() && path.is_none_or(|path| !mount.fs.is_shared(&path))
+}
+
+/// Reports whether another owner has locked the file through a handle whose `close` the kernel may
+/// not [report](crate::lock_scope::OpenNeeds::reports_close).
+fn may_be_closed_unseen(mount: &MountState, wanted: LockRequest) -> bool {
+    if mount.open.shared_locks().is_none() || mount.volumes.is_used() {
+        return false;
     }
+    let is_reader = |fh| {
+        mount
+            .open
+            .files
+            .get(fh)
+            .is_some_and(|it| it.writer.is_none())
+    };
+    let handles = mount.open.kept_locks.held(wanted.ino.0).handles;
+    handles
+        .iter()
+        .any(|(owner, fh)| *owner != wanted.owner && is_reader(*fh))
 }
 
 /// Returns a lock that conflicts with the wanted one, and whether a program on this mount holds it.
@@ -262,7 +291,7 @@ async fn take(
     let fcntl = locks.iter().find(|lock| lock.family == LockFamily::Fcntl);
     let is_flock = locks.iter().any(|lock| lock.family == LockFamily::Flock);
     let deadline = Instant::now()
-        + if is_flock {
+        + if is_flock || may_be_closed_unseen(mount, wanted) {
             CLOSE_GRACE
         } else {
             Duration::ZERO

@@ -17,6 +17,7 @@ use crate::control;
 use crate::inode::{CacheAdvice, Replaced};
 use crate::kernel_cache::invalidation;
 use crate::kernel_cache::page_cache::{OpenedVersion, is_usually_mapped};
+use crate::lock_scope;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
 use crate::mounting::session;
@@ -152,6 +153,7 @@ fn reply_opened(
 ) {
     let keep_pages = !opened.pages_unconfirmed.load(Ordering::Relaxed);
     let (ino, writes) = (opened.ino, opened.writer.is_some());
+    let needs = lock_scope::needs_of_open(mount, ino);
     // The first open decides whether the inode is passed through. Later ones get the same answer,
     // until all handles are released.
     let passed = mount.kernel.passthrough.count_open(
@@ -162,7 +164,7 @@ fn reply_opened(
                 .file
                 .as_ref()
                 .filter(|file| opened.draft().is_none() && file.attr().inode().is_none())
-                .filter(|file| !file.is_being_verified())?
+                .filter(|file| needs.allows_passthrough && !file.is_being_verified())?
                 .backing()
         },
     );
@@ -189,7 +191,7 @@ fn reply_opened(
         Some(passed) => {
             mount.metrics.exported.passthrough_opens.inc();
             let mut flags = session::passed_flags(flags.0 & libc::O_DIRECT != 0);
-            flags.set(FopenFlags::FOPEN_NOFLUSH, !mount.open.gets_locks);
+            flags.set(FopenFlags::FOPEN_NOFLUSH, !needs.reports_close);
             reply.opened_passthrough(fh, flags, &passed.kernel_file);
         }
         None => {
@@ -198,7 +200,7 @@ fn reply_opened(
                 .set_passthrough(mount.kernel.passthrough.state());
             // The kernel has to report each `close`, because that uploads the file or releases
             // locks.
-            let is_told = writes || mount.open.gets_locks;
+            let is_told = writes || needs.reports_close;
             let flags = session::open_flags(keep_pages, is_told);
             reply.opened(fh, flags | session::direct_flag(is_direct));
         }

@@ -20,7 +20,7 @@ pub(super) const CLOSE_GRACE: Duration = Duration::from_millis(100);
 /// Takes or releases a lock. With `waits`, waits for conflicting locks to be released.
 pub(super) fn setlk(mount: &Arc<MountState>, wanted: LockRequest, waits: bool, reply: ReplyEmpty) {
     let timer = mount.metrics.start(FuseOp::Other);
-    let (task, is_kept) = (Arc::clone(mount), kept_locks::keeps(mount, wanted.ino));
+    let (task, is_kept) = (Arc::clone(mount), kept_locks::keeps(mount, wanted));
     let request = async move {
         let changed = match is_kept {
             true => Box::pin(kept_locks::change_lock(&task, wanted, waits)).await,

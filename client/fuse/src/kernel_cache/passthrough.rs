@@ -194,6 +194,12 @@ impl PassthroughFiles {
         })
     }
 
+    /// Reports whether the kernel itself reads the open file `ino`.
+    pub(crate) fn is_passed(&self, ino: u64) -> bool {
+        let open = self.open.lock();
+        open.inodes.get(&ino).is_some_and(|it| it.passed.is_some())
+    }
+
     /// Counts a handle of an earlier process on `ino`. `registration` is the kernel's number of the
     /// file that it is passed through to, and `file` provides that file in the disk tier.
     pub(crate) fn resume_open(

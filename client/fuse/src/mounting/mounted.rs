@@ -19,6 +19,7 @@ use crate::kernel_cache::inode_limit;
 use crate::kernel_cache::invalidation;
 use crate::kernel_cache::notifier::KernelNotifier;
 use crate::kernel_cache::passthrough::Passthrough;
+use crate::lock_scope;
 use crate::metrics::FuseOp;
 use crate::mount_state::MountState;
 pub use crate::mounting::mount_error::MountError;
@@ -328,9 +329,11 @@ impl SessionThread {
 }
 
 /// Every [`SWEEP_INTERVAL`], drops client handles that nobody reads and cached listings that
-/// expire, until the mount has ended.
+/// expire, and logs new caveats about locks, until the mount has ended.
 async fn sweep_periodically(mount: Arc<MountState>, mut ended: watch::Receiver<bool>) {
+    let mut logged = Vec::new();
     loop {
+        lock_scope::log_new_caveats(&mount, &mut logged);
         let gone = ended.wait_for(|ended| *ended);
         match tokio::time::timeout(SWEEP_INTERVAL, gone).await {
             Ok(_) => return,
@@ -354,7 +357,9 @@ async fn watch_lost_locks(mount: Arc<MountState>, mut ended: watch::Receiver<boo
 
 /// Rejects options with invalid values, and those that exclude each other.
 pub(crate) fn validate(options: &MountOptions) -> Result<(), MountError> {
-    if options.locks.is_some() && (options.kernel_opens || options.passthrough) {
+    if (options.locks.is_some() && options.kernel_opens)
+        || (options.locks_everywhere() && options.passthrough)
+    {
         return Err(MountError::Setting {
             setting: "locks",
             why: "cluster locks exclude kernel opens and passthrough, because the kernel must send a request for each open",

@@ -131,6 +131,13 @@ impl Default for MountOptions {
 }
 
 impl MountOptions {
+    /// Reports whether the coordinators are to keep the locks of all objects.
+    pub(crate) fn locks_everywhere(&self) -> bool {
+        self.locks
+            .as_ref()
+            .is_some_and(|it| !it.is_for_shared_mounts())
+    }
+
     /// Returns the mount's source for the kernel's list of mounts: `millpond`, or `millpond:` and
     /// [`fs_name`](Self::fs_name). It identifies a Millpond mount.
     pub(crate) fn source(&self) -> String {

@@ -164,7 +164,8 @@ millpond_process::settings! {
     /// Scope of flock and fcntl locks: local (this host) or cluster [default: local]
     ///
     /// With cluster, the coordinators keep the locks. A lock then applies on all hosts that mount
-    /// the cluster with --locks cluster.
+    /// the cluster with --locks cluster. Without this flag, they keep the locks of cluster mounts
+    /// that have the store option shared=true.
     #[arg(long, value_name = "local|cluster", value_enum)]
     locks: Option<LocksMode> => LocksMode = LocksMode::Local,
     /// Maximum number of entries in a directory tree that is renamed in an object store

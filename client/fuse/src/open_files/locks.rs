@@ -1,7 +1,8 @@
 //! The cluster locks that programs on this mount hold, as far as needed to release them when files
 //! are closed.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::hash::BuildHasher as _;
 use std::io;
 use std::sync::Arc;
 
@@ -22,6 +23,8 @@ pub(crate) struct FileLocks {
     /// The records of holders that have got a lock, by inode and owner. They tell the next process
     /// whose locks were lost with this one.
     saved: Mutex<HashMap<(u64, u64), Record>>,
+    /// Hashes of the paths that were ever locked. They are short, which bounds their number.
+    ever_locked: Mutex<HashSet<u16>>,
 }
 
 /// A holder in the shared records: inode, owner, file handle and path.
@@ -65,6 +68,7 @@ impl FileLocks {
             holders: Mutex::default(),
             records,
             saved: Mutex::default(),
+            ever_locked: Mutex::default(),
         }
     }
 
@@ -115,9 +119,22 @@ impl FileLocks {
         Some(files.get(&ino)?.first()?.path.clone())
     }
 
+    /// Reports whether a lock on `path` was ever requested here. May err towards `true`.
+    pub(crate) fn may_have_locked(&self, path: &str) -> bool {
+        let hashes = self.ever_locked.lock();
+        hashes.contains(&(hashes.hasher().hash_one(path) as u16))
+    }
+
+    fn note_locked(&self, path: &str) {
+        let mut hashes = self.ever_locked.lock();
+        let hash = hashes.hasher().hash_one(path) as u16;
+        hashes.insert(hash);
+    }
+
     /// Records a holder before its lock is requested, so that the lock is released with the file
     /// whatever the answer is.
     pub(crate) fn add_holder(&self, ino: u64, holder: LockHolder) {
+        self.note_locked(&holder.path);
         let mut files = self.holders.lock();
         let holders = files.entry(ino).or_default();
         if !holders.iter().any(|known| known.owner == holder.owner) {

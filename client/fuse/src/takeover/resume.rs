@@ -69,6 +69,12 @@ impl Takeover {
         self.saved.has_cluster_locks
     }
 
+    /// Reports whether the coordinators keep the locks of cluster mounts with the option `shared`.
+    #[doc(hidden)]
+    pub const fn has_shared_locks(&self) -> bool {
+        self.saved.has_shared_locks
+    }
+
     /// Serves the mount from `fs`, with the inodes, open files and drafts of the earlier process.
     /// Of the `options`, those that the kernel relies on stay as they were.
     ///
@@ -83,7 +89,7 @@ impl Takeover {
     ) -> BoxFuture<'static, Result<MountedFs, MountError>> {
         let options = self.saved.apply_to(options);
         Box::pin(async move {
-            if options.locks.is_some() != self.saved.has_cluster_locks {
+            if options.locks_everywhere() != self.saved.has_cluster_locks {
                 let why = "the keeper of locks cannot change while it is mounted";
                 return Err(failed(io::Error::other(why)));
             }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use millpond_client::{RecordKind, saved_time};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::kept::second_descriptor;
 use super::{KernelOffer, SavedState};
@@ -33,6 +33,14 @@ pub(super) struct SavedMount {
     #[serde(with = "saved_time")]
     pub(super) started: SystemTime,
     pub(super) takeovers: u64,
+    /// True if the coordinators keep the locks of shared cluster mounts. The records of 0.6.0 end
+    /// before this field, and that release ignores it.
+    #[serde(deserialize_with = "false_if_absent")]
+    pub(super) has_shared_locks: bool,
+}
+
+fn false_if_absent<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
+    bool::deserialize(from).or(Ok(false))
 }
 
 impl SavedMount {
@@ -72,11 +80,12 @@ impl SavedState {
             read_only: options.read_only,
             kernel_opens: mount.kernel_opens,
             passthrough: mount.kernel.passthrough.state() != Passthrough::Off,
-            has_cluster_locks: options.locks.is_some(),
+            has_cluster_locks: options.locks_everywhere(),
             allow_other: options.allow_other,
             subtree: options.subtree.clone(),
             started: self.started,
             takeovers: 0,
+            has_shared_locks: mount.open.shared_locks().is_some(),
         };
         self.update_mount(&saved);
         second_descriptor(connection, saved.resend)

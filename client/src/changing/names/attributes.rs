@@ -30,6 +30,7 @@ impl ChangeService {
                     path: path.to_owned(),
                 });
             }
+            self.hints.note_ignored(path, change);
             return self.stat(path).await;
         }
         if change.is_empty() {

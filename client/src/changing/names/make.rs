@@ -77,6 +77,7 @@ impl ChangeService {
         let path = namespace::normalize(path)?;
         let (target, parent) = self.new_target("make the link", path).await?;
         if !target.abilities.symlinks {
+            self.hints.note_refused_link(path);
             return Err(target.refusal("make the link", Refusal::NotPermitted));
         }
         self.check_no_draft("make the link", path)?;

@@ -418,6 +418,8 @@ impl Draft {
             merged.mtime = change.mtime.or(merged.mtime);
             merged.atime = change.atime.or(merged.atime);
             merged.xattrs.extend(change.xattrs.clone());
+        } else if let Some(path) = &state.path {
+            self.service.hints.note_ignored(path, change);
         }
         true
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use fuser::{Errno, INodeNo};
 use millpond_client::{ClientError, LockError, LockGrant};
-use millpond_proto::{ErrorKind, Lock, LockFamily, LockRange};
+use millpond_proto::{ErrorKind, FileId, Lock, LockFamily, LockRange};
 
 use super::hard_links;
 use crate::adapter::lock_request::LockRequest;
@@ -18,6 +18,7 @@ use crate::adapter::volume;
 use crate::callers::caller;
 use crate::errno::errno_of_lock;
 use crate::kernel_cache::invalidation;
+use crate::lock_scope;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 use crate::open_files::locks::{BOTH, FCNTL, FLOCK, FileLocks, LockHolder};
@@ -66,18 +67,27 @@ pub(in crate::adapter) async fn change_lock(
     if taken.others {
         // Other clients have released locks since this one last asked. The metadata that it has
         // cached may be older than their changes.
-        mount.fs.forget_everything();
+        lock_scope::see_changes_of_others(mount).await;
     }
     let catching_up = async {
-        Box::pin(volume::catch_up_all(mount, open.ino)).await?;
-        switch_to_stored_version(mount, &open).await
+        let failed = |error| log_failure("lock", &error);
+        Box::pin(volume::catch_up_all(mount, open.ino))
+            .await
+            .map_err(failed)?;
+        match &open.file {
+            Some(file) if mount.kernel.passthrough.is_passed(open.ino) => {
+                check_passed_version(mount, &holder.path, file.file_id()).await
+            }
+            _ => switch_to_stored_version(mount, &open).await.map_err(failed),
+        }
     };
-    if let Err(error) = catching_up.await {
+    if let Err(errno) = catching_up.await {
         // The program is told that it has no lock, so it would not release this one before it
         // closes the file.
         release_range(locks, wanted, range).await?;
-        return Err(log_failure("lock", &error));
+        return Err(errno);
     }
+    invalidation::drop_attributes(mount, open.ino);
     if let Some(draft) = open.draft() {
         draft.note_lock(&locks.cluster, taken.lease);
     }
@@ -86,6 +96,22 @@ pub(in crate::adapter) async fn change_lock(
         true => Err(errno_of_lock(&LockError::Lost)),
         false => Ok(()),
     }
+}
+
+/// Fails with ESTALE if `path` holds another version than the `passed` one, which the kernel reads
+/// by itself and cannot leave.
+async fn check_passed_version(mount: &MountState, path: &str, passed: FileId) -> Result<(), Errno> {
+    let found = mount.fs.look_up(path).await;
+    let found = found.map_err(|error| log_failure("lock", &error))?;
+    if found.attr.is_none_or(|attr| attr.file_id == Some(passed)) {
+        return Ok(());
+    }
+    tracing::warn!(
+        path,
+        "refused a lock, because the file has changed since it was opened with passthrough; \
+         open it again, or mount with --passthrough off"
+    );
+    Err(Errno::ESTALE)
 }
 
 /// Takes `lock` in all families of the holder, or in none. `waiter` is the thread that waits for

@@ -12,6 +12,7 @@ use crate::adapter::entry::{self, KernelEntry};
 use crate::adapter::open::{open_draft, open_stored, register_draft_open, undo_open};
 use crate::adapter::resolve::ObjectIno;
 use crate::adapter::setid_bits;
+use crate::lock_scope;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 
@@ -138,7 +139,7 @@ pub(in crate::adapter) async fn create(
     let path = mount.inodes.lock().child_path(parent, name);
     let path = path.ok_or(Errno::ESTALE)?;
     let mut exclusive = attempt.is_exclusive(mount, &path, flags);
-    if exclusive && mount.open.locks.is_some() {
+    if exclusive && lock_scope::is_cluster_wide(mount, &path) {
         // Programs that share lock files between hosts must know at once who has made one.
         let made = mount.fs.make_file(&path, &attributes).await;
         let made = attempt.made(mount, &path, made).await;
