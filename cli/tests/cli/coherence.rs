@@ -1,10 +1,12 @@
 //! A change is seen under every name that it affects, on mounts that otherwise cache for good.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use millpond_s3_fixture::S3Op;
 
@@ -226,6 +228,68 @@ fn the_first_file_of_an_inner_entry_brings_its_directory_into_the_outer_one() {
     assert!(!lake.path("b/data/train").exists());
     fs::write(lake.path("a/train/first"), "new").unwrap();
     assert_eq!(text(&lake, "b/data/train/first"), "new");
+}
+
+#[test]
+fn a_log_that_grows_without_a_pause_is_followed_and_read_whole() {
+    let Some(mut lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    lake.mount_path("c", "/", isolated_millpond(), &["--read-only"]);
+    let lines = |count: usize| (0..count).map(|n| format!("line {n:06}\n"));
+    let whole: String = lines(1030).collect();
+    let written = lake.path("a/data/job.log");
+    fs::write(&written, lines(1000).collect::<String>()).unwrap();
+    lake.store.faults().set_latency(Duration::from_millis(20));
+    let synced = AtomicUsize::new(lines(1000).map(|line| line.len()).sum());
+    let follow = |path: &Path, mut tail: File| {
+        let mut followed = String::new();
+        wait_for("the last line", || {
+            let least = synced.load(Ordering::SeqCst);
+            let read = fs::read_to_string(path).unwrap();
+            assert!(
+                read.len() >= least && whole.starts_with(&read),
+                "{} of {least} bytes",
+                read.len()
+            );
+            tail.read_to_string(&mut followed).unwrap();
+            followed.len() >= whole.len()
+        });
+        assert!(followed == whole);
+    };
+    std::thread::scope(|scope| {
+        for host in ["b", "c"] {
+            let path = lake.path(&format!("{host}/data/job.log"));
+            let tail = File::open(&path).unwrap();
+            tail.read_exact_at(&mut [0], 0).unwrap();
+            scope.spawn(move || follow(&path, tail));
+        }
+        let mut log = File::options().append(true).open(&written).unwrap();
+        for line in lines(1030).skip(1000) {
+            log.write_all(line.as_bytes()).unwrap();
+            log.sync_all().unwrap();
+            synced.fetch_add(line.len(), Ordering::SeqCst);
+        }
+    });
+}
+
+#[test]
+fn an_open_file_of_a_read_only_mount_outlives_its_name() {
+    let Some(mut lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    lake.mount_path("c", "/", isolated_millpond(), &["--read-only"]);
+    let rows = "row\n".repeat(1 << 19);
+    fs::write(lake.path("a/data/run/model"), &rows).unwrap();
+    let reader = File::open(lake.path("c/data/run/model")).unwrap();
+    // An older kernel opens files by itself, so the mount hears of this one only now.
+    reader
+        .read_exact_at(&mut [0], rows.len() as u64 - 1)
+        .unwrap();
+    fs::rename(lake.path("a/data/run"), lake.path("a/data/best")).unwrap();
+    assert!(!lake.path("c/data/run/model").exists());
+    assert_eq!(reader.metadata().unwrap().len(), rows.len() as u64);
+    assert!(io::read_to_string(reader).unwrap() == rows);
 }
 
 #[test]

@@ -5,13 +5,15 @@
 //! look-up, also after the kernel forgot it and the table dropped it. The table holds exactly the
 //! inodes that the kernel knows, and their ancestors. It grows and shrinks with the kernel's cache
 //! and `inode_limit` keeps that small. Names are stored once; paths are assembled by walking up to
-//! the root. The methods for open handles and file versions are in `versions`.
+//! the root. The methods for open handles and file versions are in `versions`, and the rules for
+//! what the kernel caches of a file in `kernel_file`.
 
 mod affected;
 mod forgotten;
 mod handle_group;
 mod hashing;
 mod idle;
+mod kernel_file;
 mod map;
 mod names;
 mod numbered;
@@ -19,8 +21,6 @@ mod opens;
 mod read_bytes;
 mod readers;
 mod saved;
-mod size_check;
-mod truncation;
 mod version_end;
 mod versions;
 
@@ -34,13 +34,14 @@ use millpond_proto::FileId;
 use crate::attr::CompactAttr;
 pub(crate) use affected::AffectedPath;
 pub(crate) use handle_group::HandleGroup;
+use kernel_file::CachedAttributes;
+pub(crate) use kernel_file::{Actions, Event, NewContent, Step};
 use map::InodeMap;
 use names::ExtraNames;
 pub(crate) use numbered::VolumeNumbers;
-pub(crate) use opens::{CacheAdvice, InodeOpens};
+use opens::InodeOpens;
 pub(crate) use read_bytes::{ReadBytes, ReadRun, UncomparedStart};
 pub(crate) use saved::{OpenInode, SharedInodes};
-pub(crate) use truncation::ANSWER_TIME;
 pub(crate) use version_end::VersionEnd;
 pub(crate) use versions::Replaced;
 
@@ -108,17 +109,15 @@ struct Inode {
     detached: bool,
     /// Distinguishes the inode from earlier ones with the same number.
     generation: u32,
-    /// The version whose attributes the kernel got last, if known.
-    attr_version: Option<FileId>,
+    /// The version whose attributes the kernel got last, and how far it can be trusted to have them.
+    cached: CachedAttributes,
     /// Attributes of that version, if the inode is bound to it. Of a directory, the last ones that
     /// the kernel got.
     version_attr: Option<CompactAttr>,
-    /// True if this process has read the version that the inode is bound to.
+    /// True if this process has opened or read the version that the inode is bound to.
     was_read: bool,
     /// True if it came while the table was small, as the mount points of a starting pod do.
     is_early: bool,
-    /// Number of `getattr` requests after which the kernel surely has the size. See [`size_check`].
-    unconfirmed_getattrs: u8,
     /// The open handles. `None` if the file was never opened.
     opens: Option<Box<InodeOpens>>,
     /// The end of the version that was last read to its end.
@@ -294,7 +293,7 @@ impl InodeTable {
         let pinned_attr = inode.pinned_attr(ino);
         if pinned_attr.is_none() && !version_conflict {
             inode.kind = kind;
-            inode.note_answered_version(version, self.binding);
+            inode.note_lookup(version, self.binding);
         }
         inode.lookups += 1;
         Some(InodeLookup {
@@ -461,11 +460,10 @@ impl Inode {
             kind,
             detached: false,
             generation,
-            attr_version: None,
+            cached: CachedAttributes::default(),
             version_attr: None,
             was_read: false,
             is_early: false,
-            unconfirmed_getattrs: 0,
             opens: None,
             end: None,
             read: None,

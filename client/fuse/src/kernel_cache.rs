@@ -2,6 +2,7 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | `files` | carries out what is decided about the pages, size and attributes of a file |
 //! | `invalidation`, `expiry_queue`, `notifier` | tells the kernel to drop what it has cached |
 //! | `first_use` | holds invalidations back on a new mount |
 //! | `page_cache`, `kernel_readahead` | decides which files bypass the page cache; the kernel's readahead |
@@ -13,6 +14,7 @@
 mod expiry_queue;
 pub(crate) mod failed_lookups;
 pub(crate) mod failed_reads;
+pub(crate) mod files;
 mod first_use;
 pub(crate) mod inode_limit;
 pub(crate) mod invalidation;

@@ -18,7 +18,7 @@ use crate::callers::writer_processes::{KilledWriters, ProcessIds};
 use crate::callers::{Callers, caller};
 use crate::control::Control;
 use crate::errno::{errno_of, errno_of_refusal};
-use crate::inode::{InodeBinding, InodeTable, SharedInodes, VersionEnd};
+use crate::inode::{Event, InodeBinding, InodeTable, SharedInodes, VersionEnd};
 use crate::kernel_cache::KernelCache;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::FuseMetrics;
@@ -243,7 +243,9 @@ impl MountState {
             let is_too_short = offset > from && (data.len() as u64) < VersionEnd::MIN_COMPARED;
             let more = is_too_short.then(|| file.try_read(from, VersionEnd::MAX_LEN.into()));
             let end = VersionEnd::new(file.file_id(), more.flatten().as_deref().unwrap_or(data));
-            self.inodes.lock().note_end(ino, end);
+            let mut inodes = self.inodes.lock();
+            inodes.note_end(ino, end);
+            inodes.keep_stored_version(ino, file.attr());
         }
     }
 
@@ -260,7 +262,7 @@ impl MountState {
         let errno = log_failure("read", error);
         if matches!(error, ClientError::WrongHash { .. }) {
             self.inodes.lock().condemn(ino);
-            crate::kernel_cache::invalidation::expire_name(self, ino);
+            crate::kernel_cache::files::report(self, ino, Event::NameLost);
         }
         // Not after a replacement: the next attempt may find the file in another version.
         if error.kind() != ErrorKind::Stale {

@@ -5,7 +5,7 @@
 //! | `handles`, `handle_cache` | open handles by number; files that the kernel opened without a request |
 //! | `dir_cursor`, `in_memory_dir` | open directories: streamed from the store, or listed in memory |
 //! | `locks`, `kept_locks` | locks that the coordinators keep; those that the mount or a volume keeps |
-//! | `logs` | decides which files are logs |
+//! | `logs`, `recent_appends` | decides which files are logs; the appends of other clients |
 
 pub(crate) mod dir_cursor;
 pub(crate) mod handle_cache;
@@ -14,6 +14,7 @@ pub(crate) mod in_memory_dir;
 pub(crate) mod kept_locks;
 pub(crate) mod locks;
 pub(crate) mod logs;
+mod recent_appends;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use in_memory_dir::InMemoryDir;
 use kept_locks::KeptLocks;
 use locks::FileLocks;
 use logs::LogNames;
+use recent_appends::RecentAppends;
 
 /// Everything that is open on one mount.
 #[derive(Debug)]
@@ -54,6 +56,8 @@ pub(crate) struct OpenFiles {
     pub(crate) unnamed_lock_id: u64,
     /// The names of files that are logs.
     pub(crate) log_names: LogNames,
+    /// The latest appends of other clients.
+    pub(crate) recent_appends: parking_lot::Mutex<RecentAppends>,
 }
 
 impl OpenFiles {
@@ -76,6 +80,7 @@ impl OpenFiles {
             kept_locks: KeptLocks::new(records.cloned()),
             unnamed_lock_id: RandomState::new().hash_one(0),
             log_names: options.log_names.clone(),
+            recent_appends: parking_lot::Mutex::default(),
         }
     }
 

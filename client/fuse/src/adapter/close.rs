@@ -7,9 +7,10 @@ use fuser::{Errno, FileHandle};
 use millpond_client::{ClientError, Draft};
 
 use super::changes::run_change;
+use super::objects;
 use super::resolve::{self, Stored};
-use super::{objects, volume};
-use crate::kernel_cache::invalidation;
+use crate::inode::Event;
+use crate::kernel_cache::files;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
 use crate::open_files::FuseFile;
@@ -87,9 +88,7 @@ pub(super) async fn update_inode(
     // A log may have been sent since the last call.
     let had_changes = draft.is_changed() || draft.is_log();
     let result = call.await;
-    if draft.take_foreign_changes() {
-        volume::show_version(mount, ino, draft, 0).await;
-    }
+    files::report_foreign_changes(mount, ino, draft).await;
     if !detach_if_given_up(mount, ino, draft).await && had_changes && result.is_ok() {
         match resolve::stored(mount, ino) {
             Stored::Object(object) => objects::link_after_upload(mount, object).await,
@@ -98,7 +97,7 @@ pub(super) async fn update_inode(
         }
         if draft.size() == 0 {
             // The store has given the file another time. After a write, the kernel requests it.
-            invalidation::drop_attributes(mount, ino);
+            files::report(mount, ino, Event::AttributesChanged);
         }
     }
     result
@@ -111,9 +110,7 @@ async fn detach_if_given_up(mount: &Arc<MountState>, ino: u64, draft: &Draft) ->
     }
     // The kernel's pages have the draft's bytes, so the store's version needs another inode.
     mount.inodes.lock().detach(ino);
-    if let Some(expired) = invalidation::expire_name(mount, ino) {
-        let _ = expired.await;
-    }
+    files::report(mount, ino, Event::NameLost).done().await;
     true
 }
 

@@ -49,7 +49,7 @@ pub(super) fn register_created(
 /// The result of [`register_or_conflict`].
 pub(super) enum Registered {
     /// The look-up was counted.
-    Entry(KernelEntry),
+    Entry { entry: KernelEntry, may_cache: bool },
     /// The inode of the name has another version than `version`. Nothing was counted.
     Conflict { ino: u64, version: FileId },
 }
@@ -72,7 +72,26 @@ pub(super) fn register_or_conflict(
         inodes.forget(ino, 1);
         return Ok(Registered::Conflict { ino, version });
     }
-    kernel_entry(mount, &mut inodes, lookup, attr, version).map(Registered::Entry)
+    let entry = kernel_entry(mount, &mut inodes, lookup, attr, version)?;
+    let may_cache = !inodes.awaits_size(entry.attr.ino.0);
+    Ok(Registered::Entry { entry, may_cache })
+}
+
+/// Counts a look-up of `name` with the version that is open or bound, if it still leads to `ino`.
+pub(super) fn register_own_version(
+    mount: &MountState,
+    parent: u64,
+    name: &str,
+    ino: u64,
+) -> Option<KernelEntry> {
+    let attr = super::getattr::open_attributes(mount, ino).0?;
+    let mut inodes = mount.inodes.lock();
+    if inodes.child(parent, name) != Some(ino) || inodes.pinned_version(ino).is_none() {
+        return None;
+    }
+    inodes.lookup_again(parent, name)?;
+    let generation = inodes.generation(ino);
+    Some(KernelEntry { attr, generation })
 }
 
 /// Like [`register_lookup`], for the inode `ino`. Fails with ESTALE if the inode has lost its name.

@@ -9,6 +9,7 @@ use super::resolve::{self, Resolved};
 use super::{objects, volume};
 use crate::callers::caller;
 use crate::control;
+use crate::inode::Event;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::MountState;
 use crate::reply::ReplyAttr;
@@ -29,8 +30,8 @@ pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
         Resolved::Volume(file) => {
             let timer = start();
             let task = Arc::clone(mount);
-            let may_cache =
-                mount.inodes.lock().count_getattr(ino.0) && !mount.kernel.first_use.is_awaited();
+            let asked = mount.inodes.lock().on(ino.0, Event::AttributesAsked);
+            let may_cache = asked.cache_answer && !mount.kernel.first_use.is_awaited();
             mount.run(async move {
                 let found = Box::pin(volume::get_attributes(&task, ino.0, &file)).await;
                 send(&task, (timer, FuseOutcome::Miss), found, may_cache, reply);

@@ -19,8 +19,9 @@ use super::resolve::{self, Resolved, Stored};
 use super::setlk::CLOSE_GRACE;
 use super::{close, volume};
 use crate::callers::caller;
+use crate::inode::Event;
 use crate::inode::HandleGroup;
-use crate::kernel_cache::invalidation;
+use crate::kernel_cache::files;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 use crate::open_files::kept_locks::{HeldLocks, SavedLocks};
@@ -274,7 +275,7 @@ async fn collect_mapped_writes(mount: &Arc<MountState>, open: &FuseFile, wanted:
     let maps = mount.spawn_blocking(move || caller::maps_for_writing(tid, ino));
     if maps.await.unwrap_or(false) {
         // The kernel waits for its writes, which need nothing that a lock request holds here.
-        let dropped = invalidation::drop_pages(mount, ino);
+        let dropped = files::report(mount, ino, Event::MappingNeeded).done();
         let _ = mount.ending.run_until_cancelled(dropped).await;
     }
 }
@@ -455,7 +456,7 @@ async fn show_stored_version(mount: &Arc<MountState>, open: &FuseFile) -> Result
     volume::catch_up(mount, open.ino, &attr)
         .await
         .map_err(failed)?;
-    invalidation::drop_attributes(mount, open.ino);
+    files::report(mount, open.ino, Event::AttributesChanged);
     if let Some((draft, lease)) = open.draft().zip(mount.open.kept_locks.lease(open.ino)) {
         draft.note_lease(&lease);
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use fuser::{Errno, FileAttr, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
 use millpond_client::{Draft, FileHandle, Writer};
+use millpond_proto::FileId;
 use tracing::Instrument;
 
 use super::attempt::Attempt;
@@ -14,9 +15,9 @@ use super::{read_only, volume};
 use crate::callers::caller::RequestNumber;
 use crate::callers::writer_processes::WriterProcesses;
 use crate::control;
-use crate::inode::{CacheAdvice, Replaced};
-use crate::kernel_cache::invalidation;
+use crate::inode::{Event, InodeTable, Replaced};
 use crate::kernel_cache::page_cache::{OpenedVersion, is_usually_mapped};
+use crate::kernel_cache::{files, invalidation};
 use crate::lock_scope;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
@@ -97,7 +98,7 @@ pub(super) fn note_opener(
 /// Answers an open on a mount whose inodes are bound to versions. The answer only tells whether the
 /// file bypasses the page cache.
 fn open_without_handle(mount: &MountState, ino: u64, by: (OpenFlags, u32), reply: ReplyOpen) {
-    let bound = mount.inodes.lock().bound_version(ino);
+    let bound = read_unopened::note_open(mount, ino);
     let file = bound.map(|(version, FileAttr { size, .. })| OpenedVersion { ino, version, size });
     let size = file.map_or(0, |file| file.size);
     if mount.kernel.page_cache.leaves_opens_to_kernel(size) {
@@ -209,20 +210,17 @@ fn reply_opened(
 
 /// Opens `file`, a stored version of `ino`. Fails with ESTALE if another version is open.
 pub(super) fn open_stored(
-    mount: &MountState,
+    mount: &Arc<MountState>,
+    inodes: &mut InodeTable,
     ino: INodeNo,
     file: Arc<FileHandle>,
 ) -> Result<FuseFile, Errno> {
     let attr = mount.attr_defaults.file_attr(ino.0, file.attr());
-    let mut inodes = mount.inodes.lock();
-    let opened = inodes.open(ino.0, file.file_id(), attr);
-    let opened = opened.map_err(|Replaced| Errno::ESTALE)?;
+    let actions = inodes.open(ino.0, file.file_id(), attr);
+    let actions = actions.map_err(|Replaced| Errno::ESTALE)?;
+    let pages_unconfirmed = AtomicBool::new(!actions.keep_pages);
+    files::carry_out(mount, inodes, ino.0, actions);
     let group = inodes.handle_group(ino.0);
-    let has_stale_attributes = inodes.must_drop_attributes(ino.0, opened.refresh_attributes);
-    drop(inodes);
-    if has_stale_attributes {
-        invalidation::drop_attributes(mount, ino.0);
-    }
     Ok(FuseFile {
         ino: ino.0,
         opened_size: file.attr().size,
@@ -231,41 +229,37 @@ pub(super) fn open_stored(
         writer: None,
         writer_processes: WriterProcesses::default(),
         group,
-        // The kernel may still have pages of earlier versions.
-        pages_unconfirmed: AtomicBool::new(!opened.keep_pages),
+        pages_unconfirmed,
         record: HandleRecord::default(),
     })
 }
 
 /// Opens the draft of `ino`: for writing with `writer`, else for reading.
 pub(super) fn open_draft(
-    mount: &MountState,
+    mount: &Arc<MountState>,
     ino: INodeNo,
     draft: Arc<Draft>,
     writer: Option<Writer>,
 ) -> Result<FuseFile, Errno> {
-    let (open, opened) = register_draft_open(mount, ino, draft, writer)?;
-    if (mount.inodes.lock()).must_drop_attributes(ino.0, opened.refresh_attributes) {
-        invalidation::drop_attributes(mount, ino.0);
-    }
-    Ok(open)
+    register_draft_open(mount, ino, draft, writer, Event::Opened)
 }
 
-/// Like [`open_draft`], but leaves the kernel's cached attributes alone. Also returns what the
-/// kernel may keep cached.
+/// Like [`open_draft`], for the `event` of an `open` or a `create`.
 pub(super) fn register_draft_open(
-    mount: &MountState,
+    mount: &Arc<MountState>,
     ino: INodeNo,
     draft: Arc<Draft>,
     writer: Option<Writer>,
-) -> Result<(FuseFile, CacheAdvice), Errno> {
-    let (opened, group) = {
-        let mut inodes = mount.inodes.lock();
-        let opened = inodes.open_draft(ino.0, &draft);
-        (opened, inodes.handle_group(ino.0))
-    };
-    let opened = opened.map_err(|Replaced| Errno::ESTALE)?;
-    let open = FuseFile {
+    event: fn(Option<FileId>) -> Event,
+) -> Result<FuseFile, Errno> {
+    let mut inodes = mount.inodes.lock();
+    let actions = inodes.open_draft(ino.0, &draft, event);
+    let actions = actions.map_err(|Replaced| Errno::ESTALE)?;
+    let pages_unconfirmed = AtomicBool::new(!actions.keep_pages);
+    files::carry_out(mount, &inodes, ino.0, actions);
+    let group = inodes.handle_group(ino.0);
+    drop(inodes);
+    Ok(FuseFile {
         ino: ino.0,
         opened_size: draft.size(),
         file: None,
@@ -273,23 +267,9 @@ pub(super) fn register_draft_open(
         writer,
         writer_processes: WriterProcesses::default(),
         group,
-        pages_unconfirmed: AtomicBool::new(!opened.keep_pages),
+        pages_unconfirmed,
         record: HandleRecord::default(),
-    };
-    Ok((open, opened))
-}
-
-/// Notes that the kernel has handled the answer to this open, because a request through the handle
-/// has arrived.
-pub(super) fn confirm_open(mount: &MountState, open: &FuseFile) {
-    // Most requests find the flag cleared. A `swap` each time would take the cache line from the
-    // other threads.
-    if open.pages_unconfirmed.load(Ordering::Relaxed)
-        && open.pages_unconfirmed.swap(false, Ordering::Relaxed)
-    {
-        let version = open.file.as_ref().map(|file| file.file_id());
-        mount.inodes.lock().confirm_pages_dropped(open.ino, version);
-    }
+    })
 }
 
 /// Takes back an open that was counted but will not be answered with success.

@@ -5,12 +5,13 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use fuser::{Errno, FileHandle, INodeNo};
-use millpond_client::{ClientError, Draft};
+use millpond_client::{ClientError, Draft, FileHandle as ClientFile};
+use millpond_proto::{ErrorKind, FileId};
 use tracing::Instrument;
 
-use super::objects::{check_compared, read_unopened};
-use super::open::confirm_open;
+use super::objects::{check_compared, read_continued, read_unopened};
 use crate::callers::caller;
+use crate::kernel_cache::files;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::MountState;
@@ -37,18 +38,20 @@ pub(super) fn read(
         Ok(open) => open,
         Err(errno) => return timer.fail(reply, errno),
     };
-    confirm_open(mount, &open);
-    // Before the data are read, so that a direct write which comes too late for them finds it set.
-    let has_filled = &open.group.has_filled_pages;
-    if kind == ReadKind::Pages && !has_filled.load(Ordering::SeqCst) {
-        has_filled.store(true, Ordering::SeqCst);
-    }
+    files::report_read(mount, &open, kind);
     let reply = ReadReply {
         reply,
         size,
         kind,
         tid: caller::current(),
     };
+    // Cached bytes of a version that is gone were not compared with its successor.
+    if let Some(later) = open.group.successor(|| Some(stored_version(&open)?.0)) {
+        let task = Arc::clone(mount);
+        return mount.run(async move {
+            read_successor(&task, &open, Ok(later), offset, timer, reply).await;
+        });
+    }
     if let Some(draft) = open.draft() {
         if let Err(errno) = check_compared(mount, ino.0, offset, size, open.opened_size) {
             return timer.fail(reply.reply, errno);
@@ -79,13 +82,7 @@ pub(super) fn read(
             }
             (read, _) => read.inspect(|data| task.note_read(open.ino, &file, offset, data, kind)),
         };
-        match timer.count(read) {
-            Ok(data) => {
-                task.metrics.add_read_bytes(data.len());
-                reply.send(&task, &open, data);
-            }
-            Err(error) => reply.fail(&task, open.ino, offset, &error),
-        }
+        reply.finish(&task, &open, read, offset, timer).await;
     };
     mount.run(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
 }
@@ -108,16 +105,45 @@ fn read_draft(
     }
     let task = Arc::clone(mount);
     let request = async move {
-        match timer.count(draft.read(offset, size).await) {
-            Ok(data) => {
-                task.sum_read(open.ino, offset, &data);
-                task.metrics.add_read_bytes(data.len());
-                reply.send(&task, &open, data);
-            }
-            Err(error) => reply.fail(&task, open.ino, offset, &error),
-        }
+        let read = draft.read(offset, size).await;
+        let read = read.inspect(|data| task.sum_read(open.ino, offset, data));
+        reply.finish(&task, &open, read, offset, timer).await;
     };
     mount.spawn(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
+}
+
+/// Returns the version that `open` reads, and its size; `None` if this mount has changed the file.
+fn stored_version(open: &FuseFile) -> Option<(FileId, u64)> {
+    match open.draft() {
+        Some(draft) => Some((draft.version()?, draft.size())),
+        None => (open.file.as_ref()).map(|file| (file.file_id(), file.attr().size)),
+    }
+}
+
+/// Answers a read of a version that is gone, from one that continues it. `known` is such a one, or
+/// the error that has shown the loss.
+async fn read_successor(
+    mount: &Arc<MountState>,
+    open: &FuseFile,
+    known: Result<Arc<ClientFile>, ClientError>,
+    offset: u64,
+    timer: OpTimer,
+    reply: ReadReply,
+) {
+    let version = stored_version(open);
+    let left = version.map_or(u64::MAX, |(_, size)| size.saturating_sub(offset));
+    let len = left.min(reply.size.into()) as u32;
+    let read = Box::pin(read_continued(mount, open.ino, known, offset, len)).await;
+    if let Err(errno) = check_compared(mount, open.ino, offset, len, open.opened_size) {
+        return timer.fail(reply.reply, errno);
+    }
+    let read = read.map(|(later, data)| {
+        mount.note_read(open.ino, &later, offset, &data, reply.kind);
+        open.group
+            .set_successor(version.map(|(gone, _)| (gone, later)));
+        data
+    });
+    reply.answer(mount, open, timer.count(read), offset);
 }
 
 /// The reply to a read through an open handle.
@@ -131,24 +157,54 @@ struct ReadReply {
 }
 
 impl ReadReply {
-    /// Sends `data`. If they end within the kernel's pages during a truncation, first waits until
-    /// the kernel has the new size.
-    fn send(self, mount: &MountState, open: &FuseFile, data: Bytes) {
-        let is_short = self.kind == ReadKind::Pages && data.len() < self.size as usize;
-        let pending = is_short.then(|| open.group.truncation.pending_for(self.tid));
-        let Some(number) = pending.flatten() else {
-            return self.reply.data(&data);
-        };
-        let group = Arc::clone(&open.group);
-        mount.spawn_to_end(caller::until_killed(self.tid, async move {
-            group.truncation.wait_for(number).await;
-            self.reply.data(&data);
-        }));
+    /// Answers with what was `read` at `offset`, or from a later version if that one is gone.
+    async fn finish(
+        self,
+        mount: &Arc<MountState>,
+        open: &FuseFile,
+        read: Result<Bytes, ClientError>,
+        offset: u64,
+        timer: OpTimer,
+    ) {
+        match read {
+            Err(error) if error.kind() == ErrorKind::Stale => {
+                // Boxed, so that the future of an ordinary read stays small.
+                Box::pin(read_successor(mount, open, Err(error), offset, timer, self)).await;
+            }
+            read => self.answer(mount, open, timer.count(read), offset),
+        }
     }
 
-    /// Logs that the read of `ino` at `offset` has failed, and answers with the errno.
-    fn fail(self, mount: &Arc<MountState>, ino: u64, offset: u64, error: &ClientError) {
-        let errno = mount.log_read_failure(ino, offset, self.size, self.tid, error);
-        self.reply.error(errno);
+    /// Sends what was `read` at `offset`, or logs the failure and sends its errno.
+    fn answer(
+        self,
+        mount: &Arc<MountState>,
+        open: &FuseFile,
+        read: Result<Bytes, ClientError>,
+        offset: u64,
+    ) {
+        match read {
+            Ok(data) => {
+                mount.metrics.add_read_bytes(data.len());
+                self.send(mount, open, data);
+            }
+            Err(error) => {
+                let errno = mount.log_read_failure(open.ino, offset, self.size, self.tid, &error);
+                self.reply.error(errno);
+            }
+        }
+    }
+
+    /// Sends `data`, as soon as the kernel can tell where they end.
+    fn send(self, mount: &Arc<MountState>, open: &FuseFile, data: Bytes) {
+        let is_short = self.kind == ReadKind::Pages && data.len() < self.size as usize;
+        let held = is_short.then(|| files::report_short_read(mount, open, self.tid));
+        let Some(held) = held.flatten() else {
+            return self.reply.data(&data);
+        };
+        mount.spawn_to_end(caller::until_killed(self.tid, async move {
+            held.await;
+            self.reply.data(&data);
+        }));
     }
 }

@@ -11,7 +11,8 @@ use fuser::{FileHandle, INodeNo};
 use super::getattr::open_attributes;
 use super::resolve::{self, Stored};
 use super::{objects, read, volume};
-use crate::kernel_cache::invalidation;
+use crate::inode::Event;
+use crate::kernel_cache::files;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
@@ -49,7 +50,7 @@ pub(super) fn read(
             return reply.data(&[]);
         }
         // `tail` takes a size below its position for a truncation.
-        invalidation::drop_attributes(&task, ino.0);
+        files::report(&task, ino.0, Event::AttributesChanged);
         read_up_to(&task, end, reply);
     });
 }

@@ -336,7 +336,7 @@ impl DirReply for ReplyDirectoryPlus {
         };
         mount.attr_defaults.creators.apply(&mut fresh);
         let mut attr = entry::shown_attr(inodes, lookup, version, fresh);
-        if lookup.version_conflict {
+        if lookup.version_conflict || inodes.awaits_size(ino) {
             // Only a look-up decides whether the inode switches to the new version. Until then the
             // kernel must not use a size that does not match its cached pages.
             valid = Duration::ZERO;

@@ -1,7 +1,7 @@
 //! The FUSE call `setattr`: `chmod`, `chown`, `utimens` and `truncate`.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use fuser::{Errno, FileHandle, INodeNo, TimeOrNow};
 use millpond_client::AttributeChange;
@@ -10,6 +10,8 @@ use tracing::Instrument;
 use super::resolve::{self, Stored};
 use super::{objects, read_only, volume};
 use crate::callers::caller::{self, CallingUser};
+use crate::inode::Event;
+use crate::kernel_cache::files;
 use crate::metrics::FuseOp;
 use crate::mount_state::MountState;
 use crate::reply::ReplyAttr;
@@ -49,19 +51,22 @@ pub(super) fn setattr(
     }
     let timer = mount.metrics.start(FuseOp::Write);
     let (task, tid, user) = (Arc::clone(mount), caller::current(), CallingUser::current());
-    let truncated = wanted.size.map(|_| mount.inodes.lock().handle_group(ino.0));
-    if let Some(group) = &truncated {
-        group.truncation.begin(tid);
+    let truncates = wanted.size.is_some();
+    if truncates {
+        files::report(mount, ino.0, Event::TruncationAsked { tid });
     }
     let request = async move {
         let answer = |changed: Option<_>| {
-            if let Some(group) = truncated {
-                group.truncation.note_answer();
+            if truncates {
+                files::report(&task, ino.0, Event::Truncated);
             }
             match changed.map(|result| timer.count(result)) {
                 Some(Ok((attr, valid))) => reply.attr(&task.kernel_ttl(valid), &attr),
                 Some(Err(errno)) => reply.error(errno),
                 None => reply.error(Errno::EINTR),
+            }
+            if truncates {
+                files::report(&task, ino.0, Event::TruncationAnswered(Instant::now()));
             }
         };
         let work = async {

@@ -8,10 +8,13 @@
 //!
 //! File capabilities need no handling: stores keep none with a written file, and mounts show none.
 
+use std::sync::Arc;
+
 use millpond_client::{AttributeChange, ClientError, Draft};
 
 use crate::callers::caller;
-use crate::kernel_cache::invalidation;
+use crate::inode::Event;
+use crate::kernel_cache::files;
 use crate::mount_state::MountState;
 
 /// Returns `mode` without the bits that must be cleared, or `None` if it has none of them. A
@@ -32,13 +35,17 @@ pub(super) fn caller_may_keep() -> bool {
 
 /// Clears the bits of the file `ino`, which was just changed, and has the kernel drop its cached
 /// mode.
-pub(super) async fn clear(mount: &MountState, ino: u64, draft: &Draft) -> Result<(), ClientError> {
+pub(super) async fn clear(
+    mount: &Arc<MountState>,
+    ino: u64,
+    draft: &Draft,
+) -> Result<(), ClientError> {
     if draft.mode().and_then(remaining).is_none() {
         return Ok(());
     }
     clear_unannounced(mount, draft).await?;
     // After a write the kernel refreshes size and times by itself, but not the mode.
-    invalidation::drop_attributes(mount, ino);
+    files::report(mount, ino, Event::AttributesChanged);
     Ok(())
 }
 

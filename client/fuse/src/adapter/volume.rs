@@ -29,7 +29,7 @@ pub(super) use lookup::{look_up_inode, lookup};
 pub(super) use names::{link, make, remove, rename};
 pub(super) use open::{create, open};
 pub(crate) use versions::follow_open_files;
-pub(super) use versions::{catch_up, catch_up_all, show_version};
+pub(super) use versions::{catch_up, catch_up_all};
 
 /// Returns the file `ino`, if it is bound to an inode of a volume.
 fn file_of(mount: &MountState, ino: u64) -> Option<FileRef> {

@@ -1,7 +1,6 @@
 //! The FUSE call `write`.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use fuser::{Errno, FileHandle, OpenFlags, WriteFlags};
@@ -9,10 +8,10 @@ use millpond_client::{ClientError, Writer};
 use tracing::Instrument;
 
 use super::attempt::Attempt;
-use super::open::confirm_open;
 use super::{fsync, setid_bits};
 use crate::callers::caller;
-use crate::kernel_cache::invalidation;
+use crate::inode::Event;
+use crate::kernel_cache::files;
 use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
@@ -35,8 +34,7 @@ pub(super) fn write(
     let Some(open) = open.filter(|open| open.writer.is_some()) else {
         return timer.fail(reply, Errno::EBADF);
     };
-    confirm_open(mount, &open);
-    open.group.truncation.note_write();
+    files::report_write(mount, &open);
     if open
         .writer_processes
         .note_writer(pid, &mount.callers.process_ids)
@@ -102,7 +100,7 @@ pub(super) fn write(
             Some(Ok(elsewhere)) => {
                 // The kernel's page cache has the data at the offset that the kernel assumed.
                 if elsewhere {
-                    invalidation::drop_pages(&task, open.ino);
+                    files::report(&task, open.ino, Event::PagesOutdated);
                 }
                 task.metrics.add_written_bytes(written as usize);
                 timer.finish(FuseOutcome::Miss);
@@ -126,17 +124,18 @@ fn acknowledge(
     reply: ReplyWrite,
 ) {
     let is_direct = write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER);
-    // The kernel drops the pages before it sends the write, and may have filled them again since.
-    let has_pages = is_direct && open.group.has_filled_pages.load(Ordering::SeqCst);
+    let reported = is_direct
+        .then(|| files::report_direct_write(mount, open, offset, len))
+        .flatten();
     let syncs = is_direct && flags.0 & libc::O_DSYNC != 0;
-    if !has_pages && !syncs {
+    if reported.is_none() && !syncs {
         return reply.written(len);
     }
     let (task, open, tid) = (Arc::clone(mount), Arc::clone(open), caller::current());
     mount.spawn_to_end(async move {
         let work = Box::pin(async {
-            if has_pages {
-                let _ = invalidation::drop_range(&task, open.ino, offset, len).await;
+            if let Some(reported) = reported {
+                reported.done().await;
             }
             match syncs {
                 true => fsync::make_durable(&task, open.ino, Some(&open)).await,
@@ -168,7 +167,7 @@ fn write_to_disk(mount: &MountState, writer: &Writer, offset: u64, data: &[u8]) 
 /// Writes `data` at `offset`, or at the end of the file if `appends`. Reports whether it landed at
 /// another offset than the kernel assumed.
 async fn write_to(
-    mount: &MountState,
+    mount: &Arc<MountState>,
     (ino, writer): (u64, &Writer),
     (offset, data): (u64, Bytes),
     appends: bool,

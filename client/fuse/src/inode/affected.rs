@@ -67,7 +67,7 @@ impl InodeTable {
         self.inodes.get(&ino).is_some_and(Inode::is_in_use)
     }
 
-    /// Records that the bound inode `ino` is being read.
+    /// Records that the bound inode `ino` is being opened or read.
     pub(crate) fn note_use(&mut self, ino: u64) {
         if let Some(inode) = self.inodes.get_mut_unnoted(ino) {
             inode.was_read = true;

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use millpond_client::Draft;
+use millpond_client::{Draft, FileHandle};
 use millpond_proto::FileId;
 use parking_lot::Mutex;
-
-use super::truncation::Truncation;
 
 /// State shared by all open handles of one inode. Through it, handles that only read see at once
 /// what another handle writes.
@@ -17,16 +15,18 @@ pub(crate) struct HandleGroup {
     has_draft: AtomicBool,
     /// The draft of the file, if this mount writes it.
     draft: Mutex<Option<Arc<Draft>>>,
-    /// The version that the kernel's pages belonged to when the file was last locked or unlocked.
-    pages_version: Mutex<Option<FileId>>,
+    /// True if `successor` is set.
+    has_successor: AtomicBool,
+    /// A version that is gone, and the later one from which its bytes are read.
+    successor: Mutex<Option<(FileId, Arc<FileHandle>)>>,
     /// True if the handles of the draft bypass the page cache.
     pub(crate) is_direct: AtomicBool,
     /// True if the kernel has filled pages since the first of the handles was opened.
     pub(crate) has_filled_pages: AtomicBool,
     /// True if the kernel may have pages that do not match the file's hash. All reads fail then.
     pub(crate) is_condemned: AtomicBool,
-    /// The latest change of the size by `setattr`.
-    pub(crate) truncation: Truncation,
+    /// True while the kernel may lack the size that a `setattr` has set. Only the table sets it.
+    pub(crate) is_truncating: AtomicBool,
     /// Held while a request decides whether the handles switch to another version.
     pub(crate) switch_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held while the [kept locks](crate::open_files::kept_locks) of the file are changed or renewed.
@@ -43,11 +43,26 @@ impl HandleGroup {
         self.draft.lock().as_ref().map(Arc::clone)
     }
 
-    /// Records that the kernel's pages belong to `version`, or with `None` that this is unknown.
-    /// Reports whether they already did.
-    pub(crate) fn set_pages_version(&self, version: Option<FileId>) -> bool {
-        let before = std::mem::replace(&mut *self.pages_version.lock(), version);
-        version.is_some() && before == version
+    /// Returns the file that is read in place of the `version` of the handles, if there is one.
+    pub(crate) fn successor(
+        &self,
+        version: impl FnOnce() -> Option<FileId>,
+    ) -> Option<Arc<FileHandle>> {
+        if !self.has_successor.load(Ordering::Acquire) {
+            return None;
+        }
+        let (gone, later) = self.successor.lock().clone()?;
+        (version() == Some(gone)).then_some(later)
+    }
+
+    /// Sets the version that is gone, and the file that is read in its place.
+    pub(crate) fn set_successor(&self, successor: Option<(FileId, Arc<FileHandle>)>) {
+        if successor.is_some() || self.has_successor.load(Ordering::Acquire) {
+            let mut present = self.successor.lock();
+            self.has_successor
+                .store(successor.is_some(), Ordering::Release);
+            *present = successor;
+        }
     }
 
     /// Replaces the draft.

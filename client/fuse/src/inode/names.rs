@@ -79,7 +79,7 @@ impl InodeTable {
         {
             opens.update_attr(fresh);
         }
-        if inode.attr_version == version
+        if inode.cached.version() == version
             && let Some(version_attr) = &mut inode.version_attr
         {
             *version_attr = CompactAttr::new(fresh);

@@ -183,11 +183,11 @@ impl InodeTable {
         version: Option<FileId>,
     ) -> Option<InodeLookup> {
         let inode = self.inodes.get_mut(&ino)?;
-        inode.lookups += 1;
         let pinned = inode.pinned_version();
         if pinned.is_none() {
-            inode.attr_version = version;
+            inode.note_lookup(version, self.binding);
         }
+        inode.lookups += 1;
         Some(InodeLookup {
             ino,
             pinned_attr: inode.pinned_attr(ino),

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use fuser::FileAttr;
+use fuser::{FileAttr, FileType};
 use millpond_client::Draft;
 use millpond_proto::FileId;
 
 use super::handle_group::HandleGroup;
+use super::kernel_file::{CachedPages, KernelFile, Sizing};
 use super::version_end::VersionEnd;
+use super::{Actions, Event, Inode, InodeBinding};
 
-/// Counts the open handles of one inode, and tracks the version whose pages the kernel may have
-/// cached.
+/// The open handles of one inode.
 ///
 /// The kernel has one page cache per inode, whichever handle filled it. So all handles that are
 /// open at the same time read one version, and a second version needs a second inode.
@@ -20,12 +21,8 @@ use super::version_end::VersionEnd;
 /// pages are those of its draft, which the kernel itself has written.
 #[derive(Debug, Default)]
 pub(crate) struct InodeOpens {
-    /// The version opened last. Its pages may be in the kernel's cache.
-    version: Option<FileId>,
-    /// True once the kernel has certainly dropped the pages of earlier versions.
-    old_pages_dropped: bool,
-    /// Number of open handles.
-    count: u32,
+    /// Their number, and the version whose pages the kernel may have.
+    pub(super) pages: CachedPages,
     /// Attributes of the open version.
     attr: Option<FileAttr>,
     /// The version that the file is switching away from, with its attributes. It is shown until the
@@ -37,71 +34,108 @@ pub(crate) struct InodeOpens {
     group: Arc<HandleGroup>,
 }
 
-/// Tells what the kernel may keep in its caches after an open.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct CacheAdvice {
-    /// True if the cached pages belong to the opened version.
-    pub(crate) keep_pages: bool,
-    /// True if the cached attributes belong to another version, or to an unknown one. The kernel
-    /// must then request them again before it relies on the size.
-    pub(crate) refresh_attributes: bool,
-}
-
-impl InodeOpens {
-    /// Counts an open of `version`. Returns whether the kernel may keep its pages, or `None` if
-    /// another version is open.
-    pub(crate) fn open(&mut self, version: FileId, attr: FileAttr) -> Option<bool> {
-        if self.count > 0 && self.open_version().is_some_and(|open| open != version) {
-            return None;
+impl Inode {
+    /// Passes `event` to the file's [`KernelFile`]. The table's files have this `binding`.
+    pub(super) fn on(&mut self, event: Event, binding: InodeBinding) -> Actions {
+        let sizing = match self.kind == FileType::RegularFile && binding != InodeBinding::Version {
+            true => Sizing::Variable,
+            false => Sizing::Bound {
+                is_in_use: self.is_in_use(),
+            },
+        };
+        let attributes = &mut self.cached;
+        let Some(opens) = &mut self.opens else {
+            let pages = &mut CachedPages::default();
+            return KernelFile {
+                attributes,
+                pages,
+                sizing,
+            }
+            .on(event);
+        };
+        let pages = &mut opens.pages;
+        let was_truncating = pages.is_truncating();
+        let actions = KernelFile {
+            attributes,
+            pages,
+            sizing,
         }
-        // The kernel drops pages when it handles the answer to an open, and it may handle the
-        // answer to a later open first. So every open of a new version drops them, until
-        // `confirm_pages_dropped` has shown that one of these answers was handled.
-        self.set_version(Some(version));
-        self.attr = Some(attr);
-        self.count += 1;
-        Some(self.old_pages_dropped)
+        .on(event);
+        if opens.pages.is_truncating() != was_truncating {
+            opens
+                .group
+                .is_truncating
+                .store(!was_truncating, Ordering::SeqCst);
+        }
+        actions
     }
 
-    /// Counts a handle of an earlier process. `stored` is the version that it was opened on, unless
-    /// that was a draft.
-    pub(super) fn resume(&mut self, stored: Option<(FileId, FileAttr)>) {
-        self.count += 1;
-        if let Some((version, attr)) = stored {
-            (self.version, self.attr) = (Some(version), Some(attr));
-        }
+    /// Records a look-up that gets the attributes of `version`, before it is counted.
+    pub(super) fn note_lookup(&mut self, version: Option<FileId>, binding: InodeBinding) {
+        let event = match self.lookups {
+            0 => Event::Assigned(version),
+            _ => Event::LookedUp(version),
+        };
+        self.on(event, binding);
     }
 
-    /// Counts an open of `draft`. Returns the same as [`open`](Self::open).
-    pub(crate) fn open_draft(&mut self, draft: &Arc<Draft>) -> Option<bool> {
-        if self.count > 0 && !self.matches_open_version(draft) {
-            return None;
+    /// Makes `version`, which has the attributes `attr`, the one that handles are opened on.
+    pub(super) fn choose_version(
+        &mut self,
+        version: FileId,
+        attr: FileAttr,
+        binding: InodeBinding,
+    ) {
+        let opens = self.opens.get_or_insert_default();
+        opens.attr = Some(attr);
+        if opens.group.draft().is_none() {
+            self.on(Event::ContentChosen(Some(version)), binding);
         }
-        self.join_draft(draft);
-        self.count += 1;
-        Some(self.old_pages_dropped)
     }
 
     /// Lets the open handles read `draft` if it was written over the version that they read.
     /// Returns false, and changes nothing, if it was not.
-    pub(crate) fn join_draft(&mut self, draft: &Arc<Draft>) -> bool {
-        if self.count > 0 && !self.matches_open_version(draft) {
-            return false;
+    pub(super) fn join_draft(&mut self, draft: &Arc<Draft>, binding: InodeBinding) -> bool {
+        let opens = self.opens.get_or_insert_default();
+        let may_join = opens.is_closed() || opens.matches_open_version(draft);
+        if may_join {
+            self.switch_to_draft(draft, binding);
         }
-        if self.group.draft().is_none() {
-            self.set_version(draft.below());
-        }
-        self.group.set_draft(Some(Arc::clone(draft)));
-        true
+        may_join
     }
 
-    /// Lets the open handles read `draft`, whatever version it belongs to. Called when a lock
-    /// requires the current content.
-    pub(crate) fn switch_to_draft(&mut self, draft: &Arc<Draft>) {
-        self.set_version(draft.below());
-        self.group.set_draft(Some(Arc::clone(draft)));
+    /// Lets the open handles read `draft`, whatever version it belongs to.
+    pub(super) fn switch_to_draft(&mut self, draft: &Arc<Draft>, binding: InodeBinding) {
+        let group = &self.opens.get_or_insert_default().group;
+        let is_first = group.draft().is_none();
+        group.set_draft(Some(Arc::clone(draft)));
+        if is_first {
+            self.on(Event::ContentChosen(draft.below()), binding);
+        }
     }
 
+    /// Takes a closed handle off the count of open ones. After the last one, also drops the draft.
+    pub(super) fn release(&mut self, binding: InodeBinding) {
+        self.on(Event::Released, binding);
+        let Some(opens) = self.opens.as_mut().filter(|opens| opens.is_closed()) else {
+            return;
+        };
+        opens.previous = None;
+        opens.group.is_direct.store(false, Ordering::Relaxed);
+        opens.group.has_filled_pages.store(false, Ordering::Relaxed);
+        opens.group.set_successor(None);
+        if let Some(draft) = opens.group.draft() {
+            opens.attr = None;
+            opens.group.set_draft(None);
+            // A draft that was not uploaded has no version yet, so its pages cannot be
+            // identified later.
+            let version = draft.version().filter(|_| !draft.take_foreign_changes());
+            self.on(Event::DraftClosed(version), binding);
+        }
+    }
+}
+
+impl InodeOpens {
     /// Shows the version `previous` with its attributes until
     /// [`finish_switch`](Self::finish_switch), although reads return another one.
     pub(crate) fn show_previous(&mut self, previous: (FileId, FileAttr)) {
@@ -122,43 +156,7 @@ impl InodeOpens {
                         .version()
                         .is_some_and(|version| draft.below() == Some(version))
             }
-            None => self.version.is_some() && self.version == draft.below(),
-        }
-    }
-
-    /// Sets the version that the kernel's pages will belong to.
-    fn set_version(&mut self, version: Option<FileId>) {
-        let same =
-            self.group.draft().is_some() || (self.version.is_some() && self.version == version);
-        self.old_pages_dropped &= same;
-        self.version = version;
-    }
-
-    /// Notes a request through a handle whose open dropped the pages: the kernel sends none before
-    /// it has handled the answer to that open. `version` is the stored version that the handle
-    /// reads, if it reads one.
-    pub(crate) fn confirm_pages_dropped(&mut self, version: Option<FileId>) {
-        let is_open = self.group.draft().is_some() || self.open_version() == version;
-        if self.count > 0 && is_open {
-            self.old_pages_dropped = true;
-        }
-    }
-
-    /// Takes a closed handle off the count of open ones. After the last one, also drops the draft.
-    pub(crate) fn release(&mut self) {
-        self.count = self.count.saturating_sub(1);
-        if self.count == 0 {
-            self.previous = None;
-            self.group.is_direct.store(false, Ordering::Relaxed);
-            self.group.has_filled_pages.store(false, Ordering::Relaxed);
-            if let Some(draft) = self.group.draft() {
-                // A draft that was not uploaded has no version yet, so its pages cannot be
-                // identified later.
-                self.version = draft.version();
-                self.old_pages_dropped &= self.version.is_some() && !draft.take_foreign_changes();
-                self.attr = None;
-                self.group.set_draft(None);
-            }
+            None => self.pages.version().is_some() && self.pages.version() == draft.below(),
         }
     }
 
@@ -167,12 +165,12 @@ impl InodeOpens {
         if let Some((previous, _)) = self.previous {
             return Some(previous);
         }
-        if self.count == 0 {
+        if self.pages.handles() == 0 {
             return None;
         }
         match self.group.draft() {
             Some(draft) => draft.version(),
-            None => self.version,
+            None => self.pages.version(),
         }
     }
 
@@ -181,7 +179,7 @@ impl InodeOpens {
         if let Some((_, previous)) = self.previous {
             return Some(previous);
         }
-        let pinned = self.attr.filter(|_| self.count > 0);
+        let pinned = self.attr.filter(|_| self.pages.handles() > 0);
         pinned.filter(|_| self.group.draft().is_none())
     }
 
@@ -212,11 +210,11 @@ impl InodeOpens {
 
     /// Reports whether several handles are open.
     pub(crate) const fn is_shared(&self) -> bool {
-        self.count > 1
+        self.pages.handles() > 1
     }
 
     /// Reports whether no handle is open.
     pub(crate) const fn is_closed(&self) -> bool {
-        self.count == 0
+        self.pages.handles() == 0
     }
 }

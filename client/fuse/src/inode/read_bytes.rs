@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use millpond_client::AppendNote;
-use millpond_proto::FileId;
+use millpond_client::{AppendNote, Attr};
 use millpond_proto::checksum::crc32c_append;
+use millpond_proto::{FileId, FileVersion};
 
 use super::InodeTable;
 
@@ -64,6 +64,8 @@ pub(crate) struct UncomparedStart {
 #[derive(Debug, Clone)]
 pub(crate) struct ReadBytes {
     version: FileId,
+    /// The store's name for it, if the inode is bound to it: no handle is kept that would know.
+    pub(crate) stored: Option<FileVersion>,
     /// The size of that version, if the inode has switched to it; otherwise 0.
     size: u64,
     /// Sorted by their starts. They may overlap.
@@ -85,6 +87,7 @@ impl ReadBytes {
     fn new(version: FileId) -> Self {
         Self {
             version,
+            stored: None,
             runs: Vec::with_capacity(1),
             size: 0,
             has_overflowed: false,
@@ -173,6 +176,16 @@ impl InodeTable {
         Some(read.get_or_insert_with(|| Box::new(ReadBytes::new(version))))
     }
 
+    /// Remembers the store's name for the version of `attr`, if `ino` is bound to that.
+    pub(crate) fn keep_stored_version(&mut self, ino: u64, attr: &Attr) {
+        if self.binding == super::InodeBinding::Version
+            && let Some(read) = self.read_bytes_mut(ino)
+            && attr.file_id == Some(read.version)
+        {
+            read.stored.clone_from(&attr.version);
+        }
+    }
+
     /// Returns a copy of the record of `ino`.
     pub(crate) fn read_bytes(&mut self, ino: u64) -> Option<ReadBytes> {
         self.read_bytes_mut(ino).cloned()
@@ -245,6 +258,7 @@ impl InodeTable {
             && let Some(read) = inode.read.as_mut().filter(|read| read.version != version)
         {
             read.version = version;
+            read.stored = None;
             read.size = size;
             if std::mem::take(&mut read.was_rewritten) {
                 read.appends.clear();

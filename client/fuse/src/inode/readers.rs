@@ -22,8 +22,8 @@ impl InodeTable {
     /// Lets the open handles of `ino` read `draft`, if it was written over the version that they
     /// read. Otherwise they keep their version.
     pub(crate) fn attach_draft(&mut self, ino: u64, draft: &Arc<Draft>) {
-        if let Some(opens) = self.opens_mut(ino) {
-            opens.join_draft(draft);
+        if let Some(inode) = self.inodes.get_mut(&ino).filter(|inode| inode.is_in_use()) {
+            inode.join_draft(draft, self.binding);
         }
     }
 

@@ -16,7 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::names::DirAndName;
-use super::{Inode, InodeTable, ROOT, VersionEnd};
+use super::{Event, Inode, InodeBinding, InodeTable, ROOT, VersionEnd};
 use crate::attr::CompactAttr;
 
 /// The inode table of a mount, behind its lock.
@@ -194,10 +194,13 @@ impl InodeTable {
         draft: Option<&Arc<Draft>>,
     ) {
         if let Some(inode) = self.inodes.get_mut_unnoted(ino) {
-            let opens = inode.opens.get_or_insert_default();
-            opens.resume(stored);
+            inode.opens.get_or_insert_default();
+            inode.on(Event::Resumed, self.binding);
+            if let Some((version, attr)) = stored {
+                inode.choose_version(version, attr, self.binding);
+            }
             if let Some(draft) = draft {
-                opens.switch_to_draft(draft);
+                inode.switch_to_draft(draft, self.binding);
             }
         }
     }
@@ -217,7 +220,7 @@ impl Inode {
             kind: self.kind,
             detached: self.detached,
             generation: self.generation,
-            bound: self.attr_version.zip(self.bound_attr()),
+            bound: self.cached.version().zip(self.bound_attr()),
             end: self.end,
             draft: opens.and_then(|opens| opens.group().draft()?.number()),
             previous: previous.map(|(version, attr)| (version, CompactAttr::new(&attr))),
@@ -231,7 +234,10 @@ impl SavedInode<'_> {
     fn to_inode(&self) -> Inode {
         let mut inode = Inode::new(self.parent, &self.name, self.kind, self.generation);
         (inode.lookups, inode.detached, inode.end) = (self.lookups, self.detached, self.end);
-        (inode.attr_version, inode.version_attr) = self.bound.unzip();
+        if let Some((version, attr)) = self.bound {
+            inode.on(Event::Assigned(Some(version)), InodeBinding::Version);
+            inode.version_attr = Some(attr);
+        }
         if self.next_end.is_some() {
             let opens = inode.opens.get_or_insert_default();
             let previous = self.previous;
@@ -246,7 +252,6 @@ impl SavedInode<'_> {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::InodeBinding;
     use super::*;
 
     const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -272,7 +277,7 @@ mod tests {
     fn the_format_is_unchanged() {
         let mut inode = Inode::new(2, "a", FileType::RegularFile, 3);
         inode.lookups = 4;
-        inode.attr_version = Some(FileId([5; 16]));
+        inode.note_lookup(Some(FileId([5; 16])), InodeBinding::Version);
         inode.version_attr = Some(CompactAttr::new(&crate::attr::placeholder_attr(
             1, inode.kind,
         )));

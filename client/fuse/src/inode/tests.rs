@@ -72,16 +72,16 @@ fn pages_are_kept_while_the_version_is_the_same_and_dropped_when_it_changes() {
     let file = look(&mut table, ROOT, "f", FILE);
     let (old, new) = (version(1), version(2));
     let first = table.open(file, old, attr(1)).unwrap();
-    assert!(!first.keep_pages && first.refresh_attributes);
+    assert!(!first.keep_pages && first.drop_attributes);
     table.confirm_pages_dropped(file, Some(old));
     assert!(table.open(file, old, attr(1)).unwrap().keep_pages);
     table.release(file);
     table.release(file);
     let again = table.open(file, old, attr(1)).unwrap();
-    assert!(again.keep_pages && !again.refresh_attributes);
+    assert!(again.keep_pages && !again.drop_attributes);
     table.release(file);
     let changed = table.open(file, new, attr(2)).unwrap();
-    assert!(!changed.keep_pages && changed.refresh_attributes);
+    assert!(!changed.keep_pages && changed.drop_attributes);
     table.confirm_pages_dropped(file, Some(new));
     assert!(table.open(file, new, attr(2)).unwrap().keep_pages);
 }
@@ -113,7 +113,7 @@ fn an_open_of_the_version_that_was_looked_up_needs_no_new_attributes() {
         !table
             .open(file, version(1), attr(1))
             .unwrap()
-            .refresh_attributes
+            .drop_attributes
     );
 }
 

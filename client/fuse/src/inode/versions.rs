@@ -8,7 +8,7 @@ use fuser::{FileAttr, FileType};
 use millpond_client::Draft;
 use millpond_proto::FileId;
 
-use super::{CacheAdvice, HandleGroup, Inode, InodeBinding, InodeOpens, InodeTable, VersionEnd};
+use super::{Actions, Event, HandleGroup, Inode, InodeBinding, InodeOpens, InodeTable, VersionEnd};
 use crate::attr::CompactAttr;
 
 /// The inode no longer stands for what its name holds. The kernel has to look the name up again.
@@ -16,6 +16,26 @@ use crate::attr::CompactAttr;
 pub(crate) struct Replaced;
 
 impl InodeTable {
+    /// Records `event` for the file `ino`. Any invalidation among the actions has to be
+    /// [carried out](crate::kernel_cache::files::carry_out).
+    pub(crate) fn on(&mut self, ino: u64, event: Event) -> Actions {
+        let Some(inode) = self.inodes.get_mut_unnoted(ino) else {
+            return Actions::default();
+        };
+        // A program may open the file while it is being truncated by its name.
+        if matches!(event, Event::TruncationAsked { .. }) {
+            inode.opens.get_or_insert_default();
+        }
+        inode.on(event, self.binding)
+    }
+
+    /// Reports whether no answer with the attributes of `ino` may be cached for now.
+    pub(crate) fn awaits_size(&self, ino: u64) -> bool {
+        self.inodes.get(&ino).is_some_and(|inode| {
+            (inode.opens.as_ref()).is_some_and(|opens| inode.cached.awaits_size(&opens.pages))
+        })
+    }
+
     /// Returns the version that is open on `ino`, or that it is bound to.
     pub(crate) fn pinned_version(&self, ino: u64) -> Option<FileId> {
         self.inodes.get(&ino)?.pinned_version()
@@ -28,14 +48,11 @@ impl InodeTable {
     }
 
     /// Reports whether the regular file `ino` may have to switch to a later version: because it is
-    /// open, or because it is bound to a version whose end is known.
+    /// in use, or bound to an empty version, which every file continues.
     pub(super) fn may_switch(&self, ino: u64) -> bool {
         let may_switch = |inode: &Inode| {
-            let is_open = inode.opens.as_ref().is_some_and(|opens| !opens.is_closed());
-            let bound = inode.bound_attr();
-            // Every file continues an empty one, whose end need not be known.
-            let has_end = bound.is_some_and(|attr| attr.size() == 0 || inode.end.is_some());
-            inode.kind == FileType::RegularFile && (is_open || has_end)
+            let is_empty = inode.bound_attr().is_some_and(|attr| attr.size() == 0);
+            inode.kind == FileType::RegularFile && (inode.is_in_use() || is_empty)
         };
         self.inodes.get(&ino).is_some_and(may_switch)
     }
@@ -62,7 +79,7 @@ impl InodeTable {
         let is_dir = attr.kind == FileType::Directory;
         if (is_dir || self.binding == InodeBinding::Version)
             && let Some(inode) = self.inodes.get_mut(&ino)
-            && (is_dir || inode.attr_version.is_some())
+            && (is_dir || inode.cached.version().is_some())
         {
             inode.version_attr = Some(CompactAttr::new(attr));
         }
@@ -82,7 +99,7 @@ impl InodeTable {
     /// name, or its version is unknown.
     pub(crate) fn bound_version(&self, ino: u64) -> Option<(FileId, FileAttr)> {
         let inode = self.inodes.get(&ino)?;
-        Some((inode.attr_version?, inode.bound_attr()?.expand(ino)))
+        Some((inode.cached.version()?, inode.bound_attr()?.expand(ino)))
     }
 
     /// Detaches `ino`, whose pages may be wrong, and binds it to a version that no file has. Programs
@@ -93,7 +110,8 @@ impl InodeTable {
             .store(true, Ordering::Relaxed);
         self.detach(ino);
         if let Some(inode) = self.inodes.get_mut(&ino) {
-            (inode.attr_version, inode.end) = (Some(FileId([0; 16])), None);
+            inode.on(Event::Assigned(Some(FileId([0; 16]))), self.binding);
+            inode.end = None;
         }
     }
 
@@ -117,7 +135,7 @@ impl InodeTable {
         if inode.kind != kind || is_replaced {
             return Err(Replaced);
         }
-        inode.note_answered_version(version, self.binding);
+        inode.on(Event::AttributesAnswered(version), self.binding);
         Ok(None)
     }
 
@@ -137,30 +155,23 @@ impl InodeTable {
         ino: u64,
         version: FileId,
         attr: FileAttr,
-    ) -> Result<CacheAdvice, Replaced> {
+    ) -> Result<Actions, Replaced> {
         let is_replaced = self.is_replaced(ino);
         let inode = self.inodes.get_mut(&ino).ok_or(Replaced)?;
         if is_replaced {
             return Err(Replaced);
         }
-        let attr_version = inode.attr_version;
-        let opens = inode.opens.get_or_insert_with(Box::default);
-        match opens.open(version, attr) {
-            Some(keep_pages) => {
-                inode.attr_version = Some(version);
-                Ok(CacheAdvice {
-                    keep_pages,
-                    refresh_attributes: attr_version != Some(version),
-                })
-            }
-            None => {
-                self.detach_version(ino);
-                Err(Replaced)
-            }
+        let opens = inode.opens.get_or_insert_default();
+        if !opens.is_closed() && opens.open_version().is_some_and(|open| open != version) {
+            self.detach_version(ino);
+            return Err(Replaced);
         }
+        inode.choose_version(version, attr, self.binding);
+        Ok(inode.on(Event::Opened(Some(version)), self.binding))
     }
 
-    /// Counts an open of `draft` on `ino`. All open handles read the draft from now on.
+    /// Counts an open of `draft` on `ino`. All open handles read the draft from now on. `event` is
+    /// [`Event::Opened`] or [`Event::Created`].
     ///
     /// # Errors
     /// [`Replaced`] under the same conditions as for [`open`](Self::open).
@@ -168,28 +179,18 @@ impl InodeTable {
         &mut self,
         ino: u64,
         draft: &Arc<Draft>,
-    ) -> Result<CacheAdvice, Replaced> {
+        event: fn(Option<FileId>) -> Event,
+    ) -> Result<Actions, Replaced> {
         let is_replaced = self.is_replaced(ino);
         let inode = self.inodes.get_mut(&ino).ok_or(Replaced)?;
         if is_replaced {
             return Err(Replaced);
         }
-        let opens = inode.opens.get_or_insert_with(Box::default);
-        match opens.open_draft(draft) {
-            Some(keep_pages) => {
-                let attr_version = inode.attr_version;
-                inode.attr_version = draft.version();
-                Ok(CacheAdvice {
-                    keep_pages,
-                    refresh_attributes: attr_version.is_none()
-                        || attr_version != inode.attr_version,
-                })
-            }
-            None => {
-                self.detach_version(ino);
-                Err(Replaced)
-            }
+        if !inode.join_draft(draft, self.binding) {
+            self.detach_version(ino);
+            return Err(Replaced);
         }
+        Ok(inode.on(event(draft.version()), self.binding))
     }
 
     /// Lets the open handles of `ino` read `draft`, if it was written over the version that they
@@ -198,9 +199,7 @@ impl InodeTable {
         let Some(inode) = self.inodes.get_mut(&ino) else {
             return;
         };
-        if let Some(opens) = inode.opens.as_mut().filter(|opens| !opens.is_closed())
-            && !opens.join_draft(draft)
-        {
+        if inode.is_in_use() && !inode.join_draft(draft, self.binding) {
             self.detach_version(ino);
         }
     }
@@ -208,10 +207,10 @@ impl InodeTable {
     /// Lets the open handles of `ino` read `draft`, whatever version it belongs to.
     pub(crate) fn switch_to_draft(&mut self, ino: u64, draft: &Arc<Draft>) {
         if let Some(inode) = self.inodes.get_mut(&ino)
-            && let Some(opens) = &mut inode.opens
+            && inode.opens.is_some()
         {
-            opens.switch_to_draft(draft);
-            inode.attr_version = draft.version();
+            inode.switch_to_draft(draft, self.binding);
+            inode.on(Event::Assigned(draft.version()), self.binding);
         }
     }
 
@@ -224,11 +223,22 @@ impl InodeTable {
         left: FileId,
         attr: FileAttr,
     ) {
-        let opens = self.opens_mut(ino);
         // The last handle may have been closed since the switch was decided.
-        if let Some(opens) = opens.filter(|opens| !opens.is_closed()) {
-            opens.switch_to_draft(draft);
+        if let Some(inode) = self.inodes.get_mut(&ino)
+            && let Some(opens) = inode.opens.as_mut().filter(|opens| !opens.is_closed())
+        {
             opens.show_previous((left, attr));
+            inode.switch_to_draft(draft, self.binding);
+        }
+    }
+
+    /// Lets `ino` show `size` for the rest of its switch, if one is running.
+    pub(crate) fn show_size(&mut self, ino: u64, size: u64) {
+        if let Some((_, shown)) = self
+            .opens_mut(ino)
+            .and_then(|opens| opens.previous.as_mut())
+        {
+            shown.size = size;
         }
     }
 
@@ -242,7 +252,7 @@ impl InodeTable {
         {
             let opens = inode.opens.get_or_insert_with(Box::default);
             opens.show_previous(previous);
-            inode.attr_version = Some(version);
+            inode.on(Event::Assigned(Some(version)), self.binding);
             inode.version_attr = Some(CompactAttr::new(attr));
         }
     }
@@ -263,7 +273,8 @@ impl InodeTable {
         {
             opens.finish_switch();
             if self.binding != InodeBinding::Version {
-                inode.attr_version = opens.open_version();
+                let version = opens.open_version();
+                inode.on(Event::Assigned(version), self.binding);
             }
         }
     }
@@ -288,18 +299,18 @@ impl InodeTable {
     }
 
     /// Notes a read or write through a handle whose open of `version` was answered without
-    /// [`keep_pages`](CacheAdvice::keep_pages). It proves that the kernel has dropped older pages.
+    /// [`keep_pages`](Actions::keep_pages). It proves that the kernel has dropped older pages.
     pub(crate) fn confirm_pages_dropped(&mut self, ino: u64, version: Option<FileId>) {
-        if let Some(opens) = self.opens_mut(ino) {
-            opens.confirm_pages_dropped(version);
+        if self.draft(ino).is_some() || self.pinned_version(ino) == version {
+            self.on(ino, Event::OpenHandled);
         }
     }
 
     /// Takes a closed handle off the count of open ones, to which [`open`](Self::open) or
     /// [`open_draft`](Self::open_draft) has added it.
     pub(crate) fn release(&mut self, ino: u64) {
-        if let Some(opens) = self.opens_mut(ino) {
-            opens.release();
+        if let Some(inode) = self.inodes.get_mut(&ino) {
+            inode.release(self.binding);
         }
     }
 }
@@ -308,7 +319,7 @@ impl Inode {
     /// Returns the version that is open or bound.
     pub(super) fn pinned_version(&self) -> Option<FileId> {
         let open = self.opens.as_ref().and_then(|opens| opens.open_version());
-        open.or_else(|| self.bound_attr().and(self.attr_version))
+        open.or_else(|| self.bound_attr().and_then(|_| self.cached.version()))
     }
 
     /// Returns the attributes of the version that is open or bound.

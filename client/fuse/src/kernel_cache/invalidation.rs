@@ -1,4 +1,4 @@
-//! Tells the kernel to drop cached names, attributes, pages and listings.
+//! Tells the kernel to drop cached names and listings, and reports announced changes of files.
 //!
 //! The kernel answers an invalidation only after it has locked the file or directory, and requests
 //! in flight hold these locks. So a thread that serves no request sends the invalidation, with none
@@ -10,7 +10,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use fuser::{INodeNo, Notifier};
 use millpond_client::{ChangeMark, Changes, Directory};
 use millpond_proto::PathChange;
@@ -18,12 +17,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::inode::AffectedPath;
+use super::files;
+use crate::inode::{AffectedPath, Event};
 use crate::mount_state::MountState;
 use crate::open_files::in_memory_dir::EXPIRY_MARGIN;
-
-/// The longest wait for the kernel to drop pages.
-pub(crate) const PAGES_WAIT: Duration = Duration::from_secs(5);
 
 /// Longest wait for the kernel to expire names that would otherwise show an old state.
 // It needs the lock of their directory. A call on this host may hold that while it waits for the
@@ -116,7 +113,17 @@ fn find_affected(mount: &Arc<MountState>, change: &PathChange) -> Vec<AffectedPa
         affected[0].needs_new_lookup = true;
         expire_if_removed(mount, ino, change.path.clone());
     }
-    if let Some(appends) = mount.fs.pending_appends(&change.path) {
+    let appends = mount.fs.pending_appends(&change.path);
+    {
+        let mut recent = mount.open.recent_appends.lock();
+        if change.recursive || appends.as_ref().is_some_and(Vec::is_empty) {
+            recent.forget(change);
+        }
+        for note in appends.iter().flatten() {
+            recent.add(&change.path, note.base, note.bytes.clone());
+        }
+    }
+    if let Some(appends) = appends {
         let mut inodes = mount.inodes.lock();
         let in_use = affected.iter().filter(|path| path.needs_new_lookup);
         for ino in in_use.filter_map(|path| path.ino) {
@@ -152,7 +159,10 @@ fn queue_file_names(mount: &Arc<MountState>, change: &PathChange, affected: &[Af
 
 /// Has the kernel drop the attributes of the `affected` paths, and the listings that have them.
 /// Returns those whose names have to expire too.
-fn drop_attributes_of(mount: &MountState, mut affected: Vec<AffectedPath>) -> Vec<AffectedPath> {
+fn drop_attributes_of(
+    mount: &Arc<MountState>,
+    mut affected: Vec<AffectedPath>,
+) -> Vec<AffectedPath> {
     let is_needed = !affected.is_empty() && !mount.kernel.first_use.is_awaited();
     let Some(notifier) = mount.kernel.notifier.get().filter(|_| is_needed) else {
         return Vec::new();
@@ -165,11 +175,12 @@ fn drop_attributes_of(mount: &MountState, mut affected: Vec<AffectedPath>) -> Ve
         };
         directories.extend(path.is_dir.then_some(ino));
         let mut inodes = mount.inodes.lock();
-        let drop_them = || notifier.for_attributes().inval_inode(INodeNo(ino), -1, 0);
+        let mut actions = inodes.on(ino, Event::ChangedElsewhere);
+        // The names of one change expire together.
+        let expires = std::mem::take(&mut actions.expire_name);
         // The kernel does not know an inode yet while it handles the answer to its look-up.
-        let are_dropped = inodes.begin_invalidation(ino) && drop_them().is_ok();
-        // The file may have been opened since it was found.
-        !are_dropped || path.needs_new_lookup || inodes.is_in_use(ino)
+        let are_dropped = files::carry_out(mount, &inodes, ino, actions).has_dropped_attributes;
+        !are_dropped || expires || path.needs_new_lookup
     });
     // An inode that the kernel does not know has nothing cached.
     let drop_all = |to: &Notifier, offset| {
@@ -195,16 +206,9 @@ fn expire_if_removed(mount: &Arc<MountState>, ino: u64, path: String) {
     mount.spawn(async move {
         let found = task.fs.look_up(&path).await;
         if found.is_ok_and(|found| found.attr.is_none_or(|attr| !attr.is_dir())) {
-            expire_name(&task, ino);
+            files::report(&task, ino, Event::NameLost);
         }
     });
-}
-
-/// Has the kernel look up the name of `ino` again before it uses it. Called when the name was found
-/// to hold something other than this inode. The returned handle ends when the kernel has done it.
-pub(crate) fn expire_name(mount: &Arc<MountState>, ino: u64) -> Option<JoinHandle<()>> {
-    let entry = mount.inodes.lock().owned_name(ino);
-    Some(expire_names(mount, vec![(entry?, true)]))
 }
 
 /// Expires the name of the file `ino`, which was just opened, if a client is changing it or has done
@@ -219,14 +223,14 @@ pub(crate) fn expire_if_changing(
     // change finds the file in use.
     let path = || mount.inodes.lock().current_path(ino);
     let is_changing = mount.fs.is_being_changed(path) || mount.fs.has_changed_since(began, path);
-    let expired = is_changing.then(|| expire_name(mount, ino))??;
+    let expired = is_changing.then(|| files::report(mount, ino, Event::NameLost))?;
     // The change was announced before there was an open version to compare it with.
     let path = mount.inodes.lock().current_path(ino);
     let appends = path.and_then(|path| mount.fs.pending_appends(&path));
     if let Some(appends) = appends.filter(|it| !it.is_empty()) {
         mount.inodes.lock().note_announced(ino, appends);
     }
-    Some(async move { drop(timeout(NAME_PATIENCE, expired).await) })
+    Some(async move { drop(timeout(NAME_PATIENCE, expired.done()).await) })
 }
 
 /// The inode of a directory, and a name in it.
@@ -241,7 +245,7 @@ pub(crate) async fn forget_names(mount: &Arc<MountState>, names: Vec<Name>) {
 
 /// Has the kernel look up `names` again before it uses them. A kernel that cannot do that drops
 /// those that come with `true`. The returned handle ends when it has.
-fn expire_names(mount: &Arc<MountState>, names: Vec<(Name, bool)>) -> JoinHandle<()> {
+pub(super) fn expire_names(mount: &Arc<MountState>, names: Vec<(Name, bool)>) -> JoinHandle<()> {
     let expire_all = move |to: &Notifier| {
         for ((parent, name), may_drop) in &names {
             let (parent, name) = (INodeNo(*parent), OsStr::new(&**name));
@@ -255,73 +259,20 @@ fn expire_names(mount: &Arc<MountState>, names: Vec<(Name, bool)>) -> JoinHandle
         Ok(())
     };
     // The kernel needs the lock of the directory, which look-ups in flight hold.
-    notify(mount, "names", expire_all)
-}
-
-/// Has the kernel drop the pages and attributes of `ino`. The returned handle ends when it has.
-pub(crate) fn drop_pages(mount: &Arc<MountState>, ino: u64) -> JoinHandle<()> {
-    drop_range(mount, ino, 0, 0)
-}
-
-/// Does the same for the pages of `len` bytes at `offset`; with 0, for all from there on.
-pub(crate) fn drop_range(
-    mount: &Arc<MountState>,
-    ino: u64,
-    offset: u64,
-    len: u32,
-) -> JoinHandle<()> {
-    let (offset, len) = (offset.cast_signed(), len.into());
-    let send = move |to: &Notifier| to.inval_inode(INodeNo(ino), offset, len);
-    // The kernel needs the locks of the pages, which reads in flight hold.
-    notify(mount, "pages", send)
-}
-
-/// Has the kernel drop the pages of `ino`, and extend the file to end with `last`: a position and
-/// its byte. The returned handle ends when it has.
-pub(crate) fn drop_pages_and_extend(
-    mount: &Arc<MountState>,
-    ino: u64,
-    last: Option<(u64, Bytes)>,
-) -> JoinHandle<()> {
-    let ino = INodeNo(ino);
-    let send = move |to: &Notifier| {
-        to.inval_inode(ino, 0, 0)?;
-        let Some((offset, byte)) = &last else {
-            return Ok(());
-        };
-        // Unlike the answer to a `getattr`, this is not discarded after an invalidation.
-        to.store(ino, *offset, byte)?;
-        // A reader may have filled the former last page with zeros meanwhile.
-        to.inval_inode(ino, 0, 0)
-    };
-    notify(mount, "pages", send)
-}
-
-/// Runs `send` on a blocking thread. A failure is logged with `dropped`, the things it was about.
-fn notify(
-    mount: &Arc<MountState>,
-    dropped: &'static str,
-    send: impl FnOnce(&Notifier) -> io::Result<()> + Send + 'static,
-) -> JoinHandle<()> {
     let task = Arc::clone(mount);
-    mount.spawn_blocking(move || {
-        if let Some(notifier) = task.kernel.notifier.get()
-            && let Err(error) = notifier.send(send)
-        {
-            tracing::debug!(%error, "the kernel did not drop {dropped}");
-        }
-    })
+    mount.spawn_blocking(move || notify(&task, "names", expire_all))
 }
 
-/// Has the kernel drop the attributes of `ino`, but not its pages. Does not wait for other
-/// requests.
-pub(crate) fn drop_attributes(mount: &MountState, ino: u64) {
-    // Offset -1 stands for "attributes only". Unlike an invalidation of pages this takes no page
-    // lock, so it cannot deadlock with a reader that waits for this thread.
+/// Runs `send`, which may block. A failure is logged with `dropped`, the things it was about.
+pub(super) fn notify(
+    mount: &MountState,
+    dropped: &'static str,
+    send: impl FnOnce(&Notifier) -> io::Result<()> + Send,
+) {
     if let Some(notifier) = mount.kernel.notifier.get()
-        && let Err(error) = notifier.for_attributes().inval_inode(INodeNo(ino), -1, 0)
+        && let Err(error) = notifier.send(send)
     {
-        tracing::debug!(%error, "the kernel did not drop attributes");
+        tracing::debug!(%error, "the kernel did not drop {dropped}");
     }
 }
 
@@ -335,15 +286,9 @@ pub(crate) fn drop_expiring_listings(mount: &Arc<MountState>) {
         return;
     }
     let task = Arc::clone(mount);
-    let notify = move || {
-        let Some(notifier) = task.kernel.notifier.get() else {
-            return;
-        };
+    mount.spawn_blocking(move || {
         for ino in dirs {
-            if let Err(error) = notifier.send(|to| to.inval_inode(INodeNo(ino), 0, 0)) {
-                tracing::debug!(%error, "the kernel did not drop a listing");
-            }
+            notify(&task, "a listing", |to| to.inval_inode(INodeNo(ino), 0, 0));
         }
-    };
-    mount.spawn_blocking(notify);
+    });
 }

@@ -207,6 +207,10 @@ impl PageCache {
             return true;
         }
         self.is_direct(flags, || {
+            // The page cache splits a write at a page's end, and another host could append in between.
+            if flags.0 & libc::O_APPEND != 0 && flags.acc_mode() == OpenAccMode::O_WRONLY {
+                return true;
+            }
             // Without pages, no write has to make the kernel drop any.
             others_are_direct.unwrap_or_else(|| {
                 flags.acc_mode() == OpenAccMode::O_WRONLY

@@ -17,9 +17,9 @@ use super::saved_files::SavedFile;
 use super::saved_mount::SavedMount;
 use super::{KeptMount, SavedState};
 use crate::adapter::{self, Adapter};
-use crate::inode::OpenInode;
-use crate::kernel_cache::invalidation;
+use crate::inode::{Event, OpenInode};
 use crate::kernel_cache::notifier::KernelNotifier;
+use crate::kernel_cache::{files, invalidation};
 use crate::mount_state::MountState;
 use crate::mounting::mounted::{self, MountError, MountedFs, SessionThread};
 use crate::mounting::options::MountOptions;
@@ -191,7 +191,7 @@ async fn restore(mount: &Arc<MountState>) -> io::Result<()> {
         ) {
             // The kernel's pages of the inode may have bytes that are lost. A new open gets another one.
             mount.inodes.lock().detach(ino);
-            invalidation::expire_name(mount, ino);
+            files::report(mount, ino, Event::NameLost);
         }
     }
     adapter::resume_locks(mount, kept_locks);

@@ -274,3 +274,56 @@ fn tail_prints_each_line_of_a_log_that_two_mounts_write_once() {
         }
     });
 }
+
+/// On each kind of mount, reads `read_len` bytes of a local file, lets `change` alter it in the
+/// store, and gives the result of reading its last row to `check`.
+fn change_open_local_file(
+    read_len: usize,
+    change: impl Fn(&File),
+    check: impl Fn(Result<Vec<u8>, Option<i32>>),
+) {
+    const LEN: usize = 256 << 20;
+    let (dir, uri) = local();
+    for (n, (read_only, kernel_opens)) in KINDS.into_iter().enumerate() {
+        let name = format!("shard{n}");
+        let stored = File::create(dir.path().join(&name)).unwrap();
+        stored.write_all_at(b"end", LEN as u64).unwrap();
+        let rig = Rig::with(&uri, BTreeMap::new(), |mount| {
+            mount.read_only = read_only;
+            mount.kernel_opens = kernel_opens;
+        });
+        let Some(rig) = rig else {
+            return;
+        };
+        let mut shard = File::open(rig.path(&name)).unwrap();
+        shard.read_exact(&mut vec![0; read_len]).unwrap();
+        change(&stored);
+        check(row_at(&shard, LEN));
+    }
+}
+
+fn make_read_only(file: &File) {
+    file.set_permissions(PermissionsExt::from_mode(0o444))
+        .unwrap();
+}
+
+#[test]
+fn a_reader_goes_on_after_a_chmod_in_the_store() {
+    for read_len in [0, 100] {
+        change_open_local_file(read_len, make_read_only, |row| {
+            assert_eq!(row, Ok(b"end".to_vec()))
+        });
+    }
+}
+
+#[test]
+fn a_rewrite_whose_time_was_set_back_is_not_taken_for_a_chmod() {
+    let rewrite = |file: &File| {
+        let before = file.metadata().unwrap();
+        file.write_all_at(b"new", 0).unwrap();
+        file.write_all_at(b"new", before.len() - 3).unwrap();
+        file.set_modified(before.modified().unwrap()).unwrap();
+        make_read_only(file);
+    };
+    change_open_local_file(100, rewrite, |row| assert_ne!(row, Ok(b"new".to_vec())));
+}

@@ -14,7 +14,8 @@ use crate::adapter::resolve::ObjectIno;
 use crate::adapter::setattr::SetattrRequest;
 use crate::adapter::{entry, setid_bits, store_outage};
 use crate::callers::caller::CallingUser;
-use crate::kernel_cache::invalidation;
+use crate::inode::Event;
+use crate::kernel_cache::files;
 use crate::metrics::{FuseOutcome, OpTimer};
 use crate::mount_state::{MountState, log_failure};
 use crate::quota;
@@ -36,7 +37,17 @@ pub(in crate::adapter) fn getattr(
     let may_cache;
     let (known, path) = {
         let mut inodes = mount.inodes.lock();
-        may_cache = inodes.count_getattr(ino) && !mount.kernel.first_use.is_awaited();
+        if let Some(draft) = inodes.draft(ino).filter(|it| it.has_foreign_changes()) {
+            drop(inodes);
+            // An upload has moved the appended bytes behind those of another host.
+            let task = Arc::clone(mount);
+            return mount.spawn_to_end(async move {
+                files::report_foreign_changes(&task, ino, &draft).await;
+                getattr(&task, object, timer, reply);
+            });
+        }
+        may_cache = inodes.on(ino, Event::AttributesAsked).cache_answer
+            && !mount.kernel.first_use.is_awaited();
         match known {
             Some(_) => (
                 known.filter(|_| is_written || inodes.is_in_use(ino)),
@@ -96,20 +107,14 @@ async fn current_attributes(
         false => Errno::ESTALE,
     };
     let attr = found.attr.ok_or_else(gone)?;
-    if let Some(version) = attr.file_id {
-        version_switch::switch_or_detach(mount, ino, version).await;
-    }
+    let is_current = match attr.file_id {
+        Some(version) => version_switch::switch_or_detach(mount, ino, version).await,
+        None => false,
+    };
     let bound = mount.inodes.lock().bound_version(ino);
     if let Some((_, shown)) = bound.filter(|(version, _)| attr.file_id != Some(*version)) {
         // The inode may have switched to a still later append.
-        let is_later = shown.size > attr.size
-            && mount
-                .inodes
-                .lock()
-                .read_bytes(ino)
-                .is_some_and(|it| it.was_appended(shown.size))
-            && mount.inodes.lock().current_path(ino).is_some();
-        return is_later
+        return is_current
             .then_some((shown, Duration::ZERO))
             .ok_or(Errno::ESTALE);
     }
@@ -153,12 +158,19 @@ async fn refreshed_attributes(
     {
         return (attr, found.valid);
     }
-    if mount.inodes.lock().current_path(ino).is_none() {
+    let is_detached = mount.inodes.lock().current_path(ino).is_none();
+    if is_detached {
         // The kernel's name still leads to this inode, which later changes of the path do not find.
-        invalidation::expire_name(mount, ino);
+        files::report(mount, ino, Event::NameLost);
     }
     let (now, _) = open_attributes(mount, ino);
-    (now.unwrap_or(known), found.valid)
+    // The inode of a busy log may have yet to follow.
+    let valid = if is_detached {
+        found.valid
+    } else {
+        Duration::ZERO
+    };
+    (now.unwrap_or(known), valid)
 }
 
 /// Changes the attributes and returns the new ones, and how long they are valid.

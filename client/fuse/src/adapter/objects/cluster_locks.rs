@@ -17,7 +17,8 @@ use crate::adapter::setlk::CLOSE_GRACE;
 use crate::adapter::volume;
 use crate::callers::caller;
 use crate::errno::errno_of_lock;
-use crate::kernel_cache::invalidation;
+use crate::inode::Event;
+use crate::kernel_cache::files;
 use crate::lock_scope;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
@@ -87,7 +88,7 @@ pub(in crate::adapter) async fn change_lock(
         release_range(locks, wanted, range).await?;
         return Err(errno);
     }
-    invalidation::drop_attributes(mount, open.ino);
+    files::report(mount, open.ino, Event::AttributesChanged);
     if let Some(draft) = open.draft() {
         draft.note_lock(&locks.cluster, taken.lease);
     }
@@ -306,11 +307,9 @@ async fn switch_to_stored_version(
         (None, None) => return Ok(()),
     };
     draft.renew().await?;
-    if open.group.set_pages_version(draft.version()) {
-        return Ok(());
-    }
-    // Fails only when the runtime shuts down.
-    let _ = invalidation::drop_pages(mount, open.ino).await;
+    files::report(mount, open.ino, Event::Locked(draft.version()))
+        .done()
+        .await;
     Ok(())
 }
 
@@ -356,7 +355,7 @@ pub(super) async fn share_written(
         hard_links::link_after_upload(mount, object).await;
     }
     // The kernel's pages lack what others wrote.
-    open.group
-        .set_pages_version(draft.version().filter(|_| !others));
+    let version = draft.version().filter(|_| !others);
+    files::report(mount, open.ino, Event::Unlocking(version));
     Ok(())
 }

@@ -100,7 +100,10 @@ fn reply_found(
         });
     };
     match entry::register_or_conflict(mount, parent, name, &attr) {
-        Ok(Registered::Entry(entry)) => reply.send(mount, Ok((entry, valid)), outcome),
+        Ok(Registered::Entry { entry, may_cache }) => {
+            let valid = if may_cache { valid } else { Duration::ZERO };
+            reply.send(mount, Ok((entry, valid)), outcome);
+        }
         Ok(Registered::Conflict { ino, version }) => {
             let (task, name) = (Arc::clone(mount), name.to_owned());
             // To compare the versions, data may have to be read from the store. The session's
@@ -124,9 +127,13 @@ async fn switch_and_register(
 ) -> Result<(KernelEntry, Duration), Errno> {
     let mut attempts = version_switch::ATTEMPTS;
     loop {
-        version_switch::switch_or_detach(mount, ino, version).await;
+        // A busy log has a still later version by now, which this look-up need not show.
+        if version_switch::switch_or_detach(mount, ino, version).await
+            && let Some(entry) = entry::register_own_version(mount, parent, name, ino)
+        {
+            return Ok((entry, Duration::ZERO));
+        }
         attempts -= 1;
-        // The inode may have switched to a version that is newer than the one found first.
         let path = mount.inodes.lock().child_path(parent, name);
         let found = mount.fs.look_up(&path.ok_or(Errno::ESTALE)?).await;
         let found = found.map_err(|error| log_failure("lookup", &error))?;
@@ -136,7 +143,14 @@ async fn switch_and_register(
             return Ok((entry, found.valid));
         }
         match entry::register_or_conflict(mount, parent, name, &attr)? {
-            Registered::Entry(entry) => return Ok((entry, found.valid)),
+            Registered::Entry { entry, may_cache } => {
+                let valid = if may_cache {
+                    found.valid
+                } else {
+                    Duration::ZERO
+                };
+                return Ok((entry, valid));
+            }
             // The file has yet another version by now, as when somebody appends to it all the time.
             Registered::Conflict {
                 ino: same,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{Errno, INodeNo};
-use millpond_client::{Attributes, ClientError, Writer};
+use millpond_client::{Attributes, ClientError, FileHandle, Writer};
 
 use super::version_switch;
 use crate::adapter::attempt::Attempt;
@@ -12,6 +12,8 @@ use crate::adapter::entry::{self, KernelEntry};
 use crate::adapter::open::{open_draft, open_stored, register_draft_open, undo_open};
 use crate::adapter::resolve::ObjectIno;
 use crate::adapter::setid_bits;
+use crate::inode::Event;
+use crate::kernel_cache::files;
 use crate::lock_scope;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
@@ -34,6 +36,9 @@ pub(in crate::adapter) async fn open_for_reading(
             inodes.draft(ino.0),
         )
     };
+    if let Some(draft) = &written {
+        files::report_foreign_changes(mount, ino.0, draft).await;
+    }
     let written = written.filter(|draft| draft.is_changed());
     let written = written.or_else(|| mount.fs.draft(&path));
     if let Some(draft) = written {
@@ -43,27 +48,35 @@ pub(in crate::adapter) async fn open_for_reading(
     let opened = open_latest(mount, &path, || mount.fs.open(&path)).await;
     let mut file = opened.map_err(failed)?;
     for _ in 0..version_switch::ATTEMPTS {
-        if !mount.inodes.lock().has_other_version(ino.0, file.file_id()) {
-            break;
+        if let Some(opened) = open_unless_other(mount, ino, &file) {
+            return opened;
         }
-        Box::pin(version_switch::switch_or_detach(
-            mount,
-            ino.0,
-            file.file_id(),
-        ))
-        .await;
-        let is_outdated = {
-            let inodes = mount.inodes.lock();
-            // An inode that was detached keeps its version, and cannot be opened any more.
-            inodes.has_other_version(ino.0, file.file_id()) && inodes.current_path(ino.0).is_some()
-        };
-        if !is_outdated {
-            break;
+        let switch = version_switch::switch_or_detach(mount, ino.0, file.file_id());
+        let is_current = Box::pin(switch).await;
+        if let Some(opened) = open_unless_other(mount, ino, &file) {
+            return opened;
         }
+        let followed = mount.inodes.lock().draft(ino.0).filter(|_| is_current);
         // The inode has switched to a version that is newer than `file`.
+        if let Some(draft) = followed {
+            return open_draft(mount, ino, draft, None);
+        }
         file = Box::pin(mount.fs.open(&path)).await.map_err(failed)?;
     }
-    open_stored(mount, ino, file)
+    open_stored(mount, &mut mount.inodes.lock(), ino, file)
+}
+
+/// Opens `file` on `ino`, unless that has another version and may still switch.
+fn open_unless_other(
+    mount: &Arc<MountState>,
+    ino: INodeNo,
+    file: &Arc<FileHandle>,
+) -> Option<Result<FuseFile, Errno>> {
+    let mut inodes = mount.inodes.lock();
+    // An inode that was detached keeps its version, and cannot be opened any more.
+    let may_switch =
+        inodes.has_other_version(ino.0, file.file_id()) && inodes.current_path(ino.0).is_some();
+    (!may_switch).then(|| open_stored(mount, &mut inodes, ino, Arc::clone(file)))
 }
 
 /// Opens an existing file for writing. The kernel truncates it with its next request if that is
@@ -170,7 +183,9 @@ pub(in crate::adapter) async fn create(
         let entry = entry::register_created(mount, (parent, name), &draft.attr(), user)?;
         let ino = entry.attr.ino;
         let handle = Some(Writer::reopen(draft));
-        if let Ok((opened, _)) = register_draft_open(mount, ino, Arc::clone(draft), handle) {
+        if let Ok(opened) =
+            register_draft_open(mount, ino, Arc::clone(draft), handle, Event::Created)
+        {
             let passed = mount.kernel.passthrough.count_open(ino.0, || None);
             if passed.is_none() {
                 return Ok((entry, valid, opened));

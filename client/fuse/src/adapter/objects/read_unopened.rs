@@ -7,14 +7,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fuser::{Errno, FileHandle, INodeNo};
-use millpond_client::{ClientError, FileHandle as ClientFile};
-use millpond_proto::ErrorKind;
+use fuser::{Errno, FileAttr, FileHandle, INodeNo};
+use millpond_client::FileHandle as ClientFile;
+use millpond_proto::{ErrorKind, FileId};
 use tracing::Instrument;
 
 use super::version_switch;
 use crate::callers::caller;
-use crate::kernel_cache::invalidation;
+use crate::inode::Event;
+use crate::kernel_cache::files;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
 use crate::mount_state::{MountState, log_failure};
@@ -33,6 +34,23 @@ pub(in crate::adapter) const fn stand_in_handle(size: u64) -> FileHandle {
 /// with the handle 0. Returns `None` for a real handle.
 pub(in crate::adapter) fn opened_size(fh: FileHandle) -> Option<u64> {
     (fh.0 == 0 || fh.0 & STAND_IN != 0).then_some(fh.0 & !STAND_IN)
+}
+
+/// Records that a program opens `ino`. Returns the version that it is bound to, and its attributes.
+pub(in crate::adapter) fn note_open(mount: &MountState, ino: u64) -> Option<(FileId, FileAttr)> {
+    let mut inodes = mount.inodes.lock();
+    let bound = inodes.bound_version(ino);
+    if inodes.is_in_use(ino) {
+        return bound;
+    }
+    inodes.note_use(ino);
+    let path = inodes.path(ino)?;
+    drop(inodes);
+    // The file may be renamed before its first read.
+    if let Some(attr) = mount.fs.stat_cached(&path) {
+        mount.inodes.lock().keep_stored_version(ino, &attr);
+    }
+    bound
 }
 
 /// Answers a read. Data in memory is sent from this thread, also for a file that has to be opened
@@ -100,21 +118,38 @@ impl UnopenedRead {
 
     /// Reads data that is not in memory.
     async fn read_from_client(self, mut file: Arc<ClientFile>) {
-        let mut read = file.read(self.offset, self.size).await;
-        if is_stale(&read) {
-            self.mount.open.handle_cache.remove(self.ino);
+        let read = match file.read(self.offset, self.size).await {
             // The version is gone from the store, but a later one may have the same bytes.
-            if let Ok(later) = open_version(&self.mount, self.ino, self.size).await {
-                read = later.read(self.offset, self.size).await;
-                file = later;
+            Err(error) if error.kind() == ErrorKind::Stale => {
+                let bound = self.mount.inodes.lock().bound_version(self.ino);
+                self.mount.open.handle_cache.remove(self.ino);
+                let later = version_switch::read_continued(
+                    &self.mount,
+                    self.ino,
+                    Err(error),
+                    self.offset,
+                    self.size,
+                );
+                Box::pin(later).await.map(|(later, data)| {
+                    if let Some((version, _)) = bound {
+                        cache_handle(&self.mount, self.ino, version, Arc::clone(&later));
+                    }
+                    file = later;
+                    data
+                })
             }
-        }
+            read => read,
+        };
         match read {
             Ok(data) => self.succeed(&file, &data, FuseOutcome::Miss),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                files::report(&self.mount, self.ino, Event::NameLost);
+                self.fail(Errno::ESTALE);
+            }
             Err(error) => {
                 if error.kind() == ErrorKind::Stale {
                     self.mount.open.handle_cache.remove(self.ino);
-                    invalidation::expire_name(&self.mount, self.ino);
+                    files::report(&self.mount, self.ino, Event::NameLost);
                 }
                 let Self {
                     mount,
@@ -163,11 +198,6 @@ impl UnopenedRead {
     }
 }
 
-/// Reports whether a read failed because its version is gone.
-fn is_stale(read: &Result<Bytes, ClientError>) -> bool {
-    matches!(read, Err(error) if error.kind() == ErrorKind::Stale)
-}
-
 /// Opens the version that `ino` is bound to, or a later one that continues it. Caches the handle
 /// unless a read of `size` bytes covers the whole file, and the kernel keeps that.
 async fn open_version(
@@ -180,39 +210,62 @@ async fn open_version(
         inodes.note_use(ino);
         (inodes.path(ino), inodes.bound_version(ino))
     };
-    let (Some(path), Some((version, _))) = (path, version) else {
+    let (Some(path), Some((version, attr))) = (path, version) else {
         return Err(Errno::ESTALE);
     };
-    let opened = mount.fs.open(&path).await;
-    let mut file = opened.map_err(|error| open_error(mount, ino, &error))?;
-    if file.file_id() != version {
+    let named = match mount.fs.open(&path).await {
+        Ok(file) if file.file_id() == version => Some(file),
         // Boxed, so that the future of an ordinary read stays small.
-        let later = Box::pin(version_switch::open_continuation(mount, ino, &path));
-        file = later.await.ok_or_else(|| {
-            invalidation::expire_name(mount, ino);
-            tracing::info!(path, "file changed while it was open");
-            Errno::ESTALE
-        })?;
-    }
+        Ok(_) => Box::pin(version_switch::open_continuation(mount, ino, &path)).await,
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Invalid) => None,
+        Err(error) => return Err(log_failure("open", &error)),
+    };
+    let file = match named {
+        Some(file) => file,
+        None => Box::pin(open_nameless(mount, ino, &path, attr.size)).await?,
+    };
     if file.attr().size <= u64::from(size) && !mount.kernel.page_cache.may_be_read_again(ino) {
         return Ok(file);
     }
-    // Under the lock, because a handle of an earlier version would hide what was appended since.
-    let inodes = mount.inodes.lock();
-    let bound = inodes.bound_version(ino).map(|(version, _)| version);
-    Ok(match bound == Some(file.file_id()) {
-        true => mount.open.handle_cache.insert(ino, file),
-        false => file,
-    })
+    Ok(cache_handle(mount, ino, version, file))
 }
 
-/// Returns the errno for a failed open. To the application the file was open already, so a missing
-/// one is ESTALE.
-fn open_error(mount: &Arc<MountState>, ino: u64, error: &ClientError) -> Errno {
-    let errno = log_failure("open", error);
-    if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Invalid) {
-        invalidation::expire_name(mount, ino);
-        return Errno::ESTALE;
+/// Caches `file`, which has the bytes of `version`, if `ino` is still bound to that. Returns the
+/// handle to read.
+fn cache_handle(
+    mount: &MountState,
+    ino: u64,
+    version: FileId,
+    file: Arc<ClientFile>,
+) -> Arc<ClientFile> {
+    // Under the lock, because a handle of an earlier version would hide what was appended since.
+    let mut inodes = mount.inodes.lock();
+    inodes.keep_stored_version(ino, file.attr());
+    match inodes
+        .bound_version(ino)
+        .is_some_and(|(bound, _)| bound == version)
+    {
+        true => mount.open.handle_cache.insert(ino, file),
+        false => file,
     }
-    errno
+}
+
+/// Opens the version of `ino`, of `size` bytes, which `path` holds no more. It may be cached, or
+/// have been renamed. To the application the file was open already, so a missing one is ESTALE.
+async fn open_nameless(
+    mount: &Arc<MountState>,
+    ino: u64,
+    path: &str,
+    size: u64,
+) -> Result<Arc<ClientFile>, Errno> {
+    files::report(mount, ino, Event::NameLost);
+    let read = mount.inodes.lock().read_bytes(ino);
+    if let Some(stored) = read.and_then(|read| read.stored)
+        && let Ok(file) = mount.fs.open_listed(path, stored, size).await
+        && !mount.inodes.lock().has_other_version(ino, file.file_id())
+    {
+        return Ok(Arc::new(file));
+    }
+    tracing::info!(path, "file changed while it was open");
+    Err(Errno::ESTALE)
 }

@@ -11,19 +11,23 @@ mod old_version;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use fuser::Errno;
 use millpond_client::{ClientError, FileHandle};
 use millpond_proto::backoff::Backoff;
 use millpond_proto::{ErrorKind, FileId};
 
-use self::old_version::OldVersion;
-use crate::inode::{ANSWER_TIME, VersionEnd};
-use crate::kernel_cache::invalidation::{self, PAGES_WAIT};
+use self::old_version::{MAX_READ, OldVersion};
+use crate::inode::{Event, NewContent, VersionEnd};
+use crate::kernel_cache::files;
 use crate::mount_state::MountState;
 
 /// Number of attempts to switch to the current version of a file that gets another one meanwhile,
 /// as when somebody appends to it all the time.
 pub(super) const ATTEMPTS: u32 = 5;
+
+/// Most versions of a growing file that one read tries, if each is gone before it is read.
+const MAX_VERSIONS_TRIED: u32 = 64;
 
 /// Shortest and longest pause between these attempts: a burst of appends shall have ended before the last one.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(80));
@@ -31,15 +35,20 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_
 /// Decides what happens to `ino` when its name holds `version`, but another one is open or bound:
 /// the inode switches to the new version, or the name gets a new inode. Leaves both as they are if
 /// the file changes faster than its versions can be compared.
-pub(super) async fn switch_or_detach(mount: &Arc<MountState>, ino: u64, version: FileId) {
+///
+/// Returns true if the inode has had `version`, or a later one, during this call.
+pub(super) async fn switch_or_detach(mount: &Arc<MountState>, ino: u64, version: FileId) -> bool {
     if !mount.inodes.lock().has_other_version(ino, version) {
-        return;
+        return true;
     }
     let task = Arc::clone(mount);
+    let (done, settled) = tokio::sync::oneshot::channel();
     // In a separate task, because the steps must not stop half way if the caller is killed.
-    let settled = mount.spawn_joinable(async move { switch_once(&task, ino, version).await });
+    mount.spawn_to_end(async move {
+        let _ = done.send(switch_once(&task, ino, version).await);
+    });
     // Fails only when the runtime shuts down.
-    let _ = settled.await;
+    settled.await.unwrap_or(false)
 }
 
 /// Fails with ESTALE if a descriptor that has opened `opened_size` bytes of `ino` could find those
@@ -68,14 +77,55 @@ pub(in crate::adapter) fn check_compared(
     Err(Errno::ESTALE)
 }
 
-/// Opens `path`, if it continues the version that `ino` is bound to.
+/// Reads `len` bytes at `offset` from `file`, or from a later version that continues that of `ino`
+/// if it is gone. `file` is the error if that is known already. Also returns the version read.
+///
+/// Waits for no switch, because a switch waits for the pages that the caller has locked.
+pub(in crate::adapter) async fn read_continued(
+    mount: &MountState,
+    ino: u64,
+    mut file: Result<Arc<FileHandle>, ClientError>,
+    offset: u64,
+    len: u32,
+) -> Result<(Arc<FileHandle>, Bytes), ClientError> {
+    let mut tried = 0;
+    let mut repeated = 0;
+    loop {
+        let gone = file.as_ref().ok().map(|file| file.file_id());
+        let error = match file {
+            Ok(file) => match file.read(offset, len).await {
+                Ok(data) => return Ok((file, data)),
+                Err(error) => error,
+            },
+            Err(error) => error,
+        };
+        tried += 1;
+        let goes_on =
+            error.kind() == ErrorKind::Stale && tried < MAX_VERSIONS_TRIED && repeated < ATTEMPTS;
+        let Some(path) = mount.inodes.lock().path(ino).filter(|_| goes_on) else {
+            return Err(error);
+        };
+        let later = open_continuation(mount, ino, &path).await.ok_or(error)?;
+        // A look-up may share the answer to one that began before the version was gone.
+        repeated = if gone == Some(later.file_id()) {
+            repeated + 1
+        } else {
+            0
+        };
+        file = Ok(later);
+    }
+}
+
+/// Opens `path`, if it continues the version that is open on `ino`, or that it is bound to.
 pub(super) async fn open_continuation(
     mount: &MountState,
     ino: u64,
     path: &str,
 ) -> Option<Arc<FileHandle>> {
-    let old = OldVersion::of_inode(mount, ino)?;
     let open = || async {
+        let Some(old) = OldVersion::of_inode(mount, ino) else {
+            return Ok(None);
+        };
         let later = mount.fs.open(path).await?;
         let Some(uncompared) = old.compare(mount, path, &later).await? else {
             return Ok(None);
@@ -90,29 +140,33 @@ pub(super) async fn open_continuation(
 }
 
 /// Switches `ino` to the version that its name holds now, or detaches it, with its `switch_lock`
-/// held. Does nothing if another request has done so.
-async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) {
+/// held. Does nothing if another request has done so. Returns the same as [`switch_or_detach`].
+async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) -> bool {
     let group = mount.inodes.lock().handle_group(ino);
     let _switching = group.switch_lock.lock().await;
     let path = {
         let inodes = mount.inodes.lock();
-        let has_other = inodes.has_other_version(ino, version);
-        has_other.then(|| inodes.current_path(ino)).flatten()
+        if !inodes.has_other_version(ino, version) {
+            return true;
+        }
+        inodes.current_path(ino)
     };
     let Some(path) = path else {
-        return;
+        return false;
     };
     let switched = until_decided(|| try_switch(mount, ino, &path)).await;
     let mut inodes = mount.inodes.lock();
     inodes.finish_switch(ino);
     // The next `stat` compares them again. A new inode would end a program that follows the file.
     if is_undecided(&switched) {
-        return;
+        return false;
     }
     match switched {
-        Ok(Some((end, size))) => {
-            inodes.carry_read_bytes(ino, size);
-            return inodes.note_end(ino, end);
+        Ok(Some((end, new))) => {
+            inodes.carry_read_bytes(ino, new.attr().size);
+            inodes.keep_stored_version(ino, new.attr());
+            inodes.note_end(ino, end);
+            return true;
         }
         Ok(None) => {}
         Err(error) => tracing::debug!(path, %error, "open handles keep their version of a file"),
@@ -121,6 +175,7 @@ async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) {
         // The old version stays with its readers, and the name is free for a new inode.
         inodes.detach_version(ino);
     }
+    false
 }
 
 /// Repeats `compare` while the file gets yet another version during it, [`ATTEMPTS`] times at most.
@@ -145,12 +200,12 @@ fn is_undecided<T>(compared: &Result<T, ClientError>) -> bool {
 }
 
 /// Switches `ino` to the version that `path` holds now, if that continues the old one. Returns the
-/// end and size of the new version, or `None` if the inode keeps the old one.
+/// new version and its end, or `None` if the inode keeps the old one.
 async fn try_switch(
     mount: &Arc<MountState>,
     ino: u64,
     path: &str,
-) -> Result<Option<(VersionEnd, u64)>, ClientError> {
+) -> Result<Option<(VersionEnd, Arc<FileHandle>)>, ClientError> {
     // The kernel reads this file from the disk tier itself, and cannot be given another one.
     if mount.kernel.passthrough.is_passed_through(ino) {
         return Ok(None);
@@ -162,19 +217,18 @@ async fn try_switch(
     let Some(uncompared) = old.compare(mount, path, &new).await? else {
         return Ok(None);
     };
-    let end = read_end(&new).await?;
-    let size = new.attr().size;
+    let (end, content) = read_end(mount, ino, &new, old.attr.size).await?;
     if new.file_id() == old.version {
         // The caller found a version that is older than the one that the inode has switched to.
-        return Ok(Some((end, size)));
+        return Ok(Some((end, new)));
     }
     mount
         .inodes
         .lock()
         .note_compared(ino, uncompared, old.runs());
-    // The kernel fills the last page of the old version with zeros. It has to drop that page before
-    // it learns the new size, or it would return the zeros as appended data. Until then the inode
-    // shows the old size, while reads return bytes of the new version.
+    // Until the kernel has dropped its pages, the inode shows the old size, while reads return bytes
+    // of the new version.
+    let mut event = Event::Switched(content);
     if mount.kernel_opens {
         let attr = mount.attr_defaults.file_attr(ino, new.attr());
         let version = new.file_id();
@@ -183,7 +237,7 @@ async fn try_switch(
         inodes.expect_end(ino, end);
         // Opened again by its name, the file may have yet another version, which is gone before it is read.
         mount.open.handle_cache.remove(ino);
-        mount.open.handle_cache.insert(ino, new);
+        mount.open.handle_cache.insert(ino, Arc::clone(&new));
     } else {
         // The store may have yet another version by now. Readers get only the one that was compared:
         // a later one may be another file, and be gone before they have read it.
@@ -204,10 +258,14 @@ async fn try_switch(
             inodes.begin_switch(ino, &draft, old.version, old.attr);
             inodes.expect_end(ino, end);
         }
-        draft.move_base(Some(old.version), new).await;
+        draft.move_base(Some(old.version), Arc::clone(&new)).await;
+        if draft.version() != Some(new.file_id()) {
+            // A program on this host has written to it meanwhile, so it has another size.
+            event = Event::PagesOutdated;
+        }
     }
-    drop_old_pages(mount, ino).await;
-    Ok(Some((end, size)))
+    files::report(mount, ino, event).done_or_late().await;
+    Ok(Some((end, new)))
 }
 
 /// Finishes a switch of `ino` that an earlier process may have left half done. `end` is the end of
@@ -217,33 +275,43 @@ pub(crate) fn resume_switch(mount: &Arc<MountState>, ino: u64, end: VersionEnd) 
     // Locked here, before the first request can begin another switch.
     let switching = Arc::clone(&group.switch_lock).try_lock_owned();
     mount.spawn_to_end(async move {
-        drop_old_pages(&task, ino).await;
-        let mut inodes = task.inodes.lock();
-        inodes.finish_switch(ino);
-        inodes.note_end(ino, end);
+        files::report(&task, ino, Event::PagesOutdated)
+            .done_or_late()
+            .await;
+        {
+            let mut inodes = task.inodes.lock();
+            inodes.finish_switch(ino);
+            inodes.note_end(ino, end);
+        }
+        // Answers have had the old size until now.
+        files::report(&task, ino, Event::PagesOutdated)
+            .done_or_late()
+            .await;
         drop(switching);
     });
 }
 
-/// Has the kernel drop the pages of `ino`: now, and again when it has learnt the new size.
-async fn drop_old_pages(mount: &Arc<MountState>, ino: u64) {
-    // A read that has a page locked may wait long for its store. So this ends after a while; the
-    // pages are dropped again below.
-    let dropped = invalidation::drop_pages(mount, ino);
-    let _ = tokio::time::timeout(PAGES_WAIT, dropped).await;
-    // Linux 6.19 fills whole groups of pages, also after that. So it drops them once more when it
-    // knows the size.
-    let task = Arc::clone(mount);
-    mount.spawn_to_end(async move {
-        tokio::time::sleep(ANSWER_TIME).await;
-        let _ = invalidation::drop_pages(&task, ino).await;
-    });
-}
-
-/// Reads the end of `file`, by which the next append is recognised.
-async fn read_end(file: &FileHandle) -> Result<VersionEnd, ClientError> {
-    let len = VersionEnd::MAX_LEN;
-    let from = file.attr().size.saturating_sub(len.into());
-    let read = file.read(from, len.into()).await?;
-    Ok(VersionEnd::new(file.file_id(), &read))
+/// Reads the end of `new`, by which the next append is recognised. It continues the `old_size` bytes
+/// of `ino`.
+async fn read_end(
+    mount: &MountState,
+    ino: u64,
+    new: &Arc<FileHandle>,
+    old_size: u64,
+) -> Result<(VersionEnd, NewContent), ClientError> {
+    let size = new.attr().size;
+    let old_last = old_size.checked_sub(1).filter(|at| size <= at + MAX_READ);
+    let from = size
+        .saturating_sub(VersionEnd::MAX_LEN.into())
+        .min(old_last.unwrap_or(size));
+    let len = (size - from) as u32;
+    let (_, read) = Box::pin(read_continued(mount, ino, Ok(Arc::clone(new)), from, len)).await?;
+    let byte_at = |offset: u64| read.get((offset - from) as usize).copied();
+    let content = NewContent {
+        size,
+        last_byte: size.checked_sub(1).and_then(byte_at),
+        old_end: old_last.and_then(|offset| Some((offset, byte_at(offset)?))),
+        continues: true,
+    };
+    Ok((VersionEnd::new(new.file_id(), &read), content))
 }

@@ -8,12 +8,13 @@ use millpond_client::{Attr, Attributes, FileKind, FileRef, NewEntry, Writer};
 use millpond_proto::Refusal;
 
 use super::lookup::register_newest;
-use super::versions::{catch_up, show_version};
+use super::versions::catch_up;
 use super::{child_path, file_of, names, stale_names};
 use crate::adapter::attempt::Attempt;
 use crate::adapter::entry::KernelEntry;
 use crate::adapter::open::{open_draft, open_stored};
 use crate::adapter::setid_bits;
+use crate::kernel_cache::files;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 
@@ -43,7 +44,7 @@ async fn open_version(
     let _ = catch_up(mount, ino, &attr).await;
     if !writes && mount.inodes.lock().draft(ino).is_none() && file.draft().is_none() {
         let stored = file.open(Arc::clone(&attr)).await.map_err(failed)?;
-        if let Ok(opened) = open_stored(mount, INodeNo(ino), stored) {
+        if let Ok(opened) = open_stored(mount, &mut mount.inodes.lock(), INodeNo(ino), stored) {
             return Ok(opened);
         }
     }
@@ -56,14 +57,12 @@ async fn open_version(
     };
     let handle = || writer.as_ref().map(|writer| Writer::reopen(writer.draft()));
     if let Ok(opened) = open_draft(mount, INodeNo(ino), Arc::clone(&draft), handle()) {
-        if draft.take_foreign_changes() {
-            show_version(mount, ino, &draft, 0).await;
-        }
+        files::report_foreign_changes(mount, ino, &draft).await;
         return Ok(opened);
     }
     // The open handles read an older version, or a draft that was given up.
     mount.inodes.lock().switch_to_draft(ino, &draft);
-    show_version(mount, ino, &draft, 0).await;
+    files::report_rewrite(mount, ino, &draft, 0).await;
     open_draft(mount, INodeNo(ino), draft, handle())
 }
 

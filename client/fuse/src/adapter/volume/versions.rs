@@ -5,14 +5,14 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use millpond_client::{Attr, ClientError, Draft, FileRef};
+use millpond_client::{Attr, ClientError, FileRef};
 use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{file_of, is_in_cluster};
 use crate::adapter::getattr::open_attributes;
-use crate::inode::VersionEnd;
-use crate::kernel_cache::invalidation::{self, PAGES_WAIT};
+use crate::inode::{Event, VersionEnd};
+use crate::kernel_cache::files;
 use crate::mount_state::MountState;
 
 /// Pause between two rounds over all open files.
@@ -67,7 +67,7 @@ pub(in crate::adapter) async fn catch_up_all(
     for (ino, stored) in inos.into_iter().zip(FileRef::stat_all_fresh(&files).await?) {
         if let Some(stored) = stored.filter(|it| !is_current(mount, ino, it)) {
             catch_up(mount, ino, &stored).await?;
-            invalidation::drop_attributes(mount, ino);
+            files::report(mount, ino, Event::AttributesChanged);
         }
     }
     Ok(())
@@ -125,39 +125,10 @@ async fn switch(mount: &Arc<MountState>, ino: u64, stored: Arc<Attr>) -> Result<
     }
     let advanced = draft.advance(stored).await;
     if draft.take_foreign_changes() || has_other_pages {
-        show_version(mount, ino, &draft, known_size).await;
+        files::report_rewrite(mount, ino, &draft, known_size).await;
     }
     mount.inodes.lock().finish_switch(ino);
     advanced
-}
-
-/// Has the kernel drop the pages of `ino` and take the size of `draft`, which has got changes of
-/// another host. The kernel's size is at least `known_size`; a read corrects one that is too large.
-pub(in crate::adapter) async fn show_version(
-    mount: &Arc<MountState>,
-    ino: u64,
-    draft: &Draft,
-    known_size: u64,
-) {
-    let mut last = None;
-    if let Some(offset) = draft
-        .size()
-        .checked_sub(1)
-        .filter(|offset| *offset >= known_size)
-    {
-        let byte = Box::pin(draft.read(offset, 1)).await;
-        last = byte.ok().map(|byte| (offset, byte));
-    }
-    // The kernel ignores a read's correction if an invalidation overlaps it, and adds zeros. So
-    // other hosts' changes cause none for now, and the last one here drops the pages too.
-    mount.inodes.lock().note_unconfirmed_size(ino);
-    invalidation::drop_attributes(mount, ino);
-    // A read that has a page locked may wait long for its store.
-    let _ = timeout(
-        PAGES_WAIT,
-        invalidation::drop_pages_and_extend(mount, ino, last),
-    )
-    .await;
 }
 
 /// Keeps all open files of volumes up to date, until the mount has `ended`. The kernel reads cached

@@ -7,13 +7,13 @@
 use fuser::FileAttr;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_client::{Attr, ClientError, FileHandle};
-use millpond_proto::{FileId, FileVersion};
+use millpond_proto::{ErrorKind, FileId, FileVersion};
 
 use crate::inode::{ReadBytes, ReadRun, UncomparedStart, VersionEnd};
 use crate::mount_state::MountState;
 
 /// Most bytes of one read of the new version.
-const MAX_READ: u64 = 1 << 20;
+pub(super) const MAX_READ: u64 = 1 << 20;
 
 /// Number of runs that are compared at a time.
 const PARALLEL_RUNS: usize = 8;
@@ -24,7 +24,7 @@ pub(super) struct OldVersion {
     pub(super) version: FileId,
     /// Its attributes, as the kernel knows them.
     pub(super) attr: FileAttr,
-    /// Its inode number, if it lies in a local directory and is open.
+    /// Its inode number, if it lies in a local directory and was opened.
     local_inode: Option<u64>,
     /// Its last bytes, if it was read to its end.
     end: Option<VersionEnd>,
@@ -49,11 +49,11 @@ impl OldVersion {
             end: mount.inodes.lock().end_of(ino, version),
         };
         if let Some((version, attr)) = bound {
-            return Some(new(version, attr, None));
+            return Some(new(version, attr, local_inode(read.stored.as_ref())));
         }
         let open = |version, attr: &Attr| {
             let shown = mount.attr_defaults.file_attr(ino, attr);
-            new(version, shown, local_inode(attr))
+            new(version, shown, local_inode(attr.version.as_ref()))
         };
         if let Some(draft) = draft {
             let version = draft.version()?;
@@ -83,6 +83,17 @@ impl OldVersion {
         self.read.runs().unwrap_or_default()
     }
 
+    /// Returns the identity that the local file `new` would have with this version's change time.
+    fn id_with_old_ctime(&self, mount: &MountState, path: &str, new: &Attr) -> Option<FileId> {
+        let mut former = new.clone();
+        let Some(FileVersion::Local { ctime_ns, .. }) = &mut former.version else {
+            return None;
+        };
+        let since_epoch = self.attr.ctime.duration_since(std::time::UNIX_EPOCH).ok()?;
+        *ctime_ns = since_epoch.as_nanos().try_into().ok()?;
+        mount.fs.identity_at(path, &former)
+    }
+
     /// Compares this version with `new` at `path`. Returns `None` unless `new` continues it, and
     /// else the part of which that is not known.
     pub(super) async fn compare(
@@ -92,14 +103,24 @@ impl OldVersion {
         new: &FileHandle,
     ) -> Result<Option<UncomparedStart>, ClientError> {
         let (old_size, size) = (self.attr.size, new.attr().size);
-        let is_same_inode =
-            self.local_inode.is_some() && self.local_inode == local_inode(new.attr());
+        let is_same_inode = match self.local_inode {
+            Some(number) => local_inode(new.attr().version.as_ref()) == Some(number),
+            None => self.id_with_old_ctime(mount, path, new.attr()) == Some(self.version),
+        };
         if new.file_id() == self.version {
             return Ok(Some(UncomparedStart::default()));
         }
         if size == old_size && is_same_inode && Some(self.attr.mtime) == new.attr().mtime {
-            // Only its mode or owner has changed.
-            return Ok(Some(UncomparedStart::default()));
+            // Only its mode or owner has changed, unless a writer has set the time back.
+            let access = |attr: &FileAttr| (attr.perm, attr.uid, attr.gid, attr.nlink);
+            let is_same = match self.read.runs() {
+                Some(runs) => has_runs(new, runs.to_vec()).await?,
+                None => {
+                    access(&self.attr)
+                        != access(&mount.attr_defaults.file_attr(self.ino, new.attr()))
+                }
+            };
+            return Ok(is_same.then(UncomparedStart::default));
         }
         if size == old_size
             && let Some(former) = mount.fs.former_attr(path, new.attr()).await
@@ -114,7 +135,11 @@ impl OldVersion {
         // Changes may have been announced while `new` was opened.
         let latest = mount.inodes.lock().read_bytes(self.ino);
         let announced = latest.as_ref().unwrap_or(&self.read);
-        let is_announced = size > old_size && announced.was_appended(size);
+        let is_recent = (mount.open.recent_appends.lock()).lead_to(path, self.version, size);
+        // An inode without a name does not hear of a replacement.
+        let has_name = mount.inodes.lock().current_path(self.ino).is_some();
+        let is_announced =
+            size > old_size && (is_recent || (has_name && announced.was_appended(size)));
         let end = match self.end {
             Some(end) if u64::from(end.len()) >= old_size.min(VersionEnd::MIN_COMPARED) => end,
             _ if old_size == 0 || is_announced => VersionEnd::new(self.version, &[]),
@@ -122,7 +147,13 @@ impl OldVersion {
         };
         let from = old_size - u64::from(end.len());
         // With the first appended bytes: whoever follows the file wants them next.
-        let last = new.read(from, (size - from).min(MAX_READ) as u32).await?;
+        let last = match new.read(from, (size - from).min(MAX_READ) as u32).await {
+            // The versions of a busy log are gone before they can be read.
+            Err(error) if is_announced && error.kind() == ErrorKind::Stale => {
+                return Ok(Some(UncomparedStart::default()));
+            }
+            read => read?,
+        };
         if !end.begins(&last) {
             return Ok(None);
         }
@@ -147,8 +178,8 @@ impl OldVersion {
 }
 
 /// Returns the inode number of a file in a local directory.
-const fn local_inode(attr: &Attr) -> Option<u64> {
-    match &attr.version {
+const fn local_inode(version: Option<&FileVersion>) -> Option<u64> {
+    match version {
         Some(FileVersion::Local { ino, .. }) => Some(*ino),
         _ => None,
     }

@@ -1,0 +1,200 @@
+//! Reports what happens to a file, and carries out what follows for the kernel's cache of it.
+//!
+//! The rules are in `inode/kernel_file.rs`. Reads and writes report an event only if a flag of their
+//! handle says that it can have an effect, so most of them lock nothing for it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use fuser::INodeNo;
+use millpond_client::Draft;
+use tokio::task::JoinHandle;
+
+use super::invalidation::{expire_names, notify};
+use super::page_cache::ReadKind;
+use crate::inode::{Actions, Event, InodeTable, NewContent, Step};
+use crate::mount_state::MountState;
+use crate::open_files::FuseFile;
+
+/// The longest wait for the kernel to drop pages. A read that has one locked may wait long for its
+/// store.
+const PAGES_WAIT: Duration = Duration::from_secs(5);
+
+/// Interval at which a read that is held asks again.
+const HOLD_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Actions that are being carried out. They go on if this is dropped.
+#[derive(Debug)]
+pub(crate) struct Underway {
+    task: Option<JoinHandle<()>>,
+    /// True if the kernel knows the inode, and has dropped its attributes.
+    pub(super) has_dropped_attributes: bool,
+}
+
+impl Underway {
+    /// Waits for their end. The caller's request must not have locked any page of the file.
+    pub(crate) async fn done(self) {
+        if let Some(task) = self.task {
+            // Fails only when the runtime shuts down.
+            let _ = task.await;
+        }
+    }
+
+    /// Does the same for at most [`PAGES_WAIT`].
+    pub(crate) async fn done_or_late(self) {
+        let _ = tokio::time::timeout(PAGES_WAIT, self.done()).await;
+    }
+}
+
+/// Reports `event` for the file `ino`, and begins what follows from it.
+pub(crate) fn report(mount: &Arc<MountState>, ino: u64, event: Event) -> Underway {
+    let mut inodes = mount.inodes.lock();
+    let actions = inodes.on(ino, event);
+    carry_out(mount, &inodes, ino, actions)
+}
+
+/// Carries out `actions` for `ino`. The table must have stayed locked since it returned them.
+pub(crate) fn carry_out(
+    mount: &Arc<MountState>,
+    inodes: &InodeTable,
+    ino: u64,
+    actions: Actions,
+) -> Underway {
+    let number = INodeNo(ino);
+    // Offset -1 stands for "attributes only". That takes no page lock, so it waits for no request.
+    let has_dropped_attributes = actions.drop_attributes
+        && (mount.kernel.notifier.get())
+            .is_some_and(|to| to.for_attributes().inval_inode(number, -1, 0).is_ok());
+    let name = actions
+        .expire_name
+        .then(|| inodes.owned_name(ino))
+        .flatten();
+    let expired = name.map(|name| expire_names(mount, vec![(name, true)]));
+    if actions.steps.is_empty() {
+        return Underway {
+            task: expired,
+            has_dropped_attributes,
+        };
+    }
+    let task = Arc::clone(mount);
+    let run_steps = move || {
+        for step in actions.steps {
+            match step {
+                Step::DropPages { offset, len } => notify(&task, "pages", |to| {
+                    to.inval_inode(number, offset.cast_signed(), len.into())
+                }),
+                Step::ShowSize(size) => task.inodes.lock().show_size(ino, size),
+                Step::Extend { offset, byte } => {
+                    notify(&task, "its size", |to| to.store(number, offset, &[byte]));
+                }
+                Step::ReportRenewed => drop(report(&task, ino, Event::PagesRenewed)),
+            }
+        }
+    };
+    Underway {
+        task: Some(mount.spawn_blocking(run_steps)),
+        has_dropped_attributes,
+    }
+}
+
+/// Reports that `draft`, which the handles of `ino` read, has got changes of another host. The
+/// kernel's size is at least `known_size`.
+pub(crate) async fn report_rewrite(
+    mount: &Arc<MountState>,
+    ino: u64,
+    draft: &Draft,
+    known_size: u64,
+) {
+    let size = draft.size();
+    let mut last_byte = None;
+    if size > known_size {
+        let read = Box::pin(draft.read(size - 1, 1)).await;
+        last_byte = read.ok().and_then(|read| read.first().copied());
+    }
+    let content = NewContent {
+        size,
+        last_byte,
+        old_end: None,
+        continues: false,
+    };
+    report(mount, ino, Event::Switched(content))
+        .done_or_late()
+        .await;
+}
+
+/// Does the same if `draft` has got such changes since they were last reported.
+pub(crate) async fn report_foreign_changes(mount: &Arc<MountState>, ino: u64, draft: &Draft) {
+    if draft.take_foreign_changes() {
+        Box::pin(report_rewrite(mount, ino, draft, 0)).await;
+    }
+}
+
+/// Reports that a read has arrived through `open`.
+pub(crate) fn report_read(mount: &MountState, open: &FuseFile, kind: ReadKind) {
+    report_request(mount, open);
+    // Before the data are read, so that a direct write which comes too late for them finds it set.
+    let has_filled = &open.group.has_filled_pages;
+    if kind == ReadKind::Pages && !has_filled.load(Ordering::SeqCst) {
+        has_filled.store(true, Ordering::SeqCst);
+    }
+}
+
+/// Reports that a write has arrived through `open`.
+pub(crate) fn report_write(mount: &Arc<MountState>, open: &FuseFile) {
+    report_request(mount, open);
+    if open.group.is_truncating.load(Ordering::SeqCst) {
+        report(mount, open.ino, Event::Written);
+    }
+}
+
+/// Reports that `len` bytes at `offset` were written past the pages. `None` if there are no pages.
+pub(crate) fn report_direct_write(
+    mount: &Arc<MountState>,
+    open: &FuseFile,
+    offset: u64,
+    len: u32,
+) -> Option<Underway> {
+    let has_pages = open.group.has_filled_pages.load(Ordering::SeqCst);
+    has_pages.then(|| report(mount, open.ino, Event::WrittenDirectly { offset, len }))
+}
+
+/// Reports that a read of the thread `tid` ends within the kernel's pages. Returns what its answer
+/// has to wait for.
+pub(crate) fn report_short_read(
+    mount: &Arc<MountState>,
+    open: &FuseFile,
+    tid: u32,
+) -> Option<impl Future<Output = ()> + use<>> {
+    if !open.group.is_truncating.load(Ordering::SeqCst) {
+        return None;
+    }
+    let mount = Arc::clone(mount);
+    let ino = open.ino;
+    let hold = move |tid| {
+        let event = Event::ReadEndsEarly {
+            tid,
+            now: Instant::now(),
+        };
+        mount.inodes.lock().on(ino, event).hold_reply
+    };
+    let truncation = hold(tid)?;
+    Some(async move {
+        // This read has come before the truncation's end, so its thread proves nothing.
+        while hold(0) == Some(truncation) {
+            tokio::time::sleep(HOLD_INTERVAL).await;
+        }
+    })
+}
+
+/// Reports the first request through `open`, which shows that the kernel has handled the open.
+fn report_request(mount: &MountState, open: &FuseFile) {
+    // Most requests find the flag cleared. A `swap` each time would take the cache line from the
+    // other threads.
+    if open.pages_unconfirmed.load(Ordering::Relaxed)
+        && open.pages_unconfirmed.swap(false, Ordering::Relaxed)
+    {
+        let version = open.file.as_ref().map(|file| file.file_id());
+        mount.inodes.lock().confirm_pages_dropped(open.ino, version);
+    }
+}
