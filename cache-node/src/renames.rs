@@ -3,7 +3,10 @@
 //! The id of a block contains the path of its file, so a rename gives it another id and owner. The
 //! node that has the block sends it there (`mover`). A read that comes first fetches it under its
 //! former id. Ids of volumes contain no path, and need none of this.
+//!
+//! A client that has the file open asks where it has gone (`history`).
 
+mod history;
 mod mover;
 
 use std::collections::HashMap;
@@ -42,6 +45,7 @@ type ByPath = Cache<(MountId, String), Arc<KnownRename>>;
 pub struct Renames {
     by_source: ByPath,
     by_target: ByPath,
+    history: Mutex<history::History>,
     count: AtomicU64,
     /// The files whose blocks are to leave, each with its first rename.
     moving: Mutex<HashMap<FileId, Arc<KnownRename>>>,
@@ -61,9 +65,7 @@ struct KnownRename {
 
 impl Default for Renames {
     fn default() -> Self {
-        let weigh = |_: &(MountId, String), known: &Arc<KnownRename>| {
-            (RENAME_OVERHEAD + 2 * (known.rename.from.len() + known.rename.to.len())) as u32
-        };
+        let weigh = |_: &(MountId, String), known: &Arc<KnownRename>| known.weight();
         let cache = || {
             Cache::builder()
                 .max_capacity(MAX_BYTES)
@@ -75,6 +77,7 @@ impl Default for Renames {
         Self {
             by_source: cache(),
             by_target: cache(),
+            history: Mutex::default(),
             count: AtomicU64::new(0),
             moving: Mutex::default(),
             on_moving: Notify::new(),
@@ -144,6 +147,11 @@ fn covering(
 }
 
 impl KnownRename {
+    /// Returns the memory that it takes, in bytes.
+    const fn weight(&self) -> u32 {
+        (RENAME_OVERHEAD + 2 * (self.rename.from.len() + self.rename.to.len())) as u32
+    }
+
     /// Reports whether the renamed file got `version` and `size` by this very rename.
     fn made(&self, version: &FileVersion, size: u64) -> bool {
         let Some(file) = self.rename.file.as_ref().filter(|file| file.size == size) else {
@@ -183,7 +191,12 @@ impl NodeService {
             number,
             heard_at: SystemTime::now(),
         });
-        let Rename { from, to, .. } = &known.rename;
+        renames.history.lock().push(mount, Arc::clone(&known));
+        let Rename { from, to, file } = &known.rename;
+        // With write-back, such a report is only a hint for readers: files may get other versions.
+        if file.is_none() && self.writes_back(mount) {
+            return;
+        }
         renames
             .by_source
             .insert((mount, from.clone()), Arc::clone(&known));

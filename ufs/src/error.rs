@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 // A text, because only kind and texts of an error reach a client through a cache node.
 pub(crate) const NO_CREDENTIALS: &str = "no credentials are available";
 
+/// Ends the cause of a failed repetition. As text, it also reaches the clients of a cache node.
+const AFTER_LOST_ANSWER: &str = ", after an attempt whose outcome is unknown";
+
 /// A failed operation on a store: the operation, the URI, the cause, the time spent on retries, and
 /// the remedy. The text never has a secret.
 // Every caller that waits for one fill gets the error, so clones have to be cheap.
@@ -175,6 +178,20 @@ impl UfsError {
     pub fn is_unanswered(&self) -> bool {
         let is_silence = matches!(self.0.kind, ErrorKind::Unavailable | ErrorKind::Timeout);
         self.0.is_unsent || (is_silence && !self.0.cause.starts_with(NO_CREDENTIALS))
+    }
+
+    /// Marks the error as that of a repetition, if an earlier attempt is `maybe_done`.
+    pub(crate) fn after_attempt(self, maybe_done: bool) -> Self {
+        match maybe_done && !self.follows_lost_answer() {
+            true => self.edit(|detail| detail.cause.push_str(AFTER_LOST_ANSWER)),
+            false => self,
+        }
+    }
+
+    /// Reports whether a write may have been refused because an earlier attempt of it took place.
+    #[doc(hidden)]
+    pub fn follows_lost_answer(&self) -> bool {
+        self.0.cause.contains(AFTER_LOST_ANSWER)
     }
 
     /// Marks the error as that of a call which waited for a limit of this process in vain.

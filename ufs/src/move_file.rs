@@ -6,7 +6,10 @@ use millpond_proto::{ErrorKind, FileVersion};
 use crate::{Condition, Metadata, Ufs, UfsError};
 
 /// Most copies of a file that is replaced again and again. After them, its last version stays.
-const MAX_COPIES: usize = 3;
+const MAX_COPIES: usize = 16;
+
+/// Bytes at the end of a copy by which a longer file is known to continue it.
+const COMPARED_BYTES: u64 = 4096;
 
 /// The rename of one file.
 #[derive(Debug)]
@@ -32,8 +35,18 @@ impl FileMove<'_> {
         mut seen: Metadata,
         mut condition: Condition,
     ) -> Result<Option<(Metadata, FileVersion)>, UfsError> {
-        for _ in 0..MAX_COPIES {
-            let copy = self.copy(&seen, &condition).await?;
+        for attempt in 1..=MAX_COPIES {
+            let copy = match self.copy(&seen, &condition).await {
+                Err(error) if error.kind() == ErrorKind::Stale && attempt < MAX_COPIES => {
+                    // The file may have been saved again while the store was to copy it.
+                    match self.ufs.stat(self.from).await {
+                        Ok(now) if now.version != seen.version => seen = now,
+                        _ => return Err(error),
+                    }
+                    continue;
+                }
+                copy => copy?,
+            };
             let error = match self.remove_original(&seen).await {
                 Ok(()) => return Ok(copy.version.map(|new| (seen, new))),
                 Err(error) => error,
@@ -50,18 +63,39 @@ impl FileMove<'_> {
                 remove_surely(|| self.remove_original(&seen)).await?;
                 break;
             }
-            if now.is_directory() || copy.version == seen.version || copy.size != now.size {
+            let is_later = copy.version == seen.version || copy.size != now.size;
+            if now.is_directory() || (is_later && !Box::pin(self.continues(&copy, &now)).await) {
                 // It came after the copy, and stays.
                 break;
             }
-            // The store may have copied the new file, which must not stay under both names. So that
-            // one is moved, as if the rename had begun after it was saved.
+            // The store may have copied the new file or its beginning, which must not stay under both
+            // names. So that one is moved, as if the rename had begun after it was saved.
             seen = now;
             if let Some(version) = copy.version.filter(|_| condition != Condition::Any) {
                 condition = Condition::Version(version);
             }
         }
         Ok(None)
+    }
+
+    /// Reports whether the file, which is `now` at the old path, was appended to since its `copy`.
+    async fn continues(&self, copy: &Metadata, now: &Metadata) -> bool {
+        let (Some(copied), Some(present)) = (&copy.version, &now.version) else {
+            return false;
+        };
+        if copy.size == 0 || now.size <= copy.size {
+            return false;
+        }
+        let end = copy.size.saturating_sub(COMPARED_BYTES)..copy.size;
+        let Ok(expected) = crate::read_to_bytes(self.ufs, self.to, copied, end.clone()).await
+        else {
+            return false;
+        };
+        match crate::read_to_bytes(self.ufs, self.from, present, end).await {
+            Ok(found) => found == expected,
+            // It has changed yet again, as a busy log does.
+            Err(error) => error.kind() == ErrorKind::Stale,
+        }
     }
 
     /// Removes `copy` if `error` says for certain that the original stays, as a leased or immutable

@@ -28,6 +28,7 @@ impl NodeService {
                 | TreeCall::Keys(_)
                 | TreeCall::NewKey { .. }
                 | TreeCall::DiskState
+                | TreeCall::FindRenamed { .. }
         );
         if !is_for_clients && !matches!(caller.role, PeerRole::Node(_)) {
             let message = format!("only nodes may make this call about trees, and not {caller}");
@@ -58,6 +59,14 @@ impl NodeService {
                 self.metrics.unused_disk.get().unsigned_abs(),
                 self.store.disks_scanning(),
             )),
+            TreeCall::FindRenamed {
+                below,
+                version,
+                size,
+            } => {
+                let at = self.resolve(caller, &PathInMount { mount, below }).await?;
+                encode_answer(&Box::pin(self.find_renamed(&at, &version, size)).await)
+            }
             TreeCall::Recall => encode_answer(&self.metadata.loaded_trees()),
             TreeCall::RememberParts(trees) => {
                 self.metadata.remember_parts(trees);

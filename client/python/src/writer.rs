@@ -28,6 +28,8 @@ pub(crate) struct Writer {
     /// True if the store had no such file when it was opened.
     #[pyo3(get)]
     is_new: bool,
+    /// True if all writes go to the end of the file.
+    appends: bool,
 }
 
 /// Discards the written bytes when it is dropped. The client would send them, although they may be incomplete.
@@ -102,6 +104,7 @@ impl Writer {
             url,
             handle,
             is_new,
+            appends: is_log && mode == 'a',
         })
     }
 
@@ -139,13 +142,18 @@ impl Writer {
         save.is_some_and(|save| save.is_overtaken())
     }
 
-    /// Writes `data` at `offset`, and returns its length.
+    /// Writes `data` at `offset`, or at the end of a log, and returns its length.
     fn write(&self, offset: u64, data: &Bound<'_, PyAny>) -> PyResult<Call> {
         let ((draft, url), source) = (self.draft()?, Source::borrow(data)?);
+        let appends = self.appends;
         // The caller may reuse its memory as soon as it has given up, so the write must not go on.
         Ok(Call::new(self.process, GiveUp::Stop, async move {
             let data = source.as_ref();
             for (at, step) in (offset..).step_by(STEP).zip(data.chunks(STEP)) {
+                if appends {
+                    draft.append(Bytes::copy_from_slice(step)).await.at(&url)?;
+                    continue;
+                }
                 match draft
                     .try_write(at, step)
                     .or_else(|| draft.try_write_to_disk(at, step))

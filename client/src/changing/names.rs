@@ -7,6 +7,7 @@
 //! | `link_by_copy` | links in stores that have none, for programs that publish files with them |
 //! | `remove`, `remove_all` | the removal of one entry, and of a directory with everything in it |
 //! | `rename`, `move_tree`, `journal` | renames; those of directories in object stores, and notes of them |
+//! | `claim` | decides which of several directories gets a name |
 //! | `objects` | tags, versions and removals as S3 has them |
 //! | `markers`, `emptied` | directories that remain when they become empty, and those that go |
 //! | `drafts` | the consequences for files that are being written |
@@ -19,6 +20,7 @@
 //! - A call that may have taken place is repeated only if the repetition has the same outcome.
 
 mod attributes;
+mod claim;
 mod copy;
 mod drafts;
 pub(crate) mod emptied;

@@ -398,6 +398,14 @@ impl Reader {
         self.others_pending.iter()
     }
 
+    /// Reports whether a pending change of this client concerns `path`.
+    pub(crate) fn is_changing(&self, path: &str) -> bool {
+        self.own_pending
+            .values()
+            .flatten()
+            .any(|change| change.concerns(path))
+    }
+
     /// Reports whether a pending change of any client fulfils `concerned`.
     pub(crate) fn is_pending(&self, concerned: impl FnMut(&PathChange) -> bool) -> bool {
         let own = self.own_pending.values().flatten();

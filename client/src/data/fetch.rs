@@ -11,7 +11,7 @@
 //! | `store_read`, `combined` | requests to the store; one request for many pieces |
 //! | `batch` | one request to a node for many small files |
 //! | `beginning` | the first bytes of a range, ahead of the others |
-//! | `retained` | versions that their store has lost |
+//! | `retained`, `renamed` | versions that their store has lost; that have another name now |
 
 mod ahead;
 mod ahead_limits;
@@ -25,6 +25,7 @@ pub(crate) mod in_flight;
 mod link_limit;
 mod race;
 mod race_timing;
+mod renamed;
 pub(crate) mod retained;
 mod store_read;
 
@@ -79,6 +80,8 @@ pub(crate) struct OpenFile {
     pub(crate) ahead_gate: Arc<AheadGate>,
     /// The bytes of this version on local disk, if the store was about to lose them.
     pub(crate) retained: OnceLock<Arc<dyn RetainedVersion>>,
+    /// The same content under a later name, once that was needed.
+    pub(crate) renamed: OnceCell<Arc<Self>>,
     /// Asked for when the first block is, if earlier versions may have some.
     pub(crate) block_names: OnceCell<BlockNames>,
 }
@@ -338,6 +341,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Most repetitions of a fetch whose data is corrupt. After them, the damage is taken to be in the stored object.
 const CORRUPT_RETRIES: u32 = 3;
 
+/// Most times that one fetch goes on under another name of its file.
+const MAX_RENAMES: u32 = 16;
+
 /// Files of at most this size are always fetched whole.
 // A second request would cost more than the bytes.
 const SMALL_FILE: u64 = 256 << 10;
@@ -449,7 +455,7 @@ fn cache(
 }
 
 /// Races the sources of `part` until one delivers. Repeats that with growing pauses, until the error is final or the
-/// deadline is near. Announces the change if the file was replaced.
+/// deadline is near. Follows a rename of the file, and announces the change if it was replaced.
 async fn fetch_with_retries(
     service: &Arc<DataService>,
     file: &Arc<OpenFile>,
@@ -460,7 +466,9 @@ async fn fetch_with_retries(
     let mut retries = StoreRetries::until(deadline);
     let mut corrupt_answers = 0;
     let mut failed = None;
+    let mut renames = 0;
     loop {
+        let file = file.latest();
         let error = match race::run(service, file, part, Some(ticket), mode, deadline).await {
             Ok(fetched) => return Ok(fetched),
             // The reason for the retries says more than that the time is up.
@@ -468,6 +476,10 @@ async fn fetch_with_retries(
             Err(error) => error,
         };
         if error.kind() == ErrorKind::Stale {
+            if renames < MAX_RENAMES && Box::pin(service.follow_rename(file, deadline)).await {
+                renames += 1;
+                continue;
+            }
             let change = change_of(&file.path);
             // The owners forget the old version first: clients that hear of the change ask them again.
             let metadata = &service.metadata;

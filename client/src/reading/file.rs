@@ -144,6 +144,18 @@ impl FileHandle {
         })
     }
 
+    /// Asks the cluster now whether the file was renamed, and reports whether the store still has it. A read that finds
+    /// its version gone asks too, but the nodes may have forgotten the rename by then.
+    #[doc(hidden)]
+    pub fn follow_renames(&self) -> BoxFuture<'_, bool> {
+        let deadline = Instant::now() + self.service.cluster.config.deadline;
+        Box::pin(
+            self.service
+                .data
+                .follow_rename(self.file.latest(), deadline),
+        )
+    }
+
     /// Returns the version that this handle reads, with everything needed to fetch it.
     pub(crate) const fn source(&self) -> &Arc<OpenFile> {
         &self.file

@@ -254,6 +254,7 @@ impl ReadService {
             version,
             id,
             retained: OnceLock::new(),
+            renamed: Default::default(),
             block_names: Default::default(),
         })
     }

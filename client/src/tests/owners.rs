@@ -3,6 +3,7 @@
 mod names;
 mod outage;
 mod refusals;
+mod sharing;
 mod watching;
 
 use futures::TryStreamExt as _;

@@ -197,7 +197,12 @@ impl Model {
                     is_changed: there.is_none(),
                     has_failed: false,
                 };
-                client.add_handle(slot, path, writer.unwrap(), draft);
+                let writer = writer.unwrap();
+                // In this model the last close wins, as after `O_TRUNC`.
+                if writer.size() == 0 && writer.below().is_none() {
+                    writer.truncate(0).await.unwrap();
+                }
+                client.add_handle(slot, path, writer, draft);
             }
             Step::Write(slot, at, len) => {
                 let data = self.data(len);
@@ -218,7 +223,7 @@ impl Model {
                 let Some((writer, number)) = &client.slots[slot] else {
                     return;
                 };
-                let written = writer.append(Bytes::from(data.clone())).await.map(drop);
+                let written = writer.write(writer.size(), Bytes::from(data.clone())).await;
                 change(&mut client.drafts[*number], written, |bytes| {
                     bytes.extend_from_slice(&data);
                 });

@@ -186,7 +186,9 @@ async fn fail_at_every_request(change: Change, shift: u64) {
                 let made = (change.make)(&fs).await;
                 fs.shutdown().await;
                 s3.faults().clear();
-                let found = tree_of(&s3);
+                let mut found = tree_of(&s3);
+                // The next client removes the claim of a rename.
+                found.retain(|key, _| !key.starts_with(".millpond-rename-"));
                 if made.is_ok() {
                     assert_eq!(found, new, "{at}");
                 }

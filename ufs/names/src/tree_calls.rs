@@ -2,7 +2,7 @@
 //! refuse them as `Invalid`.
 
 use millpond_proto::change::is_below;
-use millpond_proto::{MountId, PathChange};
+use millpond_proto::{FileVersion, MountId, PathChange};
 use serde::{Deserialize, Serialize};
 
 use crate::key_ranges::KeyRange;
@@ -11,7 +11,7 @@ use crate::page::NamesPage;
 use crate::wire::NameState;
 
 /// A call about trees. Paths are relative to the mount that the request names. Clients may send
-/// only `ListFlat`, `CachedCommits`, `Keys`, `NewKey` and `DiskState`.
+/// only `ListFlat`, `CachedCommits`, `Keys`, `NewKey`, `DiskState` and `FindRenamed`.
 /// Nodes before 0.7.0 refuse the calls from `Keys` on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -99,6 +99,17 @@ pub enum TreeCall {
     /// number of disks that it is scanning.
     // No tree is concerned, but the released `CacheCall` and `NodeStats` cannot grow.
     DiskState,
+    /// Asks where renames have taken a version of a file. Answered with an
+    /// `(Option<(String, FileVersion)>, bool)`: its present path and version, and else whether a
+    /// change is in progress that may be its rename.
+    FindRenamed {
+        /// The path that the file had.
+        below: String,
+        /// The version that it had there.
+        version: FileVersion,
+        /// Its length in bytes.
+        size: u64,
+    },
 }
 
 /// The request of a walk for one page of keys.

@@ -8,8 +8,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use millpond_net::block_client::{BlockClient, VerifiedData};
 use millpond_net::control::{Routing, ViewWatch};
+use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, Member, MemberState, Mount, MountId, NodeId};
 use millpond_ufs::{Metadata, UfsContext};
+use millpond_write_log::Expected;
 use millpond_write_log::Layout;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
@@ -107,6 +109,32 @@ impl Cluster {
     pub(crate) fn log(&self, mount: MountId) -> Arc<LogCopy> {
         let new = || Arc::new(LogCopy::with_link(Arc::clone(&self.leader), mount));
         Arc::clone(self.logs.lock().entry(mount).or_insert_with(new))
+    }
+
+    /// Returns the stored files that the log of `mount` renames to the path `to` or below it.
+    #[doc(hidden)]
+    pub fn logged_renames(&self, mount: MountId, to: &str) -> Vec<Rename> {
+        self.log(mount).read(|log| {
+            let last = log.latest(to).map(|record| record.commit);
+            let records = log.records().filter(|record| Some(record.commit) == last);
+            let renames = records.filter_map(|record| {
+                let content = record.content()?;
+                let source = content.source.as_ref().filter(|source| source.is_moved)?;
+                let Expected::Version(old) = &source.version else {
+                    return None;
+                };
+                Some(Rename {
+                    from: source.path.clone(),
+                    to: record.path.clone(),
+                    file: Some(RenamedFile {
+                        size: content.size,
+                        old: old.clone(),
+                        new: Some(content.id.version()),
+                    }),
+                })
+            });
+            renames.collect()
+        })
     }
 
     /// Runs `task` until the returned handle is dropped.

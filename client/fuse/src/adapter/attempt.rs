@@ -51,22 +51,12 @@ impl Attempt {
         self.0.is_resent()
     }
 
-    /// Prepares a write of `len` bytes at `offset`. Reports whether it goes to the end of the file,
-    /// given whether the program `appends`: not if the attempt before may have put it there.
-    pub(super) fn begin_write(
-        self,
-        open: &FuseFile,
-        (offset, len): (u64, usize),
-        appends: bool,
-    ) -> bool {
-        if !self.is_repeated() {
-            return appends;
+    /// Prepares a write through `open`.
+    pub(super) fn begin_write(self, open: &FuseFile) {
+        if self.is_repeated() {
+            // The dead process may have filled pages while the write was on its way.
+            open.group.has_filled_pages.store(true, Ordering::SeqCst);
         }
-        // The dead process may have filled pages while the write was on its way.
-        open.group.has_filled_pages.store(true, Ordering::SeqCst);
-        // The kernel lets nobody else write to the file while an append is unanswered.
-        let ends_within = |writer: &Writer| (offset..=offset + len as u64).contains(&writer.size());
-        appends && !open.writer.as_ref().is_some_and(ends_within)
     }
 
     /// Returns the mode for a change of an extended attribute. The attempt before may have made the

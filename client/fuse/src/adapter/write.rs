@@ -49,7 +49,8 @@ pub(super) fn write(
     // `O_APPEND`.
     let appends =
         flags.0 & libc::O_APPEND != 0 && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-    let appends = Attempt::current().begin_write(&open, (offset, data.len()), appends);
+    let attempt = Attempt::current();
+    attempt.begin_write(&open);
     let written = data.len() as u32;
     let clears_setid_bits = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
         && (open.writer.as_ref())
@@ -66,8 +67,8 @@ pub(super) fn write(
     if let Some(writer) = &open.writer
         && beyond_quota.is_none()
         && !clears_setid_bits
-        && !(appends && (writer.size() != offset || may_have_grown(writer)))
-        && (writer.try_write(offset, data).is_some() || write_to_disk(mount, writer, offset, data))
+        && !(appends && may_have_grown(writer))
+        && write_at_once(mount, writer, (offset, data), appends)
     {
         mount.metrics.add_written_bytes(data.len());
         timer.finish(FuseOutcome::Hit);
@@ -91,6 +92,7 @@ pub(super) fn write(
                     (open.ino, writer),
                     (offset, data),
                     appends,
+                    attempt,
                     clears_setid_bits,
                 )
                 .await,
@@ -156,12 +158,27 @@ fn may_have_grown(writer: &Writer) -> bool {
     !writer.is_changed() && writer.inode().is_some()
 }
 
-/// Writes `data` to the staging directory on this thread, without a copy. Reports whether that was
-/// possible.
-fn write_to_disk(mount: &MountState, writer: &Writer, offset: u64, data: &[u8]) -> bool {
-    // While a slow disk delays one thread of the session, the others answer reads.
-    let turn = mount.disk_turn.as_ref().and_then(|turn| turn.try_lock());
-    turn.is_some() && writer.try_write_to_disk(offset, data).is_some()
+/// Writes `data` to memory or to the staging directory on this thread, without a copy. Reports
+/// whether that was possible.
+fn write_at_once(
+    mount: &MountState,
+    writer: &Writer,
+    (offset, data): (u64, &[u8]),
+    appends: bool,
+) -> bool {
+    let in_memory = match appends {
+        true => writer.try_append(offset, data),
+        false => writer.try_write(offset, data),
+    };
+    let on_disk = || {
+        // While a slow disk delays one thread of the session, the others answer reads.
+        let _turn = mount.disk_turn.as_ref()?.try_lock()?;
+        match appends {
+            true => writer.try_append_to_disk(offset, data),
+            false => writer.try_write_to_disk(offset, data),
+        }
+    };
+    in_memory.or_else(on_disk).is_some()
 }
 
 /// Writes `data` at `offset`, or at the end of the file if `appends`. Reports whether it landed at
@@ -171,9 +188,11 @@ async fn write_to(
     (ino, writer): (u64, &Writer),
     (offset, data): (u64, Bytes),
     appends: bool,
+    attempt: Attempt,
     clears_setid_bits: bool,
 ) -> Result<bool, ClientError> {
     if appends
+        && !attempt.is_repeated()
         && may_have_grown(writer)
         && let Some(file) = writer.file()
         && let Ok(stored) = file.stat_current().await
@@ -182,6 +201,8 @@ async fn write_to(
         let _ = writer.advance(stored).await;
     }
     let at = match appends {
+        // The kernel lets nobody else write to the file while an append is unanswered.
+        true if attempt.is_repeated() => Box::pin(writer.append_again(offset, data)).await?,
         true => writer.append(data).await?,
         false => {
             writer.write(offset, data).await?;

@@ -4,6 +4,7 @@
 //! The rename is noted on local disk before the first copy, so that the next mount can finish it after a crash. Until
 //! the last copy is made the old directory is complete; from then on the new one is.
 //!
+//! - Of several renames to one name, the one with the [claim](super::claim) goes first.
 //! - A failure before the first removal deletes the copies again, so that nothing has changed.
 //! - A failure after it leaves the rest of the old directory, and the note, for the next mount.
 //! - Files that others add to the old directory meanwhile are moved too, if they are there when the copies are
@@ -15,17 +16,21 @@ use std::sync::Arc;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::path::join;
 use millpond_proto::wire::manage::{Rename, RenamedFile};
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::{ErrorKind, MountId, Refusal};
 use millpond_ufs::move_file::{ignore_missing, may_have_happened, remove_surely};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::ufs::{ignore_replaced, remove_if_unchanged};
-use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
+use millpond_ufs::{Attributes, Condition, Metadata, RenameMode, Ufs, UfsError};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
+use super::claim::NameClaim;
+use super::journal::{JournaledRename, Stage};
 use super::rename::renamed_file;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::MetadataService;
 
 /// Requests that one rename has in flight.
 const PARALLEL: usize = 32;
@@ -45,6 +50,7 @@ impl ChangeService {
         self: &Arc<Self>,
         source: &Target,
         target: &Target,
+        mode: RenameMode,
     ) -> Result<(), ClientError> {
         // Above the limit the caller gets `EXDEV`, as from overlayfs. `mv` then copies the directory by itself.
         let limit = self.cluster.config.rename_limit;
@@ -61,76 +67,86 @@ impl ChangeService {
                 limit,
             });
         };
-        let top_is_new = match list_tree(&*target.ufs, &target.below, 0).await {
-            Ok(Some(there)) if there.is_empty() => false,
-            Ok(_) => {
-                return Err(target.refusal("rename", Refusal::NotEmpty));
+        let id = rand::random();
+        let claim = NameClaim::new(target, id);
+        let mut note = self.journal.begin(source, target, id).await?;
+        let lifetime = self.cluster.timeouts().pending();
+        let began = Instant::now();
+        let deadline = began + self.cluster.config.deadline.max(lifetime * 2);
+        let taken = Box::pin(claim.take(lifetime, deadline)).await;
+        let has_claim = matches!(taken, Ok(true));
+        let is_fresh = || began.elapsed() < lifetime / 2;
+        // A client that has stood still may have been taken for dead.
+        let check_claim = async {
+            match !has_claim || is_fresh() || claim.is_held().await? {
+                true => Ok(()),
+                false => Err(target.refusal("rename", Refusal::NotEmpty)),
             }
-            Err(error) if error.kind() == ErrorKind::NotFound => true,
-            Err(error) => return Err(error.into()),
         };
-        // The copies of hidden keys would replace those of the target.
-        if !top_is_new
-            && let Err(error) = (target.ufs)
-                .object_call(&target.below, &ObjectCall::CheckHidden)
+        let moving = async {
+            let stage = if taken? {
+                Stage::Claimed
+            } else {
+                Stage::Unclaimed
+            };
+            let top_is_new = check_replaceable(target).await?;
+            if !top_is_new && mode == RenameMode::NoReplace {
+                return Err(target.refusal("rename", Refusal::Exists));
+            }
+            let moving = TreeMove::new(&self.metadata, source, target);
+            let replaced = match top_is_new {
+                true => None,
+                false => moving.prepare_replacing().await?,
+            };
+            note.enter(stage).await?;
+            moving
+                .run(&members, top_is_new, replaced, &mut note, check_claim)
                 .await
-            && error.kind() != ErrorKind::Unsupported
-        {
-            return Err(error.into());
+        };
+        let moved = claim.keep_during(lifetime, Box::pin(moving)).await;
+        let is_unfinished = moved.is_err() && note.stage() != Stage::Unbegun;
+        if is_unfinished {
+            note.enter(Stage::Unclaimed).await?;
         }
-        let moving = TreeMove::new(source, target);
-        let replaced = match moving.keeps_attributes && !top_is_new {
-            true => Some(target.ufs.attributes(&target.below).await?),
-            false => None,
+        let released = match has_claim && is_fresh() {
+            true => claim.remove().await,
+            false => claim.release().await,
         };
-        let note = self.journal.begin(source, target).await?;
-        let mut copied = Members::new();
-        let copying = async {
-            if replaced.is_some() {
-                moving.remove_empty_top().await?;
+        match released {
+            Err(error) if error.kind() != ErrorKind::Denied => {
+                tracing::warn!(%error, "a rename may have left its claim, which the next mount removes");
             }
-            moving.copy(&members, &mut copied, false).await?;
-            moving.copy_hidden().await
-        };
-        let has_hidden = match copying.await {
-            Ok(has_hidden) => has_hidden,
-            Err(error) => {
-                // If that fails as well, the note remains, and the next mount continues the rename.
-                if moving.remove_copies(&copied, top_is_new).await
-                    && moving.restore_top(replaced).await.is_ok()
-                {
-                    note.end().await;
-                }
-                return Err(error.into());
-            }
-        };
-        moving.finish(copied, has_hidden).await?;
-        note.end().await;
-        let renames: Vec<_> = moving
-            .copies
-            .into_inner()
-            .into_iter()
-            .map(|(path, file)| Rename {
-                from: join(&source.below, &path),
-                to: join(&target.below, &path),
-                file: Some(file),
-            })
-            .collect();
-        self.metadata.report_renames(source.mount, renames).await;
-        Ok(())
+            _ if is_unfinished => {}
+            _ => note.end().await,
+        }
+        moved
+    }
+}
+
+/// Fails unless there is an empty directory at `target`, or nothing. Returns `true` for nothing.
+pub(super) async fn check_replaceable(target: &Target) -> Result<bool, ClientError> {
+    match list_tree(&*target.ufs, &target.below, 0).await {
+        Ok(Some(_)) => Ok(false),
+        Ok(None) => Err(target.refusal("rename", Refusal::NotEmpty)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+        Err(error) => Err(error.into()),
     }
 }
 
 /// Finishes a rename that stopped at an unknown point. A file at the new path is replaced only by a
 /// newer original.
-pub(super) async fn resume(source: &Target, target: &Target) -> Result<(), ClientError> {
+pub(super) async fn resume(
+    metadata: &Arc<MetadataService>,
+    source: &Target,
+    target: &Target,
+) -> Result<(), ClientError> {
     let members = match list_tree(&*source.ufs, &source.below, u64::MAX).await {
         Ok(members) => members.unwrap_or_default(),
         // Everything was moved already.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error.into()),
     };
-    let moving = TreeMove::new(source, target);
+    let moving = TreeMove::new(metadata, source, target);
     if moving.keeps_attributes {
         moving.remove_empty_top().await?;
     }
@@ -173,24 +189,101 @@ async fn list_tree(ufs: &dyn Ufs, dir: &str, limit: u64) -> Result<Option<Member
 
 /// A directory that is being moved.
 struct TreeMove {
+    metadata: Arc<MetadataService>,
+    mount: MountId,
     ufs: Arc<dyn Ufs>,
     from: String,
     to: String,
     keeps_attributes: bool,
-    /// The copied files by relative path. `finish` leaves those whose originals have not changed.
+    /// The copied files by relative path. `finish` reports those whose originals have not changed.
     copies: Mutex<Vec<(String, RenamedFile)>>,
 }
 
 impl TreeMove {
     /// Returns the move of `source` to `target`.
-    fn new(source: &Target, target: &Target) -> Self {
+    fn new(metadata: &Arc<MetadataService>, source: &Target, target: &Target) -> Self {
         Self {
+            metadata: Arc::clone(metadata),
+            mount: source.mount,
             ufs: Arc::clone(&source.ufs),
             from: source.below.clone(),
             to: target.below.clone(),
             keeps_attributes: source.abilities.attributes,
             copies: Mutex::default(),
         }
+    }
+
+    /// Checks that the empty directory at the new path may be replaced. Returns its attributes, if the
+    /// store keeps any.
+    async fn prepare_replacing(&self) -> Result<Option<Attributes>, UfsError> {
+        // The copies of hidden keys would replace those of the target.
+        if let Err(error) = self
+            .ufs
+            .object_call(&self.to, &ObjectCall::CheckHidden)
+            .await
+            && error.kind() != ErrorKind::Unsupported
+        {
+            return Err(error);
+        }
+        match self.keeps_attributes {
+            true => self.ufs.attributes(&self.to).await.map(Some),
+            false => Ok(None),
+        }
+    }
+
+    /// Moves `members`, over an empty directory with the attributes `replaced` unless `top_is_new`.
+    /// No original is removed before `check_claim` has succeeded.
+    async fn run(
+        &self,
+        members: &Members,
+        top_is_new: bool,
+        replaced: Option<Attributes>,
+        note: &mut JournaledRename,
+        check_claim: impl Future<Output = Result<(), ClientError>>,
+    ) -> Result<(), ClientError> {
+        let mut copied = Members::new();
+        let copying = async {
+            if replaced.is_some() {
+                self.remove_empty_top().await?;
+            }
+            self.copy(members, &mut copied, false).await?;
+            self.copy_hidden().await
+        };
+        let outcome = copying.await;
+        let (error, is_undone) = match (outcome, check_claim.await) {
+            (Ok(has_hidden), Ok(())) => return self.finish(copied, has_hidden).await,
+            // The directory is another rename's now.
+            (_, Err(lost)) if lost.refusal().is_some() => {
+                self.remove_copies(&copied, false).await;
+                (lost, true)
+            }
+            (Ok(_), Err(error)) => (error, self.undo(&copied, top_is_new, replaced).await),
+            (Err(error), _) => (error.into(), self.undo(&copied, top_is_new, replaced).await),
+        };
+        // Otherwise the next mount continues the rename.
+        if is_undone {
+            note.enter(Stage::Unbegun).await?;
+        }
+        Err(error)
+    }
+
+    /// Makes the new path what it was. Reports whether that has succeeded.
+    async fn undo(&self, copied: &Members, top_is_new: bool, replaced: Option<Attributes>) -> bool {
+        self.remove_copies(copied, top_is_new).await && self.restore_top(replaced).await.is_ok()
+    }
+
+    /// Tells the nodes of the copies, so that blocks and readers find them when the originals go.
+    async fn report_copies(&self) {
+        let copies = std::mem::take(&mut *self.copies.lock());
+        let renames: Vec<_> = copies
+            .into_iter()
+            .map(|(path, file)| Rename {
+                from: join(&self.from, &path),
+                to: join(&self.to, &path),
+                file: Some(file),
+            })
+            .collect();
+        self.metadata.report_renames(self.mount, renames).await;
     }
 
     /// Copies `members` to the new directory, and adds each copy that exists to `copied`, also if the call fails. With
@@ -358,10 +451,7 @@ impl TreeMove {
         for _ in 0..ROUNDS {
             let now = match list_tree(&*self.ufs, &self.from, u64::MAX).await {
                 Ok(now) => now.unwrap_or_default(),
-                Err(error) if error.kind() == ErrorKind::NotFound => {
-                    self.copies.lock().clear();
-                    return Ok(());
-                }
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
                 Err(error) => return Err(error.into()),
             };
             self.copies.lock().retain(|(path, file)| {
@@ -382,6 +472,7 @@ impl TreeMove {
                 .map(|(path, metadata)| (path.clone(), metadata.clone()))
                 .collect();
             if fresh.is_empty() {
+                self.report_copies().await;
                 let removal = async {
                     self.remove_members(&self.from, &now).await?;
                     self.ufs.remove_dir(&self.from).await

@@ -8,6 +8,7 @@ use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, change};
 use millpond_ufs::move_file::{FileMove, may_have_happened};
 use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode, UfsError};
 
+use super::claim::claim_path;
 use super::validation::check_name;
 use crate::changing::ChangeService;
 use crate::changing::write::Draft;
@@ -104,10 +105,21 @@ impl ChangeService {
             self.metadata.look_up(&source.path).await?.is_dir() || mode == RenameMode::Exchange;
         let changes = rename_changes(source, target, recursive);
         let moving = async {
-            Ok(source
+            source
                 .ufs
                 .rename(&source.below, &target.below, mode)
-                .await?)
+                .await?;
+            // Files that are still in the log keep their versions, and stored ones get others.
+            let mut renames = vec![Rename {
+                from: source.below.clone(),
+                to: target.below.clone(),
+                file: None,
+            }];
+            if let Some(peers) = &self.cluster.peers {
+                renames.extend(peers.write_back.logged_renames(source.mount, &target.below));
+            }
+            self.metadata.report_renames(source.mount, renames).await;
+            Ok(())
         };
         match self.make_long_change(&changes, moving).await {
             Err(error)
@@ -190,10 +202,11 @@ impl ChangeService {
             Box::pin(self.forget_if_outdated(target, there)).await;
             return Err(target.refusal(ACTION, why));
         }
-        let changes = rename_changes(source, target, is_dir);
+        let mut changes = rename_changes(source, target, is_dir);
         if is_dir {
+            changes.push(change_of(&claim_path(&target.path)));
             let result = self
-                .make_long_change(&changes, self.move_tree(source, target))
+                .make_long_change(&changes, self.move_tree(source, target, mode))
                 .await;
             self.marked.remove(&source.path);
             result?;
@@ -223,7 +236,7 @@ impl ChangeService {
         Ok(())
     }
 
-    /// Lets the cached blocks of `file`, or else of a directory, follow from `source` to `target`.
+    /// Lets the blocks and readers of `file`, or else of a directory, follow from `source` to `target`.
     async fn report_rename(&self, source: &Target, target: &Target, file: Option<RenamedFile>) {
         let rename = Rename {
             from: source.below.clone(),

@@ -81,6 +81,11 @@ impl ContentMap {
         self.base
     }
 
+    /// Returns the bytes behind the base version.
+    pub(crate) const fn beyond_base(&self) -> Range<u64> {
+        self.base..self.size
+    }
+
     /// Reports whether the file differs from the base version.
     pub(crate) const fn is_changed(&self) -> bool {
         self.changed

@@ -8,12 +8,13 @@
 //! | `early_parts`, `changed_parts` | sends parts while it is written; changes of parts that were sent |
 //! | `reading`, `changing`, `local_write` | reads; changes; writes that do not wait for a store |
 //! | `size_limits`, `room` | the sizes that a file may have; room in the staging directory |
-//! | `sharing` | files that several clients write under locks |
+//! | `sharing`, `appending` | files that several clients write under locks; that they append to |
 //! | `inode` | files of a volume: their patches, sizes and later versions |
 //! | `retained` | base versions that their store is about to lose |
 //! | `noting` | notes for the next client, if this one dies |
 //! | `saved`, `resume` | drafts in shared records; how the next process of the same mount continues them |
 
+mod appending;
 mod cache_fill;
 mod changed_parts;
 mod changing;
@@ -56,6 +57,7 @@ use super::content::ContentMap;
 use super::recovery::note::RecoveredNote;
 use super::staging::staged::{Staged, StagedFile};
 use super::upload::early_upload::UploadState;
+use appending::Appends;
 use life::{Event, Life, Purpose};
 pub use resume::ResumedDraft;
 use saved::{DraftRecord, SavingLock, SendProgress, StateGuard};
@@ -88,7 +90,7 @@ struct DraftState {
     /// is the last one known, and `None` only if the draft was discarded.
     path: Option<Box<str>>,
     content: ContentMap,
-    /// The number of truncations, by which a read notices that one has overtaken it.
+    /// The number of truncations and moves of appended bytes, by which a read notices that one has overtaken it.
     truncations: u64,
     staged: Staged,
     /// The base version; `None` if no store has the file yet.
@@ -102,6 +104,10 @@ struct DraftState {
     /// True if the file must not exist when it is sent.
     exclusive: bool,
     on_conflict: OnConflict,
+    /// `Some` if the file was only created or appended to since the base version.
+    appends: Option<Appends>,
+    /// The number of the last change in the cluster when the file was opened or sent.
+    known_change: u64,
     /// The abilities of the store when the file was opened.
     abilities: Abilities,
     /// The upload of the parts that are sent while the file is written.
@@ -124,7 +130,7 @@ struct DraftState {
 /// The treatment of a version that another client has stored since the base version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OnConflict {
-    /// It is replaced: the last close wins.
+    /// It is replaced: the last close wins. [Appends](appending) go to its end instead.
     Replace,
     /// The flush fails.
     Fail,
@@ -154,6 +160,7 @@ impl Draft {
             state.attributes = attributes;
         }
         state.exclusive = exclusive;
+        state.appends = Some(Appends::default());
         draft
     }
 
@@ -228,6 +235,8 @@ impl Draft {
                     true => OnConflict::Fail,
                     false => OnConflict::Replace,
                 },
+                appends: None,
+                known_change: service.metadata.coherence.seq(),
                 abilities: target.abilities,
                 upload: UploadState::None,
                 life: Life::default(),

@@ -42,6 +42,7 @@ impl DataService {
 
     /// Asks the owner of `part` to fill its block, and waits until it has the part.
     async fn fill_ahead(&self, file: &OpenFile, part: &PieceRange) -> FillOutcome {
+        let file = file.renamed.get().map_or(file, |next| next.latest());
         let block_size = self.layout.block_size();
         let name = file.block_name(block_size, part.block().index).await;
         let (Some(peers), Some(owner)) = (&self.cluster.peers, self.cluster.first_owner(&name.id))

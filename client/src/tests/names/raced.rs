@@ -28,6 +28,7 @@ async fn rename_with_save([from, to, moved]: [&str; 3], step: usize) -> Option<V
     server.put("bucket", "run/last", "new");
     hold.release();
     if let Err(error) = rename.await {
+        assert_eq!(from, "/run", "the rename of a file goes on: {error}");
         // The store refuses to copy a version that is gone.
         assert_eq!(error.kind(), ErrorKind::Stale, "{error}");
     }

@@ -97,7 +97,7 @@ impl SimulatedStore {
     }
 
     /// Lets each request take `millis`.
-    pub(super) fn set_round_trip_ms(&self, millis: u64) {
+    pub(crate) fn set_round_trip_ms(&self, millis: u64) {
         self.gate.state.lock().round_trip = Duration::from_millis(millis);
     }
 

@@ -109,7 +109,9 @@ impl AzureUpload {
         if refused.code == "InvalidBlockList" {
             let cause =
                 "another writer replaced the blob during the upload, so Azure discarded the data";
-            return Err(self.error(ErrorKind::Stale, cause));
+            return Err(self
+                .error(ErrorKind::Stale, cause)
+                .after_attempt(refused.maybe_done));
         }
         Err(writer.explain_refusal(refused, op, key, condition))
     }

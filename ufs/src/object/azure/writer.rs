@@ -49,13 +49,14 @@ impl AzureWriter {
             _ if refused.error.refusal() == Some(Refusal::Archived) => refused.error,
             (Condition::Absent, 409 | 412) if !is_about_container(&refused.code) => {
                 let cause = "there is a blob already";
-                UfsError::refused(Refusal::Exists, op, uri, cause)
+                UfsError::refused(Refusal::Exists, op, uri, cause).after_attempt(refused.maybe_done)
             }
             _ if refused.error.refusal().is_some() => refused.error,
             (Condition::Version(_), 404 | 412)
                 if refused.code != "ContainerNotFound" && !refused.code.starts_with("Lease") =>
             {
                 UfsError::new(ErrorKind::Stale, op, uri, "the blob was replaced")
+                    .after_attempt(refused.maybe_done)
             }
             _ => refused.error,
         }

@@ -327,7 +327,11 @@ impl Upload for S3Upload {
             Ok(answer) => writer.client.written_object(op, key, size, &answer)?,
             Err(refused) => match self.find_completed(&refused, &parts, size).await {
                 Some(object) => object,
-                None => return Err(self.explain_refusal(refused, &parts, condition)),
+                None => {
+                    let maybe_done = refused.maybe_done;
+                    let error = self.explain_refusal(refused, &parts, condition);
+                    return Err(error.after_attempt(maybe_done));
+                }
             },
         };
         // AWS dates the object back to the beginning of the upload, but the response has the time

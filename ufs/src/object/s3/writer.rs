@@ -116,10 +116,12 @@ impl S3Writer {
     ) -> UfsError {
         match (condition, refused.status) {
             _ if refused.error.refusal().is_some() => refused.error,
-            (Condition::Absent, 409 | 412) => self.exists_error(op, key),
-            (Condition::Version(_), 404 | 409 | 412) if refused.code != "NoSuchBucket" => {
-                self.replaced_error(op, key)
+            (Condition::Absent, 409 | 412) => {
+                self.exists_error(op, key).after_attempt(refused.maybe_done)
             }
+            (Condition::Version(_), 404 | 409 | 412) if refused.code != "NoSuchBucket" => self
+                .replaced_error(op, key)
+                .after_attempt(refused.maybe_done),
             _ => refused.error,
         }
     }

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use millpond_proto::Refusal;
+use millpond_proto::{ErrorKind, Refusal};
 
 use crate::changing::ChangeService;
 use crate::changing::write::content::ByteSource;
@@ -17,6 +17,7 @@ use crate::changing::write::staging::staged::{IN_MEMORY, Staged, StagedFile};
 use crate::changing::write::upload::plan::Edit;
 use crate::error::ClientError;
 
+use super::appending::Placement;
 use super::life::Event;
 use super::{Draft, DraftState, usize_of};
 
@@ -34,45 +35,79 @@ impl Draft {
     /// any more, unless it is emptied.
     pub async fn write(&self, offset: u64, data: Bytes) -> Result<(), ClientError> {
         let _lock = self.lock().await;
-        self.write_locked(offset, data).await
+        self.write_locked(offset, data, Placement::Fixed)
+            .await
+            .map(drop)
     }
 
-    /// Writes `data` at the end of the file, and returns its offset.
+    /// Writes `data` at the end of the file, and returns its offset. If a file was only appended to,
+    /// a flush moves these bytes behind those that other clients have stored meanwhile.
     ///
     /// # Errors
     /// The errors of [`write`](Self::write).
     pub async fn append(&self, data: Bytes) -> Result<u64, ClientError> {
         let _lock = self.lock().await;
         let offset = self.state.lock().content.size();
-        self.write_locked(offset, data).await?;
-        Ok(offset)
+        self.write_locked(offset, data, Placement::End).await
     }
 
-    /// Writes `data` at `offset`, for a caller that has locked the draft.
-    async fn write_locked(&self, offset: u64, data: Bytes) -> Result<(), ClientError> {
-        let written = self.try_write_locked(offset, data).await;
-        written.inspect_err(|_| self.note_failed_write())
+    /// Writes `data` at `offset`, for a caller that has locked the draft. Returns where it has landed.
+    async fn write_locked(
+        &self,
+        mut offset: u64,
+        data: Bytes,
+        placement: Placement,
+    ) -> Result<u64, ClientError> {
+        loop {
+            let written = self.try_write_locked(offset, data.clone(), placement).await;
+            if written.inspect_err(|_| self.note_failed_write())? {
+                return Ok(offset);
+            }
+            if placement == Placement::End {
+                offset = self.size();
+            }
+        }
     }
 
-    /// Does the same as [`write_locked`](Self::write_locked), but does not record a failure.
-    async fn try_write_locked(&self, offset: u64, data: Bytes) -> Result<(), ClientError> {
+    /// Makes one attempt of [`write_locked`](Self::write_locked). Returns `false`, and writes nothing,
+    /// if the draft has got another staging file while room was made.
+    async fn try_write_locked(
+        &self,
+        offset: u64,
+        data: Bytes,
+        placement: Placement,
+    ) -> Result<bool, ClientError> {
         self.check_changeable()?;
         // A write waits for a flush of its own file. Programs that call `fsync` do the same, and the store gets the
         // file as it was between two writes.
         let end = offset.checked_add(data.len() as u64);
         let range = offset..self.checked_end("write", offset, end)?;
         if range.is_empty() {
-            return Ok(());
+            return Ok(true);
         }
+        self.note_placement(placement);
         self.copy_up(&range, u64::MAX).await?;
         if self.write_in_memory(&range, &data) {
-            return Ok(());
+            return Ok(true);
         }
         self.prepare_change(&range).await?;
         let file = self.staged_file().await?;
-        self.write_to_file(&file, &range, data, false).await?;
-        self.finish_file_write(range);
-        Ok(())
+        let is_written = self.write_to_file(&file, &range, data, false).await?;
+        if is_written {
+            // A log may have been sent to make room.
+            self.note_placement(placement);
+            self.finish_file_write(range);
+        }
+        Ok(is_written)
+    }
+
+    /// Reports whether `file` is still the staging file.
+    pub(super) fn stages_in(&self, file: &StagedFile) -> bool {
+        let state = self.state();
+        state
+            .staged
+            .file()
+            .is_some_and(|own| std::ptr::eq(Arc::as_ptr(own), file))
     }
 
     /// Records that `range` was written to the staging file, and sends the parts that are complete.
@@ -97,16 +132,19 @@ impl Draft {
     }
 
     /// Writes `data` to `range` of the staging file, and makes room for it if necessary. `copied` says that the bytes
-    /// come from the base version.
+    /// come from the base version. Returns `false` if making room has replaced `file`.
     async fn write_to_file(
         &self,
         file: &Arc<StagedFile>,
         range: &Range<u64>,
         data: Bytes,
         copied: bool,
-    ) -> Result<(), ClientError> {
+    ) -> Result<bool, ClientError> {
         loop {
             self.reserve_room(file, range, copied).await?;
+            if !self.stages_in(file) {
+                return Ok(false);
+            }
             let (offset, line) = (range.start, self.staged_line(range, copied));
             let (cut, mut data) = (self.state.lock().layout_for_append(offset), data.clone());
             // Bytes beyond the base version count without a line. If they came first, a crash could keep the end of
@@ -124,7 +162,7 @@ impl Draft {
                 written = self.change_file("write", file, None, write).await;
             }
             let Err(error) = written else {
-                return Ok(());
+                return Ok(true);
             };
             self.clear_rest(file, range).await;
             let fitted = file.held.bytes();
@@ -183,6 +221,7 @@ impl Draft {
             }
             return self.send_edit(Edit::Resize(size)).await;
         }
+        self.note_placement(Placement::Fixed);
         let resized = self.resize(size).await;
         match resized {
             Ok(()) if size == 0 => {
@@ -270,6 +309,7 @@ impl Draft {
         if range.is_empty() {
             return Ok(());
         }
+        self.note_placement(Placement::Fixed);
         self.copy_up(&range, u64::MAX).await?;
         if self.punch_in_memory(&range) {
             return Ok(());
@@ -314,6 +354,10 @@ impl Draft {
     /// `size` on is cut off.
     pub(super) fn needs_copy_up(&self, range: &Range<u64>, size: u64) -> bool {
         let state = self.state.lock();
+        // Appends can do without the base version, so only the first one tries to get it.
+        if state.only_appends() && state.content.is_changed() {
+            return false;
+        }
         let kept = state.content.base().min(size);
         let covers = range.start == 0 && range.end >= kept;
         let is_short = state
@@ -328,6 +372,9 @@ impl Draft {
     async fn copy_up(&self, range: &Range<u64>, size: u64) -> Result<(), ClientError> {
         loop {
             match self.copy_up_once(range, size).await {
+                Err(error) if error.kind() == ErrorKind::Stale && self.state().only_appends() => {
+                    return Ok(());
+                }
                 Err(error) if self.can_be_merged(&error) => self.merge_locked().await?,
                 copied => return copied,
             }

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, Metadata};
+use tokio::time::{Instant, sleep};
 
 use crate::attr::Attr;
 use crate::changing::names::entry_changes;
@@ -26,7 +27,13 @@ use super::{Draft, DraftState, OnConflict, SendProgress, cache_fill};
 
 /// Most times that the changes of other clients are merged while one file is sent. Each time,
 /// another client was faster.
-const MAX_MERGES: u32 = 100;
+const MAX_MERGES: u32 = 1000;
+
+/// Most refusals of a file although the store shows its base version.
+const MAX_GROUNDLESS_REFUSALS: u32 = 8;
+
+/// Longest pause after a lost race, as a multiple of the time of the attempt.
+const MAX_PAUSE_FACTOR: u32 = 2;
 
 /// Most uploads of one long file.
 // A store that copies no parts needs three: one that refuses copies, one that refuses copies without checksums, and one
@@ -68,6 +75,19 @@ enum Next {
     Fail(ClientError),
 }
 
+impl Next {
+    /// Reports whether the store has certainly not taken the attempt.
+    fn is_certain_refusal(&self) -> bool {
+        match self {
+            Self::Done(..) => false,
+            Self::SendAgain(error) | Self::Resolve(error) => {
+                !matches!(error, ClientError::Ufs(error) if error.follows_lost_answer())
+            }
+            Self::Fail(error) => error.kind() == ErrorKind::Denied,
+        }
+    }
+}
+
 impl DraftState {
     /// Returns the note for the readers of an object, if only bytes behind its base version were changed.
     fn append_note(&self) -> Option<AppendNote> {
@@ -97,9 +117,10 @@ impl DraftState {
         } else {
             Requests::whole(&self.content, abilities, keeps_holes)
         };
-        // A file that was locked is written by several clients in turn, so it may only replace the
-        // version that it was merged with.
-        let condition = match (&self.base, self.on_conflict != OnConflict::Replace) {
+        // A file that was locked or appended to is written by several clients in turn, so it may only
+        // replace the version that it was merged with.
+        let is_careful = self.on_conflict != OnConflict::Replace || self.only_appends();
+        let condition = match (&self.base, is_careful) {
             (None, is_careful) if is_careful || self.exclusive => Condition::Absent,
             (Some(base), true) => Condition::Version(base.source().version.clone()),
             _ => Condition::Any,
@@ -170,6 +191,14 @@ impl Draft {
         if inode.is_some_and(|(mount, _)| mount != target.mount) {
             return Err(ClientError::Stale { path });
         }
+        let metadata = &self.service.metadata;
+        if self.state().only_appends() {
+            Box::pin(self.follow_other_writers(&target)).await?;
+            if !self.is_changed() {
+                metadata.forget_here(&[change_of(&target.path)]);
+                return Ok(());
+            }
+        }
         let mut changes = entry_changes(&target);
         if self.state().base.is_some() {
             changes.truncate(1);
@@ -192,13 +221,17 @@ impl Draft {
                 Err(error) => Err(self.handle_failure(path, error).await),
             }
         };
-        let metadata = &self.service.metadata;
         let begun = metadata.coherence.seq();
         self.state().progress.begin();
         let change = Box::pin(metadata.change(&changes, Box::pin(sending)));
         // Another client may have moved or removed the directory since the file was opened.
         let sent = self.service.with_new_parents(&target, change).await;
-        self.state().progress.end();
+        {
+            let known_change = metadata.coherence.seq();
+            let mut state = self.state();
+            state.progress.end();
+            state.known_change = known_change;
+        }
         // A new file in a volume has got its inode.
         if self.inode_id() != inode
             && let Some(shared) = self.shared_ref()
@@ -226,20 +259,37 @@ impl Draft {
             hole.end = hole.end.min(volume.stat_inode(inode).await?.size);
         }
         let (mut failed, mut merges) = (FailedUploads::default(), 0);
+        let mut groundless = 0;
+        let had_base = self.below().is_some();
         loop {
+            let began = Instant::now();
             let attributes = self.attributes_to_send(target).await?;
             self.note_complete().await;
             self.finish_early_parts(&target.below).await;
             let abilities = failed.abilities(target);
             let plan = self.state().plan_flush(&abilities, edit.as_ref());
-            if plan.condition != Condition::Any && self.inode().is_none() {
+            let only_appends = self.state().only_appends();
+            let is_alone = only_appends && merges == 0 && !self.state().is_shared();
+            if plan.condition != Condition::Any && self.inode().is_none() && !is_alone {
                 self.service.cluster.find_conditions_of(&target.ufs);
             }
+            let adds_doubt = only_appends
+                && (self.state().appends.as_mut()).is_some_and(|it| it.begin_upload(plan.size));
             let bytes = DraftBytes(self);
             let outcome = run(&self.service.staging, target, &plan, &attributes, &bytes).await;
             let next = (self.state()).finish_flush(&plan.requests, outcome, &mut failed);
+            if adds_doubt
+                && next.is_certain_refusal()
+                && let Some(appends) = &mut self.state().appends
+            {
+                appends.note_refusal();
+            }
             match next {
                 Next::Done(stored, begun_with) => {
+                    // The file was removed meanwhile, so its name is a new one.
+                    if had_base && plan.base.is_none() {
+                        Box::pin(self.service.metadata.announce(&entry_changes(target))).await;
+                    }
                     return Ok(Some(match *stored {
                         Stored::Object(metadata) => Stored::Object(
                             set_late_attributes(target, begun_with, &attributes, metadata).await,
@@ -252,13 +302,24 @@ impl Draft {
                 }
                 Next::Resolve(error) => {
                     let may_be_stored = matches!(self.state().progress, SendProgress::Uncertain);
-                    if may_be_stored && self.service.has_all_bytes(self, target).await? {
+                    if may_be_stored
+                        && !only_appends
+                        && self.service.has_all_bytes(self, target).await?
+                    {
                         return Ok(Some(Stored::Object(target.ufs.stat(&target.below).await?)));
                     }
                     let may_merge = merges < MAX_MERGES && self.can_be_merged(&error);
-                    if !may_merge || !self.merge(target).await? {
+                    if !may_merge || groundless == MAX_GROUNDLESS_REFUSALS {
                         return Err(error);
                     }
+                    // Those who have lost together must not come back together.
+                    let longest = began.elapsed() * merges.min(MAX_PAUSE_FACTOR);
+                    sleep(longest.mul_f64(rand::random())).await;
+                    let refused = self.below();
+                    if !self.merge(target).await? {
+                        return Err(error);
+                    }
+                    groundless += u32::from(self.below() == refused);
                     if !self.is_changed() {
                         return Ok(None);
                     }
@@ -320,6 +381,7 @@ impl Draft {
         state.attributes = Attributes::default();
         state.change = AttributeChange::default();
         state.exclusive = false;
+        state.appends = None;
         state.upload = UploadState::None;
     }
 }

@@ -52,7 +52,7 @@ impl Draft {
         self.state().has_foreign_changes
     }
 
-    /// Reports whether the base version has got changes of other clients of a volume since the last
+    /// Reports whether the base version has got changes of other clients since the last
     /// call. Bytes that were read before are then outdated.
     pub fn take_foreign_changes(&self) -> bool {
         let mut state = self.state();

@@ -2,15 +2,35 @@
 
 use std::sync::Arc;
 
+use tokio::sync::MutexGuard;
+
 use crate::changing::write::staging::staged::{IN_MEMORY, NotePhase, Staged};
 
+use super::appending::Placement;
 use super::{Draft, range};
 
 impl Draft {
     /// Writes `data` at `offset` if that takes nothing but memory; `None` otherwise. Never waits.
     pub fn try_write(&self, offset: u64, data: &[u8]) -> Option<()> {
-        let _lock = self.change_lock.try_lock().ok()?;
+        self.try_in_memory(offset, data, Placement::Fixed)
+    }
+
+    /// Does the same as [`try_write`](Self::try_write) for an [append](Self::append), if the file ends at `offset`.
+    #[doc(hidden)]
+    pub fn try_append(&self, offset: u64, data: &[u8]) -> Option<()> {
+        self.try_in_memory(offset, data, Placement::End)
+    }
+
+    /// Locks the draft for a write at `offset`, if that can begin at once.
+    fn try_begin_write(&self, offset: u64, placement: Placement) -> Option<MutexGuard<'_, ()>> {
+        let lock = self.change_lock.try_lock().ok()?;
         self.check_changeable().ok()?;
+        self.note_placement(placement);
+        (placement == Placement::Fixed || self.size() == offset).then_some(lock)
+    }
+
+    fn try_in_memory(&self, offset: u64, data: &[u8], placement: Placement) -> Option<()> {
+        let _lock = self.try_begin_write(offset, placement)?;
         let range = range(offset, data.len() as u64);
         let is_in_file = matches!(self.state.lock().staged, Staged::File(_));
         if range.end > IN_MEMORY || is_in_file || self.needs_copy_up(&range, u64::MAX) {
@@ -22,8 +42,18 @@ impl Draft {
     /// Writes `data` at `offset` if the file is new and in the staging directory, and nothing but that disk has to be
     /// waited for; `None` otherwise. Blocks the thread for as long as the disk needs.
     pub fn try_write_to_disk(&self, offset: u64, data: &[u8]) -> Option<()> {
-        let _lock = self.change_lock.try_lock().ok()?;
-        self.check_changeable().ok()?;
+        self.try_on_disk(offset, data, Placement::Fixed)
+    }
+
+    /// Does the same as [`try_write_to_disk`](Self::try_write_to_disk) for an [append](Self::append), if the file ends at
+    /// `offset`.
+    #[doc(hidden)]
+    pub fn try_append_to_disk(&self, offset: u64, data: &[u8]) -> Option<()> {
+        self.try_on_disk(offset, data, Placement::End)
+    }
+
+    fn try_on_disk(&self, offset: u64, data: &[u8], placement: Placement) -> Option<()> {
+        let _lock = self.try_begin_write(offset, placement)?;
         // Holes and refused sizes are left to `write`, which logs the reason.
         if data.is_empty() || self.size() < offset {
             return None;

@@ -99,7 +99,9 @@ impl Draft {
                 // Other clients write the file too, so their version becomes the base.
                 Err(error) if self.can_be_merged(&error) => {
                     let _lock = self.lock().await;
-                    self.merge_locked().await?;
+                    if self.below() == below && self.can_be_merged(&error) {
+                        self.merge_locked().await?;
+                    }
                 }
                 Err(error) if error.kind() == ErrorKind::Stale && self.was_rebased(below).await => {
                 }

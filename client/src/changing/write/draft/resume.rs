@@ -129,6 +129,7 @@ impl ChangeService {
         state.modified = saved.modified;
         state.life = life;
         state.exclusive = saved.exclusive;
+        state.appends.clone_from(&saved.appends);
         if saved.shared {
             state.on_conflict = OnConflict::Merge { has_merged: false };
         }

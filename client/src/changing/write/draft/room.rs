@@ -41,7 +41,7 @@ impl Draft {
     ) -> Result<(), ClientError> {
         loop {
             let after = self.state.lock().content.staged_len_with(range);
-            if file.held.set(after) {
+            if !self.stages_in(file) || file.held.set(after) {
                 return Ok(());
             }
             let has_more_room = self.free_unsent().await?

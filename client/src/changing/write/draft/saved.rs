@@ -20,6 +20,7 @@ use crate::reading::file::FileHandle;
 use crate::reading::saved_version::SavedVersion;
 use crate::records::{RecordId, RecordKind, SharedRecords, saved_time};
 
+use super::appending::Appends;
 use super::life::Event;
 use super::{Draft, DraftState};
 
@@ -54,6 +55,12 @@ pub(super) struct SavedDraft<'a> {
     pub(super) bytes: Option<(Option<RecordId>, usize)>,
     /// The note of the staging file. While there are `bytes`, that file is still being made.
     pub(super) note: Option<Cow<'a, str>>,
+    /// Releases up to 0.6.0 neither write nor read this. It has to stay the last field.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "Appends::read_if_there"
+    )]
+    pub(super) appends: Option<Appends>,
 }
 
 /// The steps of a flush that are done. The next process must not take a version that this one sent for another's.
@@ -291,6 +298,7 @@ impl DraftRecord {
             },
             bytes,
             note: note.or(self.next_note.as_deref()).map(Cow::Borrowed),
+            appends: state.appends.clone(),
         };
         if let SendProgress::Stored(version) = &state.progress {
             let mut content = state.content.clone();
@@ -298,6 +306,7 @@ impl DraftRecord {
             saved.content = Some(Cow::Owned(content.copy_for_note()));
             saved.base = Some(version.saved_version());
             saved.retained_note = None;
+            saved.appends = None;
             (saved.attributes, saved.change) = Default::default();
             (saved.exclusive, saved.may_be_stored, saved.is_unannounced) = (false, false, true);
         }

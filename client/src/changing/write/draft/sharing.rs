@@ -126,7 +126,11 @@ impl Draft {
             Some(refusal) => refusal == Refusal::Exists,
             None => error.kind() == ErrorKind::Stale,
         };
-        is_from_other && state.is_shared() && !state.exclusive && !state.content.has_released()
+        let has_appends = state.only_appends() && state.content.is_changed();
+        is_from_other
+            && (state.is_shared() || has_appends)
+            && !state.exclusive
+            && !state.content.has_released()
     }
 
     /// Merges the changes of other clients, for a caller that has locked the draft and found bytes of the base version
@@ -148,8 +152,11 @@ impl Draft {
     }
 
     /// Fetches the store's present version, makes it the base, and keeps the bytes written here. Returns `false` if the
-    /// file was removed.
+    /// file was removed, and they are no appends.
     pub(crate) async fn merge(&self, target: &Target) -> Result<bool, ClientError> {
+        if self.state().only_appends() && self.is_changed() {
+            return Box::pin(self.catch_up(target)).await.map(|_| true);
+        }
         // Clients that hold locks on different ranges write at the same time, while stores only take whole objects. So
         // each lays its own ranges over the version of the others.
         let Some(metadata) = target.stat(self.inode()).await? else {

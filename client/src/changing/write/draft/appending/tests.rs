@@ -1,0 +1,172 @@
+//! Clients that append to one file.
+
+use bytes::Bytes;
+use futures::future::join_all;
+use millpond_s3_fixture::{FailurePoint, S3Fixture};
+use millpond_ufs::Attributes;
+
+use crate::tests::{MIB, fresh_store, pattern, small, standalone, standalone_with, wait_for};
+use crate::{FileSystem, RenameMode, Writer};
+
+async fn open(fs: &FileSystem) -> Writer {
+    fs.create("/log", Attributes::default(), false)
+        .await
+        .unwrap()
+}
+
+async fn append(log: &Writer, line: &str) {
+    log.append(Bytes::from(line.to_owned())).await.unwrap();
+}
+
+async fn stored(fs: &FileSystem, path: &str) -> Bytes {
+    fs.refresh(path, false).await.unwrap();
+    let file = fs.open(path).await.unwrap();
+    file.read(0, file.attr().size as u32).await.unwrap()
+}
+
+async fn bucket() -> (S3Fixture, FileSystem) {
+    let s3 = S3Fixture::start().await;
+    s3.create_bucket("lake");
+    let fs = standalone_with("s3://lake", s3.options(), small()).await;
+    (s3, fs)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn eight_clients_that_create_one_log_keep_all_their_equal_lines() {
+    let (_store, memory) = fresh_store();
+    let dir = tempfile::tempdir().unwrap();
+    for uri in [memory, format!("file://{}", dir.path().display())] {
+        let clients = join_all((0..8).map(|_| standalone(&uri, small()))).await;
+        let logs = join_all(clients.iter().map(open)).await;
+        let writing = logs.iter().map(|log| async move {
+            for _ in 0..3 {
+                append(log, "step\n").await;
+                log.flush().await.unwrap();
+            }
+        });
+        join_all(writing).await;
+        assert_eq!(stored(&clients[0], "/log").await, "step\n".repeat(24));
+    }
+}
+
+#[tokio::test]
+async fn only_a_truncation_or_a_write_at_an_offset_replaces_the_file_of_another_client() {
+    for expected in ["theirs", "", "x"] {
+        let (store, uri) = fresh_store();
+        let fs = standalone(&uri, small()).await;
+        let log = open(&fs).await;
+        match expected {
+            "" => log.truncate(0).await.unwrap(),
+            "x" => log.write(0, "x".into()).await.unwrap(),
+            _ => {}
+        }
+        store.put("log", "theirs");
+        log.close().await.unwrap();
+        assert_eq!(stored(&fs, "/log").await, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn appends_move_behind_those_of_others_in_a_long_log() {
+    for len in [MIB - 6, 9 * MIB] {
+        let (s3, fs) = bucket().await;
+        let mut expected = pattern(1, len);
+        s3.put("lake", "log", expected.clone());
+        let log = open(&fs).await;
+        for _ in 0..2 {
+            append(&log, "ours\n").await;
+            expected.extend_from_slice(b"theirs\n");
+            s3.put("lake", "log", expected.clone());
+            expected.extend_from_slice(b"ours\n");
+            log.flush().await.unwrap();
+            assert!(log.take_foreign_changes());
+        }
+        assert!(stored(&fs, "/log").await == expected);
+    }
+}
+
+#[tokio::test]
+async fn a_log_that_another_client_has_rotated_gets_only_the_new_lines() {
+    let (_store, uri) = fresh_store();
+    let fs = standalone(&uri, small()).await;
+    let other = standalone(&uri, small()).await;
+    let log = open(&fs).await;
+    append(&log, "old\n").await;
+    log.flush().await.unwrap();
+    append(&log, "new\n").await;
+    other
+        .rename("/log", "/log.1", RenameMode::Replace)
+        .await
+        .unwrap();
+    log.close().await.unwrap();
+    assert_eq!(stored(&fs, "/log.1").await, "old\n");
+    assert_eq!(stored(&fs, "/log").await, "new\n");
+}
+
+#[tokio::test]
+async fn an_upload_whose_answer_was_lost_adds_its_lines_once() {
+    for is_cancelled in [false, true] {
+        let (s3, fs) = bucket().await;
+        let log = open(&fs).await;
+        append(&log, "one\n").await;
+        s3.faults().fail_at(0, 1, FailurePoint::After, 500);
+        let first = s3.faults().hold(None);
+        let mut flush = log.flush();
+        let meanwhile = async {
+            wait_for("the upload", || first.waiting() > 0).await;
+            first.release();
+            let repetition = s3.faults().hold(None);
+            wait_for("its repetition", || repetition.waiting() > 0).await;
+            assert!(s3.object("lake", "log").is_some());
+            s3.put("lake", "log", "one\ntheirs\n");
+        };
+        tokio::select! {
+            done = &mut flush => panic!("{done:?}"),
+            () = meanwhile => {}
+        }
+        match is_cancelled {
+            true => drop(flush),
+            false => flush.await.unwrap(),
+        }
+        append(&log, "two\n").await;
+        log.close().await.unwrap();
+        assert_eq!(stored(&fs, "/log").await, "one\ntheirs\ntwo\n");
+    }
+}
+
+#[tokio::test]
+async fn appends_of_a_single_writer_take_no_more_requests_than_other_writes() {
+    let mut counts = Vec::new();
+    for appends in [false, true] {
+        let (s3, fs) = bucket().await;
+        let log = open(&fs).await;
+        s3.faults().fail_at(u64::MAX, 0, FailurePoint::Before, 500);
+        for _ in 0..3 {
+            match appends {
+                true => append(&log, "line\n").await,
+                false => log.write(log.size(), "line\n".into()).await.unwrap(),
+            }
+            log.flush().await.unwrap();
+        }
+        counts.push(s3.faults().request_count());
+    }
+    assert_eq!(counts[0], counts[1]);
+}
+
+#[tokio::test]
+async fn a_repeated_append_adds_what_is_missing() {
+    for (there, expected) in [
+        ("a", "abc"),
+        ("ab", "abc"),
+        ("abc", "abc"),
+        ("axy", "axybc"),
+        ("axybc", "axybc"),
+    ] {
+        let (_store, uri) = fresh_store();
+        let fs = standalone(&uri, small()).await;
+        let log = open(&fs).await;
+        append(&log, there).await;
+        log.append_again(1, "bc".into()).await.unwrap();
+        assert_eq!(log.read(0, 9).await.unwrap(), expected);
+    }
+}
