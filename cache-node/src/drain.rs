@@ -3,14 +3,14 @@
 
 use std::collections::HashSet;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -35,6 +35,9 @@ const UNANSWERED_ROUNDS: usize = 2;
 
 /// Pause before a node that scans its disks hands over the blocks that it has found since.
 const SCAN_PAUSE: Duration = Duration::from_secs(1);
+
+/// Time after which a scanning owner is asked again. Its blocks may outrank those being sent.
+const SCAN_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The end of an attempt to hand a block over.
 enum Attempt {
@@ -115,8 +118,8 @@ impl Drain {
         Some(())
     }
 
-    /// Offers `blocks` to their owners, and returns those whose owners are scanning their disks.
-    /// Returns `None` if no node takes blocks.
+    /// Offers `blocks` to their owners, until it is time to ask a scanning owner again. Returns
+    /// those that are left, or `None` if no node takes blocks.
     async fn make_pass(&self, blocks: Vec<BlockId>) -> Option<Vec<BlockId>> {
         let NodeService { view, metrics, .. } = &*self.service;
         let left = &metrics.start_drain(blocks.len());
@@ -126,7 +129,13 @@ impl Drain {
         let no_owners = &CancellationToken::new();
         let scanning = &Mutex::new(HashSet::new());
         let put_aside = &Mutex::new(Vec::new());
-        let all = stream::iter(blocks).for_each_concurrent(parallel, |id| async move {
+        let retry_at = &OnceLock::<Instant>::new();
+        let mut rest = blocks.into_iter();
+        let due = std::iter::from_fn(|| match retry_at.get() {
+            Some(at) if Instant::now() >= *at => None,
+            _ => rest.next(),
+        });
+        let all = stream::iter(due).for_each_concurrent(parallel, |id| async move {
             tokio::task::coop::consume_budget().await;
             let owner = view.load().ring().owner(&id);
             if owner.is_none() || unanswered.load(Ordering::Relaxed) >= UNANSWERED_ROUNDS * parallel
@@ -152,12 +161,14 @@ impl Drain {
                 }
                 Attempt::Gone => left.finish_one(),
                 Attempt::OwnerScans => {
+                    retry_at.get_or_init(|| Instant::now() + SCAN_RETRY_DELAY);
                     scanning.lock().insert(owner);
                     put_aside.lock().push(id);
                 }
             }
         });
         no_owners.run_until_cancelled(all.boxed()).await;
+        put_aside.lock().extend(rest);
         (!no_owners.is_cancelled()).then(|| std::mem::take(&mut *put_aside.lock()))
     }
 

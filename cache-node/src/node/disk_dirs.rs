@@ -19,8 +19,12 @@ const MIN_DEFAULT_CAPACITY: Size = Size::mib(64);
 /// A directory of the disk tier with its limit in bytes.
 pub(super) type DiskTierDir = (PathBuf, u64);
 
-/// Most entries of a directory that a start looks at for its default capacity.
+/// Most entries of a directory that a start looks at for its default capacity. With more, all that
+/// the file system holds counts as cached, and the capacity is at most that of the last start.
 const MAX_COUNTED_ENTRIES: u32 = 12_000;
+
+/// The extended attribute of a directory that has its last capacity, as eight bytes.
+const CAPACITY_ATTRIBUTE: &str = "user.millpond.capacity";
 
 /// Creates the directories of the disk tier and checks that they can be written. Returns them with their limits. The
 /// result is empty if there is no disk tier.
@@ -62,6 +66,9 @@ pub(super) fn prepare(config: &NodeConfig) -> anyhow::Result<Vec<DiskTierDir>> {
         }
         devices.push((device, dir));
         if let Some(capacity) = dir_capacity(dir, config.disk_capacity)? {
+            // Without it the next default is only larger, and the tier gives way by itself.
+            let flags = rustix::fs::XattrFlags::empty();
+            let _ = rustix::fs::setxattr(dir, CAPACITY_ATTRIBUTE, &capacity.to_le_bytes(), flags);
             disks.push((dir.clone(), capacity));
         }
     }
@@ -115,36 +122,42 @@ fn dir_capacity(dir: &Path, configured: Option<Size>) -> anyhow::Result<Option<u
     let free = space.f_bavail.saturating_mul(space.f_frsize);
     // The tier's own blocks count as free space. Otherwise the default would shrink with each restart.
     let mut entries_left = MAX_COUNTED_ENTRIES;
-    let cached = file_bytes(dir, &mut entries_left);
+    let counted = file_bytes(dir, &mut entries_left);
+    let cached = counted.unwrap_or_else(|| total.saturating_sub(free));
     // Nor do they go because others have filled the disk: the tier gives way by itself.
     let capacity = default_disk_capacity(free.max(cached), cached);
     if capacity < MIN_DEFAULT_CAPACITY && cached == 0 {
         warn!(dir = %dir.display(), free_bytes = free, "no disk tier here: the disk is almost full");
         return Ok(None);
     }
-    Ok(Some(capacity.0.max(MIN_DEFAULT_CAPACITY.0)))
+    let most = match counted {
+        Some(_) => u64::MAX,
+        // The free space alone may allow more than before.
+        None => last_capacity(dir).map_or(u64::MAX, |last| last.max(free / 2)),
+    };
+    Ok(Some(capacity.0.min(most).max(MIN_DEFAULT_CAPACITY.0)))
+}
+
+fn last_capacity(dir: &Path) -> Option<u64> {
+    let mut bytes = [0; 8];
+    let len = rustix::fs::getxattr(dir, CAPACITY_ATTRIBUTE, &mut bytes[..]).ok()?;
+    (len == bytes.len()).then_some(u64::from_le_bytes(bytes))
 }
 
 /// Returns the total size of all files below `dir` in bytes. Ignores what cannot be read.
-/// Blocks are spread evenly, so those beyond `entries_left` are taken to be like the first.
-fn file_bytes(dir: &Path, entries_left: &mut u32) -> u64 {
-    let mut bytes = 0;
-    let mut counted = 0;
-    let mut all = 0;
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        all += 1;
-        if *entries_left == 0 && counted > 0 {
-            continue;
-        }
-        counted += 1;
-        *entries_left = entries_left.saturating_sub(1);
-        bytes += match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => file_bytes(&entry.path(), entries_left),
-            Ok(metadata) => metadata.len(),
-            Err(_) => 0,
-        };
-    }
-    bytes.saturating_mul(all) / counted.max(1)
+/// Returns `None` if there are more than `entries_left`.
+fn file_bytes(dir: &Path, entries_left: &mut u32) -> Option<u64> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries
+        .map(|entry| {
+            *entries_left = entries_left.checked_sub(1)?;
+            match entry.metadata() {
+                Ok(metadata) if metadata.is_dir() => file_bytes(&entry.path(), entries_left),
+                Ok(metadata) => Some(metadata.len()),
+                Err(_) => Some(0),
+            }
+        })
+        .sum()
 }
 
 #[cfg(test)]
@@ -210,19 +223,7 @@ mod tests {
         fs::create_dir_all(dir.path().join("a/b")).unwrap();
         fs::write(dir.path().join("a/b/c"), [0; 300]).unwrap();
         fs::write(dir.path().join("d"), [0; 7]).unwrap();
-        assert!(file_bytes(dir.path(), &mut 100) >= 307);
-    }
-
-    #[test]
-    fn the_size_of_a_large_tier_is_estimated_from_its_own_files() {
-        let dir = tempfile::tempdir().unwrap();
-        for number in 0..100 {
-            let fan = dir.path().join((number / 10).to_string());
-            fs::create_dir_all(&fan).unwrap();
-            fs::write(fan.join(number.to_string()), [0; 7]).unwrap();
-        }
-        for mut entries in [1, 12, 25, 1000] {
-            assert_eq!(file_bytes(dir.path(), &mut entries), 700);
-        }
+        assert!(file_bytes(dir.path(), &mut 100) >= Some(307));
+        assert_eq!(file_bytes(dir.path(), &mut 1), None);
     }
 }
