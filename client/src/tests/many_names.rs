@@ -142,6 +142,7 @@ async fn a_removed_name_can_be_created_again_while_many_are() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renaming_a_directory_costs_the_same_for_each_of_its_files() {
     let mut costs = Vec::new();
+    let mut claim_reads = 0;
     for files in [30, 300] {
         let (server, fs) = s3(Duration::from_secs(3600)).await;
         for number in 0..files {
@@ -151,8 +152,14 @@ async fn renaming_a_directory_costs_the_same_for_each_of_its_files() {
         fs.rename("/d", "/e", RenameMode::Replace).await.unwrap();
         assert_eq!(listed_names(&fs, "/e").await.len(), files);
         costs.push(server.counters().requests);
+        let fetches = server.fetches().into_iter();
+        claim_reads = fetches
+            .filter(|it| it.key.starts_with(".millpond-rename-"))
+            .count() as u64;
     }
+    // The claim on the name is renewed by time, with three requests. The last ones may be cut short.
+    let renewals = 3 * (claim_reads + 2);
     // A look-up, two HEADs and a copy, which keep the headers. Then a removal, and before it a HEAD
     // of the version, because some stores ignore the condition of a removal.
-    assert!(costs[1] - costs[0] <= 270 * 6, "{costs:?}");
+    assert!(costs[1] - costs[0] <= 270 * 6 + renewals, "{costs:?}");
 }

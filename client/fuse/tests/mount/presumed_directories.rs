@@ -72,7 +72,10 @@ fn a_walk_does_not_pay_twice_for_each_presumed_directory() {
     const DIRECTORIES: u64 = 10_000;
     const VISITS: u64 = 24;
     let s3 = S3Server::start();
-    let Some(rig) = Rig::with("s3://data", s3.options(), |_| {}) else {
+    // On a busy host, the rig's short TTL would end within a single visit.
+    let usual =
+        |config: &mut ClientConfig| config.metadata_ttl = ClientConfig::default().metadata_ttl;
+    let Some(rig) = Rig::with_client("s3://data", s3.options(), usual, |_| {}) else {
         return;
     };
     for dir in 0..DIRECTORIES {
