@@ -72,6 +72,8 @@ pub(crate) struct ReadBytes {
     runs: Vec<ReadRun>,
     /// True if more was read than can be summed. `runs` is empty then.
     has_overflowed: bool,
+    /// The runs that were summed until then. They can show a rewrite, but not rule one out.
+    pub(crate) first_runs: Vec<ReadRun>,
     uncompared: UncomparedStart,
     /// The runs that were compared at the last switch. They are not hidden.
     compared: Vec<Range<u64>>,
@@ -91,6 +93,7 @@ impl ReadBytes {
             runs: Vec::with_capacity(1),
             size: 0,
             has_overflowed: false,
+            first_runs: Vec::new(),
             uncompared: UncomparedStart::default(),
             compared: Vec::new(),
             dropped_to: 0,
@@ -159,7 +162,10 @@ impl ReadBytes {
         self.runs.insert(place, run);
         self.has_overflowed |= self.runs.len() > MAX_RUNS || self.summed_len() > MAX_SUMMED;
         if self.has_overflowed {
-            self.runs = Vec::new();
+            let runs = std::mem::take(&mut self.runs);
+            if self.first_runs.is_empty() {
+                self.first_runs = runs;
+            }
         }
     }
 }

@@ -325,5 +325,8 @@ fn a_rewrite_whose_time_was_set_back_is_not_taken_for_a_chmod() {
         file.set_modified(before.modified().unwrap()).unwrap();
         make_read_only(file);
     };
-    change_open_local_file(100, rewrite, |row| assert_ne!(row, Ok(b"new".to_vec())));
+    let check = |row| assert_ne!(row, Ok(b"new".to_vec()));
+    for read_len in [100, 66 << 20] {
+        change_open_local_file(read_len, rewrite, check);
+    }
 }

@@ -116,8 +116,9 @@ impl OldVersion {
             let is_same = match self.read.runs() {
                 Some(runs) => has_runs(new, runs.to_vec()).await?,
                 None => {
-                    access(&self.attr)
-                        != access(&mount.attr_defaults.file_attr(self.ino, new.attr()))
+                    let shown = mount.attr_defaults.file_attr(self.ino, new.attr());
+                    access(&self.attr) != access(&shown)
+                        && has_runs(new, self.read.first_runs.clone()).await?
                 }
             };
             return Ok(is_same.then(UncomparedStart::default));
