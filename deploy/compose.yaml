@@ -1,5 +1,5 @@
 # A whole cluster on one host: three coordinators, three cache nodes, an S3 store with sample data, a mount,
-# Prometheus and Grafana. docs/INSTALL.md describes it.
+# Prometheus and Grafana. docs/start/install.md describes it.
 #
 #   docker compose -f deploy/compose.yaml up --detach --wait
 #   docker compose -f deploy/compose.yaml exec mount ls -R /mnt/data

@@ -1,4 +1,4 @@
-"""Makes the sample data of docs/TRAINING.md in a local directory: images in four classes, and weights to start from."""
+"""Makes the sample data of docs/start/training.md in a directory: images in four classes, and weights to start from."""
 
 import argparse
 from pathlib import Path

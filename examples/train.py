@@ -1,6 +1,6 @@
 """Trains a small image classifier. It is plain PyTorch: it sees only directories, and imports nothing of Millpond.
 
-docs/TRAINING.md runs it on a mount. It uses a GPU if there is one.
+docs/start/training.md runs it on a mount. It uses a GPU if there is one.
 """
 
 import argparse

@@ -53,7 +53,7 @@ pub struct CheckpointArgs {
     /// Bytes of a small file, at most 8MiB
     #[arg(long, value_name = "SIZE", default_value = "64KiB")]
     pub file_size: Size,
-    /// Latency shape of the store, see "A store with a known shape" in TUNING; with `none` it answers at once, and
+    /// Latency shape of the store, see "Shapes" in `docs/reference/settings.md`; with `none` it answers at once, and
     /// the figures show processor time
     #[arg(long, value_name = "PRESET", default_value = SHAPE)]
     pub shape: String,

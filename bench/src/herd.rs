@@ -63,7 +63,7 @@ pub struct HerdArgs {
     /// Order in which each client reads the files
     #[arg(long, value_enum, value_name = "MODE", default_value_t = HerdMode::Together)]
     pub mode: HerdMode,
-    /// Latency shape of the UFS, see "A store with a known shape" in TUNING
+    /// Latency shape of the UFS, see "Shapes" in `docs/reference/settings.md`
     #[arg(long, value_name = "PRESET", default_value = SHAPE)]
     pub shape: String,
     /// Total bandwidth of the UFS per second. Must be low enough for this machine to copy to all clients

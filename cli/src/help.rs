@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
-/// The commands of each task, as in `docs/CLI.md`.
+/// The commands of each task, as in `docs/use/files.md`.
 const GROUPS: [(&str, &str); 10] = [
     ("Start", "dev mount umount upgrade gateway"),
     ("Work with files", "fs du gc"),

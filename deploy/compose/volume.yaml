@@ -2,7 +2,7 @@
 #
 #   docker compose -f deploy/compose.yaml -f deploy/compose/volume.yaml up --detach --wait
 #
-# Like the store, the database is reachable only from these containers, and has no TLS. See docs/VOLUMES.md.
+# Like the store, the database is reachable only from these containers, and has no TLS. See docs/optional/volumes.md.
 services:
   database:
     image: postgres:17

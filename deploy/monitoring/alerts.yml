@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/MONITORING.md says what to do for each of them.
+# Alert rules for Prometheus. docs/operate/monitoring.md says what to do for each of them.
 groups:
   - name: millpond
     rules:

@@ -1,4 +1,4 @@
-//! Encryption and compression over any store. `docs/ENCRYPTION.md` describes the formats.
+//! Encryption and compression over any store. `docs/optional/encryption.md` describes the formats.
 //!
 //! | module | holds |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! foyer's disk engine behind the interface of a tier, for the comparison with [`DiskTier`](millpond_store::DiskTier).
-//! Cache nodes do not use it (`docs/decisions/0031-files-or-foyers-engine.md`), so it is part of this package.
+//! Cache nodes do not use it (`docs/develop/decisions/0031-files-or-foyers-engine.md`), so it is part of this package.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -13,7 +13,7 @@ const MIB: u64 = 1 << 20;
 const LIMIT: u64 = 96 * MIB;
 /// Disk space of the node in bytes.
 const DISK: u64 = 2 * LIMIT;
-/// Memory in bytes that a mount and a node may use in addition to their limit, as documented in `docs/OPERATIONS.md`.
+/// Memory in bytes that a mount and a node may use in addition to their limit, as documented in `docs/operate/sizing.md`.
 const MOUNT_BEYOND: u64 = 64 * MIB;
 const NODE_BEYOND: u64 = 96 * MIB;
 

@@ -137,17 +137,29 @@ impl fmt::Display for Step {
     }
 }
 
-/// Reads the commands of README.md and of all pages in `docs/`, page by page, without those in [`NOT_RUN`].
+/// Reads the commands of README.md and of all pages below `docs/`, page by page, without those in [`NOT_RUN`].
 fn documented() -> Vec<Step> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let pages = std::fs::read_dir(root.join("docs")).unwrap();
-    let names = pages.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let mut names: Vec<_> = names.filter(|name| name.ends_with(".md")).collect();
-    names.sort();
     let mut found = steps(&root, "README.md".to_owned());
-    for name in names {
-        found.extend(steps(&root, format!("docs/{name}")));
+    for page in pages(&root, "docs") {
+        found.extend(steps(&root, page));
     }
+    found
+}
+
+/// Lists the pages at any depth in `dir`, sorted. All paths are relative to `root`.
+fn pages(root: &Path, dir: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(root.join(dir)).unwrap() {
+        let entry = entry.unwrap();
+        let path = format!("{dir}/{}", entry.file_name().to_str().unwrap());
+        if entry.path().is_dir() {
+            found.extend(pages(root, &path));
+        } else if entry.path().extension().is_some_and(|end| end == "md") {
+            found.push(path);
+        }
+    }
+    found.sort();
     found
 }
 
@@ -357,7 +369,7 @@ const SEVERAL_HOSTS: [&str; 3] = ["Several hosts", "Tokens", "Taking a node out"
 const GROUP: &str = "Several coordinators";
 
 /// Pages that begin with nothing: their commands start the cluster that they use.
-const FIRST_PAGES: [&str; 2] = ["README.md", "docs/GETTING-STARTED.md"];
+const FIRST_PAGES: [&str; 2] = ["README.md", "docs/start/quick-start.md"];
 
 #[test]
 fn a_new_user_gets_a_mount_and_then_a_cluster_on_one_host() {

@@ -132,8 +132,10 @@ mod tests {
 
     #[test]
     fn each_ability_that_a_kernel_lacks_is_named_and_in_the_manual() {
-        let manual =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/INSTALL.md"));
+        let manual = std::fs::read_to_string(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../docs/start/install.md"
+        ));
         let manual = manual.unwrap().replace('`', "");
         let finding = format!("{:?}", kernel("6.6.0-azure"));
         for ((major, minor), ability) in ABILITIES {

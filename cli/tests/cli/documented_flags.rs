@@ -1,4 +1,4 @@
-//! The tables of flags in `docs/CONFIGURATION.md` are written from the programs' help.
+//! The tables of flags in `docs/reference/settings.md` are written from the programs' help.
 
 use std::path::Path;
 
@@ -125,7 +125,7 @@ fn the_page_about_configuration_lists_every_flag() {
         ("command", commands_table(&millpond)),
     ];
 
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/CONFIGURATION.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/settings.md");
     let actual = std::fs::read_to_string(&page).unwrap();
     let mut expected = actual.clone();
     for (name, table) in tables {

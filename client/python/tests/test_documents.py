@@ -12,7 +12,7 @@ from servers import LakeCluster
 
 pytest.importorskip("torch")
 
-MANUAL = Path(__file__).parents[3] / "docs" / "PYTHON.md"
+MANUAL = Path(__file__).parents[3] / "docs/use/python.md"
 
 DOCSTRINGS = """
     import doctest, sys

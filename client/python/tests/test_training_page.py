@@ -1,4 +1,4 @@
-"""The commands of docs/TRAINING.md, with the scripts in examples/, on a cluster over S3 and a real mount."""
+"""The commands of docs/start/training.md, with the scripts in examples/, on a cluster over S3 and a real mount."""
 
 import os
 import re
@@ -16,7 +16,7 @@ from testkit.processes import program, run
 pytest.importorskip("torchvision")
 
 ROOT = Path(__file__).parents[3]
-PAGE = (ROOT / "docs" / "TRAINING.md").read_text()
+PAGE = (ROOT / "docs/start/training.md").read_text()
 SECTIONS = dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", PAGE, re.DOTALL | re.MULTILINE))
 
 

@@ -1,6 +1,6 @@
 //! A test with many nodes and watchers: a change reaches all of them, and costs the coordinator little memory.
 //!
-//! `MILLPOND_TEST_WATCHERS=10000` (with a tenth as many nodes) gives the figures of `docs/BENCHMARKS.md`.
+//! `MILLPOND_TEST_WATCHERS=10000` (with a tenth as many nodes) gives the figures of `docs/reference/benchmarks.md`.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-# Settings of the chart, with their defaults. docs/KUBERNETES.md explains the tasks, and docs/CONFIGURATION.md the
+# Settings of the chart, with their defaults. docs/operate/kubernetes.md explains the tasks, and docs/reference/settings.md the
 # flags that `args` accept.
 
 image:
@@ -93,7 +93,7 @@ csi:
   # Directory on each host for the records, logs, staged writes and disk caches of mounts. Where it is
   # noexec, mounts run the release of their mounter.
   stateDir: /var/lib/millpond/csi
-  # Defaults of all volumes: docs/CSI.md.
+  # Defaults of all volumes: docs/reference/csi.md.
   mountOptions: []
   # true: mounts read from cache nodes in their own zone. Each zone then caches its own copy of the data.
   preferOwnZone: true
@@ -134,7 +134,7 @@ csi:
     source: /volumes
     reclaimPolicy: Delete
 
-# Serves the mounts over S3, and the API of the Hugging Face Hub, at millpond-gateway:9000: docs/GATEWAY.md.
+# Serves the mounts over S3, and the API of the Hugging Face Hub, at millpond-gateway:9000: docs/use/gateway.md.
 gateway:
   # It needs either tlsSecret or insecurePlaintext.
   enabled: false

@@ -1,4 +1,4 @@
-# Three coordinators, three cache nodes and the CSI driver. docs/KUBERNETES.md says how to install and change them.
+# Three coordinators, three cache nodes and the CSI driver. docs/operate/kubernetes.md says how to install and change them.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: millpond

@@ -46,7 +46,7 @@ def site(deployment: Deployment, request: pytest.FixtureRequest) -> Iterator[Dep
 
 def manual_commands(word: str) -> str:
     """Returns the first block of commands in the manual that has `word`."""
-    blocks = re.findall(r"```sh\n(.*?)```", (REPOSITORY / "docs/KUBERNETES.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```sh\n(.*?)```", (REPOSITORY / "docs/operate/kubernetes.md").read_text(), re.DOTALL)
     return str(next(block for block in blocks if word in block))
 
 

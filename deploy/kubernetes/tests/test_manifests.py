@@ -298,7 +298,7 @@ def test_the_manifests_of_the_manual_work_under_the_chart() -> None:
     rules = find(chart, "Role", "millpond-csi-controller")["rules"]
     [readable] = [rule["resourceNames"] for rule in rules if rule["resources"] == ["secrets"]]
     taken = {(item["kind"], item["metadata"]["name"]) for item in chart}
-    objects = [item for item in manual_examples("CSI.md") if "kind" in item]
+    objects = [item for item in manual_examples("reference/csi.md") if "kind" in item]
     assert objects
     for item in objects:
         kubernetes_validate.validate(item, "1.27", strict=True)
@@ -307,7 +307,7 @@ def test_the_manifests_of_the_manual_work_under_the_chart() -> None:
 
 
 def test_the_values_of_the_manual_render(tmp_path: Path) -> None:
-    for values in manual_examples("KUBERNETES.md"):
+    for values in manual_examples("operate/kubernetes.md"):
         if "resources" not in values:
             (tmp_path / "values.json").write_text(json.dumps(values))
             objects = parse(helm_template(f"--values={tmp_path}/values.json"))

@@ -23,4 +23,4 @@ def test_each_fault_raises_its_alert_and_no_other() -> None:
 def test_each_alert_has_a_case_and_a_remedy() -> None:
     alerts = alerts_in(MONITORING / "alerts.yml")
     assert alerts == alerts_in(MONITORING / "tests/alert_cases.yml")
-    assert alerts == alerts_in(MONITORING / "../../docs/MONITORING.md")
+    assert alerts == alerts_in(MONITORING / "../../docs/operate/monitoring.md")

@@ -39,7 +39,7 @@ fn table() -> String {
 
 #[test]
 fn the_page_about_configuration_lists_every_option() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/CONFIGURATION.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/settings.md");
     let text = std::fs::read_to_string(&page).unwrap();
     let (before, rest) = text.split_once(BEGIN).unwrap();
     let (actual, after) = rest.split_once(END).unwrap();

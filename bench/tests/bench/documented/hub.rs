@@ -1,10 +1,10 @@
-//! The commands of HUB.md, against a hub for tests. Each section gets a cluster of its own.
+//! The commands of `docs/use/models.md`, against a hub for tests. Each section gets a cluster of its own.
 
 use millpond_s3_fixture::HubFixture;
 
 use super::{Step, World, documented, reachable_url, wait_ready};
 
-pub(super) const PAGE: &str = "docs/HUB.md";
+pub(super) const PAGE: &str = "docs/use/models.md";
 
 /// The public model of the page, and its commit.
 const MODEL: &str = "sentence-transformers/all-MiniLM-L6-v2";

@@ -1,4 +1,4 @@
-//! The abilities that depend on the release of Linux. `docs/INSTALL.md` has the same table.
+//! The abilities that depend on the release of Linux. `docs/start/install.md` has the same table.
 
 /// The major and minor number of a release.
 pub type KernelVersion = (u32, u32);

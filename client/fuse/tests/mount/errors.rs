@@ -1,4 +1,4 @@
-//! Each row of the table of errors in `docs/SEMANTICS.md`: the answer of a store, and the errno
+//! Each row of the table of errors in `docs/reference/system-calls.md`: the answer of a store, and the errno
 //! that a program gets through a mount.
 
 use std::fs::File;
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::mount::support::{Rig, S3Server, errno, fuse_is_usable};
 
-const DOCUMENT: &str = include_str!("../../../../docs/SEMANTICS.md");
+const DOCUMENT: &str = include_str!("../../../../docs/reference/system-calls.md");
 
 /// The deadline of calls. Retries end a twentieth before it, which has to outlast a busy CPU.
 const DEADLINE: Duration = Duration::from_secs(30);

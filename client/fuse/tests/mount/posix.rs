@@ -1,5 +1,5 @@
 //! Runs pjdfstest, the POSIX test suite for file systems, through mounts. Each case must pass, or
-//! be covered by a reason in `docs/SEMANTICS.md`.
+//! be covered by a reason in `docs/reference/system-calls.md`.
 //!
 //! `.ci/pjdfstest` installs the suite and runs these tests. They need root.
 
@@ -13,7 +13,7 @@ use millpond_s3_fixture::{Need, lacks};
 use crate::mount::support::{Rig, S3Server, fuse_is_usable, local};
 use crate::mount::volume::TestVolume;
 
-const DOCUMENT: &str = include_str!("../../../../docs/SEMANTICS.md");
+const DOCUMENT: &str = include_str!("../../../../docs/reference/system-calls.md");
 
 /// Configuration of the suite. Its users exist on every system; its pause is longer than the
 /// resolution of file times.

@@ -11,7 +11,7 @@ from testkit.processes import program, run
 
 from cluster import GatewayCluster, keys, read, refused
 
-MANUAL = Path(__file__).parents[4] / "docs/ENCRYPTION.md"
+MANUAL = Path(__file__).parents[4] / "docs/optional/encryption.md"
 
 
 def test_one_mount_writes_and_everything_else_reads(

@@ -1,6 +1,6 @@
 //! The faults of a simulation.
 //!
-//! None lets a writer reach the store but not a node that others reach, which SEMANTICS excuses.
+//! None lets a writer reach the store but not a node that others reach, which the manual excuses.
 
 use std::time::Duration;
 

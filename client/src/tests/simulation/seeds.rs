@@ -70,7 +70,7 @@ fn run_seed(seed: u64) -> Option<String> {
     for (host, writer) in writers {
         cluster.call(host, writer).unwrap();
     }
-    // Only now, because SEMANTICS excuses a writer that stands still within a change.
+    // Only now, because the manual excuses a writer that stands still within a change.
     freeze_all(&mut cluster);
     for reader in readers {
         assert!(!reader.is_finished(), "a program has panicked");
@@ -116,7 +116,7 @@ fn run_faults(cluster: &mut SimulatedCluster, has_overlaps: bool) {
         let calm_ms = cluster.rng.random_range(2000..4000);
         cluster.run_ms(calm_ms);
         let first = fault.begin(cluster, None);
-        // SEMANTICS excuses a writer that stands still within a change while a node returns.
+        // The manual excuses a writer that stands still within a change while a node returns.
         let is_pair =
             |next: &mut Fault| has_overlaps && ![fault, *next].contains(&Fault::FrozenClient);
         let Some(next) = faults.pop_if(is_pair) else {

@@ -205,7 +205,7 @@ fn a_block_that_a_node_declines_is_asked_for_again_before_farther_ones() {
 }
 
 proptest! {
-    /// TUNING.md states this bound.
+    /// `docs/use/models.md` states this bound.
     #[test]
     fn streams_and_plan_together_keep_to_the_bound_of_the_manual(
         runs in proptest::collection::vec((prop_oneof![Just(0), 0_u64..15_000], 1_u64..200), 1..10),
