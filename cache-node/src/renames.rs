@@ -193,8 +193,9 @@ impl NodeService {
         });
         renames.history.lock().push(mount, Arc::clone(&known));
         let Rename { from, to, file } = &known.rename;
-        // With write-back, such a report is only a hint for readers: files may get other versions.
-        if file.is_none() && self.writes_back(mount) {
+        // A change of attributes is only a hint for readers. So is a directory with write-back,
+        // whose files may get other versions.
+        if from == to || (file.is_none() && self.writes_back(mount)) {
             return;
         }
         renames

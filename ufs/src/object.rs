@@ -41,7 +41,7 @@ mod target;
 mod trusted_roots;
 mod xml;
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -110,6 +110,8 @@ struct ObjectTree {
     /// The store was found to list its keys in another order than that of their bytes.
     is_unordered: AtomicBool,
     backslash: TriedBackslash,
+    /// The latest objects that were copied onto themselves.
+    self_copies: parking_lot::Mutex<VecDeque<attributes::SelfCopy>>,
 }
 
 impl ObjectUfs {
@@ -139,6 +141,7 @@ impl ObjectUfs {
             warned: AtomicBool::new(false),
             is_unordered: AtomicBool::new(false),
             backslash: TriedBackslash::default(),
+            self_copies: parking_lot::Mutex::default(),
         })))
     }
 }

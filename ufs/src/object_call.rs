@@ -225,7 +225,8 @@ pub enum ObjectCall {
     ListKeys(KeyQuery),
     /// Is refused as `NotEmpty` if a key in or below a directory that listings hide has data.
     CheckHidden,
-    /// Asks for the version that the file in this version had before write-back shipped it:
+    /// Asks for the version that the file in this version had before write-back shipped it, or
+    /// before the change of attributes that the caller has just made:
     /// [`ObjectAnswer::FormerVersion`]. `NotFound` if it had no other.
     FormerVersion(FileVersion),
     /// Removes the object in one step if it has this version, and is `Stale` if it has another.

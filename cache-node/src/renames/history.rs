@@ -1,6 +1,7 @@
 //! Finds the present name of a file that a client has opened under an earlier one.
 //!
 //! The renames only suggest places. The store has to confirm that one of them has the same content.
+//! A change of attributes that makes a new version counts as a rename to the same path.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,6 +34,15 @@ struct Place {
     version: FileVersion,
     /// The last rename of the file itself, if it did not name the new version.
     unnamed: Option<Arc<KnownRename>>,
+}
+
+/// The file that the store has at a [`Place`].
+enum Found {
+    /// The same content, in this version.
+    Same(FileVersion),
+    /// It may differ only by attributes whose change is still to be reported.
+    Alike,
+    Other,
 }
 
 impl History {
@@ -98,27 +108,29 @@ impl Place {
         }
     }
 
-    /// Returns the version in which `ufs` has the file here, if it does.
+    /// Asks `ufs` whether it has the file here.
     async fn confirm(
         &self,
         ufs: &dyn Ufs,
         size: u64,
         writes_back: bool,
-    ) -> Result<Option<FileVersion>, UfsError> {
+    ) -> Result<Found, UfsError> {
         let found = ufs.stat(&self.path).await?;
         let Some(version) = found.version.filter(|_| found.size == size) else {
-            return Ok(None);
+            return Ok(Found::Other);
         };
         if self.has(&version, size) || (writes_back && is_same_local_file(&self.version, &version))
         {
-            return Ok(Some(version));
+            return Ok(Found::Same(version));
         }
         if !writes_back {
-            return Ok(None);
+            let is_alike = !matches!(version, FileVersion::Local { .. })
+                || is_same_local_file(&self.version, &version);
+            return Ok(if is_alike { Found::Alike } else { Found::Other });
         }
         // A content that was saved through the log can be read by its id under each of its names.
         read_to_bytes(ufs, &self.path, &self.version, 0..1).await?;
-        Ok(Some(self.version.clone()))
+        Ok(Found::Same(self.version.clone()))
     }
 }
 
@@ -149,8 +161,9 @@ impl NodeService {
                 break;
             }
             match place.confirm(&*at.ufs, size, writes_back).await {
-                Ok(Some(version)) => return (Some((place.path.clone(), version)), false),
-                Ok(None) => {}
+                Ok(Found::Same(version)) => return (Some((place.path.clone(), version)), false),
+                Ok(Found::Alike) => is_unsettled |= self.is_changing(at.mount, &place.path),
+                Ok(Found::Other) => {}
                 // A rename is reported after the old name has gone, and before it ends.
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     is_unsettled |= self.is_changing(at.mount, &place.path);

@@ -27,9 +27,9 @@ pub(super) enum LockScope {
 
 impl LockScope {
     /// Chooses the scope of a new mount, and logs it if locks hold on this host only.
-    pub(super) fn choose(setup: &MountSetup, flag: Option<LocksMode>, fs: &FileSystem) -> Self {
+    pub(super) fn choose(setup: &MountSetup, fs: &FileSystem) -> Self {
         let root = &setup.mount.subtree;
-        if setup.locks == LocksMode::Cluster {
+        if setup.locks == Some(LocksMode::Cluster) {
             return Self::Everywhere;
         }
         if fs.shared_mounts(root).is_empty() {
@@ -38,8 +38,7 @@ impl LockScope {
             }
             return Self::Nowhere;
         }
-        // Only the flag declines the option: each printed configuration has `locks = "local"`.
-        match flag == Some(LocksMode::Local) || setup.client.coordinators.is_empty() {
+        match setup.locks == Some(LocksMode::Local) || setup.client.coordinators.is_empty() {
             true => Self::Nowhere,
             false => Self::SharedMounts,
         }

@@ -42,7 +42,7 @@ impl MountProcess<'_> {
             tracing::info!(mount = %dir.display(), "unmounted by another process; not mounting again");
             return Ok(None);
         }
-        let mut options = self.options(LockScope::choose(self.setup, args.settings.locks, fs))?;
+        let mut options = self.options(LockScope::choose(self.setup, fs))?;
         if !options.read_only && !fs.can_be_written().await {
             tracing::info!("no store of this namespace can be written: mounting read-only");
             options.read_only = true;

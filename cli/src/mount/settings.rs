@@ -29,6 +29,9 @@ pub(crate) struct MountSettings {
     pub(super) otlp_endpoint: Option<String>,
     mount: MountSection,
     pub(super) log: LogConfig,
+    /// True if the user has set `locks`. Its default yields to the store option `shared`.
+    #[serde(skip)]
+    has_locks: bool,
 }
 
 /// The flags that were given, in the shape of [`MountSettings`].
@@ -60,19 +63,21 @@ pub(super) struct MountSetup {
     pub(super) opens_if_read_only: bool,
     /// True if another process supervises this one.
     pub(super) is_supervised: bool,
-    /// The keeper of file locks.
-    pub(super) locks: LocksMode,
+    /// The keeper of file locks, if the user has chosen one.
+    pub(super) locks: Option<LocksMode>,
     state_dir: Option<PathBuf>,
 }
 
 impl MountSettings {
     /// Reads the settings from all layers.
     pub(super) fn load(args: &MountArgs) -> anyhow::Result<Self> {
-        let mut settings: Self = config::load(
+        let (mut settings, has_locks): (Self, _) = config::load_and_find(
             args.config.as_deref(),
             ENV_PREFIX,
             &MountOverrides::from_args(args)?,
+            "mount.locks",
         )?;
+        settings.has_locks = has_locks;
         settings.apply_source(args);
         Ok(settings)
     }
@@ -80,6 +85,9 @@ impl MountSettings {
     /// Prints the settings as TOML on stdout.
     pub(super) fn print(&self) -> anyhow::Result<()> {
         let mut text = to_toml(self)?;
+        if !self.has_locks {
+            text = text.replacen("\nlocks = \"local\"\n", "\n# locks is not set\n", 1);
+        }
         if let Ok(memory) = memory::data_limit(self.mount.memory_limit) {
             text += &Limits::for_memory(memory).describe_client();
         }
@@ -169,7 +177,7 @@ impl MountSettings {
             options: mount.options.clone(),
             opens_if_read_only,
             is_supervised: false,
-            locks: mount.locks,
+            locks: (self.has_locks || asks).then_some(mount.locks),
             state_dir: mount.state_dir.clone(),
         })
     }

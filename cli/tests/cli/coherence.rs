@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -337,4 +337,95 @@ fn the_last_file_of_an_inner_entry_takes_its_implicit_directory_out_of_the_outer
     assert!(lake.path("b/data/train").exists());
     fs::remove_file(lake.path("a/train/labels")).unwrap();
     assert!(!lake.path("b/data/train").exists());
+}
+
+#[test]
+fn a_reader_beside_an_appender_keeps_its_file_when_another_host_rotates_it() {
+    let Some(lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    let old = "old\n".repeat(5000);
+    for (name, theirs) in [("gone", String::new()), ("replaced", "new\n".repeat(8000))] {
+        let [here, there] = ["a", "b"].map(|host| lake.path(&format!("{host}/data/{name}")));
+        fs::write(&here, &old).unwrap();
+        let reader = File::open(&here).unwrap();
+        reader.read_exact_at(&mut [0], 0).unwrap();
+        let mut log = File::options().append(true).open(&here).unwrap();
+        fs::rename(&there, there.with_extension("1")).unwrap();
+        if !theirs.is_empty() {
+            fs::write(&there, &theirs).unwrap();
+        }
+        for lines in 1..=2 {
+            log.write_all(b"ours\n").unwrap();
+            log.sync_all().unwrap();
+            let expected = theirs.clone() + &"ours\n".repeat(lines);
+            assert!(fs::read_to_string(&there).unwrap() == expected);
+            assert!(fs::read_to_string(&here).unwrap() == expected);
+        }
+        assert_eq!(reader.metadata().unwrap().len(), old.len() as u64 + 10);
+        assert!(io::read_to_string(reader).unwrap() == old.clone() + "ours\nours\n");
+    }
+}
+
+#[test]
+fn an_open_file_outlives_changes_of_its_mode_and_name_on_another_host() {
+    const LEN: u64 = 256 << 20;
+    let Some(lake) = two_hosts("posix_attributes=full") else {
+        return;
+    };
+    fs::create_dir(lake.path("share")).unwrap();
+    File::create(lake.path("share/f"))
+        .unwrap()
+        .write_all_at(b"end", LEN)
+        .unwrap();
+    lake.run(&[
+        "mounts",
+        "add",
+        "/share",
+        &format!("file://{}", lake.path("share").display()),
+    ]);
+    wait_for("the share", || {
+        lake.path("a/share/f").exists() && lake.path("b/share/f").exists()
+    });
+    let chmod = |path: &str, mode| {
+        fs::set_permissions(lake.path(path), fs::Permissions::from_mode(mode)).unwrap()
+    };
+    let mut reader = File::open(lake.path("a/share/f")).unwrap();
+    let before = reader.metadata().unwrap();
+    // More than a mount sums.
+    reader.read_exact(&mut vec![0; 66 << 20]).unwrap();
+    chmod("b/share/f", before.mode());
+    assert_eq!(
+        fs::metadata(lake.path("a/share/f")).unwrap().ino(),
+        before.ino()
+    );
+    chmod("b/share/f", 0o440);
+    fs::rename(lake.path("b/share/f"), lake.path("b/share/g")).unwrap();
+    chmod("b/share/g", 0o400);
+    let mut end = [0; 3];
+    reader.read_exact_at(&mut end, LEN).unwrap();
+    assert_eq!(&end, b"end");
+}
+
+#[test]
+fn an_open_object_outlives_a_chmod_that_gives_it_another_etag() {
+    const LEN: u64 = 48 << 20;
+    let Some(lake) = two_hosts("posix_attributes=full") else {
+        return;
+    };
+    lake.store.backend().set_random_etags(true);
+    let before = lake
+        .store
+        .put_sparse("lake", "run/model", LEN + 3, vec![(LEN, "end".into())]);
+    let reader = File::open(lake.path("a/data/run/model")).unwrap();
+    fs::set_permissions(
+        lake.path("b/data/run/model"),
+        fs::Permissions::from_mode(0o400),
+    )
+    .unwrap();
+    assert_ne!(lake.store.object("lake", "run/model").unwrap().etag, before);
+    let mut end = [0; 3];
+    reader.read_exact_at(&mut end, LEN).unwrap();
+    assert_eq!(&end, b"end");
+    assert_eq!(reader.metadata().unwrap().mode() & 0o777, 0o400);
 }

@@ -139,9 +139,16 @@ fn mounts_name_the_option_and_say_if_they_cannot_follow_it() {
     }
     lake.set_option("shared=true");
     lake.mount_path("local", "/", Command::new(MILLPOND), &["--locks=local"]);
-    lake.mount_path("new", "/", Command::new(MILLPOND), &["--read-only"]);
+    let printed = succeeds(&millpond(&["mount", "--print-config"], &lake.path("new")));
+    assert!(printed.contains("# locks is not set"), "{printed}");
+    for (name, key) in [("file", "locks = 'local'"), ("new", "read_only = true")] {
+        let file = lake.path(&format!("{name}.toml"));
+        fs::write(&file, format!("[mount]\n{key}\n")).unwrap();
+        let flag = format!("--config={}", file.display());
+        lake.mount_path(name, "/", Command::new(MILLPOND), &[&flag]);
+    }
     let warning = "despite shared=true";
-    for name in ["one", "local"] {
+    for name in ["one", "local", "file"] {
         wait_for("a warning", || lake.process(name).log().contains(warning));
     }
     for name in ["one", "local", "new"] {

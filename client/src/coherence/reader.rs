@@ -389,7 +389,7 @@ impl Reader {
     }
 
     /// Returns the changes after number `seq`; `None` if there were too many to remember.
-    pub(super) fn changes_since(&self, seq: u64) -> Option<impl Iterator<Item = &PathChange>> {
+    pub(crate) fn changes_since(&self, seq: u64) -> Option<impl Iterator<Item = &PathChange>> {
         self.log.since(seq)
     }
 

@@ -46,10 +46,15 @@ impl MetadataService {
         let refreshed = self
             .forget_at_nodes_as(origin, std::slice::from_ref(&change))
             .await;
-        self.publish(change);
-        // The kernel of a mount may wait for the very call that refreshes.
-        let _ = timeout(LEASE, self.feed.wait_for_followers()).await;
+        self.publish_and_wait(change).await;
         Ok(refreshed)
+    }
+
+    /// Has this client and its followers forget what `change` concerns.
+    pub(crate) async fn publish_and_wait(&self, change: PathChange) {
+        self.publish(change);
+        // The kernel of a mount may wait for the very call that waits here.
+        let _ = timeout(LEASE, self.feed.wait_for_followers()).await;
     }
 
     /// Runs `call`, which makes `changes` in the store. No client of the cluster caches their paths meanwhile, or has their

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_proto::FileId;
+use millpond_proto::{FileId, FileVersion};
 use millpond_ufs::held::HeldVersion;
 use millpond_ufs::inodes::VersionHold;
 use parking_lot::Mutex;
@@ -144,16 +144,10 @@ impl FileHandle {
         })
     }
 
-    /// Asks the cluster now whether the file was renamed, and reports whether the store still has it. A read that finds
-    /// its version gone asks too, but the nodes may have forgotten the rename by then.
+    /// Asks the cluster whether only attributes have changed since the file had the version `earlier`.
     #[doc(hidden)]
-    pub fn follow_renames(&self) -> BoxFuture<'_, bool> {
-        let deadline = Instant::now() + self.service.cluster.config.deadline;
-        Box::pin(
-            self.service
-                .data
-                .follow_rename(self.file.latest(), deadline),
-        )
+    pub fn has_content_of<'a>(&'a self, earlier: &'a FileVersion) -> BoxFuture<'a, bool> {
+        Box::pin(self.service.data.has_content_of(&self.file, earlier))
     }
 
     /// Returns the version that this handle reads, with everything needed to fetch it.

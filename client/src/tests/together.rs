@@ -22,7 +22,7 @@ enum Step {
     Open(usize, usize, bool),
     Create(usize, usize),
     Write(usize, u32, u32),
-    Append(usize, u32),
+    WriteAtEnd(usize, u32),
     Truncate(usize, u32),
     Punch(usize, u32, u32),
     Read(usize),
@@ -48,7 +48,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (slot(), path(), any::<bool>()).prop_map(|(s, p, cut)| Step::Open(s, p, cut)),
         6 => (slot(), path()).prop_map(|(s, p)| Step::Create(s, p)),
         10 => (slot(), len(), len()).prop_map(|(s, at, len)| Step::Write(s, at, len)),
-        4 => (slot(), len()).prop_map(|(s, len)| Step::Append(s, len)),
+        4 => (slot(), len()).prop_map(|(s, len)| Step::WriteAtEnd(s, len)),
         3 => (slot(), len()).prop_map(|(s, size)| Step::Truncate(s, size)),
         3 => (slot(), len(), len()).prop_map(|(s, at, len)| Step::Punch(s, at, len)),
         6 => slot().prop_map(Step::Read),
@@ -218,7 +218,7 @@ impl Model {
                     }
                 });
             }
-            Step::Append(slot, len) => {
+            Step::WriteAtEnd(slot, len) => {
                 let data = self.data(len);
                 let Some((writer, number)) = &client.slots[slot] else {
                     return;
@@ -446,8 +446,109 @@ fn change(draft: &mut Draft, made: Result<(), ClientError>, change: impl FnOnce(
     }
 }
 
+/// A call on a file that is only created and appended to, or a change by another program.
+#[derive(Debug, Clone)]
+enum LogStep {
+    Append(u32),
+    Sync,
+    Close,
+    Put(u32),
+    Delete,
+}
+
+/// An open log and its expected state.
+struct OpenLog {
+    writer: Writer,
+    /// The bytes that its next upload adds; `None` if none is due.
+    unsent: Option<Vec<u8>>,
+    /// The stored bytes that it has shown.
+    shown: Vec<u8>,
+}
+
+impl OpenLog {
+    async fn open(fs: &FileSystem, stored: Option<&Vec<u8>>) -> Self {
+        let writer = fs.create("/a", Attributes::default(), false).await.unwrap();
+        writer.note_readers();
+        Self {
+            writer,
+            unsent: stored.is_none().then(Vec::new),
+            shown: stored.cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Checks that the bytes that were shown stay, and that the unsent ones come last.
+    async fn check(&mut self) {
+        let unsent = self.unsent.as_deref().unwrap_or_default();
+        match self.writer.read(0, u32::MAX).await {
+            Ok(read) => {
+                assert!(read.starts_with(&self.shown) && read.ends_with(unsent));
+                self.shown = read[..read.len() - unsent.len()].to_vec();
+            }
+            Err(error) => assert!(is_gone(&error), "{error}"),
+        }
+    }
+}
+
+/// Lets two clients create and append at random. Each upload adds to what the store has then.
+fn compare_appends_with_model(cases: u32, store: impl Fn() -> Store) {
+    let len = || (0..21_u32, 0..1_500_000_u32).prop_map(|(shift, len)| 1 + (len >> shift));
+    let step = prop_oneof![
+        6 => len().prop_map(LogStep::Append),
+        4 => Just(LogStep::Sync),
+        2 => Just(LogStep::Close),
+        1 => len().prop_map(LogStep::Put),
+        1 => Just(LogStep::Delete),
+    ];
+    let steps = proptest::collection::vec((0..2_usize, step), 1..30);
+    test_random_inputs(cases, &steps, |runtime, steps| {
+        let dir = tempfile::tempdir().unwrap();
+        let store = store();
+        runtime.block_on(async {
+            let client = async |name| Client::new(&store.uri, dir.path().join(name)).await.fs;
+            let clients = [client("0").await, client("1").await];
+            let mut logs = [None, None];
+            let mut stored: Option<Vec<u8>> = None;
+            for (seed, (by, step)) in (1..).zip(&steps) {
+                let mut log = match logs[*by].take() {
+                    Some(log) => log,
+                    None => OpenLog::open(&clients[*by], stored.as_ref()).await,
+                };
+                match *step {
+                    LogStep::Append(len) => {
+                        let data = pattern(seed, len.into());
+                        log.unsent.get_or_insert_default().extend_from_slice(&data);
+                        log.writer.append(data.into()).await.unwrap();
+                    }
+                    LogStep::Sync | LogStep::Close => {
+                        log.writer.flush().await.unwrap();
+                        if let Some(unsent) = log.unsent.take() {
+                            stored.get_or_insert_default().extend_from_slice(&unsent);
+                        }
+                    }
+                    LogStep::Put(len) => {
+                        (store.put)("/a", stored.insert(pattern(seed, len.into())).as_slice())
+                    }
+                    LogStep::Delete => {
+                        if stored.take().is_some() {
+                            (store.delete)("/a");
+                        }
+                    }
+                }
+                assert!((store.get)("/a") == stored, "the store has other bytes");
+                log.check().await;
+                logs[*by] = (!matches!(step, LogStep::Close)).then_some(log);
+            }
+            for fs in clients {
+                fs.shutdown().await;
+            }
+        });
+        Ok(())
+    });
+}
+
 /// Makes random calls through two clients of one store, and compares them with the model.
 fn compare_with_model(cases: u32, store: impl Fn() -> Store) {
+    compare_appends_with_model(cases / 2, &store);
     let steps = proptest::collection::vec((0..2_usize, step()), 1..60);
     test_random_inputs(cases, &steps, |runtime, steps| {
         let dir = tempfile::tempdir().unwrap();

@@ -187,7 +187,7 @@ async fn fail_at_every_request(change: Change, shift: u64) {
                 fs.shutdown().await;
                 s3.faults().clear();
                 let mut found = tree_of(&s3);
-                // The next client removes the claim of a rename.
+                // A rename succeeds even if its claim stays. The next client has to remove that.
                 found.retain(|key, _| !key.starts_with(".millpond-rename-"));
                 if made.is_ok() {
                     assert_eq!(found, new, "{at}");
@@ -198,7 +198,7 @@ async fn fail_at_every_request(change: Change, shift: u64) {
                 let found = tree_of(&s3);
                 let allowed = [&old, &new, &between].contains(&&found);
                 assert!(allowed, "{at}, {made:?}: {found:?}");
-                assert!(!renamed || found == new, "{at}");
+                assert!(!(renamed || made.is_ok()) || found == new, "{at}");
                 // The written bytes are in the store, or were kept.
                 if let Some((path, bytes)) = &change.written
                     && found == old

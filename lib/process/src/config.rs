@@ -41,11 +41,36 @@ pub fn load<T: DeserializeOwned + Serialize + Default>(
     env_prefix: &str,
     flags: &impl Serialize,
 ) -> Result<T, ConfigError> {
+    load_from(file, env_prefix, variables(), flags)
+}
+
+/// Does the same as [`load`], and reports whether any layer above the defaults sets the dotted `key`.
+///
+/// # Errors
+/// The errors of [`load`].
+#[doc(hidden)]
+pub fn load_and_find<T: DeserializeOwned + Serialize + Default>(
+    file: Option<&Path>,
+    env_prefix: &str,
+    flags: &impl Serialize,
+    key: &str,
+) -> Result<(T, bool), ConfigError> {
+    let layers = merge_layers::<T>(file, env_prefix, variables(), flags)?;
+    let is_set = layers
+        .find_metadata(key)
+        .is_some_and(|it| it.name != DEFAULT_LAYER);
+    Ok((extract(&layers, file)?, is_set))
+}
+
+/// The name of the lowest layer.
+const DEFAULT_LAYER: &str = "default";
+
+/// Returns the environment.
+fn variables() -> impl Iterator<Item = (String, String)> {
     // Unknown variables are ignored: all processes share the prefix, and orchestrators set variables named after
     // services, such as MILLPOND_COORDINATOR_PORT.
-    let variables = std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    load_from(file, env_prefix, variables, flags)
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
 /// Does the work of [`load`] with the given environment `variables`.
@@ -55,8 +80,21 @@ fn load_from<T: DeserializeOwned + Serialize + Default>(
     variables: impl Iterator<Item = (String, String)>,
     flags: &impl Serialize,
 ) -> Result<T, ConfigError> {
+    extract(
+        &merge_layers::<T>(file, env_prefix, variables, flags)?,
+        file,
+    )
+}
+
+/// Lays the file, the variables and the flags over the defaults of `T`.
+fn merge_layers<T: Serialize + Default>(
+    file: Option<&Path>,
+    env_prefix: &str,
+    variables: impl Iterator<Item = (String, String)>,
+    flags: &impl Serialize,
+) -> Result<Figment, ConfigError> {
     let defaults = dict_of(&T::default())?;
-    let mut layers = Figment::from(ConfigLayer::new("default", defaults.clone()));
+    let mut layers = Figment::from(ConfigLayer::new(DEFAULT_LAYER, defaults.clone()));
     if let Some(path) = file {
         let dict = keys::with_known_case(read_file(path)?, &defaults);
         keys::check(&dict, &defaults, path)?;
@@ -69,7 +107,10 @@ fn load_from<T: DeserializeOwned + Serialize + Default>(
         ));
     }
     let flags = keys::without_empty(dict_of(flags)?);
-    layers = layers.merge(ConfigLayer::new("command line", flags));
+    Ok(layers.merge(ConfigLayer::new("command line", flags)))
+}
+
+fn extract<T: DeserializeOwned>(layers: &Figment, file: Option<&Path>) -> Result<T, ConfigError> {
     layers
         .extract()
         .map_err(|error| ConfigError::from_figment(error, file))

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt};
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::{ErrorKind, FileVersion, Refusal};
 
 use super::{ObjectMeta, ObjectTree};
 use super::{headers, posix};
@@ -308,7 +308,29 @@ impl ObjectTree {
             .writer()
             .copy(op, &object, key, Some(&extra), &Condition::Any)
             .await?;
+        if let Some((old, new)) = object.version.zip(changed.version.clone()) {
+            let mut copies = self.self_copies.lock();
+            copies.truncate(MAX_SELF_COPIES - 1);
+            copies.push_front(SelfCopy {
+                key: key.to_owned(),
+                old,
+                new,
+            });
+        }
         Ok(Some(posix::describe_file(changed, &extra)))
+    }
+
+    /// Returns the version from which a recent change of attributes has made `version` of `key`.
+    pub(super) fn version_before_copy(
+        &self,
+        key: &str,
+        version: &FileVersion,
+    ) -> Option<FileVersion> {
+        let copies = self.self_copies.lock();
+        let copy = copies
+            .iter()
+            .find(|it| it.key == key && it.new == *version)?;
+        Some(copy.old.clone())
     }
 
     /// Refuses user metadata that is larger than a store keeps.
@@ -331,6 +353,16 @@ impl ObjectTree {
         Err(UfsError::refused(Refusal::TooLarge, op, uri, cause))
     }
 }
+
+/// The versions of an object before and after a change of its attributes.
+pub(super) struct SelfCopy {
+    key: String,
+    old: FileVersion,
+    new: FileVersion,
+}
+
+/// Most such changes that are remembered. Callers ask at once.
+const MAX_SELF_COPIES: usize = 256;
 
 /// Longest target of a link in bytes, which is the longest path of Linux.
 const LONGEST_TARGET: u64 = 4096;

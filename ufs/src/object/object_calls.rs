@@ -65,8 +65,11 @@ impl ObjectTree {
                 return self.copy_hidden(path, to).await.map(ObjectAnswer::Count);
             }
             ObjectCall::RemoveHidden => self.remove_hidden(path).await?,
-            ObjectCall::FormerVersion(_) => {
-                return Err(not_kept(op, self.object_uri(path), "former versions"));
+            ObjectCall::FormerVersion(version) => {
+                let former = self.version_before_copy(&key()?, version);
+                return former
+                    .map(ObjectAnswer::FormerVersion)
+                    .ok_or_else(|| not_kept(op, self.object_uri(path), "former versions"));
             }
             ObjectCall::RemoveIf(version) => {
                 if !self.writer().delete_if(&key()?, version).await? {

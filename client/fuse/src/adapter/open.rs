@@ -129,13 +129,18 @@ fn choose_for_version(mount: &MountState, file: OpenedVersion, by: (OpenFlags, u
 }
 
 /// Decides whether `opened`, a handle of a draft, bypasses the page cache. `size` is `None` for a new
-/// file.
+/// file. Tells the draft if the handle may read.
 pub(super) fn choose_for_draft(
     mount: &MountState,
     opened: &FuseFile,
     flags: OpenFlags,
     size: Option<u64>,
 ) -> bool {
+    if flags.0 & libc::O_ACCMODE != libc::O_WRONLY
+        && let Some(draft) = opened.draft()
+    {
+        draft.note_readers();
+    }
     let shared = &opened.group.is_direct;
     let has_others = mount.inodes.lock().has_several_handles(opened.ino);
     let others = has_others.then(|| shared.load(Ordering::Relaxed));

@@ -12,6 +12,9 @@ use super::kernel_file::{CachedPages, KernelFile, Sizing};
 use super::version_end::VersionEnd;
 use super::{Actions, Event, Inode, InodeBinding};
 
+/// A version that no file has.
+pub(super) const NO_VERSION: FileId = FileId([0; 16]);
+
 /// The open handles of one inode.
 ///
 /// The kernel has one page cache per inode, whichever handle filled it. So all handles that are
@@ -97,7 +100,8 @@ impl Inode {
     /// Returns false, and changes nothing, if it was not.
     pub(super) fn join_draft(&mut self, draft: &Arc<Draft>, binding: InodeBinding) -> bool {
         let opens = self.opens.get_or_insert_default();
-        let may_join = opens.is_closed() || opens.matches_open_version(draft);
+        let may_join =
+            (opens.is_closed() || opens.matches_open_version(draft)) && !draft.shows_former_file();
         if may_join {
             self.switch_to_draft(draft, binding);
         }
@@ -106,9 +110,13 @@ impl Inode {
 
     /// Lets the open handles read `draft`, whatever version it belongs to.
     pub(super) fn switch_to_draft(&mut self, draft: &Arc<Draft>, binding: InodeBinding) {
-        let group = &self.opens.get_or_insert_default().group;
-        let is_first = group.draft().is_none();
-        group.set_draft(Some(Arc::clone(draft)));
+        let opens = self.opens.get_or_insert_default();
+        let before = opens.group.draft();
+        let is_first = before.is_none();
+        if !opens.is_closed() && before.is_none_or(|it| !Arc::ptr_eq(&it, draft)) {
+            draft.note_readers();
+        }
+        opens.group.set_draft(Some(Arc::clone(draft)));
         if is_first {
             self.on(Event::ContentChosen(draft.below()), binding);
         }
@@ -169,6 +177,7 @@ impl InodeOpens {
             return None;
         }
         match self.group.draft() {
+            Some(draft) if draft.shows_former_file() => Some(NO_VERSION),
             Some(draft) => draft.version(),
             None => self.pages.version(),
         }

@@ -72,8 +72,6 @@ pub(crate) struct ReadBytes {
     runs: Vec<ReadRun>,
     /// True if more was read than can be summed. `runs` is empty then.
     has_overflowed: bool,
-    /// The runs that were summed until then. They can show a rewrite, but not rule one out.
-    pub(crate) first_runs: Vec<ReadRun>,
     uncompared: UncomparedStart,
     /// The runs that were compared at the last switch. They are not hidden.
     compared: Vec<Range<u64>>,
@@ -93,7 +91,6 @@ impl ReadBytes {
             runs: Vec::with_capacity(1),
             size: 0,
             has_overflowed: false,
-            first_runs: Vec::new(),
             uncompared: UncomparedStart::default(),
             compared: Vec::new(),
             dropped_to: 0,
@@ -121,6 +118,11 @@ impl ReadBytes {
     /// Returns all that was read, sorted; `None` if it is too much.
     pub(crate) fn runs(&self) -> Option<&[ReadRun]> {
         (!self.has_overflowed).then_some(&self.runs)
+    }
+
+    /// Reports whether the runs hold all that was read, also before earlier switches.
+    pub(crate) const fn is_complete(&self) -> bool {
+        !self.has_overflowed && self.dropped_to == 0
     }
 
     /// Returns the lowest position from which all bytes up to `end` are summed.
@@ -162,10 +164,7 @@ impl ReadBytes {
         self.runs.insert(place, run);
         self.has_overflowed |= self.runs.len() > MAX_RUNS || self.summed_len() > MAX_SUMMED;
         if self.has_overflowed {
-            let runs = std::mem::take(&mut self.runs);
-            if self.first_runs.is_empty() {
-                self.first_runs = runs;
-            }
+            self.runs = Vec::new();
         }
     }
 }
@@ -258,7 +257,7 @@ impl InodeTable {
     }
 
     /// Lets the record of `ino` go on for the version that it has just switched to.
-    pub(crate) fn carry_read_bytes(&mut self, ino: u64, size: u64) {
+    pub(crate) fn carry_read_bytes(&mut self, ino: u64, size: u64, has_grown: bool) {
         if let Some(inode) = self.inodes.get_mut_unnoted(ino)
             && let Some(version) = inode.pinned_version()
             && let Some(read) = inode.read.as_mut().filter(|read| read.version != version)
@@ -270,7 +269,7 @@ impl InodeTable {
                 read.appends.clear();
             }
             // Otherwise each line of a long log would cost all lines before it.
-            if read.appends.is_empty() && read.summed_len() > MAX_CARRIED {
+            if has_grown && read.appends.is_empty() && read.summed_len() > MAX_CARRIED {
                 let end = read.runs.drain(..).map(|run| run.range.end).max();
                 read.dropped_to = end.unwrap_or(0).saturating_sub(MAX_KERNEL_LEAD);
             }

@@ -8,6 +8,7 @@ use fuser::{FileAttr, FileType};
 use millpond_client::Draft;
 use millpond_proto::FileId;
 
+use super::opens::NO_VERSION;
 use super::{Actions, Event, HandleGroup, Inode, InodeBinding, InodeOpens, InodeTable, VersionEnd};
 use crate::attr::CompactAttr;
 
@@ -110,7 +111,7 @@ impl InodeTable {
             .store(true, Ordering::Relaxed);
         self.detach(ino);
         if let Some(inode) = self.inodes.get_mut(&ino) {
-            inode.on(Event::Assigned(Some(FileId([0; 16]))), self.binding);
+            inode.on(Event::Assigned(Some(NO_VERSION)), self.binding);
             inode.end = None;
         }
     }

@@ -11,7 +11,7 @@ use fuser::INodeNo;
 use millpond_client::Draft;
 use tokio::task::JoinHandle;
 
-use super::invalidation::{expire_names, notify};
+use super::invalidation::{NAME_PATIENCE, expire_names, notify};
 use super::page_cache::ReadKind;
 use crate::inode::{Actions, Event, InodeTable, NewContent, Step};
 use crate::mount_state::MountState;
@@ -106,7 +106,7 @@ pub(crate) async fn report_rewrite(
     draft: &Draft,
     known_size: u64,
 ) {
-    let size = draft.size();
+    let size = draft.attr().size;
     let mut last_byte = None;
     if size > known_size {
         let read = Box::pin(draft.read(size - 1, 1)).await;
@@ -123,9 +123,17 @@ pub(crate) async fn report_rewrite(
         .await;
 }
 
-/// Does the same if `draft` has got such changes since they were last reported.
+/// Does the same if `draft` has got such changes since they were last reported. Takes the name
+/// from `ino` instead if that holds another file.
 pub(crate) async fn report_foreign_changes(mount: &Arc<MountState>, ino: u64, draft: &Draft) {
-    if draft.take_foreign_changes() {
+    let has_changes = draft.take_foreign_changes();
+    if draft.shows_former_file() {
+        mount.inodes.lock().detach(ino);
+        if has_changes {
+            let _ = tokio::time::timeout(NAME_PATIENCE, report(mount, ino, Event::NameLost).done())
+                .await;
+        }
+    } else if has_changes {
         Box::pin(report_rewrite(mount, ino, draft, 0)).await;
     }
 }

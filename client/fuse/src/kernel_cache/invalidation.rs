@@ -25,7 +25,7 @@ use crate::open_files::in_memory_dir::EXPIRY_MARGIN;
 /// Longest wait for the kernel to expire names that would otherwise show an old state.
 // It needs the lock of their directory. A call on this host may hold that while it waits for the
 // very host that waits here.
-const NAME_PATIENCE: Duration = Duration::from_millis(500);
+pub(super) const NAME_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Applies `changes` to the kernel's caches and confirms them, until the mount has `ended`.
 pub(crate) async fn follow_changes(

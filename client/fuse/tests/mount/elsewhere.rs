@@ -318,15 +318,16 @@ fn a_reader_goes_on_after_a_chmod_in_the_store() {
 
 #[test]
 fn a_rewrite_whose_time_was_set_back_is_not_taken_for_a_chmod() {
-    let rewrite = |file: &File| {
-        let before = file.metadata().unwrap();
-        file.write_all_at(b"new", 0).unwrap();
-        file.write_all_at(b"new", before.len() - 3).unwrap();
-        file.set_modified(before.modified().unwrap()).unwrap();
-        make_read_only(file);
-    };
     let check = |row| assert_ne!(row, Ok(b"new".to_vec()));
-    for read_len in [100, 66 << 20] {
+    // The second place is read, but not summed.
+    for (read_len, place) in [(100, 0), (67 << 20, 66 << 20)] {
+        let rewrite = |file: &File| {
+            let before = file.metadata().unwrap();
+            file.write_all_at(b"new", place).unwrap();
+            file.write_all_at(b"new", before.len() - 3).unwrap();
+            file.set_modified(before.modified().unwrap()).unwrap();
+            make_read_only(file);
+        };
         change_open_local_file(read_len, rewrite, check);
     }
 }

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use millpond_ufs::{AttributeChange, Attributes};
+use millpond_proto::wire::manage::{Rename, RenamedFile};
+use millpond_proto::{FileVersion, PathChange};
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
+use millpond_ufs::{AttributeChange, Attributes, EntryKind, Metadata, UfsError};
 
 use crate::attr::Attr;
 use crate::changing::ChangeService;
@@ -75,6 +78,45 @@ impl ChangeService {
         }
     }
 
+    /// Makes `changes` by `call`, which keeps the bytes of `target` and returns its new metadata.
+    /// Reports a new version as a rename to the same path, which readers follow.
+    pub(super) async fn change_beside_content(
+        self: &Arc<Self>,
+        action: &'static str,
+        target: &Target,
+        changes: &[PathChange],
+        call: impl Future<Output = Result<Metadata, UfsError>>,
+    ) -> Result<Metadata, ClientError> {
+        // In volumes and with write-back, the call leaves the version as it is.
+        if self.cluster.peers.is_none()
+            || target.ufs.inodes().is_some()
+            || self.cluster.writes_back(target.mount)
+        {
+            return self.make_change(action, target, changes, call).await;
+        }
+        let call = async {
+            let before = match target.is_file_system() {
+                true => target.ufs.stat(&target.below).await.ok(),
+                false => None,
+            };
+            let after = call.await?;
+            Ok((versions_of_content(target, before, &after).await, after))
+        };
+        let changing = async {
+            let (file, after) = self.within_deadline(action, target, call).await?;
+            if file.is_some() {
+                let rename = Rename {
+                    from: target.below.clone(),
+                    to: target.below.clone(),
+                    file,
+                };
+                Box::pin(self.metadata.report_renames(target.mount, [rename])).await;
+            }
+            Ok(after)
+        };
+        self.make_long_change(changes, changing).await
+    }
+
     /// Changes the attributes of `target` in its store, and returns the new ones.
     async fn set_stored(
         self: &Arc<Self>,
@@ -84,9 +126,13 @@ impl ChangeService {
         let changes = [change_of(&target.path)];
         let begun = self.metadata.coherence.seq();
         let call = target.ufs.set_attributes(&target.below, change);
-        let metadata = self
-            .make_change("changing the attributes of", target, &changes, call)
-            .await?;
+        let metadata = Box::pin(self.change_beside_content(
+            "changing the attributes of",
+            target,
+            &changes,
+            call,
+        ))
+        .await?;
         let attr = Arc::new(target.attr(metadata));
         if !target.is_fixed {
             self.metadata
@@ -95,4 +141,35 @@ impl ChangeService {
         self.rebase_draft(target, &attr).await;
         Ok((*attr).clone())
     }
+}
+
+/// Returns the versions of `target` around a change of attributes, if they differ and have the same
+/// bytes. Another writer may have come between `before` and the change.
+async fn versions_of_content(
+    target: &Target,
+    before: Option<Metadata>,
+    after: &Metadata,
+) -> Option<RenamedFile> {
+    let new = after
+        .version
+        .clone()
+        .filter(|_| after.kind == EntryKind::File && after.size > 0)?;
+    let old = if let FileVersion::Local { mtime_ns, ino, .. } = new {
+        let old = before.filter(|it| it.size == after.size)?.version?;
+        let is_same = matches!(old, FileVersion::Local { mtime_ns: time, ino: number, .. } if (time, number) == (mtime_ns, ino));
+        is_same.then_some(old)?
+    } else {
+        let call = ObjectCall::FormerVersion(new.clone());
+        let Ok(ObjectAnswer::FormerVersion(old)) =
+            target.ufs.object_call(&target.below, &call).await
+        else {
+            return None;
+        };
+        old
+    };
+    (old != new).then_some(RenamedFile {
+        size: after.size,
+        old,
+        new: Some(new),
+    })
 }

@@ -131,7 +131,16 @@ impl ChangeService {
         let mut changes = entry_changes(&target);
         changes.push(change_of(from));
         let call = target.ufs.hard_link(&source.below, &target.below);
-        self.make_change("linking", &target, &changes, call).await?;
+        if source.abilities.local_files {
+            // The link count is an attribute of the file.
+            let call = async {
+                call.await?;
+                target.ufs.stat(&target.below).await
+            };
+            Box::pin(self.change_beside_content("linking", &source, &changes, call)).await?;
+        } else {
+            self.make_change("linking", &target, &changes, call).await?;
+        }
         held.rebase_and_unlock(self).await;
         self.new_attr(&target).await
     }

@@ -9,6 +9,7 @@
 //! | `reading`, `changing`, `local_write` | reads; changes; writes that do not wait for a store |
 //! | `size_limits`, `room` | the sizes that a file may have; room in the staging directory |
 //! | `sharing`, `appending` | files that several clients write under locks; that they append to |
+//! | `former` | the file that readers keep when appends go to another one |
 //! | `inode` | files of a volume: their patches, sizes and later versions |
 //! | `retained` | base versions that their store is about to lose |
 //! | `noting` | notes for the next client, if this one dies |
@@ -21,6 +22,7 @@ mod changing;
 mod early_parts;
 mod ending;
 mod flush;
+mod former;
 mod inode;
 pub(super) mod life;
 mod local_write;
@@ -106,6 +108,12 @@ struct DraftState {
     on_conflict: OnConflict,
     /// `Some` if the file was only created or appended to since the base version.
     appends: Option<Appends>,
+    /// True once there was a sign that another client writes the file.
+    has_other_writers: bool,
+    /// True once [`Draft::note_readers`] was called.
+    has_readers: bool,
+    /// The [former file](former), which reads and attributes show in place of the content.
+    former: Option<Arc<Draft>>,
     /// The number of the last change in the cluster when the file was opened or sent.
     known_change: u64,
     /// The abilities of the store when the file was opened.
@@ -236,6 +244,9 @@ impl Draft {
                     false => OnConflict::Replace,
                 },
                 appends: None,
+                has_other_writers: false,
+                has_readers: false,
+                former: None,
                 known_change: service.metadata.coherence.seq(),
                 abilities: target.abilities,
                 upload: UploadState::None,
@@ -349,7 +360,7 @@ impl Draft {
     /// Returns the store's version that has this content; `None` if the content was changed.
     pub fn version(&self) -> Option<FileId> {
         let state = self.state.lock();
-        match state.content.is_changed() {
+        match state.content.is_changed() || state.former.is_some() {
             true => None,
             false => state.base.as_ref().map(|base| base.file_id()),
         }
@@ -386,6 +397,9 @@ impl Draft {
     /// volume they always name the base version, for the number of its inode.
     pub fn attr(&self) -> Attr {
         let state = self.state.lock();
+        if let Some(former) = &state.former {
+            return former.attr();
+        }
         let mut attr = state.shown.clone();
         attr.size = state.content.size();
         let (initial, change) = (&state.attributes, &state.change);

@@ -35,6 +35,8 @@ pub(crate) struct Drafts {
     by_inode: Mutex<BTreeMap<InodeKey, Weak<Draft>>>,
     /// False while `by_inode` is empty.
     has_inodes: AtomicBool,
+    /// The drafts that append to a path, but show a former file.
+    unlisted: Mutex<Vec<Weak<Draft>>>,
     /// True if the client is shutting down.
     ending: AtomicBool,
 }
@@ -43,7 +45,21 @@ impl Drafts {
     /// Returns all drafts.
     pub(crate) fn all(&self) -> Vec<Arc<Draft>> {
         let named = self.in_tree("/").into_iter().map(|(_, draft)| draft);
-        named.chain(self.of_inodes(..)).collect()
+        let unlisted = self.unlisted.lock().clone();
+        named
+            .chain(self.of_inodes(..))
+            .chain(unlisted.iter().filter_map(Weak::upgrade))
+            .collect()
+    }
+
+    /// Keeps `draft` among [all](Self::all) drafts, but lets `path` no longer lead to it.
+    pub(crate) fn unlist(&self, path: &str, draft: &Arc<Draft>) {
+        let weak = Arc::downgrade(draft);
+        let mut unlisted = self.unlisted.lock();
+        unlisted.retain(|it| it.strong_count() > 0 && !it.ptr_eq(&weak));
+        unlisted.push(weak);
+        drop(unlisted);
+        self.forget_path(path, draft);
     }
 
     /// Reports whether any file of a volume has a draft.

@@ -312,7 +312,7 @@ impl ChangeService {
                     Err(error) if error.kind() == ErrorKind::Stale => return Ok(false),
                     Err(error) => return Err(error),
                 };
-                if draft.read(at, len).await? != theirs {
+                if draft.read_range(at..at + u64::from(len)).await? != theirs {
                     return Ok(false);
                 }
                 at += u64::from(len);

@@ -1,4 +1,4 @@
-//! Lets an open file follow its renames in the cluster.
+//! Lets an open file follow its renames and changes of attributes in the cluster.
 //!
 //! The file keeps its id in this client. Only nodes and the store are asked under the new name.
 
@@ -75,6 +75,13 @@ impl DataService {
             }
         });
         matches!(timeout_at(deadline, finding).await, Ok(Ok(_)))
+    }
+
+    /// Asks the nodes whether the version `earlier` of the same path has become `file`.
+    pub(crate) async fn has_content_of(&self, file: &OpenFile, earlier: &FileVersion) -> bool {
+        let earlier = file.moved_to(file.below.clone(), earlier.clone());
+        let (found, _) = self.ask_whereabouts(&earlier).await;
+        found.is_some_and(|(below, version)| below == file.below && version == file.version)
     }
 
     /// Asks several nodes for `file`, since one may have started after its rename.

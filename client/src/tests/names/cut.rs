@@ -213,9 +213,14 @@ async fn interrupt_rename(options: BTreeMap<String, String>, before: Tree, after
             let broken = cut_off((&uri, &options), journal.path(), cut, takes_place).await;
             let renamed = broken.rename("/old", "/new", RenameMode::Replace).await;
             broken.shutdown().await;
-            let notes = std::fs::read_dir(journal.path()).unwrap().count();
+            // The note of a rename that has not begun only has its claim removed.
+            let notes = std::fs::read_dir(journal.path()).unwrap();
+            let begun = notes
+                .map(|note| std::fs::read_to_string(note.unwrap().path()).unwrap())
+                .filter(|note| !note.lines().last().unwrap().contains("Unbegun"))
+                .count();
             let finished = fs.finish_renames().await;
-            assert!(finished <= notes, "cut at {cut}");
+            assert_eq!(finished, begun, "cut at {cut}");
             assert_eq!(std::fs::read_dir(journal.path()).unwrap().count(), 0);
             let shown = shown(&fs).await.unwrap();
             if renamed.is_ok() || finished > 0 {

@@ -162,8 +162,12 @@ async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) -> bool
         return false;
     }
     match switched {
-        Ok(Some((end, new))) => {
-            inodes.carry_read_bytes(ino, new.attr().size);
+        Ok(Some(Switched {
+            end,
+            new,
+            has_grown,
+        })) => {
+            inodes.carry_read_bytes(ino, new.attr().size, has_grown);
             inodes.keep_stored_version(ino, new.attr());
             inodes.note_end(ino, end);
             return true;
@@ -199,13 +203,20 @@ fn is_undecided<T>(compared: &Result<T, ClientError>) -> bool {
     matches!(compared, Err(error) if error.kind() == ErrorKind::Stale)
 }
 
+/// The version that an inode has switched to.
+struct Switched {
+    new: Arc<FileHandle>,
+    end: VersionEnd,
+    has_grown: bool,
+}
+
 /// Switches `ino` to the version that `path` holds now, if that continues the old one. Returns the
 /// new version and its end, or `None` if the inode keeps the old one.
 async fn try_switch(
     mount: &Arc<MountState>,
     ino: u64,
     path: &str,
-) -> Result<Option<(VersionEnd, Arc<FileHandle>)>, ClientError> {
+) -> Result<Option<Switched>, ClientError> {
     // The kernel reads this file from the disk tier itself, and cannot be given another one.
     if mount.kernel.passthrough.is_passed_through(ino) {
         return Ok(None);
@@ -218,9 +229,14 @@ async fn try_switch(
         return Ok(None);
     };
     let (end, content) = read_end(mount, ino, &new, old.attr.size).await?;
+    let has_grown = new.attr().size > old.attr.size;
     if new.file_id() == old.version {
         // The caller found a version that is older than the one that the inode has switched to.
-        return Ok(Some((end, new)));
+        return Ok(Some(Switched {
+            end,
+            new,
+            has_grown,
+        }));
     }
     mount
         .inodes
@@ -265,7 +281,11 @@ async fn try_switch(
         }
     }
     files::report(mount, ino, event).done_or_late().await;
-    Ok(Some((end, new)))
+    Ok(Some(Switched {
+        end,
+        new,
+        has_grown,
+    }))
 }
 
 /// Finishes a switch of `ino` that an earlier process may have left half done. `end` is the end of

@@ -7,9 +7,9 @@ use std::ops::Range;
 use std::sync::{Arc, Once};
 
 use bytes::Bytes;
-use millpond_proto::{ErrorKind, PathChange};
+use millpond_proto::{ErrorKind, PathChange, Refusal};
 use millpond_ufs::{AttributeChange, Attributes};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::changing::write::content::ContentMap;
@@ -21,6 +21,8 @@ use crate::cluster::target::Target;
 use crate::coherence::reader::Reader;
 use crate::error::ClientError;
 use crate::metadata::append_note::AppendNote;
+use crate::metadata::cache::PathState;
+use crate::metadata::change_of;
 use crate::reading::file::FileHandle;
 
 use super::{Draft, DraftState, OnConflict, usize_of};
@@ -66,14 +68,6 @@ impl Appends {
     pub(super) fn note_refusal(&mut self) {
         self.unanswered.pop();
     }
-
-    /// Reads the last field of a record, which may end before it.
-    #[allow(clippy::unnecessary_wraps, reason = "serde needs this signature")]
-    pub(super) fn read_if_there<'de, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Option<Self>, D::Error> {
-        Ok(Option::deserialize(from).unwrap_or_default())
-    }
 }
 
 impl DraftState {
@@ -88,17 +82,22 @@ impl DraftState {
 }
 
 impl Draft {
-    /// Records the `placement` of a change that is about to be made.
-    pub(super) fn note_placement(&self, placement: Placement) {
+    /// Records the `placement` of a change that is about to be made. Fails for an offset in a former file.
+    pub(super) fn note_placement(&self, placement: Placement) -> Result<(), ClientError> {
         let mut state = self.state();
         // Each assignment saves the state.
         match placement {
+            Placement::Fixed if state.former.is_some() => {
+                drop(state);
+                return Err(self.stale());
+            }
             Placement::Fixed if state.appends.is_some() => state.appends = None,
             Placement::End if !state.content.is_changed() => {
                 state.appends = Some(Appends::default())
             }
             _ => {}
         }
+        Ok(())
     }
 
     /// Does the same as [`append`](Self::append) for a call that an earlier process may have made in
@@ -136,6 +135,43 @@ impl Draft {
         self.catch_up(target).await.map(drop)
     }
 
+    /// Reports whether appends are sent without a condition: the store would need a request to check
+    /// it, and nothing shows another writer.
+    pub(super) fn spares_condition(&self, target: &Target) -> bool {
+        if target.abilities.if_version
+            || self.state().has_other_writers
+            || self.service.cluster.writes_back(target.mount)
+        {
+            return false;
+        }
+        match self
+            .service
+            .metadata
+            .cached(&target.path)
+            .map(|it| it.known)
+        {
+            Some(PathState::Present(attr)) => attr.file_id == self.below(),
+            Some(PathState::Absent) => self.below().is_none(),
+            None => true,
+        }
+    }
+
+    /// Makes the directories above `target` again, as an upload to an object store does.
+    pub(super) async fn restore_parents(&self, target: &Target) -> Result<(), ClientError> {
+        for (end, _) in target.below.match_indices('/') {
+            let dir = &target.below[..end];
+            match target.ufs.create_dir(dir, &Attributes::default()).await {
+                Err(error) if error.refusal() == Some(Refusal::Exists) => continue,
+                made => made?,
+            }
+            self.service
+                .metadata
+                .announce(&[change_of(&target.path_of(dir))])
+                .await;
+        }
+        Ok(())
+    }
+
     /// Waits for the changes of `path` that other clients have begun. Otherwise the last winner, which
     /// has nothing to download, would always be faster than other appends, and than a rename.
     async fn wait_for_turn(&self, path: &str) {
@@ -161,7 +197,7 @@ impl Draft {
         if self.state().content.has_released() {
             return Ok(false);
         }
-        let (base, unsent) = loop {
+        let (base, (unsent, compared)) = loop {
             let base = match target.stat(None).await? {
                 Some(metadata) => Some(self.open_stored(target, metadata)?.1),
                 None => None,
@@ -169,14 +205,21 @@ impl Draft {
             if base.as_ref().map(FileHandle::file_id) == self.below() {
                 return Ok(false);
             }
-            match self.missing_in(base.as_ref()).await {
+            let examining = async {
+                let unsent = self.missing_in(base.as_ref()).await?;
+                let compared = self
+                    .compare_for_readers(&target.path, base.as_ref())
+                    .await?;
+                Ok::<_, ClientError>((unsent, compared))
+            };
+            match examining.await {
                 Err(error) if error.kind() == ErrorKind::Stale => {
                     let now = target.stat(None).await?.and_then(|now| now.version);
                     if now.as_ref() == base.as_ref().map(|base| &base.source().version) {
                         return Err(error);
                     }
                 }
-                unsent => break (base, unsent?),
+                found => break (base, found?),
             }
         };
         warn_without_conditions(target);
@@ -185,14 +228,34 @@ impl Draft {
             None => ContentMap::new_file(),
         };
         content.write(content.base()..content.base() + (unsent.end - unsent.start));
+        let start = compared
+            .as_ref()
+            .filter(|_| !unsent.is_empty())
+            .map(|it| it.bytes.clone())
+            .unwrap_or_default();
+        content.copy_up(0..start.len() as u64);
         // After a crash from here on, no later mount may send the old staging file.
         self.note(NoteLine::Changing).await;
-        let staged = self.restage(unsent, base.as_ref(), &content).await?;
+        let staged = self.restage(start, unsent, base.as_ref(), &content).await?;
         let old = {
             let mut state = self.state();
+            let old = state.staged.file().map(Arc::clone);
+            // The first reader may have come since the comparison.
+            let is_other_file =
+                compared.map_or_else(|| state.content.base() > 0, |it| it.is_other_file);
+            if is_other_file && state.has_readers_of_base() {
+                state.split_off_former(&self.service, target);
+            }
             if let Some(base) = &base {
                 state.shown = base.attr().clone();
                 state.attributes = Attributes::default();
+            } else if state.abilities.attributes {
+                state.attributes = Attributes {
+                    mode: state.shown.mode,
+                    uid: state.shown.uid,
+                    gid: state.shown.gid,
+                    ..Attributes::default()
+                };
             }
             if !content.is_changed() {
                 state.change = AttributeChange::default();
@@ -206,9 +269,14 @@ impl Draft {
             state.truncations += 1;
             state.has_foreign_changes = true;
             state.upload.abort();
-            std::mem::replace(&mut state.staged, staged)
+            state.has_other_writers = true;
+            state.staged = staged;
+            old
         };
-        if let Some(file) = old.file() {
+        if let Some(draft) = self.shared_ref().filter(|it| it.shows_former_file()) {
+            self.service.drafts.unlist(&target.path, &draft);
+        }
+        if let Some(file) = old {
             file.unlink();
         }
         Ok(true)
@@ -235,10 +303,11 @@ impl Draft {
         Ok(missing)
     }
 
-    /// Stages a copy of the bytes `unsent` at the place that `content` has for them behind `base`.
-    /// They were admitted once, so they may exceed the budget.
+    /// Stages a copy of the bytes `unsent` at the place that `content` has for them behind `base`,
+    /// and the bytes `start` of that. They replace others, so they may exceed the budget.
     async fn restage(
         &self,
+        start: Bytes,
         unsent: Range<u64>,
         base: Option<&FileHandle>,
         content: &ContentMap,
@@ -249,6 +318,7 @@ impl Draft {
         let staging = Arc::clone(&self.service.staging);
         if content.size() <= IN_MEMORY {
             let mut bytes = Buffer::default();
+            bytes.write(0, &start);
             bytes.write(usize_of(content.base()), &self.read_range(unsent).await?);
             let held = StagedBytes::in_memory(&staging);
             held.set_beyond_budget(content.size());
@@ -260,16 +330,20 @@ impl Draft {
         let creating = self.blocking("make a file in", move || StagedFile::for_copy(&staging));
         let file = Arc::new(creating.await?);
         file.held.set_beyond_budget(content.staged_len());
-        for step in steps(unsent.clone()) {
-            let offset = content.base() + (step.start - unsent.start);
-            let data = self.read_range(step).await?;
+        let write = |offset: u64, data: Bytes| {
             let file = Arc::clone(&file);
-            let write = move || {
+            self.blocking("write", move || {
                 file.held
                     .staging()
                     .with_disk_room(|| file.write(offset, &data))
-            };
-            self.blocking("write", write).await?;
+            })
+        };
+        if !start.is_empty() {
+            write(0, start).await?;
+        }
+        for step in steps(unsent.clone()) {
+            let offset = content.base() + (step.start - unsent.start);
+            write(offset, self.read_range(step).await?).await?;
         }
         let mut line = self.first_line().await?;
         if let Some(NoteLine::Begun(begun)) = &mut line {
@@ -282,7 +356,7 @@ impl Draft {
 }
 
 /// Divides `range` into parts of at most [`STEP`] bytes.
-fn steps(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+pub(super) fn steps(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
     let end = range.end;
     range
         .step_by(STEP as usize)

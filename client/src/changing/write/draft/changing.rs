@@ -23,7 +23,7 @@ use super::{Draft, DraftState, usize_of};
 
 /// Most bytes of a base version that is staged completely when it is first changed.
 // So the flushed file is complete, even if the store loses the base version meanwhile.
-const COPIED_UP: u64 = 8 << 20;
+pub(super) const COPIED_UP: u64 = 8 << 20;
 
 impl Draft {
     /// Writes `data` at `offset`.
@@ -48,7 +48,13 @@ impl Draft {
     pub async fn append(&self, data: Bytes) -> Result<u64, ClientError> {
         let _lock = self.lock().await;
         let offset = self.state.lock().content.size();
-        self.write_locked(offset, data, Placement::End).await
+        let offset = self
+            .write_locked(offset, data.clone(), Placement::End)
+            .await?;
+        Ok(match self.former() {
+            Some(former) => self.append_to_former(former, data).await,
+            None => offset,
+        })
     }
 
     /// Writes `data` at `offset`, for a caller that has locked the draft. Returns where it has landed.
@@ -85,7 +91,7 @@ impl Draft {
         if range.is_empty() {
             return Ok(true);
         }
-        self.note_placement(placement);
+        self.note_placement(placement)?;
         self.copy_up(&range, u64::MAX).await?;
         if self.write_in_memory(&range, &data) {
             return Ok(true);
@@ -95,7 +101,7 @@ impl Draft {
         let is_written = self.write_to_file(&file, &range, data, false).await?;
         if is_written {
             // A log may have been sent to make room.
-            self.note_placement(placement);
+            self.note_placement(placement)?;
             self.finish_file_write(range);
         }
         Ok(is_written)
@@ -221,7 +227,7 @@ impl Draft {
             }
             return self.send_edit(Edit::Resize(size)).await;
         }
-        self.note_placement(Placement::Fixed);
+        self.note_placement(Placement::Fixed)?;
         let resized = self.resize(size).await;
         match resized {
             Ok(()) if size == 0 => {
@@ -309,7 +315,7 @@ impl Draft {
         if range.is_empty() {
             return Ok(());
         }
-        self.note_placement(Placement::Fixed);
+        self.note_placement(Placement::Fixed)?;
         self.copy_up(&range, u64::MAX).await?;
         if self.punch_in_memory(&range) {
             return Ok(());

@@ -90,7 +90,7 @@ impl Next {
 
 impl DraftState {
     /// Returns the note for the readers of an object, if only bytes behind its base version were changed.
-    fn append_note(&self) -> Option<AppendNote> {
+    pub(super) fn append_note(&self) -> Option<AppendNote> {
         let base = self.base.as_ref().filter(|_| self.base_inode().is_none())?;
         let bytes = base.attr().size..self.content.size();
         let is_append = !bytes.is_empty() && self.content.is_clean(&(0..bytes.start));
@@ -242,6 +242,10 @@ impl Draft {
             self.service.note_written(&target, &attr);
             metadata.cache_written(&target.path, attr, begun);
         }
+        if self.shows_former_file() {
+            // A kernel has seen these writes go to another file than that of the path.
+            Box::pin(metadata.publish_and_wait(change_of(&target.path))).await;
+        }
         Ok(())
     }
 
@@ -267,9 +271,12 @@ impl Draft {
             self.note_complete().await;
             self.finish_early_parts(&target.below).await;
             let abilities = failed.abilities(target);
-            let plan = self.state().plan_flush(&abilities, edit.as_ref());
+            let mut plan = self.state().plan_flush(&abilities, edit.as_ref());
             let only_appends = self.state().only_appends();
             let is_alone = only_appends && merges == 0 && !self.state().is_shared();
+            if is_alone && self.spares_condition(target) {
+                plan.condition = Condition::Any;
+            }
             if plan.condition != Condition::Any && self.inode().is_none() && !is_alone {
                 self.service.cluster.find_conditions_of(&target.ufs);
             }
@@ -299,6 +306,16 @@ impl Draft {
                 }
                 Next::SendAgain(error) => {
                     tracing::info!(path = target.path, %error, "the upload failed, sending the file again");
+                }
+                Next::Resolve(error)
+                    if error.kind() == ErrorKind::NotFound
+                        && only_appends
+                        && target.abilities.local_files
+                        && groundless < MAX_GROUNDLESS_REFUSALS
+                        && self.state().content.has_written() =>
+                {
+                    Box::pin(self.restore_parents(target)).await?;
+                    groundless += 1;
                 }
                 Next::Resolve(error) => {
                     let may_be_stored = matches!(self.state().progress, SendProgress::Uncertain);

@@ -25,8 +25,9 @@ impl Draft {
     fn try_begin_write(&self, offset: u64, placement: Placement) -> Option<MutexGuard<'_, ()>> {
         let lock = self.change_lock.try_lock().ok()?;
         self.check_changeable().ok()?;
-        self.note_placement(placement);
-        (placement == Placement::Fixed || self.size() == offset).then_some(lock)
+        self.note_placement(placement).ok()?;
+        let is_at_end = || self.size() == offset && !self.shows_former_file();
+        (placement == Placement::Fixed || is_at_end()).then_some(lock)
     }
 
     fn try_in_memory(&self, offset: u64, data: &[u8], placement: Placement) -> Option<()> {

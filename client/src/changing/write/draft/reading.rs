@@ -59,6 +59,9 @@ impl Draft {
     /// Returns up to `len` bytes at `offset` if they are in memory; `None` otherwise. Never waits.
     pub fn try_read(&self, offset: u64, len: u32) -> Option<Bytes> {
         let mut state = self.state.lock();
+        if let Some(former) = &state.former {
+            return former.try_read(offset, len);
+        }
         let plan = state.content.plan(range(offset, u64::from(len)));
         match plan.as_slice() {
             [] => Some(Bytes::new()),
@@ -93,6 +96,9 @@ impl Draft {
         loop {
             let below = self.below();
             let truncations = self.state.lock().truncations;
+            if let Some(former) = self.former() {
+                return former.read_boxed(offset, len).await;
+            }
             match self.read_range(wanted.clone()).await {
                 // The bytes that were cut off meanwhile have come as zeros.
                 Ok(_) if self.state.lock().truncations != truncations => {}
@@ -236,11 +242,17 @@ impl Draft {
 
     /// Returns the position of the next data at or after `offset`.
     pub fn seek_data(&self, offset: u64) -> Option<u64> {
+        if let Some(former) = self.former() {
+            return former.seek_data(offset);
+        }
         self.state.lock().content.data_at_or_after(offset)
     }
 
     /// Returns the position of the next hole at or after `offset`; `None` beyond the end of the file.
     pub fn seek_hole(&self, offset: u64) -> Option<u64> {
+        if let Some(former) = self.former() {
+            return former.seek_hole(offset);
+        }
         let state = self.state.lock();
         let within = offset < state.content.size();
         within.then(|| state.content.hole_at_or_after(offset))

@@ -129,7 +129,19 @@ impl ChangeService {
         state.modified = saved.modified;
         state.life = life;
         state.exclusive = saved.exclusive;
-        state.appends.clone_from(&saved.appends);
+        state.appends.clone_from(&saved.appends.unsent);
+        // The earlier process may have seen both.
+        state.has_readers = true;
+        state.has_other_writers = true;
+        state.former = saved.appends.former_size.map(|size| {
+            Draft::nameless(
+                self,
+                &target,
+                ContentMap::of_base(size),
+                state.shown.clone(),
+            )
+            .shared()
+        });
         if saved.shared {
             state.on_conflict = OnConflict::Merge { has_merged: false };
         }
@@ -145,6 +157,7 @@ impl ChangeService {
             draft.state().log_timer = log_timer::start(&draft);
         }
         match saved.has_name {
+            true if draft.shows_former_file() => self.drafts.unlist(&saved.path, &draft),
             true => self.drafts.insert(&saved.path, &draft),
             false => draft.disown_staging_file(),
         }

@@ -11,7 +11,7 @@ use std::time::SystemTime;
 use millpond_proto::FileId;
 use millpond_ufs::{AttributeChange, Attributes};
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::changing::write::content::ContentMap;
 use crate::changing::write::staging::staged::{NotePhase, Staged, StagedFile};
@@ -57,10 +57,30 @@ pub(super) struct SavedDraft<'a> {
     pub(super) note: Option<Cow<'a, str>>,
     /// Releases up to 0.6.0 neither write nor read this. It has to stay the last field.
     #[serde(
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "Appends::read_if_there"
+        skip_serializing_if = "SavedAppends::is_empty",
+        deserialize_with = "SavedAppends::read_if_there"
     )]
-    pub(super) appends: Option<Appends>,
+    pub(super) appends: SavedAppends,
+}
+
+/// The state of a draft that is appended to.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct SavedAppends {
+    pub(super) unsent: Option<Appends>,
+    /// The size of the [former file](super::former). Its bytes are not saved.
+    pub(super) former_size: Option<u64>,
+}
+
+impl SavedAppends {
+    const fn is_empty(&self) -> bool {
+        self.unsent.is_none() && self.former_size.is_none()
+    }
+
+    /// Reads the last field of a record, which may end before it.
+    #[allow(clippy::unnecessary_wraps, reason = "serde needs this signature")]
+    fn read_if_there<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Ok(Self::deserialize(from).unwrap_or_default())
+    }
 }
 
 /// The steps of a flush that are done. The next process must not take a version that this one sent for another's.
@@ -298,7 +318,10 @@ impl DraftRecord {
             },
             bytes,
             note: note.or(self.next_note.as_deref()).map(Cow::Borrowed),
-            appends: state.appends.clone(),
+            appends: SavedAppends {
+                unsent: state.appends.clone(),
+                former_size: state.former.as_ref().map(|former| former.size()),
+            },
         };
         if let SendProgress::Stored(version) = &state.progress {
             let mut content = state.content.clone();
@@ -306,7 +329,7 @@ impl DraftRecord {
             saved.content = Some(Cow::Owned(content.copy_for_note()));
             saved.base = Some(version.saved_version());
             saved.retained_note = None;
-            saved.appends = None;
+            saved.appends.unsent = None;
             (saved.attributes, saved.change) = Default::default();
             (saved.exclusive, saved.may_be_stored, saved.is_unannounced) = (false, false, true);
         }

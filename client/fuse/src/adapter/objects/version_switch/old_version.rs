@@ -24,8 +24,8 @@ pub(super) struct OldVersion {
     pub(super) version: FileId,
     /// Its attributes, as the kernel knows them.
     pub(super) attr: FileAttr,
-    /// Its inode number, if it lies in a local directory and was opened.
-    local_inode: Option<u64>,
+    /// The store's name for it, if it was opened.
+    stored: Option<FileVersion>,
     /// Its last bytes, if it was read to its end.
     end: Option<VersionEnd>,
     read: ReadBytes,
@@ -40,20 +40,20 @@ impl OldVersion {
             (inodes.draft(ino), inodes.bound_version(ino))
         };
         let read = mount.inodes.lock().read_bytes(ino)?;
-        let new = |version, attr, local_inode| Self {
+        let new = |version, attr, stored| Self {
             ino,
             version,
             attr,
-            local_inode,
+            stored,
             read: read.clone(),
             end: mount.inodes.lock().end_of(ino, version),
         };
         if let Some((version, attr)) = bound {
-            return Some(new(version, attr, local_inode(read.stored.as_ref())));
+            return Some(new(version, attr, read.stored.clone()));
         }
         let open = |version, attr: &Attr| {
             let shown = mount.attr_defaults.file_attr(ino, attr);
-            new(version, shown, local_inode(attr.version.as_ref()))
+            new(version, shown, attr.version.clone())
         };
         if let Some(draft) = draft {
             let version = draft.version()?;
@@ -103,24 +103,22 @@ impl OldVersion {
         new: &FileHandle,
     ) -> Result<Option<UncomparedStart>, ClientError> {
         let (old_size, size) = (self.attr.size, new.attr().size);
-        let is_same_inode = match self.local_inode {
+        let is_same_inode = match local_inode(self.stored.as_ref()) {
             Some(number) => local_inode(new.attr().version.as_ref()) == Some(number),
             None => self.id_with_old_ctime(mount, path, new.attr()) == Some(self.version),
         };
         if new.file_id() == self.version {
             return Ok(Some(UncomparedStart::default()));
         }
+        if size == old_size
+            && let Some(stored) = &self.stored
+            && new.has_content_of(stored).await
+        {
+            return Ok(Some(UncomparedStart::default()));
+        }
         if size == old_size && is_same_inode && Some(self.attr.mtime) == new.attr().mtime {
-            // Only its mode or owner has changed, unless a writer has set the time back.
-            let access = |attr: &FileAttr| (attr.perm, attr.uid, attr.gid, attr.nlink);
-            let is_same = match self.read.runs() {
-                Some(runs) => has_runs(new, runs.to_vec()).await?,
-                None => {
-                    let shown = mount.attr_defaults.file_attr(self.ino, new.attr());
-                    access(&self.attr) != access(&shown)
-                        && has_runs(new, self.read.first_runs.clone()).await?
-                }
-            };
+            // A program outside the cluster has changed its mode, or has written and set the time back.
+            let is_same = self.read.is_complete() && has_runs(new, self.runs().to_vec()).await?;
             return Ok(is_same.then(UncomparedStart::default));
         }
         if size == old_size

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
+use millpond_proto::ErrorKind;
 use millpond_s3_fixture::{FailurePoint, S3Fixture};
 use millpond_ufs::Attributes;
 
 use crate::tests::{MIB, fresh_store, pattern, small, standalone, standalone_with, wait_for};
-use crate::{FileSystem, RenameMode, Writer};
+use crate::{ClientConfig, FileSystem, RenameMode, Writer};
 
 async fn open(fs: &FileSystem) -> Writer {
     fs.create("/log", Attributes::default(), false)
@@ -137,8 +138,11 @@ async fn an_upload_whose_answer_was_lost_adds_its_lines_once() {
 #[tokio::test]
 async fn appends_of_a_single_writer_take_no_more_requests_than_other_writes() {
     let mut counts = Vec::new();
-    for appends in [false, true] {
+    for (appends, has_conditions) in [(false, true), (true, true), (true, false)] {
         let (s3, fs) = bucket().await;
+        if !has_conditions {
+            lose_conditions(&s3, &fs).await;
+        }
         let log = open(&fs).await;
         s3.faults().fail_at(u64::MAX, 0, FailurePoint::Before, 500);
         for _ in 0..3 {
@@ -150,7 +154,7 @@ async fn appends_of_a_single_writer_take_no_more_requests_than_other_writes() {
         }
         counts.push(s3.faults().request_count());
     }
-    assert_eq!(counts[0], counts[1]);
+    assert_eq!(counts, [counts[0]; 3]);
 }
 
 #[tokio::test]
@@ -169,4 +173,87 @@ async fn a_repeated_append_adds_what_is_missing() {
         log.append_again(1, "bc".into()).await.unwrap();
         assert_eq!(log.read(0, 9).await.unwrap(), expected);
     }
+}
+
+/// Lets `fs` find out that its bucket ignores conditions.
+async fn lose_conditions(s3: &S3Fixture, fs: &FileSystem) {
+    s3.faults().set_ignore_preconditions(true);
+    let target = fs
+        .services
+        .cluster
+        .writable_target("write", "/log")
+        .await
+        .unwrap();
+    target.ufs.find_conditions().await.unwrap();
+    assert!(!target.ufs.abilities().if_version);
+}
+
+#[tokio::test]
+async fn without_conditions_the_lines_of_a_writer_that_was_seen_are_kept() {
+    let s3 = S3Fixture::start().await;
+    s3.create_bucket("lake");
+    let config = ClientConfig {
+        metadata_ttl: std::time::Duration::from_secs(3600),
+        ..small()
+    };
+    let fs = standalone_with("s3://lake", s3.options(), config).await;
+    lose_conditions(&s3, &fs).await;
+    s3.put("lake", "log", "");
+    let log = open(&fs).await;
+    s3.put("lake", "log", "b");
+    assert_eq!(stored(&fs, "/log").await, "b");
+    append(&log, "a").await;
+    log.flush().await.unwrap();
+    s3.put("lake", "log", "bab");
+    append(&log, "a").await;
+    log.close().await.unwrap();
+    assert_eq!(stored(&fs, "/log").await, "baba");
+}
+
+#[tokio::test]
+async fn a_log_comes_back_with_its_mode_after_its_directory_was_renamed() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("run/logs")).unwrap();
+    let fs = standalone(&format!("file://{}", dir.path().display()), small()).await;
+    let private = Attributes {
+        mode: Some(0o600),
+        ..Attributes::default()
+    };
+    let log = fs.create("/run/logs/log", private, false).await.unwrap();
+    append(&log, "old").await;
+    log.flush().await.unwrap();
+    std::fs::rename(dir.path().join("run"), dir.path().join("done")).unwrap();
+    append(&log, "new").await;
+    log.close().await.unwrap();
+    assert_eq!(stored(&fs, "/done/logs/log").await, "old");
+    assert_eq!(stored(&fs, "/run/logs/log").await, "new");
+    assert_eq!(fs.stat("/run/logs/log").await.unwrap().mode, Some(0o600));
+}
+
+#[tokio::test]
+async fn readers_follow_the_appends_of_others_and_keep_a_replaced_file_while_there_is_room() {
+    let (store, uri) = fresh_store();
+    let fs = standalone(
+        &uri,
+        ClientConfig {
+            staging_size: 16 * MIB,
+            ..small()
+        },
+    )
+    .await;
+    let log = open(&fs).await;
+    log.note_readers();
+    for (theirs, shown) in [("b", "ba"), ("bab", "baba"), ("another", "babaa")] {
+        store.put("log", theirs);
+        append(&log, "a").await;
+        log.flush().await.unwrap();
+        assert_eq!(log.read(0, 99).await.unwrap(), shown);
+    }
+    assert_eq!(stored(&fs, "/log").await, "anothera");
+    assert_eq!(log.truncate(1).await.unwrap_err().kind(), ErrorKind::Stale);
+    assert_eq!(log.append(pattern(1, 3 * MIB).into()).await.unwrap(), 5);
+    assert_eq!(log.read(0, 1).await.unwrap_err().kind(), ErrorKind::Stale);
+    log.make_log();
+    fs.shutdown().await;
+    assert_eq!(store.get("log").unwrap().len() as u64, 8 + 3 * MIB);
 }
