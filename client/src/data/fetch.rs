@@ -372,8 +372,10 @@ async fn fetch_ticket(
     ahead: bool,
 ) {
     let fetched = tokio::select! {
-        fetched = fetch_part(service, file, (part, &ticket), mode, ahead) => fetched,
+        // A fetch that was cancelled before its task ran sends no request.
+        biased;
         () = ticket.cancelled() => return,
+        fetched = fetch_part(service, file, (part, &ticket), mode, ahead) => fetched,
     };
     ticket.finish(fetched);
 }

@@ -42,7 +42,7 @@ costs! {
     torch_load: 100 GETs, 385 MiB, 384 ms;
     torch_load_mapped: 184 GETs, 393 MiB, 399 ms;
     one_pipeline_stage: 98 GETs, 358 MiB, 235 ms;
-    model_headers: 15 GETs, 8 MiB, 220 ms;
+    model_headers: 14 GETs, 7 MiB, 220 ms;
     video_headers: 30 GETs, 59 MiB, 305 ms;
     rows_of_a_table: 356 GETs, 77 MiB, 9577 ms;
     batches_of_a_table: 104 GETs, 82 MiB, 1841 ms;

@@ -195,8 +195,9 @@ impl DataService {
         self.cluster.tasks.start(async move {
             let share = match turn {
                 Some(turn) => tokio::select! {
-                    share = service.wait_for_turn(&file, &part, &ticket, turn) => share,
+                    biased;
                     () = ticket.cancelled() => return,
+                    share = service.wait_for_turn(&file, &part, &ticket, turn) => share,
                 },
                 None => None,
             };

@@ -34,8 +34,9 @@ impl CombinedFetch {
         let flights: Vec<_> = self.parts.iter().map(|(_, t)| t.flight()).collect();
         if !self.is_on_disk(&service, &file).await {
             let delivered = tokio::select! {
-                delivered = self.deliver(&service, &file) => delivered,
+                biased;
                 () = needless(&flights) => Ok(()),
+                delivered = self.deliver(&service, &file) => delivered,
             };
             if let Err(error) = delivered {
                 tracing::debug!(

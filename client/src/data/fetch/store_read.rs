@@ -83,6 +83,8 @@ pub(super) async fn begin<'a>(
     let mut failed = None;
     let (first, stream) = loop {
         tokio::select! {
+            // An answer that has arrived needs no second request.
+            biased;
             answer = asked.next() => match (answer, failed.take()) {
                 (Some(Ok(answer)), _) => break answer,
                 (Some(Err(error)), _) => failed = Some(error),
