@@ -1,15 +1,17 @@
-//! Data that the first release (e8db777) stored is opened whole. `tests/released/store-data` made it.
+//! Data that releases have stored is opened whole. The scripts in `tests/released` made it.
 
 use std::path::Path;
 use std::time::Duration;
 
 use millpond_bench::cluster::{fuse_or_skip, wait_for};
 
-use super::support::host::{Host, wait_ready};
+use super::support::host::{Host, READY, wait_ready};
 use super::support::network::Networks;
 
-/// An archive of `/var/lib/millpond`, as a coordinator, a node and a killed mount left it.
+/// An archive of `/var/lib/millpond`, as a coordinator, a node and a killed mount of e8db777 left it.
 const STORED: &[u8] = include_bytes!("../released/stored.tar.gz");
+/// Another one, of a node of 0.6.0 (a51714ee) with two disks.
+const NODE: &[u8] = include_bytes!("../released/node.tar.gz");
 /// Gives the host the boot id of the one that was writing files. After another boot, a file that was being closed is not
 /// sent, because some of its bytes may not have reached the disk.
 const SAME_BOOT: &str = r#"
@@ -93,4 +95,38 @@ fn data_of_the_first_release_is_opened_whole() {
     host.succeeds("test ! -e /mnt/data/open.txt");
     let status = host.succeeds("millpond status /mnt/data");
     assert!(status.contains("open.txt"), "{status}");
+}
+
+#[test]
+fn the_disks_of_release_0_6_open_with_all_blocks_and_pins() {
+    let Some(networks) = Networks::new(1) else {
+        return;
+    };
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let mut host = Host::start(&networks.namespace(0), home);
+    std::fs::write(home.join("stored"), NODE).unwrap();
+    host.succeeds("tar -C /var/lib/millpond -xzf stored");
+    start(&mut host, home, "store", "millpond-s3-fixture 9000");
+    let coordinator = "coordinator --data-dir /var/lib/millpond/coordinator";
+    start(&mut host, home, "coordinator", coordinator);
+    host.succeeds("millpond fs cp -r file:///var/lib/millpond/files /data/files");
+    // Otherwise a reader would go to the store if the node stalls.
+    host.succeeds("millpond mounts update /data --option nodes_only=true");
+    let node = "cd /var/lib/millpond && cache-node --join localhost --data-dir cache-node \
+                --disk first --disk second --disk-capacity 256MiB --memory 64MiB";
+    start(&mut host, home, "node", node);
+
+    for (dir, pinned_bytes) in [("pinned", 5_000_691), ("loaded", 0)] {
+        let report = wait_for(READY, || {
+            let output = host.run(&format!("millpond du --cached --json /data/files/{dir}"));
+            let report: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
+            (report[0]["cached_files"] == 71).then_some(report)
+        });
+        let report = report.expect("the node has lost blocks");
+        assert_eq!(report[0]["pinned_bytes"], pinned_bytes, "{report}");
+    }
+    gets(&host, home);
+    host.succeeds("millpond fs cp -r /data/files ./read && diff -r read /var/lib/millpond/files");
+    assert_eq!(gets(&host, home), 0, "the node cannot read its blocks");
 }

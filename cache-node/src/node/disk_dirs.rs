@@ -120,22 +120,31 @@ fn dir_capacity(dir: &Path, configured: Option<Size>) -> anyhow::Result<Option<u
     }
     // Without the blocks that the file system reserves for root.
     let free = space.f_bavail.saturating_mul(space.f_frsize);
-    // The tier's own blocks count as free space. Otherwise the default would shrink with each restart.
     let mut entries_left = MAX_COUNTED_ENTRIES;
     let counted = file_bytes(dir, &mut entries_left);
+    let capacity = default_capacity(total, free, counted, last_capacity(dir));
+    if capacity.is_none() {
+        warn!(dir = %dir.display(), free_bytes = free, "no disk tier here: the disk is almost full");
+    }
+    Ok(capacity)
+}
+
+/// Returns the default limit on a file system of `total` bytes, or `None` if it is too full.
+/// `counted` is the size of the tier, unless it has too many files, and `last` its former limit.
+fn default_capacity(total: u64, free: u64, counted: Option<u64>, last: Option<u64>) -> Option<u64> {
+    // The tier's own blocks count as free space. Otherwise the default would shrink with each restart.
     let cached = counted.unwrap_or_else(|| total.saturating_sub(free));
     // Nor do they go because others have filled the disk: the tier gives way by itself.
     let capacity = default_disk_capacity(free.max(cached), cached);
     if capacity < MIN_DEFAULT_CAPACITY && cached == 0 {
-        warn!(dir = %dir.display(), free_bytes = free, "no disk tier here: the disk is almost full");
-        return Ok(None);
+        return None;
     }
-    let most = match counted {
-        Some(_) => u64::MAX,
+    let limit = match (counted, last) {
         // The free space alone may allow more than before.
-        None => last_capacity(dir).map_or(u64::MAX, |last| last.max(free / 2)),
+        (None, Some(last)) => last.max(free / 2),
+        _ => u64::MAX,
     };
-    Ok(Some(capacity.0.min(most).max(MIN_DEFAULT_CAPACITY.0)))
+    Some(capacity.0.min(limit).max(MIN_DEFAULT_CAPACITY.0))
 }
 
 fn last_capacity(dir: &Path) -> Option<u64> {
@@ -225,5 +234,18 @@ mod tests {
         fs::write(dir.path().join("d"), [0; 7]).unwrap();
         assert!(file_bytes(dir.path(), &mut 100) >= Some(307));
         assert_eq!(file_bytes(dir.path(), &mut 1), None);
+    }
+
+    #[test]
+    fn a_tier_with_too_many_files_to_count_keeps_its_default_capacity() {
+        let gib = |count: u64| count << 30;
+        let first = default_capacity(gib(12), gib(4), Some(0), None);
+        assert_eq!(first, Some(gib(2)));
+        // The tier has filled up, and then others have taken the rest.
+        for free in [gib(2), 0] {
+            assert_eq!(default_capacity(gib(12), free, None, first), first);
+            assert!(default_capacity(gib(12), free, None, None) >= first);
+        }
+        assert_eq!(default_capacity(gib(12), gib(8), None, first), Some(gib(4)));
     }
 }
