@@ -79,7 +79,7 @@ def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebCluster]:
 def large(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebCluster]:
     """200 simulated nodes, of which 8 have a failing disk, and 60 jobs that never end."""
     with ExitStack() as cleanup:
-        cluster = WebCluster(cleanup, tmp_path_factory.mktemp("large"))
+        cluster = WebCluster(cleanup, tmp_path_factory.mktemp("large"), patience=1)
         cluster.add_directory("/data", {})
         Fleet(cluster, 200)
         for number in range(60):
