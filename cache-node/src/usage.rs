@@ -72,7 +72,9 @@ pub(crate) fn report(
                 reporter.set_unreachable(peers.unreachable());
                 let stores = &service.ufs.accounts;
                 reporter.set_store_health(stores.complaints(), stores.errors());
-                sleep(reporter.report(&control, totals(&service)).await).await;
+                let totals = totals(&service);
+                reporter.set_silent_stores(stores.silent());
+                sleep(reporter.report(&control, totals).await).await;
             }
         };
         tokio::select! {

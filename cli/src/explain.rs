@@ -99,6 +99,8 @@ pub(crate) async fn run(args: ExplainArgs) -> anyhow::Result<()> {
             observed.blame_starved_node(node, stats.stalled_permille.min(1000) as f64 / 1000.0);
             if stats.disks_not_read > 0 {
                 observed.blame_bypassed_disk(node);
+            } else if stats.memory_blocks >= stats.disk_blocks.max(1) {
+                observed.nodes_with_all_in_memory.push(node);
             }
         }
     }

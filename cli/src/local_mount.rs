@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use millpond_fuse::control::{Config, DIRECTORY, Stats};
+use millpond_fuse::control::{Config, DIRECTORY, Stats, request_refresh};
 use millpond_fuse::mountinfo::{self, MountEntry};
 use millpond_proto::health::StoreHealth;
 use rustix::fs::OFlags;
@@ -150,8 +150,8 @@ impl LocalMount {
         self.write("prefetch", list)
     }
 
-    /// Asks the mount to discard the metadata of `below`, with `recursive` also of everything below it. Does not wait
-    /// for the result.
+    /// Asks the mount to discard the metadata of `below`, with `recursive` also of everything below it. Its counters
+    /// show the result.
     ///
     /// # Errors
     /// If the path contains a line break, or the mount does not accept requests.
@@ -168,7 +168,14 @@ impl LocalMount {
             line.push(b'/');
         }
         line.push(b'\n');
-        self.write("refresh", &line)
+        let control_file = File::open(self.dir.join(DIRECTORY).join("config"));
+        match control_file.and_then(|file| request_refresh(&file, &line)) {
+            // A mount of an earlier release has only the pipe.
+            Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => {
+                self.write("refresh", &line)
+            }
+            sent => sent.with_context(|| format!("cannot ask the mount at {}", self.dir.display())),
+        }
     }
 
     /// Writes `text` to the control pipe `name`.

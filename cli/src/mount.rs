@@ -227,7 +227,7 @@ async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::R
         None => None,
     };
     let fs = tokio::select! {
-        fs = open_file_system(args, &setup, &dir, &registry) => fs?,
+        fs = open_file_system(args, &setup, &dir, &registry, takeover.is_some()) => fs?,
         () = stop.cancelled() => anyhow::bail!("interrupted before the mount was made"),
     };
     let collector = MemoryCollector(fs.clone());
@@ -286,7 +286,8 @@ fn check_mount_point(dir: &Path) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// Opens the store or the cluster's namespace that `args` name.
+/// Opens the store or the cluster's namespace that `args` name. A takeover does not try the store:
+/// the mount has to outlast its outage.
 ///
 /// # Errors
 /// A [`UsageError`] if a setting is wrong; otherwise the reason why the store or the cluster cannot be used.
@@ -295,6 +296,7 @@ async fn open_file_system(
     setup: &settings::MountSetup,
     dir: &Path,
     registry: &SharedRegistry,
+    is_takeover: bool,
 ) -> anyhow::Result<FileSystem> {
     let mut client = setup.client.clone();
     client.state_dir = setup.state_dir(dir);
@@ -306,7 +308,11 @@ async fn open_file_system(
     }
     if let Some(MountSource::Store(source)) = &args.source {
         let options = setup.options.clone();
-        return FileSystem::standalone(source, options, client, registry)
+        let opening = match is_takeover {
+            true => FileSystem::standalone_untried(source, options, client, registry),
+            false => FileSystem::standalone(source, options, client, registry),
+        };
+        return opening
             .await
             .map_err(|error| client_error(error, format!("cannot mount {source}")));
     }
@@ -331,7 +337,10 @@ async fn open_file_system(
     let fs = connected.map_err(|error| {
         client_error(error, format!("cannot join the cluster of {coordinators}"))
     })?;
-    check_subtree(&fs, &setup.mount.subtree).await?;
+    // The check also opens a volume, without which its inodes cannot be restored.
+    if !is_takeover || fs.is_volume(&setup.mount.subtree) {
+        check_subtree(&fs, &setup.mount.subtree).await?;
+    }
     Ok(fs)
 }
 

@@ -135,7 +135,14 @@ pub(crate) async fn run(args: NodesArgs) -> anyhow::Result<()> {
         NodeCommand::Rm(args) => (args.output, Some((args.node, NodeUpdate::Removed))),
     };
     if let Some((node, change)) = change {
+        let is_drain = matches!(change, NodeUpdate::Drained);
         control.change_node(node, change).await?;
+        if is_drain {
+            crate::output::notice(format!(
+                "if {node} is started again, as Kubernetes does at once, it caches nothing until \
+                 you run `millpond node uncordon {node}`"
+            ));
+        }
     }
     if let Some(node) = drained {
         drain::wait(&control, node).await?;

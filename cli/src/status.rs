@@ -266,7 +266,11 @@ impl NodeRow {
 
     /// Returns the node's state, with the progress of a drain or a hand-over.
     fn state_and_progress(&self) -> String {
-        let name = self.state.name().to_owned();
+        let has_blocks_left = self.stats.is_some_and(|it| it.drain_left > 0);
+        let name = match self.state {
+            MemberState::Draining if !has_blocks_left => "cordoned".to_owned(),
+            state => state.name().to_owned(),
+        };
         // Dead and departed nodes send no heartbeats, so they are not called silent.
         let is_live = matches!(
             self.state,

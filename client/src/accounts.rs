@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use millpond_net::control::UsageTotals;
-use millpond_proto::MountId;
 use millpond_proto::usage::{Usage, UsageKey};
+use millpond_proto::{ErrorKind, MountId};
 use millpond_ufs::{StoreAccounts, StoreUsage};
 use parking_lot::RwLock;
 
+use crate::error::ClientError;
 use crate::sources::{Origin, OriginBytes};
 
 /// Number of directory levels below a mount that have accounts of their own.
@@ -24,6 +25,7 @@ pub(crate) struct Accounts {
     reads: RwLock<BTreeMap<MountId, HashMap<String, Arc<ReadAccount>>>>,
     /// The requests that this client sent to the stores itself.
     pub(crate) stores: StoreAccounts,
+    failed_reads: AtomicU64,
 }
 
 /// The reads below one directory. An open file holds its account, so that a read needs no look-up.
@@ -87,6 +89,19 @@ impl Accounts {
             }
         }
         totals
+    }
+
+    /// Counts a read that has ended with `error`, unless its file has changed: callers often go on
+    /// with the new version.
+    pub(crate) fn count_failed_read(&self, error: &ClientError) {
+        if error.kind() != ErrorKind::Stale {
+            self.failed_reads.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Returns the number of reads that have failed.
+    pub(crate) fn failed_reads(&self) -> u64 {
+        self.failed_reads.load(Relaxed)
     }
 
     /// Returns the time for which readers have waited for data, in microseconds.

@@ -93,7 +93,24 @@ impl FileSystem {
         registry: &'a Mutex<Registry>,
     ) -> BoxFuture<'a, Result<Self, ClientError>> {
         Box::pin(async move {
-            Self::start(connect::standalone(uri, path, options, config, registry).await?).await
+            Self::start(connect::standalone(uri, Some(path), options, config, registry).await?)
+                .await
+        })
+    }
+
+    /// Does the same as [`standalone`](Self::standalone) without a trial of the store, which may be down.
+    ///
+    /// # Errors
+    /// `Invalid` for wrong settings or a wrong URI; an error of the store if it cannot be opened.
+    #[doc(hidden)]
+    pub fn standalone_untried<'a>(
+        uri: &'a str,
+        options: BTreeMap<String, String>,
+        config: ClientConfig,
+        registry: &'a Mutex<Registry>,
+    ) -> BoxFuture<'a, Result<Self, ClientError>> {
+        Box::pin(async move {
+            Self::start(connect::standalone(uri, None, options, config, registry).await?).await
         })
     }
 

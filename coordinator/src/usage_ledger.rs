@@ -164,7 +164,7 @@ impl UsageLedger {
                 (UsageKey::Reads { .. }, _) => step.usage.add(&without_requests(growth)),
                 (UsageKey::Store(mount), _) => {
                     step.usage.add(growth);
-                    if growth.store_requests() > 0 {
+                    if growth.store_requests() > 0 && !state.silent_stores.contains(mount) {
                         self.stores.note_requests(*mount, now);
                     }
                 }
@@ -179,6 +179,8 @@ impl UsageLedger {
         if last.is_some() || report.ledger.is_none() {
             let known = last.map(|it| it.state.store_errors).unwrap_or_default();
             step.errors = state.store_errors.zip(&known, u64::saturating_sub);
+            let known = last.map_or(0, |it| it.state.failed_reads);
+            step.failed_reads = state.failed_reads.saturating_sub(known);
         }
         self.recent.add(&step, report.period_ms, now);
     }
@@ -472,6 +474,47 @@ mod tests {
         assert_eq!(health.last_error.unwrap(), "last");
         // The processes have gone silent.
         assert_eq!(health_at(6).state, StoreState::Idle);
+    }
+
+    #[test]
+    fn requests_without_an_answer_do_not_make_a_store_ok() {
+        let now = Instant::now();
+        for (silent, expected) in [(vec![MOUNT], StoreState::Idle), (vec![], StoreState::Ok)] {
+            let mut ledger = UsageLedger::new(0);
+            let sent = Usage {
+                store_lists: 1,
+                ..Usage::default()
+            };
+            let usage = report(
+                Reporter::Node(NodeId(1)),
+                1,
+                vec![(UsageKey::Store(MOUNT), sent)],
+            );
+            let mut state = ProcessState::default();
+            state.silent_stores = silent;
+            ledger.record_process(ProcessReport::new(usage, state), &mounts(), now);
+            ledger.update_stores(&mounts(), now, 0);
+            assert_eq!(ledger.stores.of(&mounts())[0].state, expected);
+        }
+    }
+
+    #[test]
+    fn each_failed_read_is_in_the_history_once() {
+        let mut ledger = UsageLedger::new(0);
+        let mut now = Instant::now();
+        ledger.sweep(now);
+        for (number, total) in [(1, 2), (2, 2), (3, 5)] {
+            now += Duration::from_secs(2);
+            let usage = UsageReport {
+                number,
+                ..cold_read("a", 1)
+            };
+            let mut state = ProcessState::default();
+            state.failed_reads = total;
+            ledger.record_process(ProcessReport::new(usage, state), &mounts(), now);
+        }
+        let history = ledger.history(now + Duration::from_secs(10), 0);
+        assert_eq!(history.steps[0].failed_reads, 5);
     }
 
     #[test]

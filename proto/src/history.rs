@@ -31,6 +31,8 @@ pub struct HistoryStep {
     pub loaded_bytes: u64,
     /// The requests that stores did not serve.
     pub errors: StoreErrors,
+    /// The reads of clients that no cache and no store could serve.
+    pub failed_reads: u64,
 }
 
 impl HistoryStep {
@@ -41,6 +43,7 @@ impl HistoryStep {
             usage: self.usage.zip(&other.usage, &combine),
             loaded_bytes: combine(self.loaded_bytes, other.loaded_bytes),
             errors: self.errors.zip(&other.errors, &combine),
+            failed_reads: combine(self.failed_reads, other.failed_reads),
         }
     }
 }

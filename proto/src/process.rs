@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::MountId;
 use crate::health::{StoreComplaint, StoreErrors};
 use crate::usage::UsageReport;
 
@@ -36,6 +37,10 @@ pub struct ProcessState {
     pub complaints: Vec<StoreComplaint>,
     /// The errors of all its stores since its start.
     pub store_errors: StoreErrors,
+    /// The mounts whose stores have got requests from it, but have not answered any lately.
+    pub silent_stores: Vec<MountId>,
+    /// The reads of file data that have failed since its start.
+    pub failed_reads: u64,
     /// True in its last report.
     pub is_ending: bool,
 }

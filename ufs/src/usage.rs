@@ -54,6 +54,17 @@ impl StoreAccounts {
         complaints.collect()
     }
 
+    /// Returns the mounts whose stores have not answered lately.
+    #[doc(hidden)]
+    pub fn silent(&self) -> Vec<MountId> {
+        let now = Instant::now();
+        let accounts = self.0.lock();
+        let silent = accounts
+            .iter()
+            .filter(|(_, store)| store.0.lock().health.is_silent(now));
+        silent.map(|(mount, _)| *mount).collect()
+    }
+
     /// Returns the errors of all stores since the start of the process.
     pub fn errors(&self) -> StoreErrors {
         let accounts = self.0.lock();
@@ -137,7 +148,7 @@ impl StoreUsage {
     pub fn count_result(&self, result: Result<(), &UfsError>) {
         let health = &mut self.0.lock().health;
         match result {
-            Ok(()) => health.count_answer(),
+            Ok(()) => health.count_answer(Instant::now()),
             Err(error) => health.count_failed_call(error, Instant::now()),
         }
     }

@@ -134,7 +134,7 @@ async fn what_a_cordoned_node_holds_moves_to_the_new_owners_without_the_store() 
     let cordoned = cluster
         .command_output(&["node", "cordon", "node-1"])
         .unwrap();
-    assert!(cordoned.contains("draining"), "{cordoned}");
+    assert!(cordoned.contains("cordoned"), "{cordoned}");
     cluster.wait_active_nodes(1, SEEN_WITHIN).unwrap();
     // A prefetch requests each block from its owner.
     cluster.command_output(&PREFETCH).unwrap();
@@ -207,7 +207,7 @@ async fn a_node_that_drains_or_is_told_to_stop_leaves_all_it_held_to_the_others(
     // A node that has drained stays out of the ring when it comes back.
     cluster.node(0).restart().unwrap();
     let nodes = cluster.command_output(&["node", "ls"]).unwrap();
-    assert!(nodes.contains("draining"), "{nodes}");
+    assert!(nodes.contains("cordoned"), "{nodes}");
     cluster.command_output(&["node", "uncordon", "1"]).unwrap();
     cluster.wait_active_nodes(2, SEEN_WITHIN).unwrap();
     cluster.shutdown().unwrap();

@@ -52,7 +52,7 @@ pub(super) async fn add(bundle: &mut Bundle, seen: &Examination, admins: &[Strin
         ));
     }
     let builder = Client::builder().no_proxy().redirect(Policy::none());
-    let client = &match builder.timeout(PATIENCE).build() {
+    let client = &match builder.tls_certs_only([]).timeout(PATIENCE).build() {
         Ok(client) => client,
         Err(error) => return bundle.note_missing("metrics", error),
     };

@@ -82,6 +82,10 @@ fn sentence(observed: &Observation, hop: Hop, slow_look_ups: Option<&LookUps>) -
         (Hop::Network, None) => ("on the network to the cache nodes".to_owned(), "run `millpond doctor`, and mount with a --cache-dir".to_owned()),
         (Hop::NodeMemory, Some(node)) => (format!("in the node memory and processor of {node}"), format!("give it more processor time, or run `millpond node cordon {node}`")),
         (Hop::NodeMemory, None) => ("in node memory and on the nodes' processors".to_owned(), "give the nodes more processor time, or add nodes".to_owned()),
+        (Hop::NodeDisk, Some(node)) if observed.nodes_with_all_in_memory.contains(&node) => (
+            format!("on the cache files of {node}, which are read through the page cache although its memory has the data too"),
+            "give that host more processor time or free memory".to_owned(),
+        ),
         (Hop::NodeDisk, Some(node)) => (format!("on the node disk of {node}"), format!("check that disk; if the cluster has other nodes, `millpond node cordon {node}` moves its blocks to them")),
         (Hop::NodeDisk, None) => ("on node disks".to_owned(), "give the nodes faster or more disks, or more --memory".to_owned()),
         (Hop::Store, _) if slow_look_ups.is_some() => (
@@ -133,5 +137,32 @@ fn sentence(observed: &Observation, hop: Hop, slow_look_ups: Option<&LookUps>) -
             ),
             None => format!("{spent}: {change}."),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use millpond_client::ClientStats;
+    use millpond_proto::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn a_node_with_all_blocks_in_memory_is_not_to_be_cordoned_for_its_disk() {
+        let mut after = ClientStats::default();
+        after.times.waited_us = 1_000_000;
+        after.times.data.node_disk_us = 1_000_000;
+        after.times.nodes.insert(NodeId(1), after.times.data);
+        let mut observed =
+            Observation::of_client(&ClientStats::default(), &after, Duration::from_secs(1));
+        assert!(sentence(&observed, Hop::NodeDisk, None).contains("cordon node-1"));
+        observed.nodes_with_all_in_memory.push(NodeId(1));
+        let advice = sentence(&observed, Hop::NodeDisk, None);
+        assert!(
+            advice.contains("processor time") && !advice.contains("cordon"),
+            "{advice}"
+        );
     }
 }

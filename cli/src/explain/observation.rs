@@ -53,6 +53,8 @@ pub(super) struct Observation {
     pub(super) transports: Vec<NodeTransport>,
     /// The nodes that the reader could not reach at that time.
     pub(super) unreachable: Vec<UnreachableNode>,
+    /// The nodes with sound disks that have as many blocks in memory as there.
+    pub(super) nodes_with_all_in_memory: Vec<NodeId>,
 }
 
 impl Observation {

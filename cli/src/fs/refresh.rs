@@ -19,8 +19,7 @@ use crate::output::PrintArgs;
 /// file contents are kept: they belong to one version of a file, and are never served for another.
 ///
 /// If PATH is on a mount of this host, that mount is refreshed, and it tells the cache nodes of its
-/// cluster. This needs a mount that root has started (CAP_SYS_ADMIN). Any other PATH is in the
-/// cluster's namespace.
+/// cluster. Any other PATH is in the cluster's namespace.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   One object was replaced:
@@ -71,7 +70,7 @@ async fn refresh_through_mount(
     mount.refresh(below, args.recursive)?;
     let deadline = Instant::now() + REFRESH_TIMEOUT;
     let after = loop {
-        // The request is written into a pipe. Only the mount's counters say when it was carried out.
+        // Only the mount's counters say when and how the request was carried out.
         sleep(Duration::from_millis(20)).await;
         let after = mount.stats()?.refreshed;
         if after.paths > before.paths {

@@ -11,6 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
+use super::support::lake::Lake;
 use super::support::mount_fixture::{MILLPOND, MountFixture, millpond, succeeds, wait_for};
 use super::support::supervised::SupervisedMount;
 
@@ -240,9 +241,6 @@ fn refresh_shows_changes_in_the_store() {
     let text = succeeds(&millpond(&["status"], &fixture.dir()));
     assert!(text.contains("off: there is no cache directory"), "{text}");
     assert!(text.contains("immutable"), "{text}");
-    if lacks(&[Need::Admin]) {
-        return;
-    }
     let file = fixture.dir().join("d/01");
     let new = fixture.dir().join("d/new");
     assert_eq!(fs::read(&file).unwrap().len(), 10_000);
@@ -250,11 +248,6 @@ fn refresh_shows_changes_in_the_store() {
     fs::write(fixture.store().join("d/01"), "changed").unwrap();
     fs::write(fixture.store().join("d/new"), "new").unwrap();
     assert_eq!(fs::metadata(&file).unwrap().len(), 10_000);
-    wait_for("the mount to take changes", || {
-        let text = fs::read(fixture.dir().join(".millpond/config")).unwrap();
-        let config: Value = serde_json::from_slice(&text).unwrap();
-        config["takes_hints"] == true
-    });
     let text = succeeds(&millpond(&["fs", "refresh"], &file));
     assert!(text.contains("asks the store again"), "{text}");
     wait_for("the change", || fs::read(&file).unwrap() == b"changed");
@@ -270,6 +263,26 @@ fn refresh_shows_changes_in_the_store() {
     assert_eq!(report["recursive"], true);
     let file = fixture.dir().join("d/02");
     wait_for("all of it", || fs::read(&file).unwrap() == b"changed, too");
+}
+
+#[test]
+fn a_store_over_plain_http_needs_no_certificate_authorities() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let lake = Lake::start(1, 0, &[]);
+    lake.store.put("lake", "file", "text");
+    let empty = tempfile::tempdir().unwrap();
+    let mut command = Command::new(MILLPOND);
+    command.env("SSL_CERT_DIR", empty.path());
+    command
+        .env_remove("SSL_CERT_FILE")
+        .env_remove("AWS_CA_BUNDLE");
+    let mut mount = fixture.foreground(command, "s3://lake", &lake.store_flags());
+    assert_eq!(fs::read(fixture.dir().join("file")).unwrap(), b"text");
+    succeeds(&millpond(&["umount", "--lazy"], &fixture.dir()));
+    mount.kill().unwrap();
+    mount.wait().unwrap();
 }
 
 #[test]

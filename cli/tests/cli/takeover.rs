@@ -541,6 +541,36 @@ fn a_kernel_that_cannot_repeat_requests_fails_only_those_in_flight() {
 }
 
 #[test]
+fn a_takeover_needs_no_answer_from_the_bucket() {
+    let lake = Lake::start(1, 0, &[]);
+    lake.put_files("dir", 1, 1);
+    let subtree = format!("{}/data/dir", lake.addrs[0]);
+    for (name, source, flags) in [
+        ("alone", "s3://lake/dir", lake.store_flags()),
+        ("in-cluster", subtree.as_str(), Vec::new()),
+    ] {
+        let Some(fixture) = MountFixture::new() else {
+            return;
+        };
+        let flags: Vec<_> = flags.iter().map(String::as_str).collect();
+        let mount = SupervisedMount::start(&fixture, source, &flags);
+        let mut file = File::create(fixture.dir().join(name)).unwrap();
+        file.write_all(b"before ").unwrap();
+        let process = mount.process();
+        let outage = lake.store.faults().hold(None);
+        kill(process, Signal::SIGKILL).unwrap();
+        wait_for("the takeover", || {
+            mount.log().contains("took the mount over")
+        });
+        outage.release();
+        file.write_all(b"after").unwrap();
+        close(file);
+        let stored = Store::get(&lake.store, &format!("dir/{name}"));
+        assert_eq!(stored.unwrap(), b"before after");
+    }
+}
+
+#[test]
 fn programs_wait_for_a_store_that_is_missing_and_a_signal_ends_the_wait() {
     let Some(fixture) = MountFixture::new() else {
         return;

@@ -447,19 +447,19 @@ impl Filesystem for Adapter {
         setlk::setlk(&mount, wanted, sleep, reply);
     }
 
-    /// Refuses every `ioctl` with ENOTTY.
+    /// Refuses every `ioctl` with ENOTTY, except that for a refresh.
     fn ioctl(
         &self,
-        _req: &Request,
-        _ino: INodeNo,
+        req: &Request,
+        ino: INodeNo,
         _fh: FileHandle,
         _flags: IoctlFlags,
-        _cmd: u32,
-        _in_data: &[u8],
+        cmd: u32,
+        in_data: &[u8],
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
-        reply.error(Errno::ENOTTY);
+        control::ioctl(&self.enter(req), ino, cmd, in_data, reply);
     }
 
     /// Answers ENOSYS, after which the kernel considers files always ready.

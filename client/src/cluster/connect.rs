@@ -299,10 +299,10 @@ async fn apply_views(
 }
 
 /// Starts the cluster service of a client that has the one store `uri`, mounted at `/`, and no cluster. The credentials must
-/// be allowed to list its root, or else to look up `used`.
+/// be allowed to list its root, or else to look up `used`. Without `used`, the store is not tried.
 pub(crate) async fn standalone(
     uri: &str,
-    used: &str,
+    used: Option<&str>,
     options: BTreeMap<String, String>,
     config: ClientConfig,
     registry: &Mutex<Registry>,
@@ -323,6 +323,9 @@ pub(crate) async fn standalone(
     let ufs_context = UfsContext::new(Arc::new(ufs_metrics));
     let service = ClusterService::new(config, metrics, ufs_context, None, snapshot);
     let ufs = service.open_store(&service.snapshot(), MountId(0)).await?;
+    let Some(used) = used else {
+        return Ok(service);
+    };
     let has_files = match millpond_ufs::probe(&*ufs).await {
         Err(error) if error.kind() == ErrorKind::Denied && used != "/" => {
             millpond_ufs::error::if_found(ufs.stat(used.trim_matches('/')).await)?;

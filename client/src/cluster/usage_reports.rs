@@ -73,8 +73,9 @@ impl ClusterService {
             StoreComplaint::new(mount, StoreState::Ok, Duration::ZERO, cause, Duration::ZERO)
         }));
         reporter.set_store_health(complaints, stores.errors());
-        reporter
-            .report(peers.control(), self.accounts.totals())
-            .await
+        let totals = self.accounts.totals();
+        reporter.set_silent_stores(stores.silent());
+        reporter.set_failed_reads(self.accounts.failed_reads());
+        reporter.report(peers.control(), totals).await
     }
 }

@@ -266,7 +266,7 @@ impl FileHandle {
         let started = Instant::now();
         let read = self.read_until(offset, len, mode, started).await;
         self.file.account.count_wait(started.elapsed());
-        read
+        read.inspect_err(|error| self.service.cluster.accounts.count_failed_read(error))
     }
 
     /// Returns the bytes of a read that `started` then, or fails at the client's deadline.

@@ -193,3 +193,20 @@ async fn concurrent_stats_of_one_path_cost_one_request() {
     assert_eq!(futures::future::join_all(stats).await, [7; 50]);
     assert_eq!(flaky.calls.load(Ordering::SeqCst), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_read_counts_as_failed_and_one_of_a_changed_file_does_not() {
+    let s3 = millpond_s3_fixture::S3Fixture::start().await;
+    s3.create_bucket("lake");
+    s3.put_generated("lake", "f", 64 * MIB, 1);
+    let fs = standalone_with("s3://lake", s3.options(), small()).await;
+    let accounts = &fs.services.cluster.accounts;
+    let file = fs.open("/f").await.unwrap();
+    s3.faults().fail_all(403);
+    file.read(30 * MIB, 1).await.unwrap_err();
+    assert_eq!(accounts.failed_reads(), 1);
+    s3.faults().clear();
+    s3.put_generated("lake", "f", 64 * MIB, 2);
+    file.read(50 * MIB, 1).await.unwrap_err();
+    assert_eq!(accounts.failed_reads(), 1);
+}

@@ -546,3 +546,24 @@ async fn a_file_that_appears_while_its_directory_is_made_is_not_hidden() {
     metadata.cache_empty_directory(&target, started, seq);
     assert_eq!(listed_names(&fs, "/d").await, ["a"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rename_within_a_directory_takes_five_lists_and_one_out_of_it_keeps_it() {
+    let s3 = millpond_s3_fixture::S3Fixture::start().await;
+    s3.create_bucket("lake");
+    s3.put("lake", "dir/a", "text");
+    let mut options = s3.options();
+    options.insert("metadata".to_owned(), "immutable".to_owned());
+    let fs = standalone_with("s3://lake", options, small()).await;
+    fs.stat("/dir").await.unwrap();
+    s3.reset_counters();
+    fs.rename("/dir/a", "/dir/b", RenameMode::Replace)
+        .await
+        .unwrap();
+    // One for each name, one for the copy, and two for the removal.
+    assert_eq!(s3.counters().lists, 5);
+    fs.rename("/dir/b", "/c", RenameMode::Replace)
+        .await
+        .unwrap();
+    assert!(s3.object("lake", "dir/").is_some());
+}

@@ -47,7 +47,7 @@ export const mounts = {
       list(all, cacheColumns(usage, stores, hasNodes)),
       backlogs.length > 0 && section("Write-back", backlogTable(backlogs)),
       section("Measure a path", measureForm(all)),
-      section("Pins", pinList(pins, hasNodes)),
+      section("Pins", pinList(pins, all, hasNodes)),
     ];
   },
   close() {
@@ -164,13 +164,20 @@ function askedResult() {
 
 /**
  * @param {string[]} pins
+ * @param {Mount[]} all
  * @param {boolean} hasNodes
  */
-function pinList(pins, hasNodes) {
-  if (pins.length === 0) return empty("No path is pinned.");
+function pinList(pins, all, hasNodes) {
+  const byOption = all.filter(({ options }) => options["cache_profile"] === "pin").map(({ path }) => path);
+  const paths = [...new Set([...pins, ...byOption])];
+  if (paths.length === 0) return empty("No path is pinned.");
   return pinTable.draw(
     [
-      { title: "Path", cell: (path) => path, order: (path) => path },
+      {
+        title: "Path",
+        cell: (path) => [path, byOption.includes(path) && note("by cache_profile=pin")],
+        order: (path) => path,
+      },
       numberColumn("Size", (path) => measurements.get(path).report?.bytes, format.bytes),
       cachedColumn((path) => path, hasNodes),
       {
@@ -178,10 +185,10 @@ function pinList(pins, hasNodes) {
         kind: "actions",
         cell: (path) => [
           button("Measure", () => measure(path), `the pin ${path}`),
-          canChange() && button("Unpin", () => openJobForm("unpin", path), path),
+          canChange() && pins.includes(path) && button("Unpin", () => openJobForm("unpin", path), path),
         ],
       },
     ],
-    pins,
+    paths,
   );
 }

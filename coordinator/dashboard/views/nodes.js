@@ -29,7 +29,7 @@ const table = new Table("Nodes", (node) => node.id, "Node");
 /** @type {Column<CacheNode>[]} */
 const COLUMNS = [
   { title: "Node", cell: (node) => [format.node(node.id), note(node.address)], order: (node) => node.id },
-  { title: "State", cell: stateBadges, order: (node) => node.state },
+  { title: "State", cell: stateBadges, order: stateName },
   { title: "Zone", cell: (node) => node.zone || format.NONE, order: (node) => node.zone },
   {
     title: "Memory",
@@ -63,7 +63,7 @@ export const nodes = {
 /** @param {CacheNode[]} all */
 function list(all) {
   const found = all.filter((node) =>
-    matches(filter, format.node(node.id), node.address, node.zone, node.state, node.release),
+    matches(filter, format.node(node.id), node.address, node.zone, stateName(node), node.release),
   );
   return [
     h(
@@ -79,9 +79,15 @@ function list(all) {
 }
 
 /** @param {CacheNode} node */
-function stateBadges({ state, stats, unreachable }) {
+function stateName({ state, stats }) {
+  return state === "draining" && stats.drain_left === 0 ? "cordoned" : state;
+}
+
+/** @param {CacheNode} node */
+function stateBadges(node) {
+  const { state, stats, unreachable } = node;
   return [
-    badge(state, TONES[state]),
+    badge(stateName(node), TONES[state]),
     unreachable !== null && badge("unreachable", "bad"),
     stats.disks_not_read + stats.disks_not_written > 0 && badge("disk fails", "bad"),
     stats.disks_full > 0 && badge("disk full"),

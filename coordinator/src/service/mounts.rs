@@ -1,7 +1,7 @@
 //! Adds, changes and removes mounts. If the caller wants it, a cache node first tests its access to the store.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use millpond_proto::wire::pb;
 use millpond_proto::{ErrorKind, Mount, MountId, MountTable};
@@ -18,6 +18,9 @@ use crate::store_trials::TrialResult;
 /// Time limit for a cache node to try a store. The store may be far away, and the first node that is asked may be
 /// dying.
 pub(super) const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Most processes that a warning names.
+const MAX_NAMED_PROCESSES: usize = 10;
 
 impl ControlService {
     /// Adds a mount, after a node has tried its store if the request wants that. With `dry_run` nothing is added.
@@ -109,11 +112,31 @@ impl ControlService {
         tried: Option<TrialResult>,
     ) -> Result<pb::MountResponse, CallFailure> {
         let findings = tried.as_ref().map(|(_, findings)| findings.as_slice());
-        let warnings = self.write_back_warnings(mount, findings.unwrap_or_default())?;
+        let mut warnings = self.write_back_warnings(mount, findings.unwrap_or_default())?;
+        warnings.extend(warning_of_older(
+            env!("CARGO_PKG_VERSION"),
+            self.releases()?,
+        ));
         Ok(pb::MountResponse {
             warnings,
             ..response(mount, tried)
         })
+    }
+
+    /// Returns the name and release of each node in service and of each running client.
+    fn releases(&self) -> Result<Vec<(String, String)>, CallFailure> {
+        let view = self.view()?;
+        let clients = self.context.usage.lock().clients(Instant::now());
+        let clients = clients
+            .into_iter()
+            .map(|it| (format!("client {}", it.name.escape_debug()), it.release));
+        let liveness = self.context.liveness.lock();
+        let nodes = view
+            .serving()
+            .map(|it| (it.id.to_string(), liveness.release(it.id).to_owned()));
+        // A new leader has not heard from every node yet.
+        let nodes = nodes.filter(|(_, release)| !release.is_empty());
+        Ok(nodes.chain(clients).collect())
     }
 
     /// Changes the mount table through Raft, and returns the mount that was added, changed or removed.
@@ -155,6 +178,29 @@ impl ControlService {
     }
 }
 
+/// Returns a warning that names the `processes` whose release is before `own`, or too old to say.
+fn warning_of_older(own: &str, mut processes: Vec<(String, String)>) -> Option<String> {
+    let numbers = |release: &str| -> Vec<u64> {
+        release
+            .split(['.', '-', '+'])
+            .map_while(|it| it.parse().ok())
+            .collect()
+    };
+    processes.retain(|(_, release)| numbers(release) < numbers(own));
+    let mut names: Vec<_> = processes.into_iter().map(|(name, _)| name).collect();
+    if names.len() > MAX_NAMED_PROCESSES {
+        let others = names.split_off(MAX_NAMED_PROCESSES);
+        names.push(format!("and {} more", others.len()));
+    }
+    (!names.is_empty()).then(|| {
+        format!(
+            "these processes are older than {own}, and cannot open the store if its scheme or one \
+             of its options is newer than they are: {}",
+            names.join(", ")
+        )
+    })
+}
+
 /// Returns the answer to the caller, with the secret options hidden.
 fn response(mount: &Mount, tried: Option<TrialResult>) -> pb::MountResponse {
     let (by, findings) = tried.map_or((0, Vec::new()), |(node, findings)| (node.0, findings));
@@ -163,5 +209,25 @@ fn response(mount: &Mount, tried: Option<TrialResult>) -> pb::MountResponse {
         tried_by: by,
         warnings: Vec::new(),
         findings: findings.into_iter().map(Into::into).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_older_processes_are_named() {
+        let warning = |releases: &[&str]| {
+            let processes = releases
+                .iter()
+                .map(|it| (format!("<{it}>"), (*it).to_owned()));
+            warning_of_older("0.7.0", processes.collect())
+        };
+        assert_eq!(warning(&["0.7.0", "0.10.0"]), None);
+        let some = warning(&["0.6.0", "0.7.0", ""]).unwrap();
+        assert!(some.ends_with(": <0.6.0>, <>"), "{some}");
+        let many = warning(&["0.6.0"; 12]).unwrap();
+        assert!(many.ends_with("<0.6.0>, and 2 more"), "{many}");
     }
 }

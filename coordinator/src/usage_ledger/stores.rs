@@ -7,7 +7,7 @@ use millpond_proto::health::{StoreComplaint, StoreHealth, StoreState};
 use millpond_proto::usage::{JOBS, Reporter};
 use millpond_proto::{MountId, MountTable};
 
-/// Time without a request after which a store is idle.
+/// Time without an answer after which a store is idle.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 /// The state of the store of each mount.
@@ -25,7 +25,7 @@ pub(super) struct HeardComplaint<'a> {
 }
 
 impl StoreStates {
-    /// Notes that a process has sent requests to the store of `mount`.
+    /// Notes that the store of `mount` has answered requests of a process.
     pub(super) fn note_requests(&mut self, mount: MountId, now: Instant) {
         self.last_requests.insert(mount, now);
     }

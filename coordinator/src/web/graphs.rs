@@ -47,8 +47,8 @@ struct Line {
     values: Vec<Option<f64>>,
 }
 
-/// Draws throughput, hit rate, requests and errors.
-pub(super) fn draw_all(history: &History) -> anyhow::Result<[Graph; 4]> {
+/// Draws throughput, hit rate, requests and errors of stores, and waits and failures of readers.
+pub(super) fn draw_all(history: &History) -> anyhow::Result<[Graph; 6]> {
     let seconds = history.step_ms as f64 / 1000.0;
     let rate = |name, colour, count: fn(&HistoryStep) -> u64| {
         let steps = history.steps.iter();
@@ -85,6 +85,11 @@ pub(super) fn draw_all(history: &History) -> anyhow::Result<[Graph; 4]> {
         rate("Refused", VIOLET, |it| it.errors.refused),
         rate("Failed", ROSE, |it| it.errors.failed),
     ];
+    let mut waits = [rate("All readers", ORANGE, |it| it.usage.wait_us)];
+    for microseconds in waits[0].values.iter_mut().flatten() {
+        *microseconds /= 1e6;
+    }
+    let failures = [rate("All readers", ROSE, |it| it.failed_reads)];
     let graph = |title, unit, least_top: f64, lines: &[Line]| {
         let top = least_top.max(peak(lines));
         anyhow::Ok(Graph {
@@ -99,6 +104,8 @@ pub(super) fn draw_all(history: &History) -> anyhow::Result<[Graph; 4]> {
         graph("Hit rate", "%", 100.0, &hits)?,
         graph("Requests to stores", "per second", 1.0, &requests)?,
         graph("Errors of stores", "per second", 1.0, &errors)?,
+        graph("Waiting for data", "seconds per second", 1.0, &waits)?,
+        graph("Failed reads", "per second", 1.0, &failures)?,
     ])
 }
 
@@ -203,12 +210,16 @@ mod tests {
         busy.usage.read_bytes = 40 << 20;
         busy.usage.node_memory_bytes = 30 << 20;
         busy.usage.missed_bytes = 10 << 20;
+        busy.usage.wait_us = 25_000_000;
+        busy.failed_reads = 3;
         let mut history = History::default();
         history.step_ms = 10_000;
         assert!(draw_all(&history).is_ok());
 
         history.steps = vec![busy, HistoryStep::default(), busy];
-        let [throughput, hits, ..] = draw_all(&history).unwrap();
+        let [throughput, hits, .., waits, failures] = draw_all(&history).unwrap();
+        assert_eq!(waits.series[0].latest, Some(2.5));
+        assert_eq!(failures.series[0].latest, Some(0.3));
         assert_eq!(throughput.unit, "MiB/s");
         let latest = throughput.series.iter().filter_map(|it| it.latest);
         assert_eq!(latest.collect::<Vec<_>>(), [0.0, 3.0, 0.0, 1.0, 0.0]);

@@ -187,6 +187,8 @@ async fn a_mount_that_cannot_keep_the_promise_is_refused_with_the_cause() {
         .heartbeat(old)
         .await
         .unwrap();
+    let mixed = add(&client, "/mixed", "s3://third", "off").await.unwrap();
+    assert!(mixed.warnings[0].ends_with("newer than they are: node-2"));
     let error = add(&client, "/new", "s3://other", "2").await.unwrap_err();
     assert!(
         error.to_string().contains("node-2 runs an earlier"),

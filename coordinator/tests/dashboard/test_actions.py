@@ -84,7 +84,7 @@ def test_nodes_are_cordoned_and_drained_by_keyboard_alone(open_tab: OpenTab, own
 
     press("Cordon node-2")
     press("Cordon")
-    expect(node).to_contain_text("draining")
+    expect(node).to_contain_text("cordoned")
     assert [owner["id"] for owner in own.api().get("ring")["nodes"]] == [1]
     expect(tab.button("Uncordon node-2")).to_be_focused()
     keyboard.press("Space")
@@ -167,6 +167,10 @@ def test_paths_are_loaded_pinned_unpinned_and_freed(open_tab: OpenTab, own: WebC
     tab.start_job()
     expect(mount).to_contain_text("0 B of 2.0 MiB")
     expect(tab.main).to_contain_text("No path is pinned")
+
+    own.millpond("mounts", "update", "/data", "--option=cache_profile=pin")
+    expect(tab.rows("Pins")).to_contain_text("by cache_profile=pin")
+    expect(tab.rows("Pins").get_by_role("button", name="Unpin")).to_have_count(0)
 
 
 def test_a_banner_shows_while_the_coordinator_is_away(open_tab: OpenTab, own: WebCluster) -> None:

@@ -8,7 +8,9 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
+import pytest
 from playwright.sync_api import expect
 from testkit.processes import program, wait_until
 from testkit.stores import S3Store
@@ -79,3 +81,23 @@ def test_a_warning_comes_and_goes_with_an_outage(
     cleanup.callback(again.child.kill)
     expect(tab.main).to_contain_text("The cluster is healthy")
     expect(tab.rows("Stores in trouble")).to_have_count(0)
+
+
+@pytest.mark.long
+def test_reads_that_fail_are_in_the_history(open_tab: Callable[..., Tab], cleanup: ExitStack, tmp_path: Path) -> None:
+    cluster = WebCluster(cleanup, tmp_path)
+    cluster.start_nodes("a")
+    cluster.put_objects(["file"], os.urandom(16 << 20))
+    cluster.add_mount("/data", "s3://data", **cluster.store.options, metadata="immutable", timeout="2s")
+    file = os.open(cluster.mount("/data") / "file", os.O_RDONLY | os.O_DIRECT)
+    cleanup.callback(os.close, file)
+    cluster.store.child.kill()
+    with pytest.raises(OSError, match="Errno"):
+        os.pread(file, 4096, 15 << 20)
+
+    def total(count: Callable[[Any], int]) -> int:
+        return sum(map(count, cluster.api().get("history")["steps"]))
+
+    wait_until(lambda: total(lambda step: step["failed_reads"]) > 0)
+    wait_until(lambda: total(lambda step: step["usage"]["wait_us"]) > 0)
+    expect(open_tab(cluster, "Overview").main.get_by_role("figure", name="Failed reads")).to_be_visible()

@@ -75,14 +75,19 @@ impl HttpRequests {
         auth: HttpAuth,
         limiter: Arc<RequestLimiter>,
     ) -> Result<Self, UfsError> {
-        let client = Client::builder()
-            .user_agent(concat!("millpond/", env!("CARGO_PKG_VERSION")))
-            .redirect(Policy::none())
-            // HTTP/2 would put all parallel ranges on one connection, with one window.
-            .http1_only()
-            .connect_timeout(policy.connect)
-            .read_timeout(policy.max_silence())
+        let builder = || {
+            Client::builder()
+                .user_agent(concat!("millpond/", env!("CARGO_PKG_VERSION")))
+                .redirect(Policy::none())
+                // HTTP/2 would put all parallel ranges on one connection, with one window.
+                .http1_only()
+                .connect_timeout(policy.connect)
+                .read_timeout(policy.max_silence())
+        };
+        let client = builder()
             .build()
+            // The system may have no authorities, and plain HTTP needs none.
+            .or_else(|_| builder().tls_certs_only([]).build())
             .map_err(|error| {
                 let uri = options.uri();
                 UfsError::new(ErrorKind::Internal, UfsOp::Open, uri, error.to_string())

@@ -95,20 +95,28 @@ impl TrustedRoots {
     // That of `object_store` takes no verifier. So ours has to repeat the settings of
     // `network::client_options`.
     pub(crate) fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp);
+        let allows_http = allows_http.as_deref() == Some("true");
         if self
             .given
             .as_ref()
             .is_none_or(|it| it.self_signed.is_none())
         {
-            return ReqwestConnector::default().connect(options);
+            let connector = ReqwestConnector::default();
+            return match connector.connect(options) {
+                // The system may have no authorities, and plain HTTP needs none.
+                Err(_) if allows_http => {
+                    connector.connect(&options.clone().with_no_system_certificates(true))
+                }
+                client => client,
+            };
         }
         let time = |key| humantime::parse_duration(&options.get_config_value(&key)?).ok();
         let agent = options.get_config_value(&ClientConfigKey::UserAgent);
-        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp);
         let mut builder = (self.apply(reqwest::Client::builder()))
             .http1_only()
             .dns_resolver(ShufflingResolver)
-            .https_only(allows_http.as_deref() != Some("true"))
+            .https_only(!allows_http)
             .user_agent(agent.unwrap_or_default())
             .default_headers(options.get_default_headers().cloned().unwrap_or_default())
             .pool_idle_timeout(time(ClientConfigKey::PoolIdleTimeout))

@@ -31,6 +31,7 @@ const MAX_ERROR_LEN: usize = 2000;
 pub(super) struct HealthRecord {
     episodes: BTreeMap<StoreState, Episode>,
     bypass: Option<Bypass>,
+    last_answer_at: Option<Instant>,
     /// All errors since the start of the process.
     pub(super) totals: StoreErrors,
 }
@@ -75,7 +76,8 @@ impl HealthRecord {
     }
 
     /// Notes that the store has served a call.
-    pub(super) fn count_answer(&mut self) {
+    pub(super) fn count_answer(&mut self, now: Instant) {
+        self.last_answer_at = Some(now);
         self.episodes.retain(|_, episode| {
             episode.answers += 1;
             episode.has_answer_since = true;
@@ -83,11 +85,17 @@ impl HealthRecord {
         });
     }
 
+    /// Reports whether the store has served no call lately.
+    pub(super) fn is_silent(&self, now: Instant) -> bool {
+        self.last_answer_at
+            .is_none_or(|at| now.saturating_duration_since(at) >= IDLE_TIME)
+    }
+
     /// Notes that a call has ended with `error`.
     pub(super) fn count_failed_call(&mut self, error: &UfsError, now: Instant) {
         match state_shown_by(error) {
             StoreState::Idle => {}
-            StoreState::Ok => self.count_answer(),
+            StoreState::Ok => self.count_answer(now),
             fault => {
                 let episode = self.count_error(fault, now);
                 episode.last_call = Some(error.clone());
@@ -212,7 +220,7 @@ mod tests {
         }
 
         fn answer(&mut self, times: u32) {
-            (0..times).for_each(|_| self.record.count_answer());
+            (0..times).for_each(|_| self.record.count_answer(self.now));
         }
 
         fn state(&self) -> Option<StoreState> {
@@ -315,5 +323,15 @@ mod tests {
             store.fail(50, &error);
             assert_eq!(store.state(), expected, "{error:?}");
         }
+    }
+
+    #[test]
+    fn a_store_is_silent_unless_it_has_answered_lately() {
+        let mut record = HealthRecord::default();
+        let now = Instant::now();
+        record.count_failed_attempt(StoreState::Failing, "no answer".to_owned(), now);
+        assert!(record.is_silent(now));
+        record.count_answer(now);
+        assert!(!record.is_silent(now) && record.is_silent(now + IDLE_TIME));
     }
 }

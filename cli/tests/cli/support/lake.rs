@@ -121,6 +121,14 @@ impl Lake {
         self.run(&["mounts", "update", "/data", "--option", option]);
     }
 
+    /// Returns the flags with which a command reaches the bucket without the cluster.
+    pub(crate) fn store_flags(&self) -> Vec<String> {
+        let options = self.store.options().into_iter();
+        options
+            .map(|(key, value)| format!("--option={key}={value}"))
+            .collect()
+    }
+
     /// Kills a node.
     pub(crate) fn kill_node(&mut self, name: &str) {
         self.kill(name);

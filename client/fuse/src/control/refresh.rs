@@ -1,10 +1,23 @@
 //! Handles the paths that are written to `refresh`: everything known about them is forgotten.
+//!
+//! An `ioctl` on a control file takes the same lines, also where the pipes cannot be served.
 
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use fuser::{Errno, INodeNo, ReplyIoctl};
 use serde::{Deserialize, Serialize};
 
 use crate::mount_state::MountState;
+
+/// Length of the argument of [`REFRESH`]: lines, filled up with line feeds.
+const ARGUMENT_LEN: usize = 8192;
+
+/// The `ioctl` that refreshes paths.
+const REFRESH: libc::Ioctl = nix::request_code_write!(b'M', 0xd0, ARGUMENT_LEN);
 
 /// Results of the paths written to `refresh`. All counters only grow.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +51,42 @@ impl RefreshCounters {
             silent_nodes: self.silent_nodes.load(Ordering::Acquire),
         }
     }
+}
+
+/// Has the mount of `control_file` refresh the paths in `lines`, and waits for that.
+///
+/// # Errors
+/// `ENOTTY` from a mount of a release before 0.7.0; `ENAMETOOLONG` for more than 8 KiB.
+#[doc(hidden)]
+pub fn request_refresh(control_file: &File, lines: &[u8]) -> io::Result<()> {
+    let mut argument = [b'\n'; ARGUMENT_LEN];
+    let used = argument.get_mut(..lines.len());
+    used.ok_or(nix::errno::Errno::ENAMETOOLONG)?
+        .copy_from_slice(lines);
+    #[allow(unsafe_code, reason = "an ioctl of our own")]
+    // SAFETY: the kernel only reads the argument, whose length is part of the request's code.
+    let result = unsafe { libc::ioctl(control_file.as_raw_fd(), REFRESH, argument.as_ptr()) };
+    nix::errno::Errno::result(result)?;
+    Ok(())
+}
+
+/// Answers [`request_refresh`], and refuses any other `ioctl` with ENOTTY.
+pub(crate) fn ioctl(
+    mount: &Arc<MountState>,
+    ino: INodeNo,
+    command: u32,
+    argument: &[u8],
+    reply: ReplyIoctl,
+) {
+    if !super::is_control(ino) || command != REFRESH as u32 {
+        return reply.error(Errno::ENOTTY);
+    }
+    let task = Arc::clone(mount);
+    let lines = argument.to_vec();
+    mount.spawn_to_end(async move {
+        refresh_paths(&task, &lines).await;
+        reply.ioctl(0, &[]);
+    });
 }
 
 /// Refreshes the path in each line of `text`, in order.

@@ -232,7 +232,9 @@ impl ChangeService {
             };
             self.make_long_change(&changes, moving).await?;
         }
-        self.keep_empty_parent(source).await;
+        if change::parent(&source.path) != change::parent(&target.path) {
+            self.keep_empty_parent(source).await;
+        }
         Ok(())
     }
 

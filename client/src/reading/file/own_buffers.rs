@@ -135,7 +135,7 @@ impl FileHandle {
         let gathered = gathered.await;
         cluster.count_read(&self.file.account, counted);
         self.file.account.count_wait(started.elapsed());
-        gathered
+        gathered.inspect_err(|error| cluster.accounts.count_failed_read(error))
     }
 
     /// Returns `range` of `block` with the node that readers ask first; `None` if there is no node.

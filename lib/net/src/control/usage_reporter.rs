@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use millpond_proto::ErrorKind;
 use millpond_proto::health::{StoreComplaint, StoreErrors};
 use millpond_proto::process::{ProcessReport, ProcessState};
 use millpond_proto::reachability::UnreachableNode;
 use millpond_proto::usage::{Reporter, Usage, UsageKey, UsageReport};
+use millpond_proto::{ErrorKind, MountId};
 
 use super::ControlClient;
 use crate::clock::{self, Age as _};
@@ -98,6 +98,19 @@ impl UsageReporter {
         self.state.store_errors = errors;
     }
 
+    /// Sets the mounts whose stores have not answered lately. Take the totals first, or a first
+    /// answer could be among them and still be missed here.
+    #[doc(hidden)]
+    pub fn set_silent_stores(&mut self, mounts: Vec<MountId>) {
+        self.state.silent_stores = mounts;
+    }
+
+    /// Sets the number of reads that have failed so far.
+    #[doc(hidden)]
+    pub const fn set_failed_reads(&mut self, count: u64) {
+        self.state.failed_reads = count;
+    }
+
     /// Makes the next report the last one, which takes the process off the list of clients.
     pub const fn set_ending(&mut self) {
         self.state.is_ending = true;
@@ -155,6 +168,9 @@ impl UsageReporter {
         }
         self.skipped = 0;
         self.number += 1;
+        let mut state = self.state.clone();
+        let was_asked = |mount: &MountId| growth.iter().any(|it| it.0 == UsageKey::Store(*mount));
+        state.silent_stores.retain(was_asked);
         let report = UsageReport {
             reporter: self.reporter.clone(),
             session: self.session,
@@ -164,7 +180,7 @@ impl UsageReporter {
             growth,
             unreachable: self.unreachable.clone(),
         };
-        let report = ProcessReport::new(report, self.state.clone());
+        let report = ProcessReport::new(report, state);
         self.unanswered = Some((report, totals.clone()));
     }
 

@@ -51,14 +51,30 @@ impl WriteBackUfs {
     }
 }
 
+/// Returns the refusal for which a save of `path` fails: one in its top-level directory, or the
+/// refusals in two directories of its series. A single one may be that of another job.
 fn refusal_beside<'a>(
     log: &WriteLog,
     refused: &'a [RefusedFile],
     path: &str,
 ) -> Option<&'a RefusedFile> {
-    refused
+    let own = refused
         .iter()
-        .find(|it| it.is_beside(path) && it.is_in_force(log))
+        .find(|it| it.is_beside(path) && it.is_in_force(log));
+    own.or_else(|| {
+        let series = series_of(path)?;
+        let mut files = refused
+            .iter()
+            .filter(|it| series_of(&it.path) == Some(series) && it.is_in_force(log));
+        let first = files.next()?;
+        files.find(|it| !it.is_beside(&first.path))
+    })
+}
+
+/// Returns the text before the first digit in the top-level directory of `path`, such as `step-`.
+fn series_of(path: &str) -> Option<&str> {
+    let (top, _) = path.split_once('/')?;
+    Some(top.split_once(|it: char| it.is_ascii_digit())?.0)
 }
 
 /// Reports whether all records up to `head` that still wait do so for `refused` files, and lie in

@@ -174,6 +174,27 @@ fn saves_beside_a_refused_file_fail_until_it_is_removed_and_others_go_on() {
 }
 
 #[test]
+fn a_job_with_top_level_checkpoints_learns_of_the_second_refusal_and_others_go_on() {
+    for_seeds(2, async |seed| {
+        let (world, job) = Job::start(seed, "step-", seed % 2 == 0).await;
+        world.store.set_trouble(Trouble::Largest(10_000));
+        for step in [3, 4] {
+            job.save(step).await.unwrap();
+            job.remove(step - 2).await;
+            sleep(Duration::from_secs(40)).await;
+        }
+        let error = job.save(5).await.unwrap_err();
+        assert_eq!(error.refusal(), Some(Refusal::TooLarge), "{error}");
+        write(&*job.host, "run-5/small", 1).await.unwrap();
+
+        world.store.set_trouble(Trouble::None);
+        world.flush().await;
+        job.save(6).await.unwrap();
+        assert_eq!(whole(&world.flush().await), ["step-3", "step-4", "step-6"]);
+    });
+}
+
+#[test]
 fn a_checkpoint_that_replaces_another_is_not_mixed_with_it_after_a_refusal() {
     for_seeds(2, async |seed| {
         let (world, job) = Job::start(seed, "run/step-", false).await;
