@@ -7,25 +7,28 @@
 //! | `loaders` | reads as loaders of samples and models make them |
 //! | `model` | a safetensors file, and the order in which its library reads it |
 //! | `far`, `slow_link` | a stream and a model across a link with delay, and a model from a slow store |
-//! | `others` | nginx on one host; plain `sendfile`, JuiceFS and rclone on the other |
+//! | `cold` | first reads from a store as slow as S3, by each product and without any |
+//! | `web_server` | nginx on the node's host, and plain `sendfile` from it |
+//! | `peers` | JuiceFS and rclone, with and without a cache |
 
+mod cold;
 mod far;
 mod loaders;
 mod model;
 mod network;
-mod others;
+mod peers;
 mod slow_link;
 mod tier;
+mod web_server;
 
 pub use network::Host;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Result;
 use clap::Args;
 use millpond_process::{Size, UsageError};
 
-use crate::field::products::Product;
 use crate::field::tools;
 use crate::measure::{Arm, Sample, interleave};
 use crate::record::noise::machine_seconds;
@@ -34,15 +37,15 @@ use crate::scenario::{CommonArgs, Context, Impossible, need_fuse};
 use crate::workload::{DataSource, FileInfo, SeededFiles, pages, verify};
 
 use network::TwoHosts;
-use others::WebServer;
+use peers::{PeerResult, Peers};
 use tier::WarmNode;
+use web_server::WebServer;
 
 const SCENARIO: &str = "hosts";
 const MTUS: [u32; 2] = [1500, 9000];
 const FILES: usize = 4;
 const READERS: [usize; 2] = [1, FILES];
 const FIGURES: [Figure; 2] = [Figure::Throughput, Figure::CpuPerGb];
-const PEERS: [Product; 2] = [Product::JuiceFs, Product::Rclone];
 const SENDFILE: &str = "sendfile";
 /// The way whose limit is `sendfile`.
 const CLEAR: &str = "clear";
@@ -58,13 +61,19 @@ const MOUNTS: [(&str, &[&str]); 4] = [
 /// Read with dd through a mount from a warm cache node on another host, beside JuiceFS and rclone.
 ///
 /// The hosts are two network namespaces, joined by a link with MTU 1500 or 9000. One or four dd read four files, none of
-/// which the reading host has cached. The node has them on its disk. JuiceFS and rclone have no cache, and read from
+/// which the reading host has cached. The node has them on its disk. JuiceFS and rclone read from
 /// nginx over TLS across the same link. Millpond is compared with the better of them, and without encryption with plain
 /// sendfile. CPU time is that of the whole machine. Needs root, ip, nginx, openssl, juicefs and rclone.
+///
+/// JuiceFS and rclone run without a cache, and with an empty one of the size of Millpond's memory
+/// limit. The better result counts. Each way repeats its reads until they have taken --duration.
 ///
 /// In the cases `loaders`, four workers read files of 112 KiB in random order, or random rows of 8 KiB of mapped files,
 /// or a loader reads a model of 384 MiB as the safetensors library does. These have MTU 1500 and a new mount for each run,
 /// and are compared with JuiceFS.
+///
+/// In the cases `cold`, nothing is cached anywhere, and the store is as slow as S3. Millpond reads
+/// through an empty node, and is compared with plain GETs. All of it runs on one host.
 ///
 /// The cases `far` need no other product. A new mount reads a model of 384 MiB, with dd or as its library does: across a
 /// link of 1.6 Gbit/s with a round trip of 6 ms, or from a store as slow as S3. In `far/flows` three
@@ -121,6 +130,12 @@ pub fn run(context: &Context, args: &HostsArgs) -> Result<Vec<Row>> {
     rows.extend(context.measure(SCENARIO, figures, || {
         loaders::measure_model(context, &two_hosts(MTUS[0])?)
     })?);
+    for case in cold::CASES {
+        let figures = [(case, Figure::Throughput.name())];
+        rows.extend(context.measure(SCENARIO, figures, || {
+            cold::measure(context, case, size.bytes())
+        })?);
+    }
     for case in far::CASES
         .into_iter()
         .filter(|case| context.wanted.wants(case))
@@ -134,7 +149,7 @@ pub fn run(context: &Context, args: &HostsArgs) -> Result<Vec<Row>> {
 /// Returns two hosts with a link of this `mtu`, if this machine has all that the scenario needs.
 fn two_hosts(mtu: u32) -> Result<TwoHosts> {
     need_fuse()?;
-    others::check_programs().map_err(Impossible)?;
+    web_server::check_programs().map_err(Impossible)?;
     Ok(TwoHosts::new(mtu).map_err(|error| Impossible(format!("{error:#}")))?)
 }
 
@@ -158,10 +173,10 @@ fn measure(context: &Context, hosts: &TwoHosts, link: &str, size: u64) -> Result
             ours.push((way, node.mount(flags)?));
         }
     }
-    let peers = [web.mount_juicefs(&data)?, web.mount_rclone()?];
-    let mut mounts: Vec<(&str, PathBuf)> = Vec::new();
+    let peers = Peers::start(context, web.for_peers(), &data)?;
+    let mut mounts = Vec::new();
     mounts.extend(ours.iter().map(|(way, it)| (*way, WarmNode::files_in(it))));
-    mounts.extend((PEERS.iter().zip(&peers)).map(|(peer, it)| (peer.name(), it.path().into())));
+    mounts.extend(peers.roots().map(|(peer, root)| (peer.name(), root.into())));
     let mut verified = Vec::new();
     for (way, root) in &mounts {
         context.step(format!("comparing every byte of {way}"));
@@ -175,55 +190,68 @@ fn measure(context: &Context, hosts: &TwoHosts, link: &str, size: u64) -> Result
 
     let mut rows = Vec::new();
     for readers in READERS {
-        let (data, web) = (&data, &web);
-        let mut arms = vec![Arm::new(SENDFILE, |_| {
-            on_whole_machine(|| web.receive_files(data, readers))
+        let read = &|root: &Path, _: usize| read_files(root, &data, readers);
+        let mut arms = vec![repeated(context, SENDFILE, |_| {
+            on_whole_machine(|| web.receive_files(&data, readers))
         })];
-        arms.extend(mounts.iter().map(|(way, root)| {
-            Arm::new(*way, move |_| {
-                context.step(case(link, way, readers));
-                read_files(root, data, readers)
-            })
-        }));
+        for (way, root) in &mounts[..ours.len()] {
+            arms.push(repeated(context, way, move |round| read(root, round)));
+        }
+        arms.extend(peers.arms(context, node.memory, read));
+        context.step(format!("{link}: {readers} at a time"));
         let samples = interleave(context.runs, &mut arms)?;
-        let (sendfile, of_mounts) = (&samples[0], &samples[1..]);
+        let sendfile = &samples[0];
+        let (of_ours, of_peers) = samples[1..].split_at(ours.len());
         for figure in FIGURES {
             let row = |way: &str, samples: &[Sample]| {
                 Row::measured(SCENARIO, case(link, way, readers), figure, samples)
             };
             rows.push(row(SENDFILE, sendfile));
-            let (peer, best) = better_peer(figure, &of_mounts[ours.len()..]);
-            for (number, (way, _)) in mounts.iter().enumerate() {
-                let mut row = [row(way, &of_mounts[number])];
-                if let Some((_, mount)) = ours.get(number) {
-                    let (limit, samples) = match *way {
-                        CLEAR => ("plain sendfile", &sendfile[..]),
-                        _ => (peer.title(), best),
-                    };
-                    let proof = FigureProof {
-                        ufs_bytes: Some(node.store_bytes(mount)?),
-                        ..FigureProof::default()
-                    };
-                    row = row.map(|it| it.with_limit(limit, figure, samples));
-                    row = row.map(|it| it.with_proof(proof.clone()));
-                }
-                verify::add_to_rows(&verified[number], &mut row);
-                rows.extend(row);
+            let results = PeerResult::of_each(figure, of_peers);
+            let best = results[0].better(results[1], figure);
+            let mut of_mounts = Vec::new();
+            for ((way, mount), samples) in ours.iter().zip(of_ours) {
+                let row = row(way, samples).with_proof(FigureProof {
+                    ufs_bytes: Some(node.store_bytes(mount)?),
+                    ..FigureProof::default()
+                });
+                of_mounts.push(match *way {
+                    CLEAR => row.with_limit("plain sendfile", figure, sendfile),
+                    _ => row.with_limit(best.peer.title(), figure, best.samples),
+                });
             }
+            of_mounts
+                .extend(results.map(|it| row(it.peer.name(), it.samples).with_note(it.setting)));
+            for (row, verified) in of_mounts.iter_mut().zip(&verified) {
+                verify::add_to_rows(verified, std::slice::from_mut(row));
+            }
+            rows.extend(of_mounts);
         }
     }
     Ok(rows)
 }
 
-/// Returns the peer whose `samples` have the better median of `figure`, with these samples.
-fn better_peer(figure: Figure, samples: &[Vec<Sample>]) -> (Product, &[Sample]) {
-    let median = |samples: &[Sample]| {
-        let spread = crate::measure::Spread::of(samples.iter().map(|sample| figure.of(sample)));
-        spread.map_or(f64::NAN, |spread| spread.median)
-    };
-    let second_is_higher = median(&samples[1]) > median(&samples[0]);
-    let better = usize::from(second_is_higher == matches!(figure, Figure::Throughput));
-    (PEERS[better], &samples[better])
+/// Returns an arm that repeats `pass` until its samples add up to the duration of a run.
+fn repeated<'a>(
+    context: &'a Context,
+    name: &str,
+    pass: impl Fn(usize) -> Result<Sample> + 'a,
+) -> Arm<'a> {
+    Arm::new(name, move |round| {
+        let mut sample = pass(round)?;
+        while sample.elapsed < context.duration {
+            sample.append(pass(round)?);
+        }
+        Ok(sample)
+    })
+}
+
+/// Looks up each file of `data` below `root`.
+fn look_up(root: &Path, data: &SeededFiles) -> Result<()> {
+    for file in &**data.files() {
+        std::fs::metadata(root.join(&file.path))?;
+    }
+    Ok(())
 }
 
 /// Drops the pages of the files below `root`, and has `readers` dd at a time read them all.

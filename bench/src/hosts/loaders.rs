@@ -1,21 +1,23 @@
 //! Reads as loaders make them: small files in random order, random rows of mapped files, and a model.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use millpond_process::Size;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::model::Model;
 use super::network::TwoHosts;
-use super::others::WebServer;
+use super::peers::{PeerResult, Peers};
 use super::tier::WarmNode;
-use super::{FILES, PEERS, SCENARIO, on_whole_machine};
-use crate::measure::{Arm, Sample, interleave};
+use super::web_server::WebServer;
+use super::{FILES, SCENARIO, look_up, on_whole_machine, repeated};
+use crate::measure::{Sample, interleave};
 use crate::record::{Figure, Row};
 use crate::scenario::Context;
-use crate::workload::pages::{self, Mapping};
+use crate::workload::pages::Mapping;
 use crate::workload::{DataSource, FileInfo, FileOrder, FileTask, FileWork, SeededFiles, verify};
 
 const SHUFFLED_FILES: &str = "loaders/shuffled-files";
@@ -23,8 +25,11 @@ const MAPPED_ROWS: &str = "loaders/mapped-rows";
 pub(super) const SAMPLE_CASES: [&str; 2] = [SHUFFLED_FILES, MAPPED_ROWS];
 pub(super) const MODEL_CASE: &str = "loaders/model";
 
+/// The memory limit of Millpond's mounts, and the size of the peers' caches.
+pub(super) const CACHE: Size = Size::gib(2);
+
 /// Size in bytes of a small file: an image of ImageNet.
-const SAMPLE: u64 = 112 << 10;
+pub(super) const SAMPLE: u64 = 112 << 10;
 const DIRECTORIES: u64 = 30;
 
 /// Number and length in bytes of the rows that each worker takes from its file.
@@ -36,23 +41,19 @@ const ROW: usize = 8 << 10;
 pub(super) fn measure_samples(context: &Context, hosts: &TwoHosts, size: u64) -> Result<Vec<Row>> {
     let dir = tempfile::tempdir_in(context.dir())?;
     context.step("writing the data");
-    let sample = |number| FileInfo {
-        path: format!("small/{}/{number}", number % DIRECTORIES),
-        size: SAMPLE,
-    };
     let mut files = FileInfo::numbered("", FILES as u64, size).to_vec();
-    files.extend((0..3 * size / SAMPLE).map(sample));
+    files.extend((0..3 * size / SAMPLE).map(sample_file));
     let data = SeededFiles::write(&dir.path().join("data"), files.into(), context.seed)?;
     let (large, small) = data.files().split_at(FILES);
     with_products(context, hosts, dir.path(), &data, |products| {
         let mut rows = Vec::new();
         if context.wanted.wants_any(SHUFFLED_FILES) {
-            rows.extend(products.compare(SHUFFLED_FILES, small, |root, seed| {
+            rows.extend(products.compare(SHUFFLED_FILES, |root, seed| {
                 on_whole_machine(|| read_shuffled(root, small, seed))
             })?);
         }
         if context.wanted.wants_any(MAPPED_ROWS) {
-            rows.extend(products.compare(MAPPED_ROWS, large, |root, seed| {
+            rows.extend(products.compare(MAPPED_ROWS, |root, seed| {
                 on_whole_machine(|| read_rows(root, large, seed))
             })?);
         }
@@ -67,6 +68,13 @@ pub(super) fn measure_samples(context: &Context, hosts: &TwoHosts, size: u64) ->
     })
 }
 
+pub(super) fn sample_file(number: u64) -> FileInfo {
+    FileInfo {
+        path: format!("small/{}/{number}", number % DIRECTORIES),
+        size: SAMPLE,
+    }
+}
+
 /// Measures the load of a model.
 pub(super) fn measure_model(context: &Context, hosts: &TwoHosts) -> Result<Vec<Row>> {
     let dir = tempfile::tempdir_in(context.dir())?;
@@ -74,7 +82,7 @@ pub(super) fn measure_model(context: &Context, hosts: &TwoHosts) -> Result<Vec<R
     let model = Model::write(context, &dir.path().join("data"))?;
     with_products(context, hosts, dir.path(), &model.data, |products| {
         let load = |root: &Path, _| model.measure(root, false);
-        products.compare(MODEL_CASE, model.data.files(), load)
+        products.compare(MODEL_CASE, load)
     })
 }
 
@@ -82,8 +90,8 @@ pub(super) fn measure_model(context: &Context, hosts: &TwoHosts) -> Result<Vec<R
 struct Products<'a> {
     context: &'a Context,
     node: &'a WarmNode<'a>,
-    /// The mount points, in the order of [`PEERS`].
-    peers: [&'a Path; 2],
+    peers: &'a Peers<'a>,
+    data: &'a SeededFiles,
 }
 
 /// Serves `data`, which lies in `dir`, by all products while `measure` runs.
@@ -97,12 +105,12 @@ fn with_products(
     context.step("starting the node and nginx");
     let node = WarmNode::start(context, hosts, data)?;
     let web = WebServer::start(hosts, dir)?;
-    let juicefs = web.mount_juicefs(data)?;
-    let rclone = web.mount_rclone()?;
+    let peers = Peers::start(context, web.for_peers(), data)?;
     measure(&Products {
         context,
         node: &node,
-        peers: [juicefs.path(), rclone.path()],
+        peers: &peers,
+        data,
     })
 }
 
@@ -110,46 +118,39 @@ impl Products<'_> {
     /// Calls `read` with the directory of each product in turn, and with a seed for the round.
     /// Returns Millpond's row, which is compared with the first peer, and a row for each peer.
     ///
-    /// Each product has looked up `files` before it is timed, and has none of their bytes on the
+    /// Each product has looked up the files before it is timed, and has none of their bytes on the
     /// reading host.
-    fn compare(
-        &self,
-        case: &str,
-        files: &[FileInfo],
-        read: impl Fn(&Path, u64) -> Result<Sample>,
-    ) -> Result<Vec<Row>> {
-        let timed = &|name: &str, root: &Path, round: usize| {
-            self.context.step(format!("{case}: {name}"));
-            read(root, self.context.seed.wrapping_add(round as u64))
-        };
-        let mut arms = vec![Arm::new("millpond", |round| {
-            // A mount that is used again would answer from its memory, and the peers have no cache.
-            let mount = self.node.mount_with_default_memory(&[])?;
+    fn compare(&self, case: &str, read: impl Fn(&Path, u64) -> Result<Sample>) -> Result<Vec<Row>> {
+        let context = self.context;
+        context.step(case);
+        let read = &|root: &Path, round: usize| read(root, context.seed.wrapping_add(round as u64));
+        let mut arms = vec![repeated(context, "millpond", |round| {
+            // A mount that is used again would answer from its memory.
+            let flags = ["--memory-limit", &CACHE.to_string()];
+            let mount = self.node.mount_with_default_memory(&flags)?;
             let root = WarmNode::files_in(&mount);
-            for file in files {
-                fs::metadata(root.join(&file.path))?;
-            }
-            timed("millpond", &root, round)
+            look_up(&root, self.data)?;
+            read(&root, round)
         })];
-        arms.extend(PEERS.into_iter().zip(self.peers).map(|(peer, root)| {
-            Arm::new(peer.name(), move |round| {
-                pages::drop_pages(root, files)?;
-                timed(peer.name(), root, round)
-            })
-        }));
-        let samples = interleave(self.context.runs, &mut arms)?;
+        arms.extend(self.peers.arms(context, CACHE, read));
+        let samples = interleave(context.runs, &mut arms)?;
         let figure = Figure::Throughput;
+        let results = PeerResult::of_each(figure, &samples[1..]);
         let ours = Row::measured(SCENARIO, case, figure, &samples[0]);
-        let mut rows = vec![ours.with_limit(PEERS[0].title(), figure, &samples[1])];
-        rows.extend(PEERS.iter().zip(&samples[1..]).map(|(peer, samples)| {
-            Row::measured(SCENARIO, format!("{case}/{}", peer.name()), figure, samples)
-        }));
+        let mut rows = vec![ours.with_limit(results[0].peer.title(), figure, results[0].samples)];
+        rows.extend(results.map(|result| peer_row(case, result)));
         Ok(rows)
     }
 }
 
+/// Returns the row with a peer's throughput in `case`.
+pub(super) fn peer_row(case: &str, result: PeerResult<'_>) -> Row {
+    let case = format!("{case}/{}", result.peer.name());
+    Row::measured(SCENARIO, case, Figure::Throughput, result.samples).with_note(result.setting)
+}
+
 /// Reads each of `files` once, in random order. Returns their bytes.
-fn read_shuffled(root: &Path, files: &[FileInfo], seed: u64) -> Result<u64> {
+pub(super) fn read_shuffled(root: &Path, files: &[FileInfo], seed: u64) -> Result<u64> {
     let work = FileWork::new(FileTask::Read, &DataSource::Dir(root.into()), files);
     let work = work.workers(FILES).order(FileOrder::Shuffled(seed));
     Ok(work.pass(&[])?.bytes)

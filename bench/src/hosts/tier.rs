@@ -20,7 +20,7 @@ pub(super) struct WarmNode<'a> {
     hosts: &'a TwoHosts,
     cluster: Cluster,
     /// Memory of the node and of each mount: a quarter of the data.
-    memory: Size,
+    pub(super) memory: Size,
 }
 
 impl<'a> WarmNode<'a> {

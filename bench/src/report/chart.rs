@@ -1,89 +1,124 @@
-//! The README's chart: two ways of reading from another host, by Millpond and its peers.
+//! The README's chart: three kinds of reads, warm and cold, by Millpond, its peers and plain GETs.
 
 use anyhow::{Context as _, Result};
 use maud::{Markup, html};
 
 use super::number;
-use crate::field::products::Product;
 use crate::measure::Spread;
 use crate::record::{Figure, RunRecord};
 
-const PRODUCTS: [Product; 3] = [Product::Millpond, Product::JuiceFs, Product::Rclone];
+/// The names of the bars of each panel.
+const WAYS: [&str; 4] = ["Millpond", "JuiceFS", "rclone", "S3, no cache"];
 
-/// Three bars with an axis of their own.
-struct Panel {
+/// A kind of reads. Its two panels have one scale, and show the same figure for plain GETs.
+struct Column {
     title: &'static str,
     subtitle: &'static str,
-    /// Cases of the scenario `hosts`, in the order of [`PRODUCTS`].
-    cases: [&'static str; 3],
+    /// The warm cases of the scenario `hosts`, in the order of [`WAYS`].
+    warm: [&'static str; 3],
+    /// Millpond's cold case. The cases of the other ways lie below it.
+    cold: &'static str,
 }
 
-const PANELS: [Panel; 2] = [
-    Panel {
+const COLUMNS: [Column; 3] = [
+    Column {
         title: "Long reads",
         subtitle: "four dd, one file each",
-        cases: [
+        warm: [
             "mtu-1500/default/4",
             "mtu-1500/juicefs/4",
             "mtu-1500/rclone/4",
         ],
+        cold: "cold/long-reads",
     },
-    Panel {
+    Column {
         title: "Small files",
         subtitle: "112 KiB each, shuffled, four workers",
-        cases: [
+        warm: [
             "loaders/shuffled-files",
             "loaders/shuffled-files/juicefs",
             "loaders/shuffled-files/rclone",
         ],
+        cold: "cold/shuffled-files",
     },
+    Column {
+        title: "A model",
+        subtitle: "mapped and copied, as by safetensors",
+        warm: [
+            "loaders/model",
+            "loaders/model/juicefs",
+            "loaders/model/rclone",
+        ],
+        cold: "cold/model",
+    },
+];
+
+/// The heading of each row of panels, and the top of its first bar.
+const ROWS: [(&str, usize); 2] = [
+    ("Warm: from a cache node, or from nginx for the peers", 98),
+    ("Cold: from a store as slow as S3", 254),
 ];
 
 // Lengths in pixels.
 const WIDTH: usize = 900;
-const HEIGHT: usize = 215;
+const HEIGHT: usize = 430;
 const MARGIN: usize = 20;
-const PANEL_WIDTH: usize = 440;
-const NAME_WIDTH: usize = 66;
-const LONGEST_BAR: f64 = 297.0;
-const FIRST_BAR_TOP: usize = 72;
-const BAR_DISTANCE: usize = 34;
+const COLUMN_WIDTH: usize = 256;
+const NAME_WIDTH: usize = 96;
+const LONGEST_BAR: f64 = 195.0;
+const BAR_DISTANCE: usize = 29;
 
-const CAPTION: &str = "MB/s through a mount, from another host. More is better. \
-    Bars show the median, lines the slowest and fastest run.";
+const CAPTION: [&str; 2] = [
+    "MB/s; more is better. Bars show the median, lines the slowest and fastest run.",
+    "“S3, no cache” is a program that sends parallel GETs to the slow store and discards the bytes. \
+     The others are mounts.",
+];
 
 /// Returns the chart of `record` as an SVG image. Fails if the run lacks one of its figures.
 pub(super) fn image(record: &RunRecord) -> Result<Markup> {
-    let panels = PANELS.iter().map(|panel| panel.draw(record));
-    let panels = panels.collect::<Result<Vec<_>>>()?;
+    let columns = COLUMNS.iter().map(|column| column.draw(record));
+    let columns = columns.collect::<Result<Vec<_>>>()?;
     Ok(html! {
         svg xmlns="http://www.w3.org/2000/svg" viewBox=(format!("0 0 {WIDTH} {HEIGHT}"))
             width=(WIDTH) height=(HEIGHT) font-family="Helvetica, Arial, sans-serif"
             font-size="14" fill="#1f2933" {
-            title { "Speed of Millpond, JuiceFS and rclone" }
+            title { "Speed of Millpond, JuiceFS, rclone, and S3 without a cache" }
             rect width=(WIDTH) height=(HEIGHT) rx="8" fill="#fff" {}
-            @for (index, panel) in panels.iter().enumerate() {
-                g transform=(format!("translate({})", MARGIN + index * PANEL_WIDTH)) { (panel) }
+            @for (heading, top) in ROWS {
+                text x=(MARGIN) y=(top - 12) font-weight="bold" { (heading) }
+                @for (index, way) in WAYS.into_iter().enumerate() {
+                    text x=(MARGIN) y=(top + index * BAR_DISTANCE + 17) { (way) }
+                }
             }
-            text x=(MARGIN) y=(HEIGHT - MARGIN) font-size="13" fill="#52606d" { (CAPTION) }
+            @for (index, column) in columns.iter().enumerate() {
+                @let left = MARGIN + NAME_WIDTH + index * COLUMN_WIDTH;
+                g transform=(format!("translate({left})")) { (column) }
+            }
+            g font-size="13" fill="#52606d" {
+                text x=(MARGIN) y=(HEIGHT - MARGIN - 18) { (CAPTION[0]) }
+                text x=(MARGIN) y=(HEIGHT - MARGIN) { (CAPTION[1]) }
+            }
         }
     })
 }
 
-impl Panel {
+impl Column {
     fn draw(&self, record: &RunRecord) -> Result<Markup> {
-        let speeds = self.cases.iter().map(|case| throughput(record, case));
+        let cold = ["", "/juicefs", "/rclone", "/gets"].map(|way| format!("{}{way}", self.cold));
+        let cold = cold.each_ref().map(String::as_str);
+        let cases = [&self.warm[..], &cold[3..], &cold[..]].concat();
+        let speeds = cases.iter().map(|case| throughput(record, case));
         let speeds = speeds.collect::<Result<Vec<_>>>()?;
         let fastest = speeds.iter().map(|speed| speed.max);
         let pixels_per_unit = LONGEST_BAR / fastest.fold(f64::MIN_POSITIVE, f64::max);
         Ok(html! {
             text y="34" font-size="16" font-weight="bold" { (self.title) }
             text y="54" font-size="13" fill="#52606d" { (self.subtitle) }
-            @for (index, (product, speed)) in PRODUCTS.into_iter().zip(speeds).enumerate() {
-                @let top = FIRST_BAR_TOP + index * BAR_DISTANCE;
-                text y=(top + 17) { (product.title()) }
-                g transform=(format!("translate({NAME_WIDTH} {top})")) {
-                    (bar(product, speed, pixels_per_unit))
+            @for ((_, top), speeds) in ROWS.into_iter().zip(speeds.chunks(WAYS.len())) {
+                @for (index, speed) in speeds.iter().enumerate() {
+                    g transform=(format!("translate(0 {})", top + index * BAR_DISTANCE)) {
+                        (bar(index == 0, speed, pixels_per_unit))
+                    }
                 }
             }
         })
@@ -104,12 +139,9 @@ fn throughput<'a>(record: &'a RunRecord, case: &str) -> Result<&'a Spread> {
 }
 
 /// Returns a bar that begins at the origin, with the range of its runs and its median in MB/s.
-fn bar(product: Product, speed: &Spread, pixels_per_unit: f64) -> Markup {
+fn bar(is_millpond: bool, speed: &Spread, pixels_per_unit: f64) -> Markup {
     let x = |value: f64| format!("{:.1}", value * pixels_per_unit);
-    let colour = match product {
-        Product::Millpond => "#5b9bdd",
-        _ => "#bcc5ce",
-    };
+    let colour = if is_millpond { "#5b9bdd" } else { "#bcc5ce" };
     html! {
         rect width=(x(speed.median)) height="24" rx="2" fill=(colour) {}
         line x1=(x(speed.min)) x2=(x(speed.max)) y1="12" y2="12" stroke="#1f2933" {}

@@ -199,6 +199,21 @@ fn a_chart_shows_each_product_or_names_the_case_that_is_missing() {
         ("loaders/shuffled-files", 0.11),
         ("loaders/shuffled-files/juicefs", 0.12),
         ("loaders/shuffled-files/rclone", 0.13),
+        ("loaders/model", 0.51),
+        ("loaders/model/juicefs", 0.52),
+        ("loaders/model/rclone", 0.53),
+        ("cold/long-reads", 0.31),
+        ("cold/long-reads/juicefs", 0.32),
+        ("cold/long-reads/rclone", 0.33),
+        ("cold/long-reads/gets", 0.34),
+        ("cold/shuffled-files", 0.61),
+        ("cold/shuffled-files/juicefs", 0.62),
+        ("cold/shuffled-files/rclone", 0.63),
+        ("cold/shuffled-files/gets", 0.64),
+        ("cold/model", 0.71),
+        ("cold/model/juicefs", 0.72),
+        ("cold/model/rclone", 0.73),
+        ("cold/model/gets", 0.74),
     ];
     let dir = tempfile::tempdir().unwrap();
     let run = dir.path().join("run.json");
@@ -224,13 +239,18 @@ fn a_chart_shows_each_product_or_names_the_case_that_is_missing() {
         .split("</text>")
         .filter_map(|it| it.rsplit('>').next());
     let labels: Vec<u32> = texts.filter_map(|text| text.parse().ok()).collect();
-    assert_eq!(labels, [800, 400, 200, 110, 120, 130]);
+    let columns = [
+        [800, 400, 200, 340, 310, 320, 330, 340],
+        [110, 120, 130, 640, 610, 620, 630, 640],
+        [510, 520, 530, 740, 710, 720, 730, 740],
+    ];
+    assert_eq!(labels, columns.concat());
     let bars = chart.split("<rect width=\"").skip(2);
     let widths = bars.map(|bar| bar.split('"').next().unwrap().parse().unwrap());
     let widths: Vec<f64> = widths.collect();
     assert!((widths[0] / widths[2] - 4.0).abs() < 0.05, "{widths:?}");
 
-    let error = draw(&cases[..5]).unwrap_err().to_string();
-    assert!(error.contains("loaders/shuffled-files/rclone"), "{error}");
+    let error = draw(&cases[..20]).unwrap_err().to_string();
+    assert!(error.contains("cold/model/gets"), "{error}");
     assert_eq!(fs::read_to_string(&image).unwrap(), chart);
 }

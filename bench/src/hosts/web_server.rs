@@ -1,4 +1,4 @@
-//! nginx on the host with the data, and the ways to read from it without Millpond.
+//! nginx on the host with the data, and plain `sendfile` from it.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -7,9 +7,9 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::PEERS;
 use super::network::{SERVER, TwoHosts};
-use crate::cluster::{ForeignMount, READY, foreign_command, log_tail, wait_until};
+use super::peers::{PeerStore, Peers};
+use crate::cluster::{READY, log_tail, wait_until};
 use crate::workload::FileInfo;
 use crate::workload::SeededFiles;
 
@@ -30,7 +30,7 @@ pub(super) fn check_programs() -> Result<(), String> {
         let missing = |_| format!("{program} is not installed; `apt-get install {program}` does");
         Command::new(program).arg(flag).output().map_err(missing)?;
     }
-    PEERS.iter().try_for_each(|peer| peer.version().map(drop))
+    Peers::check_programs()
 }
 
 impl<'a> WebServer<'a> {
@@ -54,6 +54,7 @@ impl<'a> WebServer<'a> {
             }}"
         );
         std::fs::write(dir.join("nginx.conf"), settings)?;
+        std::fs::create_dir(dir.join("objects"))?;
         let mut nginx = Command::new("nginx");
         nginx.arg("-p").arg(dir).args(["-c", "nginx.conf"]);
         nginx.stdin(Stdio::null()).stderr(Stdio::null());
@@ -94,49 +95,14 @@ impl<'a> WebServer<'a> {
         data.files().chunks(readers).map(at_once).sum()
     }
 
-    /// Creates a file system of JuiceFS on the server, mounts it without a cache, and copies `data` to it.
-    pub(super) fn mount_juicefs(&self, data: &SeededFiles) -> Result<ForeignMount> {
-        std::fs::create_dir(self.dir.join("objects"))?;
-        let metadata = format!("sqlite3://{}", self.dir.join("juicefs.db").display());
-        let mut format = self.command("juicefs", "--no-agent format --storage webdav --bucket");
-        format.args([&format!("https://{SERVER}/objects/"), &metadata, "bench"]);
-        // The check lists the bucket, which nginx cannot.
-        format.env("JFS_NO_CHECK_OBJECT_STORAGE", "1");
-        self.hosts.reader.run(format)?;
-        let flags = "--no-agent mount --cache-size 0 --no-usage-report --no-syslog --no-bgjob --backup-meta 0";
-        let mut command = self.command("juicefs", flags);
-        command.arg(metadata);
-        let mount = self.mount("juicefs", command)?;
-        for file in &**data.files() {
-            let copy = mount.path().join(&file.path);
-            copy.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-            std::fs::copy(data.dir().join(&file.path), copy)?;
+    /// Returns this server as the store of the peers.
+    pub(super) fn for_peers(&self) -> PeerStore<'a> {
+        PeerStore {
+            reader: Some(&self.hosts.reader),
+            certificate: Some(self.dir.join("cert")),
+            juicefs_args: format!("--storage webdav --bucket https://{SERVER}/objects/"),
+            rclone_args: format!("--http-url https://{SERVER}/data/ :http:"),
         }
-        rustix::fs::sync();
-        Ok(mount)
-    }
-
-    /// Mounts the data with rclone, without a cache.
-    pub(super) fn mount_rclone(&self) -> Result<ForeignMount> {
-        let flags = "mount --read-only --config /dev/null --http-url";
-        let mut command = self.command("rclone", flags);
-        command.args([&format!("https://{SERVER}/data/"), ":http:"]);
-        self.mount("rclone", command)
-    }
-
-    /// Returns a command that runs `program` with `args`, and trusts the server.
-    fn command(&self, program: &str, args: &str) -> Command {
-        let mut command = foreign_command(program);
-        command.env("SSL_CERT_FILE", self.dir.join("cert"));
-        command.args(args.split(' '));
-        command
-    }
-
-    /// Runs `command` on the reading host, with the mount point `name` as its last argument.
-    fn mount(&self, name: &str, mut command: Command) -> Result<ForeignMount> {
-        let (dir, log) = (self.dir.join(name), self.dir.join(format!("{name}.log")));
-        command.arg(&dir);
-        (self.hosts.reader).enter(|| ForeignMount::start(command, &dir, &log))
     }
 }
 
