@@ -429,3 +429,18 @@ fn an_open_object_outlives_a_chmod_that_gives_it_another_etag() {
     assert_eq!(&end, b"end");
     assert_eq!(reader.metadata().unwrap().mode() & 0o777, 0o400);
 }
+
+#[test]
+fn a_long_log_stays_the_same_file_after_a_chmod_on_another_host() {
+    let Some(lake) = two_hosts("posix_attributes=full") else {
+        return;
+    };
+    lake.store.backend().set_random_etags(true);
+    let [here, there] = ["a", "b"].map(|host| lake.path(&format!("{host}/data/long")));
+    fs::write(&here, vec![b'o'; 9 << 20]).unwrap();
+    let mut log = File::options().read(true).append(true).open(&here).unwrap();
+    log.write_all(b"a").unwrap();
+    fs::set_permissions(there, fs::Permissions::from_mode(0o600)).unwrap();
+    log.sync_all().unwrap();
+    log.set_len(0).unwrap();
+}

@@ -123,6 +123,10 @@ impl ChangeService {
         target: &Target,
         change: &AttributeChange,
     ) -> Result<Attr, ClientError> {
+        let is_outdated = match self.drafts.get(&target.path) {
+            Some(draft) => draft.is_outdated().await,
+            None => false,
+        };
         let changes = [change_of(&target.path)];
         let begun = self.metadata.coherence.seq();
         let call = target.ufs.set_attributes(&target.below, change);
@@ -138,7 +142,9 @@ impl ChangeService {
             self.metadata
                 .cache_written(&target.path, Arc::clone(&attr), begun);
         }
-        self.rebase_draft(target, &attr).await;
+        if !is_outdated {
+            self.rebase_draft(target, &attr).await;
+        }
         Ok((*attr).clone())
     }
 }

@@ -42,7 +42,9 @@ impl ChangeService {
         removal: impl Future<Output = Result<(), ClientError>>,
     ) -> Result<(), ClientError> {
         let Some(draft) = self.drafts.get(path) else {
-            return removal.await;
+            removal.await?;
+            self.drafts.mark_unlisted_removed(path);
+            return Ok(());
         };
         let _lock = draft.lock().await;
         let removed = match removal.await {
@@ -65,9 +67,6 @@ impl ChangeService {
         mode: RenameMode,
     ) -> Result<Vec<LockedDrafts>, ClientError> {
         // An object store copies what it has. Bytes that were not sent would be missing at the new path.
-        if self.drafts.is_empty() && !self.drafts.has_inodes() {
-            return Ok(Vec::new());
-        }
         let mut paths = vec![from];
         if mode == RenameMode::Exchange {
             paths.push(to);
@@ -76,7 +75,8 @@ impl ChangeService {
         paths.sort_unstable();
         let mut held = Vec::new();
         for path in paths {
-            held.push(self.lock_drafts(path).await?);
+            let drafts = self.lock_drafts(path).await?;
+            held.push(drafts.exempt_outdated().await);
         }
         Ok(held)
     }

@@ -84,8 +84,8 @@ impl ChangeService {
         let target = self.existing_target(ACTION, to).await?;
         let changes = rename_changes(&source, &target, true);
         self.metadata.announce(&changes).await;
-        let is_moved = |there: Arc<Draft>| moved.is_some_and(|moved| Arc::ptr_eq(moved, &there));
-        if !self.drafts.get(to).is_some_and(is_moved) {
+        let is_moved = |there: &Arc<Draft>| moved.is_some_and(|moved| Arc::ptr_eq(moved, there));
+        if !self.drafts.at_and_below(to).iter().any(is_moved) {
             self.drafts.mark_removed(to);
         }
         self.drafts.move_paths(from, to);

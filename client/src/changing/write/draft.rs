@@ -43,7 +43,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::SystemTime;
 
 use futures::future::BoxFuture;
-use millpond_proto::{ErrorKind, FileId, Refusal};
+use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal};
 use millpond_ufs::{Abilities, AttributeChange, Attributes};
 use millpond_write_back::is_saved_version;
 use tokio::sync::Notify;
@@ -445,6 +445,30 @@ impl Draft {
             self.service.hints.note_ignored(path, change);
         }
         true
+    }
+
+    /// Reports whether the path is known to hold another content than the base version.
+    pub(crate) async fn is_outdated(&self) -> bool {
+        let mount = self.state().base.as_ref().map(|base| base.source().mount);
+        // With write-back, shipping gives the same content another version.
+        if mount.is_none_or(|mount| self.service.cluster.writes_back(mount)) {
+            return false;
+        }
+        let Some(path) = self.path() else {
+            return false;
+        };
+        let Ok(now) = Box::pin(self.service.metadata.look_up(&path)).await else {
+            return false;
+        };
+        let local = |attr: &Attr| match attr.version {
+            Some(FileVersion::Local { mtime_ns, ino, .. }) => Some((mtime_ns, ino)),
+            _ => None,
+        };
+        let state = self.state();
+        state.base.as_ref().is_some_and(|base| match local(&now) {
+            Some(content) => local(base.attr()) != Some(content),
+            None => now.file_id != Some(base.file_id()),
+        })
     }
 
     /// Replaces the base version, if there is one, by `base`, which has the same bytes with other attributes or at

@@ -11,7 +11,11 @@ use super::draft::Draft;
 
 /// Drafts that no other caller can change or send while this exists.
 #[derive(Debug)]
-pub(crate) struct LockedDrafts(Vec<(Arc<Draft>, OwnedMutexGuard<()>)>);
+pub(crate) struct LockedDrafts {
+    held: Vec<(Arc<Draft>, OwnedMutexGuard<()>)>,
+    /// The locks of drafts that keep their base version.
+    outdated: Vec<OwnedMutexGuard<()>>,
+}
 
 impl ChangeService {
     /// Flushes and locks the drafts at `path` and below it. They stay locked until the result is dropped, or
@@ -28,7 +32,10 @@ impl ChangeService {
             draft.flush_locked().await?;
             held.push((draft, lock));
         }
-        Ok(LockedDrafts(held))
+        Ok(LockedDrafts {
+            held,
+            outdated: Vec::new(),
+        })
     }
 
     /// Flushes the draft of the file that a volume has at `path`, if there is one.
@@ -44,10 +51,22 @@ impl ChangeService {
 }
 
 impl LockedDrafts {
+    /// Exempts the drafts whose files another client has replaced from the rebase, after which
+    /// their staged bytes would pass for that client's. Must be called before the store is changed.
+    pub(crate) async fn exempt_outdated(mut self) -> Self {
+        for (draft, lock) in std::mem::take(&mut self.held) {
+            match draft.is_outdated().await {
+                true => self.outdated.push(lock),
+                false => self.held.push((draft, lock)),
+            }
+        }
+        self
+    }
+
     /// Makes the store's present versions the base of the drafts, and unlocks them. Must be called when the files have
     /// changed in the store without their bytes: they have new paths, or another number of names.
     pub(crate) async fn rebase_and_unlock(self, service: &Arc<ChangeService>) {
-        for (draft, _lock) in self.0 {
+        for (draft, _lock) in self.held {
             let Some(path) = draft.path() else { continue };
             match service.reading.open_file(&path).await {
                 Ok((file, attr)) => {

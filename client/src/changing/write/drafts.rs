@@ -62,6 +62,36 @@ impl Drafts {
         self.forget_path(path, draft);
     }
 
+    /// Returns the unlisted drafts at `path` and below it, with their paths.
+    fn unlisted_in(&self, path: &str) -> Vec<(String, Arc<Draft>)> {
+        // No draft may be dropped under the lock.
+        let unlisted = self.unlisted.lock().clone();
+        unlisted
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter_map(|draft| Some((draft.path()?, draft)))
+            .filter(|(at, _)| at == path || is_below(at, path))
+            .collect()
+    }
+
+    /// Sends the appends of the unlisted drafts at `path`. A new writer cannot share their draft,
+    /// and its lines would otherwise overtake theirs.
+    pub(crate) async fn flush_unlisted(&self, path: &str) -> Result<(), ClientError> {
+        for (_, draft) in self.unlisted_in(path) {
+            draft.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Does the same as [`mark_removed`](Self::mark_removed), for unlisted drafts only.
+    pub(crate) fn mark_unlisted_removed(&self, path: &str) {
+        for (at, draft) in self.unlisted_in(path) {
+            if at == path {
+                draft.set_path(None);
+            }
+        }
+    }
+
     /// Reports whether any file of a volume has a draft.
     pub(crate) fn has_inodes(&self) -> bool {
         self.has_inodes.load(Ordering::Relaxed)
@@ -187,7 +217,15 @@ impl Drafts {
     /// Returns the draft at `path` and those below it, in the order of their paths.
     pub(crate) fn at_and_below(&self, path: &str) -> Vec<Arc<Draft>> {
         let below = self.in_tree(path).into_iter().map(|(_, draft)| draft);
-        self.get(path).into_iter().chain(below).collect()
+        let mut drafts: Vec<_> = self.get(path).into_iter().chain(below).collect();
+        for (_, draft) in self.unlisted_in(path) {
+            // It may have been unlisted just now.
+            if !drafts.iter().any(|it| Arc::ptr_eq(it, &draft)) {
+                drafts.push(draft);
+            }
+        }
+        drafts.sort_by_cached_key(|draft| (draft.path(), Arc::as_ptr(draft).addr()));
+        drafts
     }
 
     /// Returns the draft at `path` if `is_same` accepts it. Otherwise inserts `draft` there and returns it.
@@ -232,6 +270,9 @@ impl Drafts {
 
     /// Removes `draft`, whose path is `path`. Other drafts and the file stay as they are.
     pub(crate) fn forget(&self, path: &str, draft: &Draft) {
+        self.unlisted
+            .lock()
+            .retain(|it| !std::ptr::eq(it.as_ptr(), draft));
         if let Some(id) = draft.inode_id() {
             let mut by_inode = self.by_inode.lock();
             by_inode.remove(&key_of(id, draft));
@@ -256,15 +297,15 @@ impl Drafts {
     /// The caller must have locked and flushed them with
     /// [`ChangeService::lock_drafts`](crate::changing::ChangeService::lock_drafts).
     pub(crate) fn rename(&self, from: &str, to: &str) {
-        if self.is_empty() {
-            return;
-        }
         self.mark_removed(to);
         self.move_paths(from, to);
     }
 
     /// Gives the drafts at `from` and below it their new paths under `to`.
     pub(crate) fn move_paths(&self, from: &str, to: &str) {
+        for (path, draft) in self.unlisted_in(from) {
+            draft.set_path(Some(format!("{to}{}", &path[from.len()..])));
+        }
         let moved: Vec<(String, Arc<Draft>)> = {
             let mut by_path = self.by_path.lock();
             let first = below_key(from);
@@ -298,6 +339,7 @@ impl Drafts {
     /// Takes the name of the draft at `path` away, since the path was removed. The draft remains usable for its
     /// handles, and is never sent.
     pub(crate) fn mark_removed(&self, path: &str) {
+        self.mark_unlisted_removed(path);
         if self.is_empty() {
             return;
         }

@@ -32,6 +32,7 @@ impl ChangeService {
             .writable_target("create", namespace::normalize(path)?)
             .await?;
         check_name(&target).await?;
+        self.drafts.flush_unlisted(&target.path).await?;
         if self.drafts.changed(&target.path).is_some() && exclusive {
             return Err(target.refusal("create", Refusal::Exists));
         }
@@ -68,6 +69,7 @@ impl ChangeService {
             .cluster
             .writable_target("write", namespace::normalize(path)?)
             .await?;
+        self.drafts.flush_unlisted(&target.path).await?;
         let writer = match self
             .drafts
             .changed(&target.path)

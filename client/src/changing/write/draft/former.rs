@@ -122,7 +122,16 @@ impl Draft {
                     .await?,
             );
         }
-        let is_announced = self.was_appended_up_to(path, size);
+        let earlier = self
+            .state()
+            .base
+            .as_ref()
+            .map(|base| base.source().version.clone());
+        let is_announced = match earlier {
+            // A change of attributes is no append, but the nodes know of it.
+            Some(earlier) if size == old_size => stored.has_content_of(&earlier).await,
+            _ => self.was_appended_up_to(path, size),
+        };
         let continues = match self.read_range(from..old_size).await {
             Err(error) if error.kind() == ErrorKind::Stale => is_announced,
             old => bytes.starts_with(&old?) && (from == 0 || is_announced),

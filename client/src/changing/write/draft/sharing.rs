@@ -85,13 +85,16 @@ impl Draft {
     /// draft stays as it is.
     ///
     /// # Errors
-    /// An error of the store.
+    /// An error of the store; `Stale` if the draft shows a former file, which cannot be renewed.
     pub fn renew(&self) -> BoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move {
             if let Some(file) = self.file() {
                 return self.advance(file.stat_fresh().await?).await;
             }
             let _lock = self.lock().await;
+            if self.shows_former_file() {
+                return Err(self.stale());
+            }
             let Some(path) = self.path().filter(|_| !self.is_changed()) else {
                 return Ok(());
             };

@@ -250,10 +250,66 @@ async fn readers_follow_the_appends_of_others_and_keep_a_replaced_file_while_the
         assert_eq!(log.read(0, 99).await.unwrap(), shown);
     }
     assert_eq!(stored(&fs, "/log").await, "anothera");
+    assert_eq!(log.renew().await.unwrap_err().kind(), ErrorKind::Stale);
     assert_eq!(log.truncate(1).await.unwrap_err().kind(), ErrorKind::Stale);
     assert_eq!(log.append(pattern(1, 3 * MIB).into()).await.unwrap(), 5);
     assert_eq!(log.read(0, 1).await.unwrap_err().kind(), ErrorKind::Stale);
     log.make_log();
     fs.shutdown().await;
     assert_eq!(store.get("log").unwrap().len() as u64, 8 + 3 * MIB);
+}
+
+#[tokio::test]
+async fn a_rename_or_chmod_here_keeps_the_lines_of_a_new_log_of_equal_size() {
+    for path in ["/log", "/moved"] {
+        let dir = tempfile::tempdir().unwrap();
+        let fs = standalone(&format!("file://{}", dir.path().display()), small()).await;
+        let log = open(&fs).await;
+        append(&log, "aaa").await;
+        log.flush().await.unwrap();
+        std::fs::rename(dir.path().join("log"), dir.path().join("log.1")).unwrap();
+        std::fs::write(dir.path().join("log"), "bbb").unwrap();
+        fs.refresh("/log", false).await.unwrap();
+        if path == "/log" {
+            let change = millpond_ufs::AttributeChange {
+                mode: Some(0o600),
+                ..Default::default()
+            };
+            fs.set_attributes(path, &change).await.unwrap();
+        } else {
+            fs.rename("/log", path, RenameMode::Replace).await.unwrap();
+        }
+        append(&log, "a").await;
+        log.close().await.unwrap();
+        assert_eq!(stored(&fs, path).await, "bbba");
+    }
+}
+
+#[tokio::test]
+async fn a_log_with_a_former_file_keeps_its_order_and_follows_a_rename_and_a_removal_here() {
+    let (store, uri) = fresh_store();
+    let fs = standalone(&uri, small()).await;
+    let log = open(&fs).await;
+    log.note_readers();
+    append(&log, "old").await;
+    log.flush().await.unwrap();
+    store.put("log", "b");
+    append(&log, "1").await;
+    log.flush().await.unwrap();
+    assert!(log.shows_former_file());
+    append(&log, "x").await;
+    let later = open(&fs).await;
+    append(&later, "y").await;
+    later.close().await.unwrap();
+    append(&log, "2").await;
+    fs.rename("/log", "/moved", RenameMode::Replace)
+        .await
+        .unwrap();
+    append(&log, "3").await;
+    log.flush().await.unwrap();
+    assert_eq!(stored(&fs, "/moved").await, "b1xy23");
+    append(&log, "4").await;
+    fs.unlink("/moved").await.unwrap();
+    log.close().await.unwrap();
+    assert!(store.get("log").is_none() && store.get("moved").is_none());
 }
