@@ -26,7 +26,7 @@ pub(crate) struct Cli {
 
 const EXAMPLES: &str = "\
 Examples:
-  Everything, roughly, in five minutes; the worst ratios first:
+  Every goal, with little data; the worst ratios first:
     millpond-bench all --quick
   Everything, for a report to look at:
     millpond-bench all --out run.json && millpond-bench report run.json -o report.html
@@ -50,12 +50,21 @@ enum Command {
 
 /// Run all scenarios and print one table of goals, the worst first.
 ///
-/// With --quick it takes less than 5 minutes on two cores and measures only the cases that goals need. Without it,
-/// every case is measured, for half an hour and longer. The file of --out is updated after each scenario.
+/// With --quick it measures only the cases that goals need, with little data. Without it,
+/// every case is measured, for hours on two cores. The file of --out is updated after each scenario.
 #[derive(Debug, Clone, Args)]
 struct AllArgs {
+    /// Leave out these scenarios and their goals, separated by commas. `scale` takes longest
+    #[arg(long, value_name = "SCENARIO", value_delimiter = ',', value_parser = parse_scenario)]
+    skip: Vec<String>,
     #[command(flatten)]
     common: CommonArgs,
+}
+
+fn parse_scenario(name: &str) -> Result<String, String> {
+    let names = plan::names();
+    let found = names.iter().find(|known| *known == name).cloned();
+    found.ok_or_else(|| format!("the scenarios are {}", names.join(", ")))
 }
 
 /// Measure the cases that some goals need, and exit with code 3 if a goal is missed.
@@ -109,9 +118,13 @@ async fn run_all(args: AllArgs) -> Result<()> {
     let record = run_and_record(args.common, move |run| {
         let context = &run.context;
         let coverage = context.pick(Coverage::Everything, Coverage::Goals);
-        let goals = Goals::built_in()?;
+        let mut scenarios = plan::names();
+        scenarios.retain(|name| !args.skip.contains(name));
+        let mut goals = Goals::built_in()?.all().to_vec();
+        goals.retain(|goal| scenarios.contains(&goal.scenario));
         let save = |figures: &[Row], rows: &[GoalRow]| run.save_progress(rows, figures);
-        let (figures, rows) = plan::run(context, &common, &coverage, goals.all(), save)?;
+        let (figures, rows) =
+            plan::run_scenarios(&scenarios, context, &common, &coverage, &goals, save)?;
         Ok((rows, figures))
     })
     .await?;

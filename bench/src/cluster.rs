@@ -6,6 +6,7 @@ mod juicefs;
 mod library_client;
 mod memory;
 mod parent_watch;
+pub(crate) mod rclone;
 mod store_mount;
 mod ufs_usage;
 

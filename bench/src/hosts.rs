@@ -37,7 +37,7 @@ use crate::scenario::{CommonArgs, Context, Impossible, need_fuse};
 use crate::workload::{DataSource, FileInfo, SeededFiles, pages, verify};
 
 use network::TwoHosts;
-use peers::{PeerResult, Peers};
+use peers::{PeerResult, Peers, Setting};
 use tier::WarmNode;
 use web_server::WebServer;
 
@@ -66,14 +66,15 @@ const MOUNTS: [(&str, &[&str]); 4] = [
 /// sendfile. CPU time is that of the whole machine. Needs root, ip, nginx, openssl, juicefs and rclone.
 ///
 /// JuiceFS and rclone run without a cache, and with an empty one of the size of Millpond's memory
-/// limit. The better result counts. Each way repeats its reads until they have taken --duration.
+/// limit. For a model they always have the cache. For large files in a slow store they also run with
+/// more parallel requests. The best result counts. Each way repeats its reads until they have taken --duration.
 ///
 /// In the cases `loaders`, four workers read files of 112 KiB in random order, or random rows of 8 KiB of mapped files,
-/// or a loader reads a model of 384 MiB as the safetensors library does. These have MTU 1500 and a new mount for each run,
-/// and are compared with JuiceFS.
+/// or a loader reads a model of 384 MiB as the safetensors library does. These have MTU 1500 and a new mount for each run.
 ///
 /// In the cases `cold`, nothing is cached anywhere, and the store is as slow as S3. Millpond reads
-/// through an empty node, and is compared with plain GETs. All of it runs on one host.
+/// through an empty node, and is compared with plain GETs, which download a model before it is
+/// loaded. All of it runs on one host, without TLS.
 ///
 /// The cases `far` need no other product. A new mount reads a model of 384 MiB, with dd or as its library does: across a
 /// link of 1.6 Gbit/s with a round trip of 6 ms, or from a store as slow as S3. In `far/flows` three
@@ -197,7 +198,8 @@ fn measure(context: &Context, hosts: &TwoHosts, link: &str, size: u64) -> Result
         for (way, root) in &mounts[..ours.len()] {
             arms.push(repeated(context, way, move |round| read(root, round)));
         }
-        arms.extend(peers.arms(context, node.memory, read));
+        let settings = Setting::WITH_AND_WITHOUT_CACHE;
+        arms.extend(peers.arms(context, settings, node.memory, read));
         context.step(format!("{link}: {readers} at a time"));
         let samples = interleave(context.runs, &mut arms)?;
         let sendfile = &samples[0];
@@ -207,7 +209,7 @@ fn measure(context: &Context, hosts: &TwoHosts, link: &str, size: u64) -> Result
                 Row::measured(SCENARIO, case(link, way, readers), figure, samples)
             };
             rows.push(row(SENDFILE, sendfile));
-            let results = PeerResult::of_each(figure, of_peers);
+            let results = PeerResult::of_each(figure, settings, of_peers);
             let best = results[0].better(results[1], figure);
             let mut of_mounts = Vec::new();
             for ((way, mount), samples) in ours.iter().zip(of_ours) {

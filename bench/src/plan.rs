@@ -68,7 +68,7 @@ scenarios! {
 }
 
 /// Returns the names of the scenarios that `all` runs. The soak has no figures of speed, and takes long.
-fn names() -> Vec<String> {
+pub fn names() -> Vec<String> {
     let command = Scenario::command();
     let names = command.get_subcommands().map(|it| it.get_name().to_owned());
     names.filter(|name| name != "soak").collect()
@@ -96,9 +96,24 @@ pub fn run(
     goals: &[Goal],
     save: impl Fn(&[Row], &[GoalRow]) -> Result<()>,
 ) -> Result<(Vec<Row>, Vec<GoalRow>)> {
+    run_scenarios(&names(), context, common, coverage, goals, save)
+}
+
+/// Does the same as [`run`] with only the scenarios that have these `names`.
+///
+/// # Errors
+/// As for [`run`], and for a name that no scenario has.
+pub fn run_scenarios(
+    names: &[String],
+    context: &Context,
+    common: &CommonArgs,
+    coverage: &Coverage,
+    goals: &[Goal],
+    save: impl Fn(&[Row], &[GoalRow]) -> Result<()>,
+) -> Result<(Vec<Row>, Vec<GoalRow>)> {
     let mut figures = Vec::new();
     let mut judged = Vec::new();
-    for name in names().iter().map(String::as_str) {
+    for name in names.iter().map(String::as_str) {
         let cases = goals
             .iter()
             .filter(|goal| goal.scenario == name)

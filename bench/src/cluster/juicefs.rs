@@ -11,11 +11,20 @@ use crate::field::products::Product;
 use crate::scenario::Impossible;
 
 /// A volume without a trash, which would slow it.
+#[derive(Debug)]
 pub(crate) struct JuiceFsVolume {
     database: String,
 }
 
 impl JuiceFsVolume {
+    /// The flags with which a mount trusts attributes and listings for ten minutes.
+    pub(crate) const METADATA_TTL: [&str; 4] = [
+        "--attr-cache=600",
+        "--entry-cache=600",
+        "--dir-entry-cache=600",
+        "--open-cache=600",
+    ];
+
     /// Formats a volume with its data in `bucket`.
     pub(crate) fn in_bucket(database: String, store: &S3Fixture, bucket: &str) -> Result<Self> {
         let mut format = juicefs("format");
@@ -34,13 +43,23 @@ impl JuiceFsVolume {
         Self::format(format, format!("sqlite3://{}/db", dir.display()))
     }
 
+    /// Formats a volume with its data at `url`, on a web server that has this `certificate`.
+    pub(crate) fn on_web_server(database: String, url: &str, certificate: &Path) -> Result<Self> {
+        let mut format = juicefs("format");
+        format.args(["--storage", "webdav", "--bucket", url]);
+        format.env("SSL_CERT_FILE", certificate);
+        // The check lists the bucket, which nginx cannot.
+        format.env("JFS_NO_CHECK_OBJECT_STORAGE", "1");
+        Self::format(format, database)
+    }
+
     fn format(mut format: Command, database: String) -> Result<Self> {
         Product::JuiceFs.version().map_err(Impossible)?;
         format.args(["--trash-days", "0", &database, "juicefs"]);
         let output = run_to_end(format, COMMAND)?;
         ensure!(
             output.status.success(),
-            "{}",
+            "juicefs format: {}",
             String::from_utf8_lossy(&output.stderr).trim()
         );
         Ok(Self { database })
@@ -48,14 +67,20 @@ impl JuiceFsVolume {
 
     /// Mounts the volume below `dir`, with further `flags`.
     pub(crate) fn mount(&self, dir: &Path, flags: &[&str]) -> Result<ForeignMount> {
+        let root = dir.join("mnt");
+        ForeignMount::start(self.mount_command(&root, flags), &root, &dir.join("log"))
+    }
+
+    /// Returns the command that mounts the volume at `root`, with further `flags`.
+    pub(crate) fn mount_command(&self, root: &Path, flags: &[&str]) -> Command {
         let mut mount = juicefs("mount");
         mount
             .args(["--no-usage-report", "--no-syslog"])
             .args(["--metrics", "127.0.0.1:0", "--backup-meta", "0"])
             .args(flags)
             .arg(&self.database)
-            .arg(dir.join("mnt"));
-        ForeignMount::start(mount, &dir.join("mnt"), &dir.join("log"))
+            .arg(root);
+        mount
     }
 }
 

@@ -8,7 +8,7 @@ use millpond_s3_fixture::S3Fixture;
 
 use super::loaders::{self, CACHE, SAMPLE};
 use super::model::Model;
-use super::peers::{PeerResult, PeerStore, Peers};
+use super::peers::{DATA, PeerResult, PeerStore, Peers, Setting};
 use super::{FILES, SCENARIO, look_up, on_whole_machine, read_files, repeated};
 use crate::cluster::{ClusterSpec, StoreMount};
 use crate::measure::{Sample, interleave};
@@ -19,10 +19,8 @@ use crate::workload::{FileInfo, SeededFiles};
 
 const LONG_READS: &str = "cold/long-reads";
 const SHUFFLED_FILES: &str = "cold/shuffled-files";
-pub(super) const CASES: [&str; 3] = [LONG_READS, SHUFFLED_FILES, "cold/model"];
-
-const BUCKET: &str = "data";
-const JUICEFS_BUCKET: &str = "juicefs";
+const MODEL: &str = "cold/model";
+pub(super) const CASES: [&str; 3] = [LONG_READS, SHUFFLED_FILES, MODEL];
 
 /// The time before each answer of the store, and its bytes per second: those of `s3-same-region`.
 const LATENCY: Duration = Duration::from_millis(30);
@@ -73,21 +71,19 @@ fn compare(
     read: &dyn Fn(&Path, usize) -> Result<Sample>,
 ) -> Result<Vec<Row>> {
     let store = context.runtime.block_on(S3Fixture::start());
-    store.create_bucket(BUCKET);
-    store.create_bucket(JUICEFS_BUCKET);
     for file in &**data.files() {
         store.put(
-            BUCKET,
+            DATA,
             &file.path,
             std::fs::read(data.dir().join(&file.path))?,
         );
     }
-    let peers = Peers::start(context, for_peers(&store), data)?;
+    let peers = Peers::start(context, PeerStore::S3(&store), data)?;
     store.faults().set_latency(LATENCY);
     store.faults().set_bandwidth(Some(BANDWIDTH));
 
     context.step(case);
-    let uri = format!("s3://{BUCKET}");
+    let uri = format!("s3://{DATA}");
     let options = store.options();
     let through_empty_node = |round| {
         let cluster = ClusterSpec::measured(1, CACHE);
@@ -104,13 +100,24 @@ fn compare(
     };
     let client = open_store(&context.runtime, &uri, &options)?;
     let gets = GetWorkload::new(&context.runtime, &client, data.files(), GET_LEN)?;
+    let without_mount = |round| {
+        if case != MODEL {
+            return on_whole_machine(|| Ok(gets.pass(parallel_gets)?.bytes));
+        }
+        // A loader maps its file, so that must be downloaded first.
+        let dir = tempfile::tempdir_in(context.dir())?;
+        let download = on_whole_machine(|| Ok(gets.download(parallel_gets, dir.path())?.bytes))?;
+        let mut sample = read(dir.path(), round)?;
+        sample.elapsed += download.elapsed;
+        sample.cpu_seconds += download.cpu_seconds;
+        Ok(sample)
+    };
     let mut arms = vec![
         repeated(context, "millpond", through_empty_node),
-        repeated(context, "gets", |_| {
-            on_whole_machine(|| Ok(gets.pass(parallel_gets)?.bytes))
-        }),
+        repeated(context, "gets", without_mount),
     ];
-    arms.extend(peers.arms(context, CACHE, read));
+    let settings = peer_settings(case);
+    arms.extend(peers.arms(context, settings, CACHE, read));
     let samples = interleave(context.runs, &mut arms)?;
 
     let figure = Figure::Throughput;
@@ -119,25 +126,18 @@ fn compare(
         Row::measured(SCENARIO, case, figure, &samples[0]).with_limit(&limit, figure, &samples[1]),
         Row::measured(SCENARIO, format!("{case}/gets"), figure, &samples[1]),
     ];
-    let results = PeerResult::of_each(figure, &samples[2..]);
+    let results = PeerResult::of_each(figure, settings, &samples[2..]);
     rows.extend(results.map(|result| loaders::peer_row(case, result)));
     Ok(rows)
 }
 
-fn for_peers(store: &S3Fixture) -> PeerStore<'static> {
-    let endpoint = store.endpoint();
-    let key = store.access_key();
-    let secret = store.secret_key();
-    PeerStore {
-        reader: None,
-        certificate: None,
-        juicefs_args: format!(
-            "--storage s3 --bucket {endpoint}/{JUICEFS_BUCKET} --access-key {key} --secret-key {secret}"
-        ),
-        // Its manual recommends the server's time for S3, which saves a request for each file.
-        rclone_args: format!(
-            "--s3-provider Other --s3-endpoint {endpoint} --s3-region us-east-1 --s3-list-version 2 \
-             --s3-access-key-id {key} --s3-secret-access-key {secret} --use-server-modtime :s3:{BUCKET}"
-        ),
+/// Returns the settings that can suit a peer in `case`.
+fn peer_settings(case: &str) -> &'static [Setting] {
+    use Setting::{Cache, NoCache, Parallel, ParallelWithCache};
+
+    match case {
+        LONG_READS => &[NoCache, Cache, Parallel, ParallelWithCache],
+        MODEL => &[Cache, ParallelWithCache],
+        _ => Setting::WITH_AND_WITHOUT_CACHE,
     }
 }

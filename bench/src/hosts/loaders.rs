@@ -10,7 +10,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::model::Model;
 use super::network::TwoHosts;
-use super::peers::{PeerResult, Peers};
+use super::peers::{PeerResult, Peers, Setting};
 use super::tier::WarmNode;
 use super::web_server::WebServer;
 use super::{FILES, SCENARIO, look_up, on_whole_machine, repeated};
@@ -116,7 +116,7 @@ fn with_products(
 
 impl Products<'_> {
     /// Calls `read` with the directory of each product in turn, and with a seed for the round.
-    /// Returns Millpond's row, which is compared with the first peer, and a row for each peer.
+    /// Returns Millpond's row, which is compared with the faster peer, and a row for each peer.
     ///
     /// Each product has looked up the files before it is timed, and has none of their bytes on the
     /// reading host.
@@ -132,12 +132,18 @@ impl Products<'_> {
             look_up(&root, self.data)?;
             read(&root, round)
         })];
-        arms.extend(self.peers.arms(context, CACHE, read));
+        let settings = match case {
+            // Without a cache, the peers need minutes for a mapped model.
+            MODEL_CASE => &[Setting::Cache][..],
+            _ => Setting::WITH_AND_WITHOUT_CACHE,
+        };
+        arms.extend(self.peers.arms(context, settings, CACHE, read));
         let samples = interleave(context.runs, &mut arms)?;
         let figure = Figure::Throughput;
-        let results = PeerResult::of_each(figure, &samples[1..]);
+        let results = PeerResult::of_each(figure, settings, &samples[1..]);
+        let best = results[0].better(results[1], figure);
         let ours = Row::measured(SCENARIO, case, figure, &samples[0]);
-        let mut rows = vec![ours.with_limit(results[0].peer.title(), figure, results[0].samples)];
+        let mut rows = vec![ours.with_limit(best.peer.title(), figure, best.samples)];
         rows.extend(results.map(|result| peer_row(case, result)));
         Ok(rows)
     }

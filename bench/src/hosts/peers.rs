@@ -1,16 +1,16 @@
-//! JuiceFS and rclone. Each is measured without a cache and with an empty one, and its better
-//! result counts.
+//! JuiceFS and rclone. Each is measured with several settings, and its best result counts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use millpond_process::Size;
+use millpond_s3_fixture::S3Fixture;
 use tempfile::TempDir;
 
 use super::Host;
-use crate::cluster::{ForeignMount, READY, foreign_command, run_to_end};
+use crate::cluster::{ForeignMount, JuiceFsVolume, rclone};
 use crate::field::products::Product;
 use crate::measure::{Arm, Sample, Spread};
 use crate::record::Figure;
@@ -19,23 +19,101 @@ use crate::workload::{SeededFiles, pages};
 
 pub(super) const PEERS: [Product; 2] = [Product::JuiceFs, Product::Rclone];
 
+/// The bucket or directory of the server that has the files.
+pub(super) const DATA: &str = "data";
+/// The bucket or directory in which JuiceFS keeps its copy of them.
+pub(super) const JUICEFS_DATA: &str = "objects";
+
+/// A way to mount a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Setting {
+    NoCache,
+    Cache,
+    /// More parallel requests, as the peers' manuals advise for large files in a slow store.
+    Parallel,
+    ParallelWithCache,
+}
+
+impl Setting {
+    pub(super) const WITH_AND_WITHOUT_CACHE: &[Self] = &[Self::NoCache, Self::Cache];
+
+    const fn has_cache(self) -> bool {
+        matches!(self, Self::Cache | Self::ParallelWithCache)
+    }
+
+    const fn is_parallel(self) -> bool {
+        matches!(self, Self::Parallel | Self::ParallelWithCache)
+    }
+
+    const fn description(self) -> &'static str {
+        match self {
+            Self::NoCache => "without a cache",
+            Self::Cache => "with an empty cache",
+            Self::Parallel => "with more parallel requests",
+            Self::ParallelWithCache => "with an empty cache and more parallel requests",
+        }
+    }
+}
+
 /// The server from which the peers read.
-#[derive(Debug)]
-pub(super) struct PeerStore<'a> {
-    /// The host that mounts, unless it is this one.
-    pub(super) reader: Option<&'a Host>,
-    /// The server's certificate, if it speaks TLS.
-    pub(super) certificate: Option<PathBuf>,
-    /// The arguments of `juicefs format` that name the server.
-    pub(super) juicefs_args: String,
-    /// The arguments of `rclone mount` that name the files on it.
-    pub(super) rclone_args: String,
+pub(super) enum PeerStore<'a> {
+    /// A web server with TLS. The peers run on the host `reader`.
+    Web {
+        url: String,
+        certificate: PathBuf,
+        reader: &'a Host,
+    },
+    /// An S3 server on this host.
+    S3(&'a S3Fixture),
+}
+
+impl PeerStore<'_> {
+    /// Formats a volume of JuiceFS on this server, with its database in `dir`.
+    fn format_juicefs(&self, dir: &Path) -> Result<JuiceFsVolume> {
+        let database = format!("sqlite3://{}", dir.join("juicefs.db").display());
+        match self {
+            Self::Web {
+                url,
+                certificate,
+                reader,
+            } => {
+                let url = format!("{url}/{JUICEFS_DATA}/");
+                reader.enter(|| JuiceFsVolume::on_web_server(database, &url, certificate))
+            }
+            Self::S3(store) => {
+                store.create_bucket(JUICEFS_DATA);
+                JuiceFsVolume::in_bucket(database, store, JUICEFS_DATA)
+            }
+        }
+    }
+
+    fn rclone_command(&self, root: &Path) -> Command {
+        match self {
+            Self::Web { url, .. } => rclone::mount_url(&format!("{url}/{DATA}/"), root),
+            Self::S3(store) => rclone::mount_bucket(store, DATA, root),
+        }
+    }
+
+    /// Runs `command`, which mounts this server at `root`, on the reading host.
+    fn start_mount(&self, mut command: Command, root: &Path, log: &Path) -> Result<ForeignMount> {
+        match self {
+            Self::Web {
+                certificate,
+                reader,
+                ..
+            } => {
+                command.env("SSL_CERT_FILE", certificate);
+                reader.enter(|| ForeignMount::start(command, root, log))
+            }
+            Self::S3(_) => ForeignMount::start(command, root, log),
+        }
+    }
 }
 
 /// The peers, which both have the same files.
-#[derive(Debug)]
 pub(super) struct Peers<'a> {
     store: PeerStore<'a>,
+    juicefs: JuiceFsVolume,
     data: &'a SeededFiles,
     /// The mounts without a cache, in the order of [`PEERS`]. They end before `dir` is removed.
     uncached: Vec<PeerMount>,
@@ -61,16 +139,17 @@ impl<'a> Peers<'a> {
         store: PeerStore<'a>,
         data: &'a SeededFiles,
     ) -> Result<Self> {
+        let dir = tempfile::tempdir_in(context.dir())?;
         let mut peers = Self {
+            juicefs: store.format_juicefs(dir.path())?,
             store,
             data,
             uncached: Vec::new(),
-            dir: tempfile::tempdir_in(context.dir())?,
+            dir,
         };
         context.step("copying the files to JuiceFS");
-        peers.format_juicefs()?;
         for peer in PEERS {
-            let mount = peers.mount(peer, None)?;
+            let mount = peers.mount(peer, Setting::NoCache, Size(0))?;
             peers.uncached.push(mount);
         }
         for file in &**data.files() {
@@ -88,102 +167,66 @@ impl<'a> Peers<'a> {
         PEERS.into_iter().zip(roots)
     }
 
-    /// Returns two arms for each peer: without a cache, and with a new mount and a `cache` of this
-    /// size for each pass. They call `read` with the mount point and the round, when all files have
-    /// been looked up and the host has none of their bytes.
+    /// Returns an arm for each peer and each of `settings`. A cache has the size `cache`.
+    ///
+    /// The arms call `read` with the mount point and the round, when all files have been looked up
+    /// and the host has none of their bytes.
     pub(super) fn arms<'b>(
         &'b self,
         context: &'b Context,
+        settings: &'b [Setting],
         cache: Size,
         read: &'b dyn Fn(&Path, usize) -> Result<Sample>,
     ) -> impl Iterator<Item = Arm<'b>> {
         self.roots().flat_map(move |(peer, root)| {
-            let uncached = move |round| {
-                pages::drop_pages(root, self.data.files())?;
-                read(root, round)
-            };
-            let cached = move |round| {
-                let new = self.mount(peer, Some(cache))?;
-                super::look_up(new.mount.path(), self.data)?;
-                read(new.mount.path(), round)
-            };
-            [
-                super::repeated(context, peer.name(), uncached),
-                super::repeated(context, &format!("{} with a cache", peer.name()), cached),
-            ]
+            settings.iter().map(move |&setting| {
+                let name = format!("{} {}", peer.name(), setting.description());
+                super::repeated(context, &name, move |round| {
+                    if setting == Setting::NoCache {
+                        pages::drop_pages(root, self.data.files())?;
+                        return read(root, round);
+                    }
+                    let new = self.mount(peer, setting, cache)?;
+                    super::look_up(new.mount.path(), self.data)?;
+                    read(new.mount.path(), round)
+                })
+            })
         })
     }
 
-    fn format_juicefs(&self) -> Result<()> {
-        let mut format = self.command("juicefs", "--no-agent format");
-        format.args(self.store.juicefs_args.split(' '));
-        format.args([&self.juicefs_metadata(), "bench"]);
-        // The check lists the bucket, which nginx cannot.
-        format.env("JFS_NO_CHECK_OBJECT_STORAGE", "1");
-        let output = self.on_reader(|| run_to_end(format, READY))?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "juicefs format: {}", stderr.trim());
-        Ok(())
-    }
-
-    fn juicefs_metadata(&self) -> String {
-        format!("sqlite3://{}", self.dir.path().join("juicefs.db").display())
-    }
-
-    fn mount(&self, peer: Product, cache: Option<Size>) -> Result<PeerMount> {
+    fn mount(&self, peer: Product, setting: Setting, cache: Size) -> Result<PeerMount> {
         let dir = tempfile::tempdir_in(self.dir.path())?;
-        let mut command = match peer {
-            Product::JuiceFs => self.juicefs_mount(cache),
-            _ => self.rclone_mount(cache, &dir.path().join("cache")),
-        };
         let root = dir.path().join("mnt");
+        let cache = setting.has_cache().then_some(cache);
+        let command = if matches!(peer, Product::JuiceFs) {
+            // Its cache is in memory, as Millpond's is.
+            let mib = cache.map_or(0, |size| size.bytes() >> 20).to_string();
+            let mut flags = vec!["--no-bgjob", "--cache-dir", "memory", "--cache-size", &mib];
+            // Millpond's mounts of that store cache metadata as long.
+            if matches!(self.store, PeerStore::S3(_)) {
+                flags.extend(JuiceFsVolume::METADATA_TTL);
+            }
+            if setting.is_parallel() {
+                flags.extend(["--buffer-size=1024", "--max-readahead=256", "--prefetch=16"]);
+            }
+            self.juicefs.mount_command(&root, &flags)
+        } else {
+            let mut command = self.store.rclone_command(&root);
+            if let Some(size) = cache {
+                rclone::add_cache(&mut command, &dir.path().join("cache"), size);
+            }
+            if setting.is_parallel() {
+                command.args(["--vfs-read-chunk-streams=16", "--vfs-read-chunk-size=4M"]);
+            }
+            command
+        };
         let log = dir.path().join("log");
-        command.arg(&root);
-        let mount = self.on_reader(|| ForeignMount::start(command, &root, &log))?;
+        let mount = self.store.start_mount(command, &root, &log)?;
         Ok(PeerMount { mount, _dir: dir })
-    }
-
-    /// Returns the command that mounts JuiceFS. Its cache is in memory, as Millpond's is.
-    fn juicefs_mount(&self, cache: Option<Size>) -> Command {
-        let flags = "--no-agent mount --no-usage-report --no-syslog --no-bgjob --backup-meta 0 \
-                     --metrics 127.0.0.1:0 --cache-dir memory --cache-size";
-        let mut command = self.command("juicefs", flags);
-        command.arg(cache.map_or(0, |size| size.bytes() >> 20).to_string());
-        command.arg(self.juicefs_metadata());
-        command
-    }
-
-    /// Returns the command that mounts with rclone, which can cache only in a directory.
-    fn rclone_mount(&self, cache: Option<Size>, cache_dir: &Path) -> Command {
-        let mut command = self.command("rclone", "mount --read-only --config /dev/null");
-        command.arg("--cache-dir").arg(cache_dir);
-        if let Some(size) = cache {
-            command.args(["--vfs-cache-mode", "full", "--vfs-fast-fingerprint"]);
-            command.arg(format!("--vfs-cache-max-size={}B", size.bytes()));
-        }
-        command.args(self.store.rclone_args.split(' '));
-        command
-    }
-
-    /// Returns a command that runs `program` with `args`, and trusts the server.
-    fn command(&self, program: &str, args: &str) -> Command {
-        let mut command = foreign_command(program);
-        if let Some(certificate) = &self.store.certificate {
-            command.env("SSL_CERT_FILE", certificate);
-        }
-        command.args(args.split(' '));
-        command
-    }
-
-    fn on_reader<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        match self.store.reader {
-            Some(host) => host.enter(work),
-            None => work(),
-        }
     }
 }
 
-/// The samples of a peer with the setting that suits it better.
+/// The samples of a peer with the setting that suits it best.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PeerResult<'a> {
     pub(super) peer: Product,
@@ -194,14 +237,18 @@ pub(super) struct PeerResult<'a> {
 
 impl<'a> PeerResult<'a> {
     /// Returns the result of each peer for `figure`, from the `samples` of [`Peers::arms`].
-    pub(super) fn of_each(figure: Figure, samples: &'a [Vec<Sample>]) -> [Self; 2] {
+    pub(super) fn of_each(
+        figure: Figure,
+        settings: &[Setting],
+        samples: &'a [Vec<Sample>],
+    ) -> [Self; 2] {
         std::array::from_fn(|index| {
-            let result = |setting, arm: usize| Self {
+            let result = |arm: usize| Self {
                 peer: PEERS[index],
-                setting,
-                samples: &samples[2 * index + arm],
+                setting: settings[arm].description(),
+                samples: &samples[index * settings.len() + arm],
             };
-            result("without a cache", 0).better(result("with an empty cache", 1), figure)
+            (1..settings.len()).fold(result(0), |best, arm| best.better(result(arm), figure))
         })
     }
 
@@ -235,10 +282,11 @@ mod tests {
                 ..Sample::default()
             }]
         });
-        let [juicefs, rclone] = PeerResult::of_each(Figure::Throughput, &samples);
+        let settings = Setting::WITH_AND_WITHOUT_CACHE;
+        let [juicefs, rclone] = PeerResult::of_each(Figure::Throughput, settings, &samples);
         assert_eq!(juicefs.setting, "with an empty cache");
         assert_eq!(rclone.setting, "without a cache");
-        let [juicefs, rclone] = PeerResult::of_each(Figure::CpuPerGb, &samples);
+        let [juicefs, rclone] = PeerResult::of_each(Figure::CpuPerGb, settings, &samples);
         assert_eq!(juicefs.setting, "without a cache");
         assert_eq!(
             juicefs.better(rclone, Figure::CpuPerGb).peer,

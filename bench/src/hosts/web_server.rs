@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context as _, Result, ensure};
 
 use super::network::{SERVER, TwoHosts};
-use super::peers::{PeerStore, Peers};
+use super::peers::{DATA, JUICEFS_DATA, PeerStore, Peers};
 use crate::cluster::{READY, log_tail, wait_until};
 use crate::workload::FileInfo;
 use crate::workload::SeededFiles;
@@ -54,7 +54,7 @@ impl<'a> WebServer<'a> {
             }}"
         );
         std::fs::write(dir.join("nginx.conf"), settings)?;
-        std::fs::create_dir(dir.join("objects"))?;
+        std::fs::create_dir(dir.join(JUICEFS_DATA))?;
         let mut nginx = Command::new("nginx");
         nginx.arg("-p").arg(dir).args(["-c", "nginx.conf"]);
         nginx.stdin(Stdio::null()).stderr(Stdio::null());
@@ -75,7 +75,7 @@ impl<'a> WebServer<'a> {
     pub(super) fn receive_files(&self, data: &SeededFiles, readers: usize) -> Result<u64> {
         let receive = |file: &FileInfo| {
             let mut socket = self.connect()?;
-            write!(socket, "GET /data/{} HTTP/1.0\r\n\r\n", file.path)?;
+            write!(socket, "GET /{DATA}/{} HTTP/1.0\r\n\r\n", file.path)?;
             let (mut buffer, mut received) = (vec![0; 1 << 20], 0);
             while let len @ 1.. = socket.read(&mut buffer)? {
                 received += len as u64;
@@ -97,11 +97,10 @@ impl<'a> WebServer<'a> {
 
     /// Returns this server as the store of the peers.
     pub(super) fn for_peers(&self) -> PeerStore<'a> {
-        PeerStore {
-            reader: Some(&self.hosts.reader),
-            certificate: Some(self.dir.join("cert")),
-            juicefs_args: format!("--storage webdav --bucket https://{SERVER}/objects/"),
-            rclone_args: format!("--http-url https://{SERVER}/data/ :http:"),
+        PeerStore::Web {
+            url: format!("https://{SERVER}"),
+            certificate: self.dir.join("cert"),
+            reader: &self.hosts.reader,
         }
     }
 }

@@ -7,10 +7,10 @@ use super::number;
 use crate::measure::Spread;
 use crate::record::{Figure, RunRecord};
 
-/// The names of the bars of each panel.
+/// The names of the bars. Only cold panels have the last.
 const WAYS: [&str; 4] = ["Millpond", "JuiceFS", "rclone", "S3, no cache"];
 
-/// A kind of reads. Its two panels have one scale, and show the same figure for plain GETs.
+/// A kind of reads. Its two panels have one scale.
 struct Column {
     title: &'static str,
     subtitle: &'static str,
@@ -53,15 +53,23 @@ const COLUMNS: [Column; 3] = [
     },
 ];
 
-/// The heading of each row of panels, and the top of its first bar.
-const ROWS: [(&str, usize); 2] = [
-    ("Warm: from a cache node, or from nginx for the peers", 98),
-    ("Cold: from a store as slow as S3", 254),
+/// The heading of each row of panels, the top of its first bar, and its number of bars.
+const ROWS: [(&str, usize, usize); 2] = [
+    (
+        "Warm: over TLS from another host, which has a cache node, or nginx for the peers",
+        98,
+        3,
+    ),
+    (
+        "Cold: without TLS from a store as slow as S3; Millpond also fills its node",
+        225,
+        4,
+    ),
 ];
 
 // Lengths in pixels.
 const WIDTH: usize = 900;
-const HEIGHT: usize = 430;
+const HEIGHT: usize = 402;
 const MARGIN: usize = 20;
 const COLUMN_WIDTH: usize = 256;
 const NAME_WIDTH: usize = 96;
@@ -69,9 +77,10 @@ const LONGEST_BAR: f64 = 195.0;
 const BAR_DISTANCE: usize = 29;
 
 const CAPTION: [&str; 2] = [
-    "MB/s; more is better. Bars show the median, lines the slowest and fastest run.",
-    "“S3, no cache” is a program that sends parallel GETs to the slow store and discards the bytes. \
-     The others are mounts.",
+    "MB/s; more is better. Bars show the median, lines the slowest and fastest run. \
+     All readers and servers share one machine.",
+    "“S3, no cache” sends parallel GETs without a mount. It discards the bytes, \
+     but downloads and then loads the model.",
 ];
 
 /// Returns the chart of `record` as an SVG image. Fails if the run lacks one of its figures.
@@ -84,9 +93,9 @@ pub(super) fn image(record: &RunRecord) -> Result<Markup> {
             font-size="14" fill="#1f2933" {
             title { "Speed of Millpond, JuiceFS, rclone, and S3 without a cache" }
             rect width=(WIDTH) height=(HEIGHT) rx="8" fill="#fff" {}
-            @for (heading, top) in ROWS {
+            @for (heading, top, bars) in ROWS {
                 text x=(MARGIN) y=(top - 12) font-weight="bold" { (heading) }
-                @for (index, way) in WAYS.into_iter().enumerate() {
+                @for (index, way) in WAYS[..bars].iter().enumerate() {
                     text x=(MARGIN) y=(top + index * BAR_DISTANCE + 17) { (way) }
                 }
             }
@@ -106,15 +115,16 @@ impl Column {
     fn draw(&self, record: &RunRecord) -> Result<Markup> {
         let cold = ["", "/juicefs", "/rclone", "/gets"].map(|way| format!("{}{way}", self.cold));
         let cold = cold.each_ref().map(String::as_str);
-        let cases = [&self.warm[..], &cold[3..], &cold[..]].concat();
+        let cases = [&self.warm[..], &cold[..]].concat();
         let speeds = cases.iter().map(|case| throughput(record, case));
         let speeds = speeds.collect::<Result<Vec<_>>>()?;
         let fastest = speeds.iter().map(|speed| speed.max);
         let pixels_per_unit = LONGEST_BAR / fastest.fold(f64::MIN_POSITIVE, f64::max);
+        let (warm, cold) = speeds.split_at(self.warm.len());
         Ok(html! {
             text y="34" font-size="16" font-weight="bold" { (self.title) }
             text y="54" font-size="13" fill="#52606d" { (self.subtitle) }
-            @for ((_, top), speeds) in ROWS.into_iter().zip(speeds.chunks(WAYS.len())) {
+            @for ((_, top, _), speeds) in ROWS.into_iter().zip([warm, cold]) {
                 @for (index, speed) in speeds.iter().enumerate() {
                     g transform=(format!("translate(0 {})", top + index * BAR_DISTANCE)) {
                         (bar(index == 0, speed, pixels_per_unit))

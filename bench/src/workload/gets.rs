@@ -1,6 +1,9 @@
 //! Parallel ranged GETs, which show what the store can do without anything in between.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
@@ -25,6 +28,8 @@ pub(crate) struct GetWorkload {
     versions: Vec<FileVersion>,
     /// Content that the files must have.
     pub(crate) expected: Option<SeededFiles>,
+    /// Local files that receive the bytes, one for each file. Without them, bytes are discarded.
+    copies: Option<Arc<[File]>>,
 }
 
 /// Opens a store with a client like that of mounts and nodes.
@@ -55,6 +60,7 @@ impl GetWorkload {
             ufs: Arc::clone(ufs),
             layout: BlockLayout::new(files, part.max(1)),
             expected: None,
+            copies: None,
         })
     }
 
@@ -70,6 +76,17 @@ impl GetWorkload {
         })
     }
 
+    /// Does the same, and saves the files in `dir`, without syncing them.
+    pub(crate) fn download(&self, parallel: usize, dir: &Path) -> Result<Sample> {
+        let create = |info: &FileInfo| File::create(dir.join(&info.path));
+        let copies: std::io::Result<_> = self.layout.files.iter().map(create).collect();
+        let saving = Self {
+            copies: Some(copies?),
+            ..self.clone()
+        };
+        saving.pass(parallel)
+    }
+
     async fn get(self: Arc<Self>, number: u64) -> Result<u64> {
         let piece = self.layout.position(number);
         let (path, version) = (
@@ -82,6 +99,9 @@ impl GetWorkload {
             if let Some(data) = &self.expected {
                 data.check(piece.file, at, &found)
                     .with_context(|| path.clone())?;
+            }
+            if let Some(copies) = &self.copies {
+                copies[piece.file].write_all_at(&found, at)?;
             }
             at += found.len() as u64;
         }
@@ -106,6 +126,13 @@ mod tests {
         gets.expected = Some(data.clone());
         let sample = gets.pass(4).unwrap();
         assert_eq!((sample.bytes, sample.ops), (2060, 22));
+
+        let copies = tempfile::tempdir().unwrap();
+        gets.download(4, copies.path()).unwrap();
+        for file in &**data.files() {
+            let content = |dir: &Path| std::fs::read(dir.join(&file.path)).unwrap();
+            assert_eq!(content(copies.path()), content(dir.path()));
+        }
 
         gets.expected = Some(SeededFiles::new(Arc::clone(data.files()), 7));
         assert!(format!("{:#}", gets.pass(4).unwrap_err()).contains("wrong"));

@@ -2,7 +2,9 @@
 
 use std::process::Output;
 
-use super::support::program::bench;
+use millpond_bench::record::RunRecord;
+
+use super::support::program::{bench, successful_record};
 
 fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -83,4 +85,20 @@ fn a_missed_goal_ends_with_3() {
     let row = &rows[0];
     assert_eq!(row["met"], false, "{row}");
     assert!(row["note"].as_str().is_some(), "{row}");
+}
+
+#[test]
+fn skipped_scenarios_leave_neither_figures_nor_goals() {
+    let mut skipped = millpond_bench::plan::names();
+    skipped.retain(|name| name != "ring");
+    let skip = format!("--skip={}", skipped.join(","));
+    let output = bench("all", &[&skip, "--quick", "--runs=1", "--json"]);
+    let record: RunRecord = successful_record(&output);
+    assert!(!record.goals.is_empty());
+    assert!(record.goals.iter().all(|it| it.id.starts_with("ring.")));
+    assert!(record.figures.iter().all(|it| it.scenario == "ring"));
+
+    let output = bench("all", &["--skip=scales"]);
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("scale, control"));
 }

@@ -240,9 +240,9 @@ fn a_chart_shows_each_product_or_names_the_case_that_is_missing() {
         .filter_map(|it| it.rsplit('>').next());
     let labels: Vec<u32> = texts.filter_map(|text| text.parse().ok()).collect();
     let columns = [
-        [800, 400, 200, 340, 310, 320, 330, 340],
-        [110, 120, 130, 640, 610, 620, 630, 640],
-        [510, 520, 530, 740, 710, 720, 730, 740],
+        [800, 400, 200, 310, 320, 330, 340],
+        [110, 120, 130, 610, 620, 630, 640],
+        [510, 520, 530, 710, 720, 730, 740],
     ];
     assert_eq!(labels, columns.concat());
     let bars = chart.split("<rect width=\"").skip(2);

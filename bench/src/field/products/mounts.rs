@@ -5,14 +5,13 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use millpond_process::Size;
 use millpond_s3_fixture::ListRequest;
 
 use super::product::Product;
-use crate::cluster::{ForeignMount, StoreMount, foreign_command, run_to_end};
+use crate::cluster::{ForeignMount, JuiceFsVolume, StoreMount, foreign_command, rclone};
 use crate::field::fixture::{BUCKET, FieldFixture, FieldMount, TTL};
 
 /// Memory limit of the products that have one. For those in Go it is the limit of the garbage collector.
@@ -21,8 +20,6 @@ const MEMORY: Size = Size::mib(512);
 const TTL_SECONDS: &str = "600";
 /// Bucket of JuiceFS, which stores files in a format of its own.
 const JUICEFS_BUCKET: &str = "juicefs";
-/// Time limit for a command that prepares a bucket.
-const COMMAND: Duration = Duration::from_secs(60);
 
 /// The mounts of one product.
 pub(super) struct ProductMounts<'a> {
@@ -30,6 +27,8 @@ pub(super) struct ProductMounts<'a> {
     pub(super) product: Product,
     /// Directory with the credentials or metadata of the product.
     dir: PathBuf,
+    /// The volume, if the product is JuiceFS.
+    juicefs: Option<JuiceFsVolume>,
 }
 
 impl<'a> ProductMounts<'a> {
@@ -39,10 +38,11 @@ impl<'a> ProductMounts<'a> {
     /// If a command of the product fails.
     pub(super) fn prepare(fixture: &'a FieldFixture<'a>, product: Product) -> Result<Self> {
         let dir = fixture.context.new_dir(product.name())?;
-        let mounts = Self {
+        let mut mounts = Self {
             fixture,
             product,
             dir,
+            juicefs: None,
         };
         match product {
             Product::Millpond | Product::Rclone => {}
@@ -60,12 +60,13 @@ impl<'a> ProductMounts<'a> {
         let dir = tempfile::tempdir_in(self.fixture.context.dir())?;
         let (mnt, cache) = (dir.path().join("mnt"), dir.path().join("cache"));
         fs::create_dir(&cache)?;
-        let command = match self.product {
+        let mut command = match self.product {
             Product::Millpond => return self.start_millpond(dir, &cache),
-            Product::JuiceFs => self.juicefs_mount(&mnt, &cache),
+            Product::JuiceFs => self.juicefs_mount(&mnt, &cache)?,
             Product::Rclone => self.rclone_mount(&mnt, &cache),
             Product::S3fs => self.s3fs_mount(&mnt, &cache),
         };
+        command.env("GOMEMLIMIT", MEMORY.bytes().to_string());
         let mount = ForeignMount::start(command, &mnt, &dir.path().join("log"))?;
         Ok(FieldMount {
             root: mount.path().to_owned(),
@@ -112,31 +113,13 @@ impl<'a> ProductMounts<'a> {
         Size(2 * self.fixture.ample_cache().bytes())
     }
 
-    /// Returns a command that runs the product's program, without credentials and proxies of the user.
-    fn command(&self) -> Command {
-        let mut command = foreign_command(self.product.name());
-        command.env("GOMEMLIMIT", MEMORY.bytes().to_string());
-        command
-    }
-
     /// Creates a file system of JuiceFS and copies all files to it.
-    fn fill_juicefs(&self) -> Result<()> {
+    fn fill_juicefs(&mut self) -> Result<()> {
         let store = &self.fixture.store;
         self.fixture.context.step("copying the files to JuiceFS");
         store.create_bucket(JUICEFS_BUCKET);
-        let mut command = self.command();
-        command
-            .args(["--no-agent", "format", "--storage", "s3", "--bucket"])
-            .arg(format!("{}/{JUICEFS_BUCKET}", store.endpoint()))
-            .args(["--access-key", store.access_key()])
-            .args(["--secret-key", store.secret_key()])
-            // Removed files must not fill the store, which is in the memory of this process.
-            .args(["--trash-days", "0"])
-            .arg(self.juicefs_metadata())
-            .arg("field");
-        let output = run_to_end(command, COMMAND)?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "juicefs format: {}", stderr.trim());
+        let database = format!("sqlite3://{}", self.dir.join("metadata.db").display());
+        self.juicefs = Some(JuiceFsVolume::in_bucket(database, store, JUICEFS_BUCKET)?);
 
         let mounted = self.start()?;
         let data = &self.fixture.data;
@@ -151,51 +134,20 @@ impl<'a> ProductMounts<'a> {
         Ok(())
     }
 
-    /// Returns the URL of the metadata of JuiceFS, which are in a local file.
-    fn juicefs_metadata(&self) -> String {
-        format!("sqlite3://{}", self.dir.join("metadata.db").display())
-    }
-
-    fn juicefs_mount(&self, mnt: &Path, cache: &Path) -> Command {
-        let mut command = self.command();
-        command
-            .args(["--no-agent", "mount", "--no-usage-report", "--no-syslog"])
-            .args(["--metrics", "127.0.0.1:0", "--backup-meta", "0"])
-            .args(["--attr-cache", TTL_SECONDS, "--entry-cache", TTL_SECONDS])
-            .args(["--dir-entry-cache", TTL_SECONDS])
-            .args(["--open-cache", TTL_SECONDS])
-            .arg("--cache-dir")
-            .arg(cache)
-            .arg("--cache-size")
-            .arg(self.cache_size().bytes().div_ceil(1 << 20).to_string())
-            .arg(self.juicefs_metadata())
-            .arg(mnt);
-        command
+    fn juicefs_mount(&self, mnt: &Path, cache: &Path) -> Result<Command> {
+        let volume = self.juicefs.as_ref().context("JuiceFS has no volume")?;
+        let cache = cache.to_string_lossy();
+        let mib = self.cache_size().bytes().div_ceil(1 << 20).to_string();
+        let mut flags = vec!["--cache-dir", &cache, "--cache-size", &mib];
+        flags.extend(JuiceFsVolume::METADATA_TTL);
+        Ok(volume.mount_command(mnt, &flags))
     }
 
     fn rclone_mount(&self, mnt: &Path, cache: &Path) -> Command {
-        let store = &self.fixture.store;
-        let mut command = self.command();
-        command
-            .args(["mount", &format!(":s3:{BUCKET}")])
-            .arg(mnt)
-            // Without this, the settings of the user apply.
-            .arg("--config")
-            .arg(self.dir.join("rclone.conf"))
-            .args(["--s3-provider", "Other", "--s3-endpoint", &store.endpoint()])
-            .args(["--s3-access-key-id", store.access_key()])
-            .args(["--s3-secret-access-key", store.secret_key()])
-            .args(["--s3-region", "us-east-1", "--s3-list-version", "2"])
-            .args(["--s3-no-check-bucket", "--vfs-cache-mode", "full"])
-            .arg("--cache-dir")
-            .arg(cache)
-            .arg("--vfs-cache-max-size")
-            .arg(format!("{}B", self.cache_size().bytes()))
-            .args(["--dir-cache-time", "10m", "--attr-timeout", "10m"])
-            // Files are uploaded when they are closed, as by the others, and not 5 s later.
-            .args(["--vfs-write-back", "0s"])
-            // Its manual recommends both for S3. They save a request for each file.
-            .args(["--use-server-modtime", "--vfs-fast-fingerprint"]);
+        let mut command = rclone::mount_bucket(&self.fixture.store, BUCKET, mnt);
+        rclone::add_cache(&mut command, cache, self.cache_size());
+        // Files are uploaded when they are closed, as by the others, and not 5 s later.
+        command.args(["--vfs-write-back", "0s"]);
         command
     }
 
@@ -225,7 +177,7 @@ impl<'a> ProductMounts<'a> {
             format!("stat_cache_expire={TTL_SECONDS}"),
             "endpoint=us-east-1,use_path_request_style,listobjectsv2".to_owned(),
         ];
-        let mut command = self.command();
+        let mut command = foreign_command("s3fs");
         command
             .arg(BUCKET)
             .arg(mnt)
