@@ -277,6 +277,18 @@ impl<L: UfsLayer> Ufs for L {
             .await
     }
 
+    async fn copy_seen(
+        &self,
+        from: &str,
+        seen: &Metadata,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        let info = CallInfo::new(UfsOp::Copy, from, CallCost::MovesData);
+        self.wrap_call(info, self.inner().copy_seen(from, seen, to, condition))
+            .await
+    }
+
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
         let info = CallInfo::new(UfsOp::Rename, from, CallCost::MovesData);
         self.wrap_call(info, self.inner().rename(from, to, mode))
@@ -291,6 +303,12 @@ impl<L: UfsLayer> Ufs for L {
     async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
         let info = CallInfo::new(UfsOp::Remove, path, CallCost::Light);
         self.wrap_call(info, self.inner().remove_copied(path, version))
+            .await
+    }
+
+    async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        let info = CallInfo::new(UfsOp::Remove, path, CallCost::Light);
+        self.wrap_call(info, self.inner().remove_beside_copy(path, version))
             .await
     }
 

@@ -113,13 +113,14 @@ impl FileMove<'_> {
 
     /// Copies the file, and once more if the outcome is unknown and it is still the one `seen`.
     async fn copy(&self, seen: &Metadata, condition: &Condition) -> Result<Metadata, UfsError> {
-        match self.ufs.copy(self.from, self.to, condition).await {
+        let copy = || self.ufs.copy_seen(self.from, seen, self.to, condition);
+        match copy().await {
             // With a condition, the first attempt may have put a copy in the way of the second.
             Err(error) if may_have_happened(&error) && *condition == Condition::Any => {
                 if self.ufs.stat(self.from).await?.version != seen.version {
                     return Err(error);
                 }
-                self.ufs.copy(self.from, self.to, condition).await
+                copy().await
             }
             result => result,
         }
@@ -127,7 +128,11 @@ impl FileMove<'_> {
 
     /// Removes the file if it is still the one that was `seen`, and is `Stale` otherwise.
     async fn remove_original(&self, seen: &Metadata) -> Result<(), UfsError> {
+        let [old_dir, new_dir] = [self.from, self.to].map(|path| Some(path.rsplit_once('/')?.0));
         match &seen.version {
+            Some(version) if old_dir == new_dir => {
+                self.ufs.remove_beside_copy(self.from, version).await
+            }
             Some(version) => self.ufs.remove_copied(self.from, version).await,
             None => self.ufs.remove(self.from).await,
         }

@@ -267,8 +267,8 @@ impl Ufs for ObjectUfs {
     }
 
     async fn find_conditions(&self) -> Result<(), UfsError> {
-        let key = self.0.trial_key()?;
-        self.0.writer().find_conditions(&key).await
+        let trial = |key: String| async move { self.0.writer().find_conditions(&key).await };
+        self.0.with_trial_key(trial).await
     }
 
     async fn space(&self) -> Result<Option<Space>, UfsError> {
@@ -312,7 +312,17 @@ impl Ufs for ObjectUfs {
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        self.0.copy(from, to, condition).await
+        self.0.copy(from, None, to, condition).await
+    }
+
+    async fn copy_seen(
+        &self,
+        from: &str,
+        seen: &Metadata,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        self.0.copy(from, Some(seen), to, condition).await
     }
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
@@ -320,7 +330,7 @@ impl Ufs for ObjectUfs {
     }
 
     async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        self.0.remove(path, None).await
+        self.0.remove(path, None, self.0.directories).await
     }
 
     async fn hold(
@@ -333,7 +343,13 @@ impl Ufs for ObjectUfs {
     }
 
     async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        self.0.remove(path, Some(version)).await
+        self.0.remove(path, Some(version), self.0.directories).await
+    }
+
+    async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        self.0
+            .remove(path, Some(version), DirectoryMode::Implicit)
+            .await
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
@@ -444,14 +460,20 @@ impl ObjectTree {
             .ok_or_else(|| self.not_found(UfsOp::List, path))
     }
 
-    /// Returns a new key in the root of the mount, for an object that tests the store.
-    // Listings hide names with this prefix, in case one is left behind.
-    fn trial_key(&self) -> Result<String, UfsError> {
+    /// Runs `trial` with a new key in the root of the mount, for an object that tests the store.
+    async fn with_trial_key<T, F>(&self, trial: impl Fn(String) -> F) -> Result<T, UfsError>
+    where
+        F: Future<Output = Result<T, UfsError>>,
+    {
         let root = self.directory("")?;
-        Ok(format!(
-            "{root}{UNFINISHED}trial-{:016x}",
-            rand::random::<u64>()
-        ))
+        // Listings hide names with this prefix, in case one is left behind.
+        let hidden = format!("{root}{UNFINISHED}trial-{:016x}", rand::random::<u64>());
+        match trial(hidden).await {
+            // A Millpond gateway refuses the names that it would hide.
+            Err(error) if error.kind() == ErrorKind::Invalid => {}
+            tried => return tried,
+        }
+        trial(format!("{root}{}", crate::trial::unused_name())).await
     }
 
     /// Refuses a malformed path.

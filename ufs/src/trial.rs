@@ -192,7 +192,7 @@ async fn try_write(ufs: &dyn Ufs) -> Option<Finding> {
 }
 
 /// Returns a name that no file has.
-fn unused_name() -> String {
+pub(crate) fn unused_name() -> String {
     format!(".millpond-trial-{:016x}", rand::random::<u64>())
 }
 

@@ -309,6 +309,22 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         Err(read_only(UfsOp::Copy, self.object_uri(from)))
     }
 
+    /// Does the same for a file that the caller has just `seen`, which may spare a look-up.
+    ///
+    /// # Errors
+    /// It may be `Stale` if the file was replaced since; the errors of [`copy`](Self::copy).
+    #[doc(hidden)]
+    async fn copy_seen(
+        &self,
+        from: &str,
+        seen: &Metadata,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        let _ = seen;
+        self.copy(from, to, condition).await
+    }
+
     /// Moves what is at `from` to the path `to`. Without [`Abilities::atomic_rename`] a file or
     /// link is copied and then removed, and a directory is `Unsupported`.
     ///
@@ -357,6 +373,15 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     /// `Stale` if it has another version; the errors of [`remove`](Self::remove).
     async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
         remove_if_unchanged(self, path, version, self.remove(path)).await
+    }
+
+    /// Does the same if the copy is in the same directory, which therefore needs no marker.
+    ///
+    /// # Errors
+    /// The errors of [`remove_copied`](Self::remove_copied).
+    #[doc(hidden)]
+    async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        self.remove_copied(path, version).await
     }
 
     /// Creates an empty directory at `path`.

@@ -233,6 +233,16 @@ impl Ufs for EncodedUfs {
         Ok(shown)
     }
 
+    async fn copy_seen(
+        &self,
+        from: &str,
+        _: &Metadata,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        self.copy(from, to, condition).await
+    }
+
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
         let op = UfsOp::Rename;
         if mode == RenameMode::Exchange && self.is_bound() {
@@ -359,6 +369,10 @@ impl Ufs for EncodedUfs {
         self.inner
             .remove_copied(&path, &etag::stored_version(version))
             .await
+    }
+
+    async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        self.remove_copied(path, version).await
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {

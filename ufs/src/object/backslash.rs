@@ -37,7 +37,9 @@ impl ObjectTree {
         let is_slash = match self.backslash_is_slash() {
             Some(is_slash) => is_slash,
             None => {
-                let tried = self.backslash.0.get_or_try_init(|| self.try_backslash(op));
+                let tried = self.backslash.0.get_or_try_init(|| {
+                    Box::pin(self.with_trial_key(move |key| self.try_backslash(op, key)))
+                });
                 *tried.await?
             }
         };
@@ -69,8 +71,7 @@ impl ObjectTree {
 
     /// Tests the store: writes an empty object under a name with a backslash, looks for it under
     /// the name with a slash, and deletes it.
-    async fn try_backslash(&self, op: UfsOp) -> Result<bool, UfsError> {
-        let start = self.trial_key()?;
+    async fn try_backslash(&self, op: UfsOp, start: String) -> Result<bool, UfsError> {
         let (put, other) = (format!("{start}\\x"), format!("{start}/x"));
         let (data, extra) = (Bytes::new(), ExtraHeaders::default());
         self.writer()

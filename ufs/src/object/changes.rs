@@ -109,14 +109,24 @@ impl ObjectTree {
         .boxed()
     }
 
-    /// Copies the file at `from` to `to` within the store.
+    /// Copies the file at `from` to `to` within the store. The caller may have just `seen` it.
     pub(super) async fn copy(
         &self,
         from: &str,
+        seen: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        let source = self.object_at(UfsOp::Copy, from).await?;
+        // Only with an ETag does the store check that it copies the file that was seen.
+        let is_checked = |seen: &&Metadata| {
+            seen.kind == EntryKind::File && matches!(seen.version, Some(FileVersion::ETag(_)))
+        };
+        let source = match seen.filter(is_checked) {
+            Some(seen) => {
+                ObjectMeta::of(&self.writable_key(UfsOp::Copy, from).await?, seen.clone())
+            }
+            None => self.object_at(UfsOp::Copy, from).await?,
+        };
         let key = self.writable_key(UfsOp::Copy, to).await?;
         let object = self
             .writer()
@@ -133,16 +143,19 @@ impl ObjectTree {
     }
 
     /// Removes the file at `path`, in the version `only` if that is given. Its directory stays,
-    /// depending on [`DirectoryMode`].
+    /// depending on `mode`.
     pub(super) async fn remove(
         &self,
         path: &str,
         only: Option<&FileVersion>,
+        mode: DirectoryMode,
     ) -> Result<(), UfsError> {
         let key = self.writable_key(UfsOp::Remove, path).await?;
         let below = format!("{key}/");
-        let (found, marker) =
-            futures::join!(self.look_up(&key, &below), self.marker_to_keep_parent(path));
+        let (found, marker) = futures::join!(
+            self.look_up(&key, &below),
+            self.marker_to_keep_parent(path, mode)
+        );
         let replaced = || {
             self.error(
                 ErrorKind::Stale,
@@ -216,7 +229,7 @@ impl ObjectTree {
         let (page, namesake, parent_marker) = futures::join!(
             self.first_names(&below, 2),
             self.namesake(&key, &below),
-            self.marker_to_keep_parent(path)
+            self.marker_to_keep_parent(path, self.directories)
         );
         let (page, namesake) = (page?, namesake?);
         let object = if page.has_keys() {
@@ -260,12 +273,16 @@ impl ObjectTree {
 
     /// Returns the key of the marker that the parent directory needs to outlive `path`, or `None`
     /// if it needs none.
-    async fn marker_to_keep_parent(&self, path: &str) -> Result<Option<String>, UfsError> {
+    async fn marker_to_keep_parent(
+        &self,
+        path: &str,
+        mode: DirectoryMode,
+    ) -> Result<Option<String>, UfsError> {
         let Some((parent, _)) = path.rsplit_once('/') else {
             // The root exists without any key.
             return Ok(None);
         };
-        if self.directories == DirectoryMode::Implicit {
+        if mode == DirectoryMode::Implicit {
             return Ok(None);
         }
         let below = self.directory(parent)?;

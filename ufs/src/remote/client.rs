@@ -444,6 +444,16 @@ impl Ufs for RemoteUfs {
         self.ask(UfsOp::Copy, from, call).await
     }
 
+    async fn copy_seen(
+        &self,
+        from: &str,
+        _: &Metadata,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        self.copy(from, to, condition).await
+    }
+
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
         let call = RemoteCall::Rename {
             from: from.into(),
@@ -460,6 +470,10 @@ impl Ufs for RemoteUfs {
 
     async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
         crate::ufs::remove_if_unchanged(self, path, version, self.remove(path)).await
+    }
+
+    async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        self.remove_copied(path, version).await
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {

@@ -111,6 +111,34 @@ fn open_files_links_and_modes_outlast_shipping() {
 }
 
 #[test]
+fn the_rename_of_an_open_file_tells_a_replaced_one_from_a_shipped_one() {
+    let Some(mut pond) = Fixture::start(2, "2") else {
+        return;
+    };
+    let other = pond.mount("other");
+    let mut log = File::options()
+        .create(true)
+        .append(true)
+        .open(pond.at("log"))
+        .unwrap();
+    log.write_all(b"aaa").unwrap();
+    log.sync_all().unwrap();
+    save(other.join("log"), b"bbb").unwrap();
+    fs::rename(pond.at("log"), pond.at("log.1")).unwrap();
+    log.write_all(b"a").unwrap();
+    close(log).unwrap();
+
+    save(pond.at("table"), b"old").unwrap();
+    let table = File::options().write(true).open(pond.at("table")).unwrap();
+    pond.flush();
+    pond.release_records("2");
+    fs::rename(pond.at("table"), pond.at("table.1")).unwrap();
+    table.write_all_at(b"d", 1).unwrap();
+    close(table).unwrap();
+    pond.assert_ships(&tree_of(&[("log.1", b"bbba"), ("table.1", b"odd")]));
+}
+
+#[test]
 fn changes_of_attributes_keep_their_place_and_do_not_wait_for_the_store() {
     let Some(pond) = Fixture::without_write_back(1, 2, &[]) else {
         return;

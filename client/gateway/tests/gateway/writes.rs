@@ -212,3 +212,29 @@ async fn an_upload_in_parts_is_stored_when_it_is_complete() {
     }
     cluster.end().await;
 }
+
+#[tokio::test]
+async fn a_gateway_passes_the_trials_of_a_store() {
+    let cluster = Cluster::start().await;
+    let endpoint = format!("http://{}", cluster.gateway.addr());
+    let options = [
+        ("endpoint", &*endpoint),
+        ("region", "us-east-1"),
+        ("allow_http", "true"),
+        ("access_key_id", "READER"),
+        ("secret_access_key", "secret"),
+    ];
+    let options = options
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into();
+    let context = millpond_ufs::UfsContext::detached;
+    let findings = millpond_ufs::trial::try_out("s3://lake", &options, context()).await;
+    assert!(findings.iter().any(|it| it.what == "write"), "{findings:?}");
+    assert!(
+        findings.iter().all(|it| it.problem.is_none()),
+        "{findings:?}"
+    );
+    let store = millpond_ufs::open("s3://lake", &options, context()).await;
+    store.unwrap().check_name("back\\slash").await.unwrap();
+    cluster.end().await;
+}

@@ -449,11 +449,9 @@ impl Draft {
 
     /// Reports whether the path is known to hold another content than the base version.
     pub(crate) async fn is_outdated(&self) -> bool {
-        let mount = self.state().base.as_ref().map(|base| base.source().mount);
-        // With write-back, shipping gives the same content another version.
-        if mount.is_none_or(|mount| self.service.cluster.writes_back(mount)) {
+        let Some(base) = self.state().base.clone() else {
             return false;
-        }
+        };
         let Some(path) = self.path() else {
             return false;
         };
@@ -464,11 +462,33 @@ impl Draft {
             Some(FileVersion::Local { mtime_ns, ino, .. }) => Some((mtime_ns, ino)),
             _ => None,
         };
-        let state = self.state();
-        state.base.as_ref().is_some_and(|base| match local(&now) {
+        // A flush may have ended during the look-up.
+        let base = self.state().base.clone().unwrap_or(base);
+        let is_other_version = match local(&now) {
             Some(content) => local(base.attr()) != Some(content),
             None => now.file_id != Some(base.file_id()),
-        })
+        };
+        // With write-back, a content gets the store's version when the log releases its record.
+        if is_other_version && self.service.cluster.writes_back(base.source().mount) {
+            return !matches!(Box::pin(self.has_bytes_of(&path, &base)).await, Ok(true));
+        }
+        is_other_version
+    }
+
+    /// Reports whether the stored file at `path` has the same bytes as `base`.
+    async fn has_bytes_of(&self, path: &str, base: &FileHandle) -> Result<bool, ClientError> {
+        let (file, attr) = self.service.reading.open_file(path).await?;
+        if attr.size != base.attr().size {
+            return Ok(false);
+        }
+        let stored = self.service.reading.handle(file, attr);
+        for step in appending::steps(0..base.attr().size) {
+            let len = (step.end - step.start) as u32;
+            if base.read(step.start, len).await? != stored.read(step.start, len).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Replaces the base version, if there is one, by `base`, which has the same bytes with other attributes or at

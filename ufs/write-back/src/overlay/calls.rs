@@ -248,6 +248,16 @@ impl Ufs for WriteBackUfs {
             .map_err(self.error_of(UfsOp::Copy, from))
     }
 
+    async fn copy_seen(
+        &self,
+        from: &str,
+        _: &Metadata,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        self.copy(from, to, condition).await
+    }
+
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
         self.move_entry(from, to, mode)
             .await
@@ -269,6 +279,10 @@ impl Ufs for WriteBackUfs {
             removed => removed,
         };
         removed.map_err(self.error_of(UfsOp::Remove, path))
+    }
+
+    async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
+        self.remove_copied(path, version).await
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {

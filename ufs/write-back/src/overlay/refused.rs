@@ -2,6 +2,7 @@
 //! so that a job learns of it as on a plain mount.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use millpond_write_log::{Record, RefusedFile, WriteLog};
 
@@ -29,6 +30,29 @@ impl WriteBackUfs {
         })
     }
 
+    /// Reports whether the store itself has to take or refuse a save of `path`, because it refuses
+    /// files in two other top-level directories. These may be checkpoints of the same job.
+    ///
+    /// A save that could not reach the store now goes to the log, so that it fails for no other
+    /// reason than its own refusal.
+    pub(super) async fn is_for_store_to_decide(&self, path: &str) -> bool {
+        let refused = self.log.refused();
+        let is_in_doubt = self.log.read(|log| {
+            let mut files = refused.iter().filter(|it| it.is_in_force(log));
+            let (Some(first), Some((top, _))) = (files.next(), path.split_once('/')) else {
+                return false;
+            };
+            let is_beside = |it: &Arc<Record>| it.path.split('/').next() == Some(top);
+            files.any(|it| !it.is_beside(&first.path))
+                && !held_records(log, &refused).iter().any(is_beside)
+        });
+        let can_pass = async {
+            self.ask_if_up(self.store.stat(path)).await.is_some()
+                && self.wait_for_earlier_changes(&[path]).await.is_ok()
+        };
+        is_in_doubt && Box::pin(can_pass).await
+    }
+
     /// Waits until the store has all acknowledged changes that a direct change of `paths` must
     /// follow. As in the log, it passes a refused file in another top-level directory.
     pub(super) async fn wait_for_earlier_changes(&self, paths: &[&str]) -> Result<()> {
@@ -51,30 +75,22 @@ impl WriteBackUfs {
     }
 }
 
-/// Returns the refusal for which a save of `path` fails: one in its top-level directory, or the
-/// refusals in two directories of its series. A single one may be that of another job.
+/// Returns the refusal in the top-level directory of `path`.
 fn refusal_beside<'a>(
     log: &WriteLog,
     refused: &'a [RefusedFile],
     path: &str,
 ) -> Option<&'a RefusedFile> {
-    let own = refused
+    refused
         .iter()
-        .find(|it| it.is_beside(path) && it.is_in_force(log));
-    own.or_else(|| {
-        let series = series_of(path)?;
-        let mut files = refused
-            .iter()
-            .filter(|it| series_of(&it.path) == Some(series) && it.is_in_force(log));
-        let first = files.next()?;
-        files.find(|it| !it.is_beside(&first.path))
-    })
+        .find(|it| it.is_beside(path) && it.is_in_force(log))
 }
 
-/// Returns the text before the first digit in the top-level directory of `path`, such as `step-`.
-fn series_of(path: &str) -> Option<&str> {
-    let (top, _) = path.split_once('/')?;
-    Some(top.split_once(|it: char| it.is_ascii_digit())?.0)
+/// Returns the records of the `refused` files, and those that wait for them.
+fn held_records(log: &WriteLog, refused: &[RefusedFile]) -> Vec<Arc<Record>> {
+    let is_refused = |record: &&Record| refused.iter().any(|it| it.number == record.first_number());
+    let files: Vec<_> = log.pending().map(|it| &**it).filter(is_refused).collect();
+    log.relying_on(&files)
 }
 
 /// Reports whether all records up to `head` that still wait do so for `refused` files, and lie in
@@ -84,9 +100,7 @@ fn may_pass(log: &WriteLog, refused: &[RefusedFile], paths: &[&str], head: u64) 
     let Some(tops) = tops.filter(|tops| !tops.is_empty() && !refused.is_empty()) else {
         return false;
     };
-    let is_refused = |record: &&Record| refused.iter().any(|it| it.number == record.first_number());
-    let files: Vec<_> = log.pending().map(|it| &**it).filter(is_refused).collect();
-    let held = BTreeSet::from_iter(log.relying_on(&files).iter().map(|it| it.number));
+    let held = BTreeSet::from_iter(held_records(log, refused).iter().map(|it| it.number));
     let mut earlier = log.pending().filter(|it| it.first_number() <= head);
     earlier.all(|record| {
         let top = record.path.split('/').next();

@@ -159,6 +159,12 @@ impl NewFile {
                 "its attributes are too long for a record",
             )));
         };
+        if ufs.is_for_store_to_decide(path).await {
+            return Ok(Attempt::Bypass(Failure::new(
+                ErrorKind::Unavailable,
+                "the store refuses files in several top-level directories",
+            )));
+        }
         ufs.check_not_refused(path)?;
         ufs.wait_for_room(1).await?;
         let (id, shards, label) = match writer {

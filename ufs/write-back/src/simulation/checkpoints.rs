@@ -185,12 +185,45 @@ fn a_job_with_top_level_checkpoints_learns_of_the_second_refusal_and_others_go_o
         }
         let error = job.save(5).await.unwrap_err();
         assert_eq!(error.refusal(), Some(Refusal::TooLarge), "{error}");
+        let error = write(&*world.host(), "best/model", SIZE).await.unwrap_err();
+        assert_eq!(error.refusal(), Some(Refusal::TooLarge), "{error}");
         write(&*job.host, "run-5/small", 1).await.unwrap();
 
         world.store.set_trouble(Trouble::None);
         world.flush().await;
         job.save(6).await.unwrap();
         assert_eq!(whole(&world.flush().await), ["step-3", "step-4", "step-6"]);
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn a_neighbour_of_two_refused_jobs_goes_on_also_while_the_store_is_down() {
+    for_seeds(2, async |seed| {
+        let (world, job) = Job::start(seed, "team3/step-", seed % 2 == 0).await;
+        world.store.set_trouble(Trouble::Largest(FILES[0].1));
+        for path in ["team1/large", "team2/large"] {
+            write(&*job.host, path, SIZE).await.unwrap();
+            sleep(Duration::from_secs(40)).await;
+        }
+        // This removal waits for the refused files until the job saves again.
+        job.remove(1).await;
+        job.save(3).await.unwrap();
+        job.save(4).await.unwrap();
+        job.remove(2).await;
+        write(&*job.host, "latest", 1).await.unwrap();
+        sleep(SETTLE).await;
+        assert_eq!(
+            whole(&world.stored().await),
+            ["team3/step-3", "team3/step-4"]
+        );
+
+        world
+            .store
+            .set_trouble(Trouble::Failing(ErrorKind::Unavailable));
+        write(&*job.host, "team3/late", 1).await.unwrap();
+        assert!(world.flush().await.contains_key("team3/late"));
+        assert_eq!(world.status().conflicts, 0);
     });
 }
 
