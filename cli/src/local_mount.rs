@@ -204,11 +204,15 @@ impl LocalMount {
     /// Reads the control file `name`, which contains JSON.
     fn read<T: serde::de::DeserializeOwned>(&self, name: &str) -> anyhow::Result<T> {
         let path = self.dir.join(DIRECTORY).join(name);
-        let file = File::open(&path).with_context(|| {
-            format!(
-                "cannot read {}: the mount may run an older release",
-                path.display()
-            )
+        let file = File::open(&path).map_err(|error| {
+            let advice = match error.kind() {
+                io::ErrorKind::NotFound => ": the mount may run an older release",
+                io::ErrorKind::PermissionDenied => {
+                    ": run this command as the user who made the mount"
+                }
+                _ => "",
+            };
+            anyhow::Error::new(error).context(format!("cannot read {}{advice}", path.display()))
         })?;
         serde_json::from_reader(io::BufReader::new(file))
             .with_context(|| format!("cannot parse {}", path.display()))

@@ -31,7 +31,7 @@ enum NodeCommand {
     Ls(PrintArgs),
     /// Assign a node's blocks to the other nodes, but keep it running
     ///
-    /// The node is shown as draining. It still serves the blocks that it has cached. For ten
+    /// The node is shown as cordoned. It still serves the blocks that it has cached. For ten
     /// minutes, when such a block is read, its new node copies it from the cordoned node instead of
     /// reading the store.
     #[command(after_help = "Example:

@@ -281,7 +281,7 @@ impl NodeRow {
                 format!("{name}, silent")
             }
             _ if self.unreachable.is_some() => format!("{name}, unreachable"),
-            Some(NodeStats { drain_left, .. }) if drain_left > 0 => match self.state {
+            Some(NodeStats { drain_left, .. }) if is_live && drain_left > 0 => match self.state {
                 MemberState::Active => format!("{name}, {drain_left} blocks to move"),
                 _ => format!("{name}, {drain_left} blocks left"),
             },

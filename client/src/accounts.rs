@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use millpond_net::clock::Age as _;
 use millpond_net::control::UsageTotals;
 use millpond_proto::usage::{Usage, UsageKey};
 use millpond_proto::{ErrorKind, MountId};
@@ -26,6 +27,7 @@ pub(crate) struct Accounts {
     /// The requests that this client sent to the stores itself.
     pub(crate) stores: StoreAccounts,
     failed_reads: AtomicU64,
+    look_up_wait_us: AtomicU64,
 }
 
 /// The reads below one directory. An open file holds its account, so that a read needs no look-up.
@@ -88,7 +90,28 @@ impl Accounts {
                     .add(&account.fills.usage());
             }
         }
+        let wait_us = self.look_up_wait_us.load(Relaxed);
+        if wait_us > 0 {
+            // Apart from the waits for data, under a key that no table of usage takes from a client.
+            totals.entry(UsageKey::Served).or_default().wait_us = wait_us;
+        }
         totals
+    }
+
+    /// Counts a program's look-up or open, which `began` then and has ended with `result`.
+    pub(crate) fn count_look_up<T>(&self, began: Instant, result: &Result<T, ClientError>) {
+        let waited = began.age().as_micros() as u64;
+        self.look_up_wait_us.fetch_add(waited, Relaxed);
+        if let Err(error) = result
+            && !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Invalid)
+        {
+            self.count_failed_read(error);
+        }
+    }
+
+    /// Counts a read of a changed file whose caller could not go on with the new version.
+    pub(crate) fn count_stale_read(&self) {
+        self.failed_reads.fetch_add(1, Relaxed);
     }
 
     /// Counts a read that has ended with `error`, unless its file has changed: callers often go on
@@ -99,7 +122,7 @@ impl Accounts {
         }
     }
 
-    /// Returns the number of reads that have failed.
+    /// Returns the number of reads, look-ups and opens that have failed.
     pub(crate) fn failed_reads(&self) -> u64 {
         self.failed_reads.load(Relaxed)
     }

@@ -45,5 +45,5 @@ millpond fs cat "${again[@]}" >/dev/null &
 sleep 1
 
 chromium --headless --no-sandbox --disable-gpu --disable-background-networking --no-first-run --hide-scrollbars \
-    --user-data-dir="$work/chromium" --window-size=1200,1120 --virtual-time-budget=3000 \
+    --user-data-dir="$work/chromium" --window-size=1200,1410 --virtual-time-budget=3000 \
     --screenshot="$images/dashboard.png" http://127.0.0.1:7001/

@@ -158,8 +158,9 @@ pub fn open_limited<'a>(
             policy.timeout,
             counted,
         ));
+        let has_implied_root = !matches!(parsed.scheme(), Scheme::File | Scheme::Hub);
         // Outside of the limits, so that durations include the wait for a slot.
-        let store = Arc::new(Metered::new(driver, metrics));
+        let store = Arc::new(Metered::new(driver, metrics, has_implied_root));
         Ok(LimitedStore {
             store,
             options,

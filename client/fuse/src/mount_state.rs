@@ -265,12 +265,21 @@ impl MountState {
             crate::kernel_cache::files::report(self, ino, Event::NameLost);
         }
         // Not after a replacement: the next attempt may find the file in another version.
-        if error.kind() != ErrorKind::Stale {
+        if error.kind() == ErrorKind::Stale {
+            self.count_stale_read(ino);
+        } else {
             let range = offset..offset + u64::from(size);
             let now = Instant::now();
             self.kernel.failed_reads.note(ino, range, errno, tid, now);
         }
         errno
+    }
+
+    /// Counts a read of `ino` that gets ESTALE, but not the kernel's repetitions of it.
+    pub(crate) fn count_stale_read(&self, ino: u64) {
+        if self.kernel.failed_reads.note_stale(ino, Instant::now()) {
+            self.fs.count_stale_read();
+        }
     }
 
     /// Returns the open file `fh`. Fails with EIO if an earlier process had opened it and this one

@@ -88,6 +88,12 @@ pub struct MemoryUse {
 }
 
 impl FileSystem {
+    /// Counts a read as failed for which a program gets ESTALE. The client counts all other failures itself.
+    #[doc(hidden)]
+    pub fn count_stale_read(&self) {
+        self.services.cluster.accounts.count_stale_read();
+    }
+
     /// Returns the stores with which this client has trouble now.
     pub fn stores_in_trouble(&self) -> Vec<StoreHealth> {
         let (view, now) = (self.view(), SystemTime::now());

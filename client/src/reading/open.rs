@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use millpond_net::clock;
 use millpond_proto::{FileId, FileVersion, MetadataMode, MountId};
 use millpond_ufs::Ufs;
 use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
@@ -61,7 +62,10 @@ impl ReadService {
 
     /// Opens the file `path` in the version that the store has, for a reader.
     pub(crate) async fn open(self: &Arc<Self>, path: &str) -> Result<Arc<FileHandle>, ClientError> {
-        let (file, attr) = self.open_file(namespace::normalize(path)?).await?;
+        let began = clock::now();
+        let opened = self.open_file(namespace::normalize(path)?).await;
+        self.cluster.accounts.count_look_up(began, &opened);
+        let (file, attr) = opened?;
         self.note_open(&file.path, file.size);
         Ok(Arc::new(self.handle(file, attr).for_program()))
     }

@@ -210,3 +210,22 @@ async fn a_refused_read_counts_as_failed_and_one_of_a_changed_file_does_not() {
     file.read(50 * MIB, 1).await.unwrap_err();
     assert_eq!(accounts.failed_reads(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_look_ups_and_opens_count_once_and_ordinary_answers_do_not() {
+    let s3 = millpond_s3_fixture::S3Fixture::start().await;
+    s3.create_bucket("lake");
+    let fs = standalone_with("s3://lake", s3.options(), small()).await;
+    let accounts = &fs.services.cluster.accounts;
+    s3.faults().fail_all(403);
+    fs.stat("/a").await.unwrap_err();
+    fs.look_up_on_path("/b").await.unwrap_err();
+    fs.open("/c").await.unwrap_err();
+    assert_eq!(accounts.failed_reads(), 3);
+    s3.faults().clear();
+    fs.open("/missing").await.unwrap_err();
+    fs.open("/").await.unwrap_err();
+    assert_eq!(accounts.failed_reads(), 3);
+    assert!(accounts.totals()[&millpond_proto::usage::UsageKey::Served].wait_us > 0);
+    assert_eq!(accounts.wait_us(), 0, "nobody has waited for data");
+}

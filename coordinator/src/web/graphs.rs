@@ -48,7 +48,7 @@ struct Line {
 }
 
 /// Draws throughput, hit rate, requests and errors of stores, and waits and failures of readers.
-pub(super) fn draw_all(history: &History) -> anyhow::Result<[Graph; 6]> {
+pub(super) fn draw_all(history: &History, look_up_wait_us: &[u64]) -> anyhow::Result<[Graph; 6]> {
     let seconds = history.step_ms as f64 / 1000.0;
     let rate = |name, colour, count: fn(&HistoryStep) -> u64| {
         let steps = history.steps.iter();
@@ -85,8 +85,16 @@ pub(super) fn draw_all(history: &History) -> anyhow::Result<[Graph; 6]> {
         rate("Refused", VIOLET, |it| it.errors.refused),
         rate("Failed", ROSE, |it| it.errors.failed),
     ];
-    let mut waits = [rate("All readers", ORANGE, |it| it.usage.wait_us)];
-    for microseconds in waits[0].values.iter_mut().flatten() {
+    let look_ups = Line {
+        name: "Look-ups and opens",
+        colour: VIOLET,
+        values: look_up_wait_us
+            .iter()
+            .map(|us| Some(*us as f64 / seconds))
+            .collect(),
+    };
+    let mut waits = [rate("Data", ORANGE, |it| it.usage.wait_us), look_ups];
+    for microseconds in waits.iter_mut().flat_map(|it| &mut it.values).flatten() {
         *microseconds /= 1e6;
     }
     let failures = [rate("All readers", ROSE, |it| it.failed_reads)];
@@ -104,7 +112,7 @@ pub(super) fn draw_all(history: &History) -> anyhow::Result<[Graph; 6]> {
         graph("Hit rate", "%", 100.0, &hits)?,
         graph("Requests to stores", "per second", 1.0, &requests)?,
         graph("Errors of stores", "per second", 1.0, &errors)?,
-        graph("Waiting for data", "seconds per second", 1.0, &waits)?,
+        graph("Time that readers wait", "seconds per second", 1.0, &waits)?,
         graph("Failed reads", "per second", 1.0, &failures)?,
     ])
 }
@@ -214,10 +222,12 @@ mod tests {
         busy.failed_reads = 3;
         let mut history = History::default();
         history.step_ms = 10_000;
-        assert!(draw_all(&history).is_ok());
+        assert!(draw_all(&history, &[]).is_ok());
 
         history.steps = vec![busy, HistoryStep::default(), busy];
-        let [throughput, hits, .., waits, failures] = draw_all(&history).unwrap();
+        let [throughput, hits, .., waits, failures] =
+            draw_all(&history, &[0, 0, 5_000_000]).unwrap();
+        assert_eq!(waits.series[1].latest, Some(0.5));
         assert_eq!(waits.series[0].latest, Some(2.5));
         assert_eq!(failures.series[0].latest, Some(0.3));
         assert_eq!(throughput.unit, "MiB/s");

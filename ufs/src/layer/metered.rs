@@ -19,11 +19,21 @@ use crate::ufs::{ByteStream, RangeChooser, Ufs};
 pub(crate) struct Metered {
     inner: Arc<dyn Ufs>,
     metrics: Arc<UfsMetrics>,
+    /// True if the driver describes the root without a request, which then tells nothing of the store.
+    has_implied_root: bool,
 }
 
 impl Metered {
-    pub(crate) fn new(inner: Arc<dyn Ufs>, metrics: Arc<UfsMetrics>) -> Self {
-        Self { inner, metrics }
+    pub(crate) fn new(
+        inner: Arc<dyn Ufs>,
+        metrics: Arc<UfsMetrics>,
+        has_implied_root: bool,
+    ) -> Self {
+        Self {
+            inner,
+            metrics,
+            has_implied_root,
+        }
     }
 
     /// Begins to measure a call.
@@ -47,7 +57,10 @@ impl UfsLayer for Metered {
         info: CallInfo<'_>,
         call: impl Future<Output = Result<T, UfsError>> + Send,
     ) -> Result<T, UfsError> {
-        let counted = self.start(info.op, Instant::now());
+        let mut counted = self.start(info.op, Instant::now());
+        if self.has_implied_root && info.op == UfsOp::Stat && info.path.is_empty() {
+            counted.forget();
+        }
         let result = counted.end(call.await);
         if let (CallCost::Sends(bytes), Ok(_)) = (info.cost, &result) {
             self.metrics.add_written_bytes(bytes);
@@ -198,7 +211,7 @@ mod tests {
 
     fn metered(inner: Arc<dyn Ufs>) -> (Metered, Arc<UfsMetrics>) {
         let metrics = Arc::new(UfsMetrics::new(&mut Registry::default()));
-        (Metered::new(inner, Arc::clone(&metrics)), metrics)
+        (Metered::new(inner, Arc::clone(&metrics), false), metrics)
     }
 
     #[tokio::test]
@@ -221,5 +234,19 @@ mod tests {
         let call = ufs.stat("a");
         assert!(futures::poll!(call).is_pending());
         assert_eq!(metrics.succeeded(UfsOp::Stat), 0);
+    }
+
+    #[tokio::test]
+    async fn the_root_counts_only_where_the_store_is_asked_for_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let local = format!("file://{}", dir.path().display());
+        for (uri, expected) in [("memory:///implied_root", 0), (local.as_str(), 1)] {
+            let context = UfsContext::detached();
+            let metrics = Arc::clone(&context.metrics);
+            let ufs = open(uri, &BTreeMap::new(), context).await.unwrap();
+            let before = metrics.succeeded(UfsOp::Stat);
+            ufs.stat("").await.unwrap();
+            assert_eq!(metrics.succeeded(UfsOp::Stat) - before, expected, "{uri}");
+        }
     }
 }

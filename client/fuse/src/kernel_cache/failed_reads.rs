@@ -26,6 +26,8 @@ pub(crate) struct FailedReads {
     by_ino: Mutex<HashMap<u64, FailedRead>>,
     /// Number of entries in the map: most reads see 0 and take no lock.
     count: AtomicUsize,
+    /// Files whose reads have lately got ESTALE, with the time of the first.
+    stale: Mutex<HashMap<u64, Instant>>,
 }
 
 /// A read that failed.
@@ -47,6 +49,7 @@ impl FailedReads {
             deadline,
             by_ino: Mutex::new(HashMap::new()),
             count: AtomicUsize::new(0),
+            stale: Mutex::default(),
         }
     }
 
@@ -63,6 +66,16 @@ impl FailedReads {
         };
         failures.insert(ino, failure);
         self.count.store(failures.len(), Ordering::Relaxed);
+    }
+
+    /// Records that a read of `ino` got ESTALE. Returns false if an earlier one may belong to the
+    /// same call.
+    pub(crate) fn note_stale(&self, ino: u64, now: Instant) -> bool {
+        let mut stale = self.stale.lock();
+        stale.retain(|_, at| now.saturating_duration_since(*at) < self.deadline);
+        let is_first = !stale.contains_key(&ino);
+        stale.entry(ino).or_insert(now);
+        is_first
     }
 
     /// Returns the errno to answer if the read at `offset` only repeats one that just failed,
@@ -150,5 +163,15 @@ mod tests {
                 .answer_to_repeat_at(7, 5000, 3, now + WAITER_WINDOW)
                 .is_none()
         );
+    }
+
+    #[test]
+    fn a_stale_file_counts_once_within_the_time_of_a_call() {
+        let deadline = Duration::from_secs(30);
+        let reads = FailedReads::new(deadline);
+        let now = Instant::now();
+        let counted = [1, 2, 1].map(|ino| reads.note_stale(ino, now));
+        assert_eq!(counted, [true, true, false]);
+        assert!(reads.note_stale(1, now + deadline));
     }
 }

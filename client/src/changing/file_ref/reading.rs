@@ -103,29 +103,36 @@ impl FileRef {
         name: &'a str,
     ) -> BoxFuture<'a, Result<LookupAnswer, ClientError>> {
         Box::pin(async move {
-            let metadata = &self.service.metadata;
-            let seq = metadata.coherence.seq();
-            if self.cached().await?.is_some() {
-                let path = join(&self.path, name);
-                let found = metadata.find_for_reader(namespace::normalize(&path)?);
-                let found = LookupAnswer::from(found.await?);
-                // The path may have led to another directory meanwhile.
-                if !metadata
-                    .coherence
-                    .changed_since(seq, |change| change.concerns(&self.path))
-                    && !found.attr.as_deref().is_some_and(is_linked)
-                {
-                    return Ok(found);
-                }
-            }
-            let place = self.place().await?.child(name)?;
-            let attr = match self.ask(place.target.ufs.stat(&place.address)).await {
-                Ok(found) => Some(place.attr(found)),
-                Err(error) if error.kind() == ErrorKind::NotFound => None,
-                Err(error) => return Err(error),
-            };
-            Ok(self.answer(attr))
+            let began = clock::now();
+            let found = self.find_entry(name).await;
+            self.service.cluster.accounts.count_look_up(began, &found);
+            found
         })
+    }
+
+    async fn find_entry(&self, name: &str) -> Result<LookupAnswer, ClientError> {
+        let metadata = &self.service.metadata;
+        let seq = metadata.coherence.seq();
+        if self.cached().await?.is_some() {
+            let path = join(&self.path, name);
+            let found = metadata.find_for_reader(namespace::normalize(&path)?);
+            let found = LookupAnswer::from(found.await?);
+            // The path may have led to another directory meanwhile.
+            if !metadata
+                .coherence
+                .changed_since(seq, |change| change.concerns(&self.path))
+                && !found.attr.as_deref().is_some_and(is_linked)
+            {
+                return Ok(found);
+            }
+        }
+        let place = self.place().await?.child(name)?;
+        let attr = match self.ask(place.target.ufs.stat(&place.address)).await {
+            Ok(found) => Some(place.attr(found)),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+        Ok(self.answer(attr))
     }
 
     /// Looks up the relative path `names` below this directory in the database. Also returns the

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_net::clock;
 use millpond_proto::ErrorKind;
 
 use crate::attr::{Attr, DirEntry};
@@ -32,7 +33,10 @@ impl ChangeService {
         match self.draft_answer(path) {
             Some(drafted) => Ok(drafted),
             None => {
-                Ok(self.with_own_changes(path, self.metadata.find_for_reader(path).await?.into()))
+                let began = clock::now();
+                let found = self.metadata.find_for_reader(path).await;
+                self.cluster.accounts.count_look_up(began, &found);
+                Ok(self.with_own_changes(path, found?.into()))
             }
         }
     }
@@ -42,7 +46,12 @@ impl ChangeService {
         let path = namespace::normalize(path)?;
         match self.draft_answer(path) {
             Some(drafted) => Ok(drafted),
-            None => Ok(self.with_own_changes(path, self.metadata.find_on_path(path).await?.into())),
+            None => {
+                let began = clock::now();
+                let found = self.metadata.find_on_path(path).await;
+                self.cluster.accounts.count_look_up(began, &found);
+                Ok(self.with_own_changes(path, found?.into()))
+            }
         }
     }
 

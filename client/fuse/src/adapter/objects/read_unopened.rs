@@ -108,7 +108,12 @@ impl UnopenedRead {
     async fn open_and_read(self) {
         let file = match open_version(&self.mount, self.ino, self.size).await {
             Ok(file) => file,
-            Err(errno) => return self.fail(errno),
+            Err(errno) => {
+                if errno == Errno::ESTALE {
+                    self.mount.count_stale_read(self.ino);
+                }
+                return self.fail(errno);
+            }
         };
         match file.try_read(self.offset, self.size) {
             Some(data) => self.succeed(&file, &data, FuseOutcome::Hit),
