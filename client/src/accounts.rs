@@ -90,11 +90,6 @@ impl Accounts {
                     .add(&account.fills.usage());
             }
         }
-        let wait_us = self.look_up_wait_us.load(Relaxed);
-        if wait_us > 0 {
-            // Apart from the waits for data, under a key that no table of usage takes from a client.
-            totals.entry(UsageKey::Served).or_default().wait_us = wait_us;
-        }
         totals
     }
 
@@ -107,6 +102,11 @@ impl Accounts {
         {
             self.count_failed_read(error);
         }
+    }
+
+    /// Returns the microseconds that programs have waited for look-ups and opens.
+    pub(crate) fn look_up_wait_us(&self) -> u64 {
+        self.look_up_wait_us.load(Relaxed)
     }
 
     /// Counts a read of a changed file whose caller could not go on with the new version.

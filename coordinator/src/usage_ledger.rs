@@ -17,7 +17,7 @@ mod table;
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
-use millpond_proto::history::HistoryStep;
+use millpond_proto::history::{History, HistoryStep};
 use millpond_proto::price::Prices;
 use millpond_proto::process::{ClientGroup, ProcessReport, ProcessState};
 use millpond_proto::usage::{
@@ -25,7 +25,6 @@ use millpond_proto::usage::{
 };
 use millpond_proto::{ClusterView, MountId, MountTable};
 
-pub(crate) use self::history::FullHistory;
 pub use self::metrics::UsageCollector;
 pub use self::reachability::Reachability;
 
@@ -62,8 +61,6 @@ pub struct UsageLedger {
     /// The state of each store, as of the last update.
     pub(crate) stores: StoreStates,
     recent: RecentUsage,
-    /// The look-ups and opens of programs, in the same steps.
-    recent_look_ups: RecentUsage,
 }
 
 /// The last report of a process.
@@ -96,7 +93,6 @@ impl UsageLedger {
             reachability: Reachability::default(),
             stores: StoreStates::default(),
             recent: RecentUsage::default(),
-            recent_look_ups: RecentUsage::default(),
         }
     }
 
@@ -163,7 +159,6 @@ impl UsageLedger {
     /// Adds a report to the history, and notes the stores that it has used.
     fn add_to_recent(&mut self, report: &UsageReport, state: &ProcessState, now: Instant) {
         let mut step = HistoryStep::default();
-        let mut look_ups = HistoryStep::default();
         for (key, growth) in &report.growth {
             match (key, &report.reporter) {
                 (UsageKey::Reads { .. }, _) => step.usage.add(&without_requests(growth)),
@@ -172,9 +167,6 @@ impl UsageLedger {
                     if growth.store_requests() > 0 && !state.silent_stores.contains(mount) {
                         self.stores.note_requests(*mount, now);
                     }
-                }
-                (UsageKey::Served, Reporter::Client(name)) if name != JOBS => {
-                    look_ups.usage.add(growth)
                 }
                 (UsageKey::Fills(_), Reporter::Node(_)) => {
                     step.loaded_bytes = step.loaded_bytes.saturating_add(growth.store_read_bytes);
@@ -189,9 +181,10 @@ impl UsageLedger {
             step.errors = state.store_errors.zip(&known, u64::saturating_sub);
             let known = last.map_or(0, |it| it.state.failed_reads);
             step.failed_reads = state.failed_reads.saturating_sub(known);
+            let known = last.map_or(0, |it| it.state.look_up_wait_us);
+            step.look_up_wait_us = state.look_up_wait_us.saturating_sub(known);
         }
         self.recent.add(&step, report.period_ms, now);
-        self.recent_look_ups.add(&look_ups, report.period_ms, now);
     }
 
     /// Forgets processes that have long been silent, and counts those that report.
@@ -200,7 +193,6 @@ impl UsageLedger {
             .retain(|_, session| now.saturating_duration_since(session.at) < SESSION_TIME);
         self.reporters = self.current_reports(now).count() as u64;
         self.recent.advance(now);
-        self.recent_look_ups.advance(now);
     }
 
     /// Finds the nodes of `view` that recent reports name as unreachable.
@@ -232,13 +224,8 @@ impl UsageLedger {
     }
 
     /// Returns the steps of the last hour to which no report will add. `now_ms` is `now` in Unix time.
-    pub(crate) fn history(&mut self, now: Instant, now_ms: u64) -> FullHistory {
-        let delay = 2 * self.pause();
-        let look_ups = self.recent_look_ups.history(delay, now, now_ms).steps;
-        FullHistory {
-            history: self.recent.history(delay, now, now_ms),
-            look_up_wait_us: look_ups.iter().map(|it| it.usage.wait_us).collect(),
-        }
+    pub(crate) fn history(&mut self, now: Instant, now_ms: u64) -> History {
+        self.recent.history(2 * self.pause(), now, now_ms)
     }
 
     /// Returns the running clients by name and release, without those that are part of a node.
@@ -526,10 +513,12 @@ mod tests {
             };
             let mut state = ProcessState::default();
             state.failed_reads = total;
+            state.look_up_wait_us = 100 * total;
             ledger.record_process(ProcessReport::new(usage, state), &mounts(), now);
         }
-        let history = ledger.history(now + Duration::from_secs(10), 0).history;
+        let history = ledger.history(now + Duration::from_secs(10), 0);
         assert_eq!(history.steps[0].failed_reads, 5);
+        assert_eq!(history.steps[0].look_up_wait_us, 500);
     }
 
     #[test]
@@ -575,26 +564,5 @@ mod tests {
             clients.iter().map(|row| row.total.read_bytes).sum::<u64>(),
             300_000
         );
-    }
-
-    #[test]
-    fn waits_for_look_ups_are_kept_apart_from_waits_for_data() {
-        let mut ledger = UsageLedger::new(0);
-        let now = Instant::now();
-        ledger.sweep(now);
-        let waited = Usage {
-            wait_us: 7,
-            ..Usage::default()
-        };
-        let usage = report(
-            Reporter::Client("a".to_owned()),
-            1,
-            vec![(UsageKey::Served, waited)],
-        );
-        ledger.record(usage, &mounts(), now + Duration::from_secs(5));
-        let full = ledger.history(now + Duration::from_secs(15), 0);
-        assert_eq!(full.look_up_wait_us, [7]);
-        assert_eq!(full.history.steps[0].usage.wait_us, 0);
-        assert!(ledger.tables(now).clients.is_empty());
     }
 }

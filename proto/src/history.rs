@@ -31,8 +31,10 @@ pub struct HistoryStep {
     pub loaded_bytes: u64,
     /// The requests that stores did not serve.
     pub errors: StoreErrors,
-    /// The reads of clients that no cache and no store could serve.
+    /// The reads, look-ups and opens of clients that no cache and no store could serve.
     pub failed_reads: u64,
+    /// Microseconds that programs waited for look-ups and opens.
+    pub look_up_wait_us: u64,
 }
 
 impl HistoryStep {
@@ -44,6 +46,7 @@ impl HistoryStep {
             loaded_bytes: combine(self.loaded_bytes, other.loaded_bytes),
             errors: self.errors.zip(&other.errors, &combine),
             failed_reads: combine(self.failed_reads, other.failed_reads),
+            look_up_wait_us: combine(self.look_up_wait_us, other.look_up_wait_us),
         }
     }
 }

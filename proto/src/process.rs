@@ -39,8 +39,10 @@ pub struct ProcessState {
     pub store_errors: StoreErrors,
     /// The mounts whose stores have got requests from it, but have not answered any lately.
     pub silent_stores: Vec<MountId>,
-    /// The reads of file data that have failed since its start.
+    /// The reads, look-ups and opens that have failed since its start.
     pub failed_reads: u64,
+    /// Microseconds that programs have waited for look-ups and opens since its start.
+    pub look_up_wait_us: u64,
     /// True in its last report.
     pub is_ending: bool,
 }

@@ -76,6 +76,7 @@ impl ClusterService {
         let totals = self.accounts.totals();
         reporter.set_silent_stores(stores.silent());
         reporter.set_failed_reads(self.accounts.failed_reads());
+        reporter.set_look_up_wait_us(self.accounts.look_up_wait_us());
         reporter.report(peers.control(), totals).await
     }
 }

@@ -226,6 +226,6 @@ async fn refused_look_ups_and_opens_count_once_and_ordinary_answers_do_not() {
     fs.open("/missing").await.unwrap_err();
     fs.open("/").await.unwrap_err();
     assert_eq!(accounts.failed_reads(), 3);
-    assert!(accounts.totals()[&millpond_proto::usage::UsageKey::Served].wait_us > 0);
+    assert!(accounts.look_up_wait_us() > 0);
     assert_eq!(accounts.wait_us(), 0, "nobody has waited for data");
 }

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use millpond_proto::history::{History, HistoryStep};
-use serde::{Deserialize, Serialize};
 
 /// Length of a step, in milliseconds.
 const STEP_MS: u64 = 10_000;
@@ -12,16 +11,6 @@ const STEP_MS: u64 = 10_000;
 const SHOWN_STEPS: usize = 360;
 /// Number of steps that are kept. The latest are not shown, because reports still add to them.
 const KEPT_STEPS: usize = SHOWN_STEPS + 30;
-
-/// The history with all that the graphs show.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct FullHistory {
-    #[serde(flatten)]
-    pub(crate) history: History,
-    /// For each step, the time that programs waited for look-ups and opens, in microseconds.
-    #[serde(default)]
-    pub(crate) look_up_wait_us: Vec<u64>,
-}
 
 /// The steps since this coordinator began to lead.
 #[derive(Debug, Default)]

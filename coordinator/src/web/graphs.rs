@@ -48,7 +48,7 @@ struct Line {
 }
 
 /// Draws throughput, hit rate, requests and errors of stores, and waits and failures of readers.
-pub(super) fn draw_all(history: &History, look_up_wait_us: &[u64]) -> anyhow::Result<[Graph; 6]> {
+pub(super) fn draw_all(history: &History) -> anyhow::Result<[Graph; 6]> {
     let seconds = history.step_ms as f64 / 1000.0;
     let rate = |name, colour, count: fn(&HistoryStep) -> u64| {
         let steps = history.steps.iter();
@@ -85,15 +85,10 @@ pub(super) fn draw_all(history: &History, look_up_wait_us: &[u64]) -> anyhow::Re
         rate("Refused", VIOLET, |it| it.errors.refused),
         rate("Failed", ROSE, |it| it.errors.failed),
     ];
-    let look_ups = Line {
-        name: "Look-ups and opens",
-        colour: VIOLET,
-        values: look_up_wait_us
-            .iter()
-            .map(|us| Some(*us as f64 / seconds))
-            .collect(),
-    };
-    let mut waits = [rate("Data", ORANGE, |it| it.usage.wait_us), look_ups];
+    let mut waits = [
+        rate("Data", ORANGE, |it| it.usage.wait_us),
+        rate("Look-ups and opens", VIOLET, |it| it.look_up_wait_us),
+    ];
     for microseconds in waits.iter_mut().flat_map(|it| &mut it.values).flatten() {
         *microseconds /= 1e6;
     }
@@ -220,15 +215,15 @@ mod tests {
         busy.usage.missed_bytes = 10 << 20;
         busy.usage.wait_us = 25_000_000;
         busy.failed_reads = 3;
+        busy.look_up_wait_us = 5_000_000;
         let mut history = History::default();
         history.step_ms = 10_000;
-        assert!(draw_all(&history, &[]).is_ok());
+        assert!(draw_all(&history).is_ok());
 
         history.steps = vec![busy, HistoryStep::default(), busy];
-        let [throughput, hits, .., waits, failures] =
-            draw_all(&history, &[0, 0, 5_000_000]).unwrap();
-        assert_eq!(waits.series[1].latest, Some(0.5));
+        let [throughput, hits, .., waits, failures] = draw_all(&history).unwrap();
         assert_eq!(waits.series[0].latest, Some(2.5));
+        assert_eq!(waits.series[1].latest, Some(0.5));
         assert_eq!(failures.series[0].latest, Some(0.3));
         assert_eq!(throughput.unit, "MiB/s");
         let latest = throughput.series.iter().filter_map(|it| it.latest);

@@ -8,7 +8,6 @@ use millpond_proto::wire::pb::{Document, UsageRequest};
 use super::caller::WebCaller;
 use super::graphs;
 use super::reply::{ApiError, ApiResult, json, number_parameter, parse, path_parameter, relay};
-use crate::usage_ledger::FullHistory;
 
 /// `GET /stores`: returns the state of each store.
 pub(super) async fn stores(caller: WebCaller) -> ApiResult {
@@ -19,15 +18,14 @@ pub(super) async fn stores(caller: WebCaller) -> ApiResult {
 /// `GET /history`: returns the usage of the last hour.
 pub(super) async fn history(caller: WebCaller) -> ApiResult {
     let request = caller.inspect(UsageRequest {})?;
-    let full: FullHistory = parse(&caller.service.history(request).await?)?;
-    json(&full.history)
+    relay(caller.service.history(request).await?)
 }
 
 /// `GET /graphs`: returns the same as pictures.
 pub(super) async fn graphs(caller: WebCaller) -> ApiResult {
     let request = caller.inspect(UsageRequest {})?;
-    let full: FullHistory = parse(&caller.service.history(request).await?)?;
-    json(&graphs::draw_all(&full.history, &full.look_up_wait_us).map_err(ApiError::internal)?)
+    let history = parse(&caller.service.history(request).await?)?;
+    json(&graphs::draw_all(&history).map_err(ApiError::internal)?)
 }
 
 /// `GET /clients`: returns the running clients.

@@ -5,7 +5,7 @@
 //! that wait cannot be interrupted (Linux, mm/filemap.c: `filemap_read_folio`). The second request
 //! gets the answer of the first. The thread's next call is a new attempt.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -26,8 +26,8 @@ pub(crate) struct FailedReads {
     by_ino: Mutex<HashMap<u64, FailedRead>>,
     /// Number of entries in the map: most reads see 0 and take no lock.
     count: AtomicUsize,
-    /// Files whose reads have lately got ESTALE, with the time of the first.
-    stale: Mutex<HashMap<u64, Instant>>,
+    /// A recent time, and the files whose reads have got ESTALE since.
+    stale: Mutex<Option<(Instant, HashSet<u64>)>>,
 }
 
 /// A read that failed.
@@ -72,10 +72,9 @@ impl FailedReads {
     /// same call.
     pub(crate) fn note_stale(&self, ino: u64, now: Instant) -> bool {
         let mut stale = self.stale.lock();
-        stale.retain(|_, at| now.saturating_duration_since(*at) < self.deadline);
-        let is_first = !stale.contains_key(&ino);
-        stale.entry(ino).or_insert(now);
-        is_first
+        stale.take_if(|(since, _)| now.saturating_duration_since(*since) >= self.deadline);
+        let (_, files) = stale.get_or_insert_with(|| (now, HashSet::new()));
+        files.insert(ino)
     }
 
     /// Returns the errno to answer if the read at `offset` only repeats one that just failed,

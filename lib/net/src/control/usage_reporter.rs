@@ -111,6 +111,16 @@ impl UsageReporter {
         self.state.failed_reads = count;
     }
 
+    /// Sets the microseconds that programs have waited for look-ups and opens so far.
+    #[doc(hidden)]
+    pub const fn set_look_up_wait_us(&mut self, total: u64) {
+        // A client that only looks up is not idle.
+        if total != self.state.look_up_wait_us {
+            self.skipped = IDLE_PAUSES;
+        }
+        self.state.look_up_wait_us = total;
+    }
+
     /// Makes the next report the last one, which takes the process off the list of clients.
     pub const fn set_ending(&mut self) {
         self.state.is_ending = true;
