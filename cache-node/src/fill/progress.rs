@@ -1,6 +1,7 @@
 //! The state of one fill, which its task shares with all readers.
 
 use std::ops::Range;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -24,6 +25,9 @@ pub(crate) struct Fill {
     /// change finds the block either here or there.
     pub(super) policy: Mutex<Policy>,
 }
+
+// The public `FillReader` is unwind safe. A panic cannot leave the policy half changed.
+impl RefUnwindSafe for Fill {}
 
 /// The progress of a fill. It only grows: a chosen source stays, and so do published bytes.
 #[derive(Debug, Default)]
