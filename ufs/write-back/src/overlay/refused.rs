@@ -33,8 +33,8 @@ impl WriteBackUfs {
     /// Reports whether the store itself has to take or refuse a save of `path`, because it refuses
     /// files in two other top-level directories. These may be checkpoints of the same job.
     ///
-    /// A save that could not reach the store now goes to the log, so that it fails for no other
-    /// reason than its own refusal.
+    /// A save that could not reach the store now goes to the log. One that has begun in the store
+    /// fails as it would without write-back.
     pub(super) async fn is_for_store_to_decide(&self, path: &str) -> bool {
         let refused = self.log.refused();
         let is_in_doubt = self.log.read(|log| {
