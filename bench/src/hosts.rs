@@ -74,7 +74,7 @@ const MOUNTS: [(&str, &[&str]); 4] = [
 ///
 /// In the cases `cold`, nothing is cached anywhere, and the store is as slow as S3. Millpond reads
 /// through an empty node, and is compared with plain GETs, which download a model before it is
-/// loaded. All of it runs on one host, without TLS.
+/// loaded. All of it runs on one host, and the store has no TLS.
 ///
 /// The cases `far` need no other product. A new mount reads a model of 384 MiB, with dd or as its library does: across a
 /// link of 1.6 Gbit/s with a round trip of 6 ms, or from a store as slow as S3. In `far/flows` three
