@@ -133,7 +133,7 @@ impl Products<'_> {
             read(&root, round)
         })];
         let settings = match case {
-            // Without a cache, the peers need minutes for a mapped model.
+            // Without a cache, the peers load a mapped model several times more slowly.
             MODEL_CASE => &[Setting::Cache][..],
             _ => Setting::WITH_AND_WITHOUT_CACHE,
         };
