@@ -136,18 +136,7 @@ impl LocalMemory {
 
     /// Reports whether `bytes` without a reservation can be held, and leave the reserved memory to those who wait for it.
     pub(crate) fn may_hold(&self, bytes: u64) -> bool {
-        self.has_room_to_hold(&self.tier.lock(), bytes)
-    }
-
-    /// Holds a piece that is in memory or on its way for `holder`, if there is room and no other stream holds it.
-    pub(crate) fn hold(&self, piece: &Piece, holder: StreamId) {
-        let mut tier = self.tier.lock();
-        if self.has_room_to_hold(&tier, piece.len.into()) {
-            tier.hold(piece.id, holder);
-        }
-    }
-
-    fn has_room_to_hold(&self, tier: &PieceCache, bytes: u64) -> bool {
+        let tier = self.tier.lock();
         tier.reserved + tier.held_bytes() + bytes <= self.most_held()
     }
 
@@ -157,7 +146,7 @@ impl LocalMemory {
         let mut gone = Vec::new();
         {
             let mut tier = self.tier.lock();
-            if !self.has_room_to_hold(&tier, bytes) {
+            if tier.reserved + tier.held_bytes() + bytes > self.most_held() {
                 return None;
             }
             tier.make_room(bytes, &mut gone);

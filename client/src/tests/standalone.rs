@@ -127,7 +127,7 @@ async fn many_sequential_readers_do_not_evict_one_another() {
         block_size: BlockSize::DEFAULT,
         ..small()
     };
-    // In one directory, the next files would be prefetched too. No stream holds those bytes until it comes near them.
+    // In one directory, the next files would be prefetched too. No stream holds those bytes, so they may be evicted.
     for i in 0..12 {
         store.put(&format!("s{i}/data"), data.clone());
     }
@@ -145,31 +145,6 @@ async fn many_sequential_readers_do_not_evict_one_another() {
     futures::future::join_all(readers).await;
     assert_eq!(fs.ufs_bytes(), 12 * 6 * MIB);
     assert_eq!(fs.services.data.memory.holders(), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn cached_bytes_ahead_of_a_sequential_reader_are_not_evicted() {
-    let (store, uri) = fresh_store();
-    store.put("a/short", pattern(9, 4 * MIB));
-    store.put("b/long", pattern(10, 32 * MIB));
-    let config = ClientConfig {
-        memory: 32 * MIB,
-        block_size: BlockSize::DEFAULT,
-        ..small()
-    };
-    let fs = standalone(&uri, config).await;
-    let read_range = async |file: &FileHandle, range: std::ops::Range<u64>| {
-        for offset in range.step_by(128 << 10) {
-            read(file, offset, 128 << 10).await.unwrap();
-        }
-    };
-    read_range(&fs.open("/a/short").await.unwrap(), 0..4 * MIB).await;
-
-    let again = fs.open("/a/short").await.unwrap();
-    read_range(&again, 0..MIB).await;
-    read_range(&fs.open("/b/long").await.unwrap(), 0..32 * MIB).await;
-    read_range(&again, MIB..4 * MIB).await;
-    assert_eq!(fs.ufs_bytes(), 36 * MIB);
 }
 
 #[tokio::test]

@@ -95,14 +95,7 @@ impl DataService {
                 continue;
             }
             let look = || self.memory.find_exact_gaps(&piece.id, wanted.clone());
-            let tickets = self.fetches.plan(piece.id, by, look).tickets;
-            if tickets.is_empty()
-                && let Some(holder) = mode.holder.filter(|_| mode.is_streaming())
-            {
-                // Read-ahead passes each piece once. If this one were evicted, each read of it would wait for a request.
-                self.memory.hold(&piece, holder);
-            }
-            for ticket in tickets {
+            for ticket in self.fetches.plan(piece.id, by, look).tickets {
                 let range = ticket.range();
                 let part = PieceRange { piece, range };
                 if !direct {

@@ -17,15 +17,6 @@ fn id(n: u64) -> PieceId {
     }
 }
 
-fn piece(n: u64) -> Piece {
-    Piece {
-        id: id(n),
-        offset: 0,
-        len: MIB,
-        start: 0,
-    }
-}
-
 fn zeros(len: u32) -> Bytes {
     Bytes::from(vec![0; len as usize])
 }
@@ -102,30 +93,6 @@ fn pieces_held_for_a_stream_are_not_evicted_until_they_are_read_or_released() {
 }
 
 #[test]
-fn a_stream_holds_the_pieces_of_others_as_far_as_there_is_room() {
-    let memory = LocalMemory::new(8 << 20);
-    let stream = StreamId(1);
-    memory.join(stream);
-    let insert = |n| drop(memory.insert(id(n), 0, zeros(MIB), Origin::Ufs, None));
-    let cached = || Vec::from_iter((0..7).filter(|n| memory.holds_any(&id(*n))));
-    // The first piece is still on its way.
-    let room = memory.reserve(MIB.into());
-    (1..7).for_each(insert);
-    for n in 0..7 {
-        memory.hold(&piece(n), stream);
-    }
-    drop(room);
-    insert(0);
-    (100..120).for_each(insert);
-    assert_eq!(cached(), [0, 1, 2, 3, 4]);
-
-    memory.release(stream);
-    memory.hold(&piece(0), stream);
-    (200..220).for_each(insert);
-    assert!(cached().is_empty(), "an ended stream holds nothing");
-}
-
-#[test]
 fn pieces_held_for_an_idle_stream_are_released() {
     let mut tier = PieceCache::new(8 << 20);
     let start = Instant::now();
@@ -173,7 +140,12 @@ fn a_piece_larger_than_the_tier_is_returned_and_not_cached() {
 #[test]
 fn a_piece_that_is_read_in_many_places_is_fetched_whole() {
     let memory = LocalMemory::new(8 << 20);
-    let piece = piece(0);
+    let piece = Piece {
+        id: id(0),
+        offset: 0,
+        len: MIB,
+        start: 0,
+    };
     let read = |at: u32, len: u32| {
         let look = memory.find_gaps(&piece, at..at + len);
         for gap in &look.gaps {
@@ -205,7 +177,12 @@ fn a_piece_that_is_read_in_many_places_is_fetched_whole() {
 #[test]
 fn a_record_that_is_read_in_several_steps_does_not_fetch_its_piece() {
     let memory = LocalMemory::new(8 << 20);
-    let piece = piece(0);
+    let piece = Piece {
+        id: id(0),
+        offset: 0,
+        len: MIB,
+        start: 0,
+    };
     for step in (1..12).map(|n| n << 16..(n + 1) << 16) {
         let gaps = memory.find_gaps(&piece, step.clone()).gaps;
         assert!(gaps.iter().eq([&step]), "{gaps:?}");
@@ -260,7 +237,12 @@ fn random_reads_complete_the_pieces_of_a_file_that_fits_and_few_of_one_that_does
 #[test]
 fn a_piece_that_is_read_again_is_fetched_whole() {
     let memory = LocalMemory::new(8 << 20);
-    let piece = piece(0);
+    let piece = Piece {
+        id: id(0),
+        offset: 0,
+        len: MIB,
+        start: 0,
+    };
     memory.insert(id(0), 0, zeros(4096), Origin::Ufs, None);
     assert!(memory.read(&id(0), 0..4096).is_some());
     let gaps = memory.find_gaps(&piece, 8192..12288).gaps;

@@ -1,6 +1,6 @@
 //! The cached pieces, and the order in which they are evicted. Pure.
 //!
-//! There are two queues. **Held** entries lie ahead of a stream that has not read them yet, and are evicted only
+//! There are two queues. **Held** entries were fetched for a stream that has not read them yet, and are evicted only
 //! when nothing else is left. All others are **kept**. In both queues the least recently used entry is evicted first.
 
 use std::collections::{HashMap, HashSet};
@@ -184,7 +184,10 @@ impl PieceCache {
         extent: Arc<Extent>,
         holder: Option<StreamId>,
     ) -> Vec<Arc<Extent>> {
-        let place = self.find_or_add(id);
+        let place = match self.places.get(&id) {
+            Some(place) => *place,
+            None => self.add(id),
+        };
         self.unlink(place);
         let entry = &mut self.entries[place as usize];
         let mut gone = Vec::new();
@@ -250,16 +253,6 @@ impl PieceCache {
         self.files.len()
     }
 
-    /// Holds a piece for `holder`, with the extents that arrive later, unless another stream holds it.
-    pub(super) fn hold(&mut self, id: PieceId, holder: StreamId) {
-        if self.holders.contains_key(&holder) {
-            let place = self.find_or_add(id);
-            self.unlink(place);
-            self.entries[place as usize].holder.get_or_insert(holder);
-            self.link(place);
-        }
-    }
-
     /// Moves a piece to the queue of kept ones.
     pub(super) fn release_piece(&mut self, id: &PieceId) {
         if let Some(&place) = self.places.get(id) {
@@ -316,11 +309,8 @@ impl PieceCache {
         gone
     }
 
-    /// Returns the place of a piece. If it is not cached, it gets an entry without extents.
-    fn find_or_add(&mut self, id: PieceId) -> u32 {
-        if let Some(&place) = self.places.get(&id) {
-            return place;
-        }
+    /// Adds an entry without extents, and returns its place.
+    fn add(&mut self, id: PieceId) -> u32 {
         let entry = CachedPiece {
             id,
             extents: Vec::with_capacity(1),
