@@ -141,6 +141,8 @@ fn listings_do_not_disturb_programs_that_follow_a_log() {
 
 #[test]
 fn readers_and_writers_of_a_cluster_with_s3_survive_kills() {
+    // An append waits until the nodes give up a killed process that was changing its file.
+    let _usual = usual_timeouts();
     let Some(fixture) = MountFixture::new() else {
         return;
     };
@@ -150,6 +152,30 @@ fn readers_and_writers_of_a_cluster_with_s3_survive_kills() {
     let mount = SupervisedMount::start(&fixture, &source, &["--metadata-ttl", "50ms"]);
     kill_during(&mount, &lake.store, &[READERS, WRITERS].concat(), 8);
     mount.assert_nothing_staged();
+}
+
+#[test]
+#[ignore = "long"]
+fn an_append_in_a_cluster_is_stored_after_a_kill_during_its_upload() {
+    let _usual = usual_timeouts();
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let lake = Lake::start(1, 1, &[]);
+    Store::put(&lake.store, "log", b"one ");
+    let mount = SupervisedMount::start(&fixture, &format!("{}/data", lake.addrs[0]), &[]);
+    let path = fixture.dir().join("log");
+    let mut log = OpenOptions::new().append(true).open(path).unwrap();
+    log.write_all(b"two ").unwrap();
+    std::thread::scope(|scope| {
+        let uploads = lake.store.faults().hold(Some(S3Op::Write));
+        scope.spawn(|| log.sync_all().unwrap());
+        wait_for("the upload", || uploads.waiting() > 0);
+        mount.kill_process();
+    });
+    log.write_all(b"three").unwrap();
+    close(log);
+    assert_eq!(Store::get(&lake.store, "log").unwrap(), b"one two three");
 }
 
 #[test]
