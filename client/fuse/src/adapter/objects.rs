@@ -23,6 +23,7 @@ mod attributes;
 pub(super) mod cluster_locks;
 mod content;
 mod hard_links;
+mod lock_renewal;
 mod lookup;
 mod names;
 mod open;

@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use fuser::{Errno, INodeNo};
 use millpond_client::{ClientError, LockError, LockGrant};
-use millpond_proto::{ErrorKind, FileId, Lock, LockFamily, LockRange};
+use millpond_proto::{Lock, LockFamily, LockRange};
 
-use super::hard_links;
+use super::{hard_links, lock_renewal};
 use crate::adapter::lock_request::LockRequest;
 use crate::adapter::resolve::{self, Stored};
 use crate::adapter::setlk::CLOSE_GRACE;
-use crate::adapter::volume;
 use crate::callers::caller;
 use crate::errno::errno_of_lock;
 use crate::inode::Event;
@@ -70,19 +69,7 @@ pub(in crate::adapter) async fn change_lock(
         // cached may be older than their changes.
         lock_scope::see_changes_of_others(mount).await;
     }
-    let catching_up = async {
-        let failed = |error| log_failure("lock", &error);
-        Box::pin(volume::catch_up_all(mount, open.ino))
-            .await
-            .map_err(failed)?;
-        match &open.file {
-            Some(file) if mount.kernel.passthrough.is_passed(open.ino) => {
-                check_passed_version(mount, &holder.path, file.file_id()).await
-            }
-            _ => switch_to_stored_version(mount, &open).await.map_err(failed),
-        }
-    };
-    if let Err(errno) = catching_up.await {
+    if let Err(errno) = Box::pin(lock_renewal::renew(mount, &open, &holder.path)).await {
         // The program is told that it has no lock, so it would not release this one before it
         // closes the file.
         release_range(locks, wanted, range).await?;
@@ -97,22 +84,6 @@ pub(in crate::adapter) async fn change_lock(
         true => Err(errno_of_lock(&LockError::Lost)),
         false => Ok(()),
     }
-}
-
-/// Fails with ESTALE if `path` holds another version than the `passed` one, which the kernel reads
-/// by itself and cannot leave.
-async fn check_passed_version(mount: &MountState, path: &str, passed: FileId) -> Result<(), Errno> {
-    let found = mount.fs.look_up(path).await;
-    let found = found.map_err(|error| log_failure("lock", &error))?;
-    if found.attr.is_none_or(|attr| attr.file_id == Some(passed)) {
-        return Ok(());
-    }
-    tracing::warn!(
-        path,
-        "refused a lock, because the file has changed since it was opened with passthrough; \
-         open it again, or mount with --passthrough off"
-    );
-    Err(Errno::ESTALE)
 }
 
 /// Takes `lock` in all families of the holder, or in none. `waiter` is the thread that waits for
@@ -277,40 +248,6 @@ async fn find_or_make_holder(
         fh: wanted.fh.0,
         lease: 0,
     }
-}
-
-/// Switches all handles on the file to the version that the store has now, and has the kernel drop
-/// older pages.
-async fn switch_to_stored_version(
-    mount: &Arc<MountState>,
-    open: &FuseFile,
-) -> Result<(), ClientError> {
-    let draft = match (open.draft(), &open.file) {
-        (Some(draft), _) => draft,
-        (None, Some(file)) => {
-            let Some(path) = mount.inodes.lock().path(open.ino) else {
-                return Ok(());
-            };
-            let found = mount.fs.look_up(&path).await?;
-            let version = found.attr.and_then(|attr| attr.file_id);
-            if version.is_none_or(|version| version == file.file_id()) {
-                return Ok(());
-            }
-            let draft = match mount.fs.follow(&path).await {
-                Ok(draft) => draft,
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-                Err(error) => return Err(error),
-            };
-            mount.inodes.lock().switch_to_draft(open.ino, &draft);
-            draft
-        }
-        (None, None) => return Ok(()),
-    };
-    draft.renew().await?;
-    files::report(mount, open.ino, Event::Locked(draft.version()))
-        .done()
-        .await;
-    Ok(())
 }
 
 /// Returns the locks of this mount and the open file. Fails if the owner has lost its locks on the

@@ -1,0 +1,81 @@
+//! Brings a file up to date when a program has got a cluster lock on it.
+
+use std::sync::Arc;
+
+use fuser::Errno;
+use millpond_client::ClientError;
+use millpond_proto::{ErrorKind, FileId};
+
+use crate::adapter::volume;
+use crate::inode::Event;
+use crate::kernel_cache::files;
+use crate::mount_state::{MountState, log_failure};
+use crate::open_files::FuseFile;
+
+/// Lets `open`, which was just locked as `path`, show what earlier holders have written.
+pub(super) async fn renew(
+    mount: &Arc<MountState>,
+    open: &FuseFile,
+    path: &str,
+) -> Result<(), Errno> {
+    let failed = |error| log_failure("lock", &error);
+    Box::pin(volume::catch_up_all(mount, open.ino))
+        .await
+        .map_err(failed)?;
+    match &open.file {
+        Some(file) if mount.kernel.passthrough.is_passed(open.ino) => {
+            check_passed_version(mount, path, file.file_id()).await
+        }
+        _ => switch_to_stored_version(mount, open).await.map_err(failed),
+    }
+}
+
+/// Fails with ESTALE if `path` holds another version than the `passed` one, which the kernel reads
+/// by itself and cannot leave.
+async fn check_passed_version(mount: &MountState, path: &str, passed: FileId) -> Result<(), Errno> {
+    let found = mount.fs.look_up(path).await;
+    let found = found.map_err(|error| log_failure("lock", &error))?;
+    if found.attr.is_none_or(|attr| attr.file_id == Some(passed)) {
+        return Ok(());
+    }
+    tracing::warn!(
+        path,
+        "refused a lock, because the file has changed since it was opened with passthrough; \
+         open it again, or mount with --passthrough off"
+    );
+    Err(Errno::ESTALE)
+}
+
+/// Switches all handles on the file to the version that the store has now, and has the kernel drop
+/// older pages.
+async fn switch_to_stored_version(
+    mount: &Arc<MountState>,
+    open: &FuseFile,
+) -> Result<(), ClientError> {
+    let draft = match (open.draft(), &open.file) {
+        (Some(draft), _) => draft,
+        (None, Some(file)) => {
+            let Some(path) = mount.inodes.lock().path(open.ino) else {
+                return Ok(());
+            };
+            let found = mount.fs.look_up(&path).await?;
+            let version = found.attr.and_then(|attr| attr.file_id);
+            if version.is_none_or(|version| version == file.file_id()) {
+                return Ok(());
+            }
+            let draft = match mount.fs.follow(&path).await {
+                Ok(draft) => draft,
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+                Err(error) => return Err(error),
+            };
+            mount.inodes.lock().switch_to_draft(open.ino, &draft);
+            draft
+        }
+        (None, None) => return Ok(()),
+    };
+    draft.renew().await?;
+    files::report(mount, open.ino, Event::Locked(draft.version()))
+        .done()
+        .await;
+    Ok(())
+}
