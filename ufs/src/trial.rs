@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use millpond_proto::{ErrorKind, FileVersion, Finding};
+use millpond_proto::{ErrorKind, FileVersion, Finding, Refusal};
 
 use crate::context::UfsContext;
 use crate::error::UfsError;
@@ -17,6 +17,9 @@ use crate::open::open;
 use crate::ufs::{Ufs, first_entries, read_to_bytes};
 use crate::uri::{Scheme, UfsUri};
 use crate::write::{Attributes, Condition};
+
+/// The beginning of the names of the objects that a trial makes.
+const NAME_PREFIX: &str = ".millpond-trial-";
 
 /// Bytes of a file that are read to see whether reading works.
 const TASTE: u64 = 4096;
@@ -31,6 +34,10 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The warning about credentials of S3 that may write objects, but not read their tags.
 pub(crate) const UNREADABLE_TAGS: &str = "the credentials may not read tags, so an object loses its \
     tags when it is changed: allow s3:GetObjectTagging and s3:PutObjectTagging";
+
+/// The warning about a store that ignores or refuses the condition of a copy.
+pub(crate) const UNCHECKED_COPIES: &str = "the store does not check conditions of copies: a \
+    rename that must not replace a file may replace one that is saved at the same moment";
 
 /// Opens the store at `uri` and tests what its mounts will need. It aborts or removes what it
 /// writes. A bucket with versioning may keep an empty object as an old version.
@@ -87,6 +94,10 @@ pub fn try_out_opened<'a>(
             }
             if is_written {
                 findings.extend(try_conditions(&*ufs).await);
+                // AWS is known to check copies. The URIs of its imitators name their endpoints.
+                if ufs.object_uri(NAME_PREFIX).contains("s3+http") && ufs.abilities().if_absent {
+                    findings.extend(try_conditional_copy(&*ufs).await);
+                }
             }
         }
         if let Some(volume) = ufs.inodes() {
@@ -193,7 +204,12 @@ async fn try_write(ufs: &dyn Ufs) -> Option<Finding> {
 
 /// Returns a name that no file has.
 pub(crate) fn unused_name() -> String {
-    format!(".millpond-trial-{:016x}", rand::random::<u64>())
+    format!("{NAME_PREFIX}{:016x}", rand::random::<u64>())
+}
+
+/// Reports whether the object at `key` is one that a trial has made.
+pub(crate) fn is_of_trial(key: &str) -> bool {
+    (key.rsplit('/').next()).is_some_and(|name| name.starts_with(NAME_PREFIX))
 }
 
 /// Returns a finding if the credentials may not read tags.
@@ -251,6 +267,35 @@ async fn try_conditions(ufs: &dyn Ufs) -> Option<Finding> {
     };
     Some(Finding {
         what: "write exclusively to".to_owned(),
+        problem: Some(problem),
+        is_fatal: false,
+    })
+}
+
+/// Returns a finding if the store copies one empty object over another, although it is asked to
+/// replace nothing. Removes both.
+async fn try_conditional_copy(ufs: &dyn Ufs) -> Option<Finding> {
+    let names = [unused_name(), unused_name()];
+    let copy = async {
+        for name in &names {
+            let none = Attributes::default();
+            ufs.put(name, Bytes::new(), &none, &Condition::Any).await?;
+        }
+        ufs.copy(&names[0], &names[1], &Condition::Absent).await
+    };
+    let copied = copy.await;
+    for name in &names {
+        if let Err(error) = ufs.remove_member(name).await {
+            tracing::warn!(%error, "the empty object of a trial could not be removed");
+        }
+    }
+    let problem = match copied {
+        Ok(_) => UNCHECKED_COPIES.to_owned(),
+        Err(error) if error.refusal() == Some(Refusal::Exists) => return None,
+        Err(error) => error.to_string(),
+    };
+    Some(Finding {
+        what: "copy conditionally in".to_owned(),
         problem: Some(problem),
         is_fatal: false,
     })

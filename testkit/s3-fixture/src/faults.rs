@@ -1,8 +1,9 @@
 //! Faults that tests switch on: delays, failures, broken connections and wrong answers.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -63,6 +64,9 @@ struct FaultState {
     plan: Option<PlannedFailures>,
     code: Option<&'static str>,
     session_token: Option<String>,
+    write_interval: Duration,
+    /// The time of the last write of each path, while there is an interval.
+    last_writes: HashMap<String, Instant>,
 }
 
 /// Failures of certain requests, selected by their number of arrival.
@@ -207,6 +211,26 @@ impl Faults {
         self.state.lock().backslash_is_slash = is_slash;
     }
 
+    /// Answers with 429 to a write of an object that was written less than `interval` ago, as Google
+    /// and Cloudflare R2 do within a second. Parts of uploads are not limited.
+    pub fn set_write_interval(&self, interval: Duration) {
+        self.state.lock().write_interval = interval;
+    }
+
+    /// Counts a write of the object at `path`. Returns `false` if it comes too early.
+    pub(crate) fn admits_write(&self, path: &str) -> bool {
+        let mut state = self.state.lock();
+        if state.write_interval.is_zero() {
+            return true;
+        }
+        let last = state.last_writes.get(path);
+        let is_due = last.is_none_or(|last| last.elapsed() >= state.write_interval);
+        if is_due {
+            state.last_writes.insert(path.to_owned(), Instant::now());
+        }
+        is_due
+    }
+
     /// Chooses whether new connections are closed at once. Existing ones are broken too.
     pub fn set_refuse_connections(&self, refuse: bool) {
         self.state.lock().refuse_connections = refuse;
@@ -338,7 +362,7 @@ impl Faults {
         self.state.lock().bandwidth
     }
 
-    /// Reports whether reads and PUTs ignore their conditions.
+    /// Reports whether reads, PUTs and copies ignore their conditions.
     pub(crate) fn ignores_preconditions(&self) -> bool {
         self.state.lock().ignore_preconditions
     }

@@ -34,14 +34,12 @@ pub(crate) fn translate_request<B>(
             return Err(StatusCode::PRECONDITION_FAILED);
         }
         // Another writer may come in between, so the backend checks the condition again when it
-        // writes. A copy has no such header.
+        // writes.
         let (name, value) = match &object {
             None => ("if-none-match", HeaderValue::from_static("*")),
             Some(object) => ("if-match", quoted_etag(&object.etag)),
         };
-        if !request.headers().contains_key("x-goog-copy-source") {
-            request.headers_mut().insert(name, value);
-        }
+        request.headers_mut().insert(name, value);
     }
     if request
         .headers()

@@ -123,6 +123,12 @@ async fn serve_connection(
             {
                 return Ok(expired_token_response(request.method()));
             }
+            if writes_object(&request) && !shared.faults.admits_write(request.uri().path()) {
+                shared.recorder.count_injected_error();
+                let mut refused = hyper::Response::new(s3s::Body::empty());
+                *refused.status_mut() = hyper::StatusCode::TOO_MANY_REQUESTS;
+                return Ok(refused);
+            }
             if shared.google {
                 if let Err(status) = google::translate_request(&mut request, &shared.backend) {
                     let mut refused = hyper::Response::new(s3s::Body::empty());
@@ -160,6 +166,16 @@ async fn serve_connection(
                 tracing::debug!(%error, "s3 fixture connection ended");
             }
         }
+    }
+}
+
+/// Reports whether `request` is a PUT, a copy or the completion of an upload.
+fn writes_object<B>(request: &hyper::Request<B>) -> bool {
+    let query = request.uri().query().unwrap_or_default();
+    match *request.method() {
+        hyper::Method::PUT => !query.contains("uploadId"),
+        hyper::Method::POST => query.contains("uploadId"),
+        _ => false,
     }
 }
 

@@ -440,6 +440,14 @@ impl S3 for S3Handlers {
         req: S3Request<CopyObjectInput>,
     ) -> S3Result<S3Response<CopyObjectOutput>> {
         let end = self.begin_request(S3Op::Write).await?;
+        let header = |name| req.headers.get(name)?.to_str().ok();
+        let condition = match (header("if-match"), header("if-none-match")) {
+            _ if self.shared.faults.ignores_preconditions() => Precondition::Always,
+            (Some(etag), _) => Precondition::ETag(etag.trim_matches('"').to_owned()),
+            (None, Some(_)) => Precondition::Absent,
+            (None, None) => Precondition::Always,
+        };
+        let condition = self.effective_condition(condition, false)?;
         let input = req.input;
         let source = self.find_copy_source(
             &input.copy_source,
@@ -483,10 +491,8 @@ impl S3 for S3Handlers {
             .with_content_type(content_type)
             .with_headers(headers);
         copy.etag.clone_from(&source.etag);
-        let object =
-            self.shared
-                .backend
-                .put(&input.bucket, &input.key, copy, &Precondition::Always)?;
+        let backend = &self.shared.backend;
+        let object = backend.put(&input.bucket, &input.key, copy, &condition)?;
         end.respond(CopyObjectOutput {
             copy_object_result: Some(CopyObjectResult {
                 e_tag: Some(strong_etag(&object.etag)),

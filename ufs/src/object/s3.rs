@@ -6,6 +6,7 @@ mod copy;
 mod dialect;
 mod encryption;
 mod express;
+mod hidden_upload;
 mod keys;
 mod listing;
 mod missing_features;

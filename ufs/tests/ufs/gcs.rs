@@ -1,12 +1,20 @@
 //! Tests of the differences between Google and other object stores.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use millpond_ufs::read_to_bytes;
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use futures::future::join_all;
+use millpond_proto::{ErrorKind, Refusal};
+use millpond_s3_fixture::{CUT, FailurePoint, FixtureConfig, S3Fixture, S3Op};
+use millpond_ufs::{Attributes, Condition, Ufs, UfsError, Upload, read_to_bytes};
 
 use super::loopback::Loopback;
-use super::support::mount_anonymously;
+use super::support::{mount, mount_anonymously};
 
 const DATE: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
 /// Content of the object, in the form in which it is stored.
@@ -48,4 +56,161 @@ async fn compressed_objects_are_read_as_they_are_stored() {
     let version = metadata.version.unwrap();
     let read = read_to_bytes(&*ufs, "log", &version, 0..metadata.size).await;
     assert_eq!(read.unwrap(), PACKED);
+}
+
+async fn start_bucket(google: bool) -> S3Fixture {
+    let config = FixtureConfig {
+        anonymous: true,
+        google,
+        ..FixtureConfig::default()
+    };
+    let server = S3Fixture::start_with(config).await;
+    server.create_bucket("lake");
+    server.backend().take_history("lake").unwrap();
+    server
+}
+
+async fn start_google() -> (S3Fixture, Arc<dyn Ufs>) {
+    let server = start_bucket(true).await;
+    let ufs = mount_anonymously("gs://lake", &server.endpoint()).await;
+    (server, ufs)
+}
+
+/// Begins an upload of `d/log`, and sends `text` as its only part.
+async fn upload_of(ufs: &dyn Ufs, text: &str) -> Box<dyn Upload> {
+    let upload = ufs.upload("d/log", &Attributes::default()).await.unwrap();
+    let data = Bytes::from(text.to_owned());
+    upload.part(0, 0, data).await.unwrap();
+    upload
+}
+
+fn stored_log(server: &S3Fixture) -> Bytes {
+    server.object("lake", "d/log").unwrap().content.read(0, 99)
+}
+
+/// Returns the keys that were written since the last call and still have an object.
+fn new_keys(server: &S3Fixture) -> Vec<String> {
+    let history = server.backend().take_history("lake").unwrap().into_iter();
+    let mut keys: Vec<_> = history.map(|(key, _)| key).collect();
+    keys.retain(|key| server.object("lake", key).is_some());
+    keys.sort();
+    keys.dedup();
+    keys
+}
+
+fn assert_only_log_is_left(server: &S3Fixture) {
+    assert_eq!(new_keys(server), ["d/log"]);
+    assert_eq!(server.backend().open_uploads("lake").unwrap(), 0);
+}
+
+fn is_unmet(error: &UfsError) -> bool {
+    error.kind() == ErrorKind::Stale || error.refusal() == Some(Refusal::Exists)
+}
+
+#[tokio::test]
+async fn of_two_uploads_under_one_condition_only_one_is_stored() {
+    let (server, ufs) = start_google().await;
+    let mut condition = Condition::Absent;
+    for texts in [["one", "two"], ["six", "ten"]] {
+        let uploads = join_all(texts.map(|text| upload_of(&*ufs, text))).await;
+        // Both have seen that the condition holds before either changes anything.
+        let hold = server.faults().hold(Some(S3Op::Write));
+        let release = async move {
+            while hold.waiting() < 2 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let ends = join_all(uploads.iter().map(|it| it.complete(3, &condition)));
+        let (ends, ()) = tokio::join!(ends, release);
+        let winner = ends.iter().position(Result::is_ok).unwrap();
+        assert!(ends[1 - winner].as_ref().is_err_and(is_unmet), "{ends:?}");
+        uploads[1 - winner].abort().await.unwrap();
+        assert_eq!(stored_log(&server), texts[winner]);
+        assert_only_log_is_left(&server);
+        condition = Condition::Version(ends[winner].clone().unwrap().version.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn a_conditional_upload_survives_the_loss_of_any_answer() {
+    for lost in 0.. {
+        let (server, ufs) = start_google().await;
+        let upload = upload_of(&*ufs, "one").await;
+        server.faults().fail_at(lost, 1, FailurePoint::After, CUT);
+        upload.complete(3, &Condition::Absent).await.unwrap();
+        assert_eq!(stored_log(&server), "one");
+        assert_eq!(new_keys(&server), ["d/log"], "answer {lost}");
+        if server.faults().request_count() <= lost {
+            break;
+        }
+    }
+}
+
+#[tokio::test]
+async fn whatever_an_interrupted_upload_leaves_is_listed_and_removed() {
+    for first_failure in 0.. {
+        let server = start_bucket(true).await;
+        let endpoint = server.endpoint();
+        let options = [
+            ("endpoint", &*endpoint),
+            ("credentials", "anonymous"),
+            ("max_retries", "0"),
+        ];
+        let ufs = mount("gs://lake", &options).await;
+        let upload = upload_of(&*ufs, "one").await;
+        (server.faults()).fail_at(first_failure, u64::MAX, FailurePoint::Before, 500);
+        let ended = upload.complete(3, &Condition::Absent).await;
+        let is_undisturbed = server.faults().request_count() <= first_failure;
+        server.faults().clear();
+        for left in ufs.unfinished_uploads("d").try_concat().await.unwrap() {
+            assert_eq!(left.path, "d/log");
+            ufs.abort_upload(&left.path, &left.id).await.unwrap();
+        }
+        assert_eq!(new_keys(&server), Vec::from_iter(ended.map(|_| "d/log")));
+        assert_eq!(server.backend().open_uploads("lake").unwrap(), 0);
+        if is_undisturbed {
+            break;
+        }
+    }
+}
+
+/// Appends `line` to the log as a mount does, until no other writer has come in between.
+async fn append(ufs: &dyn Ufs, line: &str, in_parts: bool) {
+    loop {
+        let old = ufs.stat("d/log").await.unwrap();
+        let version = old.version.unwrap();
+        let appended = async {
+            let old = read_to_bytes(ufs, "d/log", &version, 0..old.size).await?;
+            let text = format!("{}{line}", str::from_utf8(&old).unwrap());
+            let condition = Condition::Version(version.clone());
+            if in_parts {
+                let upload = upload_of(ufs, &text).await;
+                return upload.complete(text.len() as u64, &condition).await;
+            }
+            let none = Attributes::default();
+            ufs.put("d/log", text.into(), &none, &condition).await
+        };
+        match appended.await {
+            Ok(_) => return,
+            Err(error) => assert!(is_unmet(&error), "{error}"),
+        }
+    }
+}
+
+/// Google and Cloudflare R2 take one write a second for a name.
+#[tokio::test]
+async fn writes_that_come_too_fast_for_a_name_wait_and_lose_no_line() {
+    let run = async |(uri, in_parts): (&str, bool)| {
+        let server = start_bucket(uri.starts_with("gs:")).await;
+        let ufs = mount_anonymously(uri, &server.endpoint()).await;
+        server.put("lake", "d/log", "-");
+        server.faults().set_write_interval(Duration::from_secs(1));
+        join_all(["a", "b", "c"].map(|line| append(&*ufs, line, in_parts))).await;
+        let mut lines = stored_log(&server).to_vec();
+        lines.sort_unstable();
+        assert_eq!(lines, b"-abc", "{uri} {in_parts}");
+        assert!(server.counters().errors_injected > 0);
+    };
+    let uris = ["gs://lake", "s3://lake"].into_iter();
+    join_all(uris.flat_map(|uri| [(uri, false), (uri, true)]).map(run)).await;
 }

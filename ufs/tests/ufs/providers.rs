@@ -1,6 +1,6 @@
 //! Habits of providers that a user meets on the first day: regions, policies, keys and conditions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::Request;
@@ -268,6 +268,76 @@ async fn conditions_are_turned_off_by_their_code_alone() {
     }
 }
 
+/// Returns the kind of a write.
+fn kind_of(write: &Seen) -> &'static str {
+    match (&*write.method, write.header("x-amz-copy-source")) {
+        ("POST", _) => "completion",
+        (_, "") => "put",
+        _ => "copy",
+    }
+}
+
+#[tokio::test]
+async fn a_refused_condition_is_left_out_only_of_its_own_kind_of_request() {
+    for (refused, expected) in [
+        ("copy", ["completion", "put"]),
+        ("completion", ["copy", "put"]),
+    ] {
+        let store = Store::start(move |request| match request.header("if-none-match") {
+            "*" if kind_of(request) == refused => refusal(501, "NotImplemented", &[]),
+            _ => with_uploads(request, &[]),
+        })
+        .await;
+        let ufs = store.mount("b", &[]).await;
+        for _ in 0..2 {
+            store.take_seen();
+            ufs.copy("f", "g", &Condition::Absent).await.unwrap();
+            let upload = ufs.upload("g", &Attributes::default()).await.unwrap();
+            upload.part(0, 0, Bytes::from_static(b"x")).await.unwrap();
+            upload.complete(1, &Condition::Absent).await.unwrap();
+            put(&*ufs, "g", Condition::Absent).await.unwrap();
+        }
+        let mut seen = store.take_seen();
+        seen.retain(|it| it.header("if-none-match") == "*");
+        assert_eq!(Vec::from_iter(seen.iter().map(kind_of)), expected);
+        assert!(ufs.abilities().if_absent && ufs.abilities().if_version);
+    }
+}
+
+#[tokio::test]
+async fn a_trial_finds_out_whether_copies_are_conditional_and_leaves_nothing() {
+    for (status, is_reported) in [(200, true), (501, true), (412, false)] {
+        let keys = Arc::<Mutex<BTreeSet<String>>>::default();
+        let shared = Arc::clone(&keys);
+        let store = Store::start(move |request| {
+            let mut keys = shared.lock();
+            let key = request.path.trim_start_matches("/b/");
+            let found = || answer(200, &[("etag", "\"1\"")], "x");
+            let conditions = [request.header("if-match"), request.header("if-none-match")];
+            if conditions != ["", ""] {
+                return match (kind_of(request), status) {
+                    ("copy", 200) => found(),
+                    ("copy", _) => answer(status, &[], ""),
+                    _ => refusal(412, "PreconditionFailed", &[]),
+                };
+            }
+            match (&*request.method, request.prefix()) {
+                (_, Some(prefix)) if keys.contains(prefix) => return page(&[prefix], ""),
+                ("HEAD", _) if keys.contains(key) => return found(),
+                ("PUT", _) if request.query.is_empty() => drop(keys.insert(key.to_owned())),
+                ("DELETE", _) => drop(keys.remove(key)),
+                _ => {}
+            }
+            with_uploads(request, &[])
+        })
+        .await;
+        let expected = is_reported.then_some("copy conditionally in");
+        let failed = failed_in_trial(&store).await;
+        assert_eq!(failed, Vec::from_iter(expected), "{status}");
+        assert!(keys.lock().is_empty(), "{keys:?}");
+    }
+}
+
 #[tokio::test]
 async fn an_etag_is_sent_without_quotes_where_it_only_matches_so() {
     let store = Store::start(
@@ -457,7 +527,8 @@ async fn an_object_at_google_keeps_its_key_without_the_version() {
     replace_both_ways(&*ufs).await;
     ufs.copy("f", "g", &Condition::Any).await.unwrap();
     put(&*ufs, "h", Condition::Absent).await.unwrap();
-    assert_eq!(written_with(&store, KEY), ["k", "k", "k", ""]);
+    // The upload in parts makes three requests for objects: two for its hidden one, and a copy.
+    assert_eq!(written_with(&store, KEY), ["k", "k", "k", "k", "k", ""]);
 }
 
 #[tokio::test]

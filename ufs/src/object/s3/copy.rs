@@ -5,7 +5,7 @@ use std::ops::Range;
 use millpond_proto::{ErrorKind, FileVersion};
 use reqwest::Method;
 
-use super::dialect::Dialect;
+use super::dialect::{Dialect, google_crc32c};
 use super::encryption::GOOGLE_KMS_KEY;
 use super::missing_features::{MissingFeature, is_not_implemented};
 use super::writer::{S3Writer, copy_source};
@@ -13,6 +13,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::object::backend::{ExtraHeaders, ObjectMeta};
 use crate::object::client::StoreRequest;
 use crate::parts::{abort_on_error, equal_parts, send_parts};
+use crate::trial::is_of_trial;
 use crate::write::{Condition, PartRules, Upload};
 
 impl S3Writer {
@@ -67,19 +68,29 @@ impl S3Writer {
             }
             request = self.encryption.add_to(request, &extra);
         }
-        if self.dialect == Dialect::Amazon {
-            // Few stores other than AWS check the condition of a copy.
+        let lacks = |what| self.missing.lacks(what);
+        let takes_condition =
+            !lacks(MissingFeature::Conditions) && !lacks(MissingFeature::CopyConditions);
+        // Few stores other than AWS and Google check the condition of a copy. A trial is to find
+        // out whether this one does.
+        if !takes_condition || (self.dialect == Dialect::Amazon && !is_of_trial(key)) {
             self.check_condition(op, key, condition).await?;
         }
         let plain = request.clone();
-        let request = self.with_condition(request, condition).await?;
+        if takes_condition {
+            let prefix = self.missing.copy_condition_prefix();
+            request = self.add_condition(request, prefix, condition).await?;
+        }
         let mut sent = self.send_conditional(request).await;
         if let Err(refused) = &sent
             && is_not_implemented(refused)
             && *condition != Condition::Any
         {
-            self.learn(MissingFeature::Conditions);
+            // If the copy fails without its condition too, that is not the cause.
             sent = self.client.send(&plain).await;
+            if !sent.as_ref().is_err_and(is_not_implemented) {
+                self.learn(MissingFeature::CopyConditions);
+            }
         }
         let refused = match sent {
             Ok(answer) => return self.client.written_object(op, key, from.size, &answer),
@@ -114,9 +125,12 @@ impl S3Writer {
             return Some(object);
         }
         // With SSE-KMS, and for objects that were sent in parts, equal contents have different
-        // ETags. The contents are compared then.
+        // ETags. The contents are compared then, or the checksums that Google has of large ones.
         if object.size > COMPARED {
-            return None;
+            let sum = google_crc32c(&answer)?;
+            let original = self.head(op, &from.key).await.ok()??;
+            let is_same = original.version() == from.version;
+            return (is_same && google_crc32c(&original) == Some(sum)).then_some(object);
         }
         let (old, new) =
             futures::join!(self.read_content(op, from), self.read_content(op, &object));

@@ -3,6 +3,7 @@
 
 use super::encryption::{BUCKET_KEY, GOOGLE_KMS_KEY, KMS_KEY};
 use crate::object::backend::StorageFeatures;
+use crate::object::client::StoreAnswer;
 use crate::object_call::STORE_ENCRYPTION;
 
 /// The provider whose header names a store uses.
@@ -80,4 +81,11 @@ impl Dialect {
             Self::Google => "x-goog-",
         }
     }
+}
+
+/// Returns the CRC32C of the object that Google describes in `answer`.
+pub(super) fn google_crc32c(answer: &StoreAnswer) -> Option<&str> {
+    let values = answer.headers.get_all("x-goog-hash").iter();
+    let mut sums = values.flat_map(|value| value.to_str().unwrap_or_default().split(','));
+    sums.find_map(|sum| sum.trim().strip_prefix("crc32c="))
 }

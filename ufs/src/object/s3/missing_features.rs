@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::object::client::FailedRequest;
-use crate::trial::UNREADABLE_TAGS;
+use crate::trial::{UNCHECKED_COPIES, UNREADABLE_TAGS};
 
 /// A feature that AWS has and some other stores lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +30,10 @@ pub(super) enum MissingFeature {
     VersionOfMissing = 256,
     /// The permission to read tags, which a policy may withhold on AWS too.
     ReadableTags = 512,
+    /// Conditions on the object that a copy replaces.
+    CopyConditions = 1024,
+    /// AWS's names for the headers of those conditions (Cloudflare R2).
+    CopyConditionNames = 2048,
 }
 
 /// The features that one store is known to lack.
@@ -43,7 +47,8 @@ impl MissingFeatures {
         let host = host.split(['/', ':']).next().unwrap_or_default();
         let lacks = if host.ends_with(".r2.cloudflarestorage.com") {
             // https://developers.cloudflare.com/r2/objects/multipart-objects
-            MissingFeature::UnequalParts as u16
+            // https://developers.cloudflare.com/r2/api/s3/conditional-operations/
+            MissingFeature::UnequalParts as u16 | MissingFeature::CopyConditionNames as u16
         } else if host.ends_with(".backblazeb2.com") {
             // https://www.backblaze.com/docs/cloud-storage-s3-compatible-api
             MissingFeature::Sums as u16
@@ -56,6 +61,14 @@ impl MissingFeatures {
     /// Reports whether the store is known to lack `what`.
     pub(super) fn lacks(&self, what: MissingFeature) -> bool {
         self.0.load(Ordering::Relaxed) & what as u16 != 0
+    }
+
+    /// Returns the text before `if-match` and `if-none-match` in the headers of a copy.
+    pub(super) fn copy_condition_prefix(&self) -> &'static str {
+        match self.lacks(MissingFeature::CopyConditionNames) {
+            true => "cf-copy-destination-",
+            false => "",
+        }
     }
 
     /// Returns the promise to users that the store breaks because of a missing feature.
@@ -101,6 +114,10 @@ impl MissingFeatures {
             MissingFeature::UnsignedPayloads => {
                 "the store refuses data that is not signed: from now on, it is signed"
             }
+            MissingFeature::CopyConditionNames => {
+                "the store names the conditions of copies its way"
+            }
+            MissingFeature::CopyConditions => return tracing::warn!(store, "{UNCHECKED_COPIES}"),
             MissingFeature::ReadableTags => return tracing::warn!(store, "{UNREADABLE_TAGS}"),
             MissingFeature::Conditions | MissingFeature::UploadConditions => {
                 return tracing::warn!(store, "{}", self.caveat().unwrap_or_default());
@@ -153,6 +170,8 @@ mod tests {
         assert!(b2.lacks(MissingFeature::Sums) && !b2.lacks(MissingFeature::UnequalParts));
         let other = MissingFeatures::known_for("http://127.0.0.1:9000/r2.cloudflarestorage.com");
         assert!(!other.lacks(MissingFeature::UnequalParts));
+        assert_eq!(r2.copy_condition_prefix(), "cf-copy-destination-");
+        assert_eq!(other.copy_condition_prefix(), "");
         other.learn(MissingFeature::Copies, "s3://b");
         assert!(
             other.lacks(MissingFeature::Copies) && !other.lacks(MissingFeature::CopiesWithSums)

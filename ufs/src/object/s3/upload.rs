@@ -11,7 +11,7 @@ use md5::{Digest, Md5};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use reqwest::Method;
 
-use super::dialect::Dialect;
+use super::dialect::{Dialect, google_crc32c};
 use super::missing_features::{MissingFeature, is_not_implemented, may_be_unknown};
 use super::writer::{BodyChecksum, S3Writer, encoded_sum, is_same_failure};
 use crate::error::{UfsError, UfsOp};
@@ -121,6 +121,27 @@ impl S3Writer {
             parts: SentParts::default(),
         }))
     }
+
+    /// Returns the metadata of the `object` that an upload has made, with the time that the store
+    /// shows from now on. Costs a HEAD.
+    // AWS dates the object back to the beginning of the upload, but the response has the time of
+    // its end (https://docs.aws.amazon.com/AmazonS3/latest/userguide/UsingMetadata.html).
+    pub(super) async fn as_stored(&self, op: UfsOp, object: ObjectMeta) -> Metadata {
+        let there = self.head(op, &object.key).await.ok().flatten();
+        let there = there.filter(|there| there.version() == object.version);
+        let mtime = there.and_then(|there| there.modified()).or(object.mtime);
+        Metadata::file(object.size, object.version, mtime)
+    }
+
+    /// Has the store delete the parts of its upload `id` to `key`.
+    pub(super) async fn abort_parts(&self, key: &str, id: &str) -> Result<(), UfsError> {
+        let request = StoreRequest::new(Method::DELETE, UfsOp::Upload, key).query("uploadId", id);
+        match self.client.send(&request).await {
+            Ok(_) => Ok(()),
+            Err(refused) if refused.code == "NoSuchUpload" => Ok(()),
+            Err(refused) => Err(refused.error),
+        }
+    }
 }
 
 impl S3Upload {
@@ -142,7 +163,7 @@ impl S3Upload {
     }
 
     /// Creates the error after which the whole object has to be sent in a new upload.
-    fn must_resend(&self, cause: &str) -> UfsError {
+    pub(super) fn must_resend(&self, cause: &str) -> UfsError {
         let uri = self.writer.client.uri_of(&self.key);
         UfsError::refused(Refusal::InUse, self.op, uri, cause)
     }
@@ -152,12 +173,9 @@ impl S3Upload {
         match self.writer.dialect {
             Dialect::Amazon => multipart_etag(parts)
                 .is_some_and(|e_tag| answer.version().as_ref() == Some(&etag_version(&e_tag))),
-            Dialect::Google => combined_crc32c(parts).is_some_and(|sum| {
-                let sums = answer.headers.get_all("x-goog-hash").iter();
-                let (_, sum) = self.writer.dialect.checksum(&sum);
-                sums.filter_map(|value| value.to_str().ok())
-                    .any(|value| value.split(',').any(|value| value.trim() == sum))
-            }),
+            Dialect::Google => {
+                combined_crc32c(parts).is_some_and(|sum| google_crc32c(answer) == Some(&sum))
+            }
         }
     }
 
@@ -297,6 +315,11 @@ impl Upload for S3Upload {
             self.abort().await?;
             return Ok(object.into());
         }
+        if writer.dialect == Dialect::Google && *condition != Condition::Any {
+            let cause = "the key leaves no room for the hidden name that a condition needs";
+            let uri = writer.client.uri_of(key);
+            return Err(UfsError::refused(Refusal::NameTooLong, op, uri, cause));
+        }
         let mut request = self
             .request(Method::POST)
             .query("uploadId", self.id.as_str())
@@ -304,8 +327,7 @@ impl Upload for S3Upload {
             .body(completion_xml(&parts, writer.dialect).into());
         request.conflict_ends = true;
         let plain = request.clone();
-        let checks_conditions = writer.dialect == Dialect::Amazon
-            && !writer.missing.lacks(MissingFeature::UploadConditions);
+        let checks_conditions = !writer.missing.lacks(MissingFeature::UploadConditions);
         let request = match checks_conditions {
             true => writer.with_condition(request, condition).await?,
             // Another writer may replace the object between this check and the completion.
@@ -319,7 +341,7 @@ impl Upload for S3Upload {
             && is_not_implemented(refused)
             && *condition != Condition::Any
         {
-            writer.learn(MissingFeature::Conditions);
+            writer.learn(MissingFeature::UploadConditions);
             writer.check_condition(op, key, condition).await?;
             sent = writer.client.send(&plain).await;
         }
@@ -334,16 +356,11 @@ impl Upload for S3Upload {
                 }
             },
         };
-        // AWS dates the object back to the beginning of the upload, but the response has the time
-        // of its end (https://docs.aws.amazon.com/AmazonS3/latest/userguide/UsingMetadata.html).
-        let there = writer.head(op, key).await.ok().flatten();
-        let there = there.filter(|there| there.version() == object.version);
-        let mtime = there.and_then(|there| there.modified()).or(object.mtime);
-        Ok(Metadata::file(size, object.version, mtime))
+        Ok(writer.as_stored(op, object).await)
     }
 
     async fn abort(&self) -> Result<(), UfsError> {
-        self.writer.abort(&self.key, &self.id).await
+        self.writer.abort_parts(&self.key, &self.id).await
     }
 }
 

@@ -15,6 +15,7 @@ use tokio::sync::OnceCell;
 
 use super::dialect::Dialect;
 use super::encryption::{self, NewEncryption};
+use super::hidden_upload;
 use super::missing_features::{
     MissingFeature, MissingFeatures, is_not_implemented, may_be_unknown,
 };
@@ -156,6 +157,16 @@ impl S3Writer {
             self.check_condition(request.op, request.key, condition)
                 .await?;
         }
+        self.add_condition(request, "", condition).await
+    }
+
+    /// Adds the header for `condition`, with `prefix` before its name.
+    pub(super) async fn add_condition<'a>(
+        &self,
+        request: StoreRequest<'a>,
+        prefix: &str,
+        condition: &Condition,
+    ) -> Result<StoreRequest<'a>, UfsError> {
         let (header, value) = match (condition, self.dialect) {
             (Condition::Any, _) => return Ok(request),
             (Condition::Absent, Dialect::Amazon) => ("if-none-match", "*".to_owned()),
@@ -169,7 +180,7 @@ impl S3Writer {
             }
             (Condition::Version(_), _) => return Err(self.replaced_error(request.op, request.key)),
         };
-        Ok(request.header(header, &value))
+        Ok(request.header(&format!("{prefix}{header}"), &value))
     }
 
     /// Checks whether `condition` holds at `key` now.
@@ -552,7 +563,10 @@ impl ObjectWriter for S3Writer {
     }
 
     async fn upload(&self, key: &str, extra: &ExtraHeaders) -> Result<Box<dyn Upload>, UfsError> {
-        Ok(Box::new(self.begin(UfsOp::Upload, key, extra).await?))
+        match self.dialect {
+            Dialect::Amazon => Ok(Box::new(self.begin(UfsOp::Upload, key, extra).await?)),
+            Dialect::Google => self.begin_hidden(key, extra).await,
+        }
     }
 
     async fn uploads(&self, prefix: &str, token: Option<String>) -> Result<RawUploads, UfsError> {
@@ -572,7 +586,11 @@ impl ObjectWriter for S3Writer {
             let field = |tag| xml::text(element.content, tag);
             if let (Some(path), Some(id)) = (field("Key"), field("UploadId")) {
                 let started = field("Initiated").as_deref().and_then(xml_time);
-                page.uploads.push(UnfinishedUpload { path, id, started });
+                let upload = UnfinishedUpload { path, id, started };
+                page.uploads.push(match self.dialect {
+                    Dialect::Amazon => upload,
+                    Dialect::Google => hidden_upload::reveal(upload),
+                });
             }
         }
         if xml::text(&text, "IsTruncated").as_deref() == Some("true") {
@@ -585,12 +603,7 @@ impl ObjectWriter for S3Writer {
     }
 
     async fn abort(&self, key: &str, id: &str) -> Result<(), UfsError> {
-        let request = StoreRequest::new(Method::DELETE, UfsOp::Upload, key).query("uploadId", id);
-        match self.client.send(&request).await {
-            Ok(_) => Ok(()),
-            Err(refused) if refused.code == "NoSuchUpload" => Ok(()),
-            Err(refused) => Err(refused.error),
-        }
+        self.abort_any(key, id).await
     }
 }
 
