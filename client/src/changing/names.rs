@@ -32,6 +32,7 @@ mod move_tree;
 pub(crate) mod new_parents;
 mod objects;
 pub(crate) mod option_hints;
+mod progress;
 mod remove;
 mod remove_all;
 mod rename;

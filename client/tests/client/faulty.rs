@@ -59,6 +59,8 @@ struct Change {
     /// Changes the old state into the one that is also allowed after a failure: that of a rename which has copied and
     /// not removed the file.
     between: fn(&mut Tree),
+    /// The two directories of a rename, as prefixes of keys. After a failure, one has all files.
+    moved: Option<[&'static str; 2]>,
     /// The file that was written, and its bytes.
     written: Option<Written>,
 }
@@ -97,6 +99,7 @@ fn changes() -> Vec<Change> {
             name,
             make,
             between: |_| {},
+            moved: None,
             written: None,
         }
     }
@@ -130,10 +133,12 @@ fn changes() -> Vec<Change> {
                 Box::pin(async { Ok(fs.rename("/f", "/d/a", RenameMode::Replace).await?) })
             })
         },
-        // An interrupted rename is undone, or finished by the next client.
-        change("the rename of a directory", |fs| {
-            Box::pin(async { Ok(fs.rename("/d", "/e", RenameMode::Replace).await?) })
-        }),
+        Change {
+            moved: Some(["d/", "e/"]),
+            ..change("the rename of a directory", |fs| {
+                Box::pin(async { Ok(fs.rename("/d", "/e", RenameMode::Replace).await?) })
+            })
+        },
         Change {
             between: |tree| drop(tree.insert("d/s/".into(), (0, Vec::new()))),
             ..change("a removal", |fs| {
@@ -193,12 +198,27 @@ async fn fail_at_every_request(change: Change, shift: u64) {
                     assert_eq!(found, new, "{at}");
                 }
                 let next = client(&s3, dir.path(), true).await;
-                let renamed = next.finish_renames().await > 0;
+                assert_eq!(
+                    next.finish_renames().await,
+                    0,
+                    "{at}: the call has returned"
+                );
                 next.finish_writes(Duration::from_secs(20)).await;
                 let found = tree_of(&s3);
-                let allowed = [&old, &new, &between].contains(&&found);
+                let has_all = |tree: &Tree, dir| {
+                    let mut files = tree.iter().filter(|(key, _)| key.starts_with(dir));
+                    files.all(|(key, object)| key.ends_with('/') || found.get(key) == Some(object))
+                };
+                let allowed = match change.moved {
+                    Some([from, to]) => has_all(&old, from) || has_all(&new, to),
+                    None => [&old, &new, &between].contains(&&found),
+                };
+                assert!(
+                    !found.keys().any(|key| key.starts_with(".millpond")),
+                    "{at}"
+                );
                 assert!(allowed, "{at}, {made:?}: {found:?}");
-                assert!(!(renamed || made.is_ok()) || found == new, "{at}");
+                assert!(made.is_err() || found == new, "{at}");
                 // The written bytes are in the store, or were kept.
                 if let Some((path, bytes)) = &change.written
                     && found == old

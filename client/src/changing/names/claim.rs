@@ -4,7 +4,7 @@
 //! rewrites that regularly, and removes it at its end. A claim that stays unchanged is a dead client's.
 
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal};
 use millpond_ufs::move_file::remove_surely;
@@ -121,6 +121,11 @@ impl<'a> NameClaim<'a> {
             version => version,
         };
         Ok(version?.is_some())
+    }
+
+    /// Returns the time at which the claim, which this rename must hold, was last written.
+    pub(super) async fn renewed(&self) -> Result<Option<SystemTime>, UfsError> {
+        Ok(self.target.ufs.stat(&self.below).await?.mtime)
     }
 
     /// Removes the claim, which this rename must hold.

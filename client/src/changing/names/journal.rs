@@ -4,18 +4,28 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use millpond_proto::change;
 use serde::{Deserialize, Serialize};
 
 use super::claim::{NameClaim, claim_path};
-use super::move_tree;
+use super::progress::{Obstacle, Progress, Step};
+use super::{move_tree, rename_changes};
 use crate::changing::ChangeService;
 use crate::changing::notes::{AbandonedNote, Note, NoteDirectory};
 use crate::cluster::namespace::MountedPath;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::change_of;
 
-/// A directory rename, as it is noted. The last line of a note counts.
+/// A line of a note.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Line {
+    Entry(RenameEntry),
+    /// Releases up to 0.7.0 write none, and read a note only up to the first.
+    Step(Step),
+}
+
+/// A directory rename, as it is noted. The last one in a note counts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct RenameEntry {
     /// The URIs of the two directories. A mount finishes only renames within its own namespace, which it recognises by
@@ -35,7 +45,7 @@ struct RenameEntry {
 /// The progress of a rename, which tells the next mount what to do.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Stage {
-    /// Neither directory has changed. Only the claim may have to be removed.
+    /// It has not begun, or its call has returned. Only the claim may have to be removed.
     Unbegun,
     /// It is to be finished if it still has its claim.
     Claimed,
@@ -53,6 +63,7 @@ pub(crate) struct RenameJournal(Option<Arc<NoteDirectory>>);
 pub(super) struct JournaledRename {
     note: Option<Arc<Note>>,
     entry: RenameEntry,
+    progress: Progress,
 }
 
 impl RenameJournal {
@@ -78,41 +89,73 @@ impl RenameJournal {
             id,
             stage: Stage::Unbegun,
         };
-        let Some(notes) = self.0.clone() else {
-            return Ok(JournaledRename { note: None, entry });
+        let mut rename = JournaledRename {
+            note: None,
+            entry: entry.clone(),
+            progress: Progress::default(),
         };
-        let line = entry.clone();
-        let written = write_note(notes.dir().to_owned(), move || {
-            let note = notes.create()?;
-            note.add(&line).inspect_err(|_| note.end())?;
-            Ok(note)
-        });
-        let note = Some(Arc::new(written.await?));
-        Ok(JournaledRename { note, entry })
+        if let Some(notes) = self.0.clone() {
+            let written = write_note(notes.dir().to_owned(), move || {
+                let note = notes.create()?;
+                note.add(&entry).inspect_err(|_| note.end())?;
+                Ok(note)
+            });
+            rename.note = Some(Arc::new(written.await?));
+        }
+        Ok(rename)
     }
 }
 
 impl JournaledRename {
-    pub(super) const fn stage(&self) -> Stage {
-        self.entry.stage
+    /// Returns the rename that `note` with these `lines` describes; `None` if it has no entry.
+    fn of_note(note: &Arc<Note>, lines: Vec<Line>) -> Option<Self> {
+        let mut last_entry = None;
+        let mut progress = Progress::default();
+        for line in lines {
+            match line {
+                Line::Entry(entry) => last_entry = Some(entry),
+                Line::Step(step) => progress.apply(step),
+            }
+        }
+        Some(Self {
+            note: Some(Arc::clone(note)),
+            entry: last_entry?,
+            progress,
+        })
     }
 
-    /// Notes the next `stage`. Returns when that would survive a power failure.
+    pub(super) const fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    /// Notes the next `stage`. Returns when the note would survive a power failure.
     pub(super) async fn enter(&mut self, stage: Stage) -> Result<(), ClientError> {
-        if let Some(note) = self.note.clone() {
-            let line = RenameEntry {
-                stage,
-                ..self.entry.clone()
-            };
-            // Notes of written files are not synced, but this one is: after a power failure of this machine, the store
-            // still has files at both paths.
-            write_note(note.path().to_owned(), move || {
-                note.add(&line).and_then(|()| note.sync())
-            })
-            .await?;
-        }
         self.entry.stage = stage;
+        self.add(Line::Entry(self.entry.clone())).await
+    }
+
+    /// Notes the next `step`.
+    pub(super) async fn record(&mut self, step: Step) -> Result<(), ClientError> {
+        self.add(Line::Step(step.clone())).await?;
+        self.progress.apply(step);
         Ok(())
+    }
+
+    async fn add(&self, line: Line) -> Result<(), ClientError> {
+        let Some(note) = self.note.clone() else {
+            return Ok(());
+        };
+        write_note(note.path().to_owned(), move || {
+            note.add(&line)?;
+            match line {
+                // The line that follows a listing syncs it, and a copy can be recognised without
+                // its line.
+                Line::Step(Step::Listed(_) | Step::Copied(..)) => Ok(()),
+                // After a power failure of this machine, the store still has files at both paths.
+                _ => note.sync(),
+            }
+        })
+        .await
     }
 
     /// Removes the note, since the rename has ended.
@@ -146,8 +189,10 @@ async fn end_note(note: Arc<Note>) {
 /// The outcome for the note of an earlier client.
 enum Resumed {
     Finished,
-    /// The rename had not begun, or another one has got the name.
-    Dropped,
+    /// There was nothing to finish.
+    Unbegun,
+    /// Both paths stay as they are.
+    Dropped(Obstacle),
     /// It concerns another namespace.
     Elsewhere,
 }
@@ -159,7 +204,7 @@ impl ChangeService {
             return 0;
         };
         let dir = notes.dir().to_owned();
-        let read = tokio::task::spawn_blocking(move || notes.abandoned::<RenameEntry>()).await;
+        let read = tokio::task::spawn_blocking(move || notes.abandoned::<Line>()).await;
         let left = match read.map_err(io::Error::other).flatten() {
             Ok(left) => left,
             Err(error) => {
@@ -174,38 +219,51 @@ impl ChangeService {
         let mut finished = 0;
         for AbandonedNote { note, lines } in left {
             let path = note.path().display().to_string();
-            let Some(entry) = lines.last() else {
+            let note = Arc::new(note);
+            let Some(mut rename) = JournaledRename::of_note(&note, lines) else {
                 // The note was incomplete, and no file is copied before it is complete.
-                end_note(Arc::new(note)).await;
+                end_note(note).await;
                 continue;
             };
-            match self.finish_rename(entry).await {
+            let resumed = Box::pin(self.finish_rename(&mut rename)).await;
+            let RenameEntry { from, to, .. } = rename.entry;
+            match resumed {
                 Ok(Resumed::Finished) => {
-                    tracing::info!(
-                        from = entry.from,
-                        to = entry.to,
-                        "finished a directory rename"
-                    );
-                    end_note(Arc::new(note)).await;
+                    tracing::info!(from, to, "finished a directory rename");
                     finished += 1;
                 }
-                Ok(Resumed::Dropped) => end_note(Arc::new(note)).await,
-                Ok(Resumed::Elsewhere) => tracing::debug!(note = path, "of another namespace"),
-                Err(error) => tracing::error!(
-                    from = entry.from,
-                    to = entry.to,
-                    note = path,
-                    error = &error as &dyn std::error::Error,
-                    "an interrupted directory rename cannot be finished: its files are divided between both paths"
+                Ok(Resumed::Unbegun) => {}
+                Ok(Resumed::Dropped(obstacle)) => tracing::warn!(
+                    from,
+                    to,
+                    "an interrupted directory rename is not finished: {obstacle}"
                 ),
+                Ok(Resumed::Elsewhere) => {
+                    tracing::debug!(note = path, "of another namespace");
+                    continue;
+                }
+                Err(error) => {
+                    tracing::error!(
+                        from,
+                        to,
+                        note = path,
+                        error = &error as &dyn std::error::Error,
+                        "an interrupted directory rename cannot be finished: its files are divided between both paths"
+                    );
+                    continue;
+                }
             }
+            end_note(note).await;
         }
         finished
     }
 
-    /// Finishes the rename that `entry` describes.
-    async fn finish_rename(self: &Arc<Self>, entry: &RenameEntry) -> Result<Resumed, ClientError> {
-        // Entries at the new path are copies or newer files, so the rename can simply continue.
+    /// Finishes `rename`, unless others have changed its paths.
+    async fn finish_rename(
+        self: &Arc<Self>,
+        rename: &mut JournaledRename,
+    ) -> Result<Resumed, ClientError> {
+        let entry = rename.entry.clone();
         let snapshot = self.cluster.snapshot();
         let is_mounted = |path| {
             let place = MountedPath::of(&snapshot.view().mounts, path);
@@ -223,39 +281,23 @@ impl ChangeService {
             return Ok(Resumed::Elsewhere);
         }
         let claim = NameClaim::new(&target, entry.id);
-        let goes_on = match entry.stage {
-            Stage::Unbegun => false,
-            Stage::Claimed => claim.is_held().await? || source.stat(None).await?.is_none(),
-            Stage::Unclaimed => true,
+        let resuming = async {
+            let resumed = match entry.stage {
+                Stage::Unbegun => Resumed::Unbegun,
+                Stage::Claimed | Stage::Unclaimed => {
+                    let needed = (entry.stage == Stage::Claimed).then_some(&claim);
+                    let moving =
+                        move_tree::resume(&self.metadata, &source, &target, rename, needed);
+                    let lifetime = self.cluster.timeouts().pending();
+                    let obstacle = claim.keep_during(lifetime, Box::pin(moving)).await?;
+                    obstacle.map_or(Resumed::Finished, Resumed::Dropped)
+                }
+            };
+            claim.release().await?;
+            Ok(resumed)
         };
-        if goes_on {
-            let moving = Box::pin(move_tree::resume(&self.metadata, &source, &target));
-            claim
-                .keep_during(self.cluster.timeouts().pending(), moving)
-                .await?;
-        } else if entry.stage == Stage::Claimed {
-            tracing::warn!(
-                from = entry.from,
-                to = entry.to,
-                "an interrupted directory rename is not finished: it has lost its claim on the new name"
-            );
-        }
-        claim.release().await?;
-        let tree = |path: &str| change::PathChange {
-            path: path.to_owned(),
-            recursive: true,
-        };
-        self.metadata
-            .announce(&[
-                tree(&entry.from),
-                tree(&entry.to),
-                tree(&claim_path(&entry.to)),
-            ])
-            .await;
-        Ok(if goes_on {
-            Resumed::Finished
-        } else {
-            Resumed::Dropped
-        })
+        let mut changes = rename_changes(&source, &target, true);
+        changes.push(change_of(&claim_path(&target.path)));
+        self.make_long_change(&changes, resuming).await
     }
 }

@@ -1,31 +1,34 @@
 //! Renames a directory in a store that cannot do so in one step: copies its members, and removes the originals once all
 //! copies exist.
 //!
-//! The rename is noted on local disk before the first copy, so that the next mount can finish it after a crash. Until
-//! the last copy is made the old directory is complete; from then on the new one is.
+//! The rename is noted on local disk before the first copy, so that the next mount can finish it after a crash, if
+//! its [progress](super::progress) allows. Until the last copy is made the old directory is complete; from then on the
+//! new one is.
 //!
 //! - Of several renames to one name, the one with the [claim](super::claim) goes first.
 //! - A failure before the first removal deletes the copies again, so that nothing has changed.
-//! - A failure after it leaves the rest of the old directory, and the note, for the next mount.
+//! - A failure after it leaves the rest of the old directory. No mount finishes a call that has returned.
 //! - Files that others add to the old directory meanwhile are moved too, if they are there when the copies are
 //!   complete. An original is removed only in the version that was copied.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::path::join;
 use millpond_proto::wire::manage::{Rename, RenamedFile};
-use millpond_proto::{ErrorKind, MountId, Refusal};
+use millpond_proto::{ErrorKind, FileVersion, MountId, Refusal};
 use millpond_ufs::move_file::{ignore_missing, may_have_happened, remove_surely};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::ufs::{ignore_replaced, remove_if_unchanged};
-use millpond_ufs::{Attributes, Condition, Metadata, RenameMode, Ufs, UfsError};
+use millpond_ufs::{
+    Attributes, Condition, EntryKind, Metadata, RenameMode, Ufs, UfsError, read_to_bytes,
+};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::claim::NameClaim;
 use super::journal::{JournaledRename, Stage};
+use super::progress::{Members, Obstacle, Step, last_file};
 use super::rename::renamed_file;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
@@ -41,8 +44,8 @@ const ROUNDS: usize = 4;
 /// Most attempts to copy a file if the outcome is unknown.
 const TRIES: usize = 3;
 
-/// Everything below a directory, by relative path; directories included.
-type Members = BTreeMap<String, Metadata>;
+/// Bytes of an original and of its possible copy that are compared at a time.
+const COMPARED_BYTES: u64 = 4 << 20;
 
 impl ChangeService {
     /// Moves the directory `source` to `target`, where there must be nothing or an empty directory.
@@ -98,16 +101,13 @@ impl ChangeService {
                 true => None,
                 false => moving.prepare_replacing().await?,
             };
+            note.record(Step::listed(&members)).await?;
             note.enter(stage).await?;
             moving
                 .run(&members, top_is_new, replaced, &mut note, check_claim)
                 .await
         };
         let moved = claim.keep_during(lifetime, Box::pin(moving)).await;
-        let is_unfinished = moved.is_err() && note.stage() != Stage::Unbegun;
-        if is_unfinished {
-            note.enter(Stage::Unclaimed).await?;
-        }
         let released = match has_claim && is_fresh() {
             true => claim.remove().await,
             false => claim.release().await,
@@ -115,8 +115,10 @@ impl ChangeService {
         match released {
             Err(error) if error.kind() != ErrorKind::Denied => {
                 tracing::warn!(%error, "a rename may have left its claim, which the next mount removes");
+                if note.enter(Stage::Unbegun).await.is_err() {
+                    note.end().await;
+                }
             }
-            _ if is_unfinished => {}
             _ => note.end().await,
         }
         moved
@@ -133,26 +135,62 @@ pub(super) async fn check_replaceable(target: &Target) -> Result<bool, ClientErr
     }
 }
 
-/// Finishes a rename that stopped at an unknown point. A file at the new path is replaced only by a
-/// newer original.
+/// Finishes the rename in `note`, whose client has died, if it still has the `claim` that it needs.
+/// Returns the reason if both paths have to stay as they are.
 pub(super) async fn resume(
     metadata: &Arc<MetadataService>,
     source: &Target,
     target: &Target,
-) -> Result<(), ClientError> {
-    let members = match list_tree(&*source.ufs, &source.below, u64::MAX).await {
-        Ok(members) => members.unwrap_or_default(),
-        // Everything was moved already.
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error.into()),
-    };
+    note: &mut JournaledRename,
+    claim: Option<&NameClaim<'_>>,
+) -> Result<Option<Obstacle>, ClientError> {
     let moving = TreeMove::new(metadata, source, target);
-    if moving.keeps_attributes {
-        moving.remove_empty_top().await?;
+    let mut is_copied = !note.progress().is_copying();
+    let mut has_hidden = false;
+    for _ in 0..ROUNDS {
+        let Some(old) = moving.list_all(&source.below).await? else {
+            return Ok(None);
+        };
+        if let Some(claim) = claim {
+            if !claim.is_held().await? {
+                return Ok(Some(Obstacle::ClaimLost));
+            }
+            if !note.progress().knows_members()
+                && let Some(renewed) = claim.renewed().await?
+                && let Some(step) = Step::inferred(&old, renewed)
+            {
+                note.record(step).await?;
+            }
+        }
+        let new = moving.list_all(&target.below).await?;
+        let rest = match note.progress().rest(&old, new.as_ref()) {
+            Ok(rest) => rest,
+            Err(obstacle) => return Ok(Some(obstacle)),
+        };
+        let new = new.unwrap_or_default();
+        if !moving.are_copies(rest.to_compare, &old, &new, note).await? {
+            return Ok(Some(Obstacle::NewPathChanged));
+        }
+        // After the copies, both paths are examined again.
+        if is_copied && rest.uncopied.is_empty() {
+            moving.remove_hidden(has_hidden).await?;
+            if moving.remove_originals(&old, note).await? {
+                return Ok(None);
+            }
+            continue;
+        }
+        if moving.keeps_attributes {
+            moving.remove_empty_top().await?;
+        }
+        match moving.copy(&rest.uncopied, &mut Members::new(), note).await {
+            // A copy that the dead client has asked for can still arrive.
+            Err(error) if error.refusal() == Some(Refusal::Exists) => continue,
+            copied => copied?,
+        }
+        has_hidden = moving.copy_hidden().await?;
+        is_copied = true;
     }
-    let mut copied = Members::new();
-    moving.copy(&members, &mut copied, true).await?;
-    moving.finish(copied, moving.copy_hidden().await?).await
+    Err(source.refusal("rename", Refusal::InUse))
 }
 
 /// Lists everything below `dir`; `None` if there are more than `limit` entries.
@@ -246,25 +284,94 @@ impl TreeMove {
             if replaced.is_some() {
                 self.remove_empty_top().await?;
             }
-            self.copy(members, &mut copied, false).await?;
-            self.copy_hidden().await
+            self.copy(members, &mut copied, note).await?;
+            Ok(self.copy_hidden().await?)
         };
         let outcome = copying.await;
-        let (error, is_undone) = match (outcome, check_claim.await) {
-            (Ok(has_hidden), Ok(())) => return self.finish(copied, has_hidden).await,
+        match (outcome, check_claim.await) {
+            (Ok(has_hidden), Ok(())) => {
+                let finished = self.finish(copied, has_hidden, note).await;
+                finished.inspect_err(|_| self.warn_of_rest("the rest of the old directory"))
+            }
             // The directory is another rename's now.
             (_, Err(lost)) if lost.refusal().is_some() => {
                 self.remove_copies(&copied, false).await;
-                (lost, true)
+                Err(lost)
             }
-            (Ok(_), Err(error)) => (error, self.undo(&copied, top_is_new, replaced).await),
-            (Err(error), _) => (error.into(), self.undo(&copied, top_is_new, replaced).await),
-        };
-        // Otherwise the next mount continues the rename.
-        if is_undone {
-            note.enter(Stage::Unbegun).await?;
+            (Ok(_), Err(error)) | (Err(error), _) => {
+                if !self.undo(&copied, top_is_new, replaced).await {
+                    self.warn_of_rest("copies at the new path");
+                }
+                Err(error)
+            }
         }
-        Err(error)
+    }
+
+    /// Tells the operator to remove `rest`, since nothing else will.
+    fn warn_of_rest(&self, rest: &str) {
+        tracing::warn!(
+            from = self.ufs.object_uri(&self.from),
+            to = self.ufs.object_uri(&self.to),
+            "a directory rename has failed, and may have left {rest}"
+        );
+    }
+
+    /// Lists everything below `dir`; `None` if there is no such directory.
+    async fn list_all(&self, dir: &str) -> Result<Option<Members>, UfsError> {
+        match list_tree(&*self.ufs, dir, u64::MAX).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            listed => listed,
+        }
+    }
+
+    /// Reports whether all `paths` have the same content in `new` as in `old`. Reads them in full,
+    /// and notes those that have.
+    async fn are_copies(
+        &self,
+        paths: Vec<String>,
+        old: &Members,
+        new: &Members,
+        note: &mut JournaledRename,
+    ) -> Result<bool, ClientError> {
+        let mut comparisons = stream::iter(paths)
+            .map(|path| async move {
+                let is_copy = self.is_copy(&path, &old[&path], &new[&path]).await?;
+                Ok::<_, UfsError>((path, is_copy))
+            })
+            .buffer_unordered(PARALLEL);
+        while let Some((path, is_copy)) = comparisons.try_next().await? {
+            if !is_copy {
+                return Ok(false);
+            }
+            let version = new[&path].version.clone();
+            note_copy(note, path, version).await?;
+        }
+        Ok(true)
+    }
+
+    /// Compares the `original` of the file or link `path` with what is `there`, of the same size.
+    async fn is_copy(
+        &self,
+        path: &str,
+        original: &Metadata,
+        there: &Metadata,
+    ) -> Result<bool, UfsError> {
+        let from = join(&self.from, path);
+        let to = join(&self.to, path);
+        if original.kind == EntryKind::Symlink {
+            return Ok(self.ufs.read_link(&from).await? == self.ufs.read_link(&to).await?);
+        }
+        let (Some(old), Some(new)) = (&original.version, &there.version) else {
+            return Ok(false);
+        };
+        for start in (0..original.size).step_by(COMPARED_BYTES as usize) {
+            let range = start..original.size.min(start + COMPARED_BYTES);
+            let expected = read_to_bytes(&*self.ufs, &from, old, range.clone()).await?;
+            if read_to_bytes(&*self.ufs, &to, new, range).await? != expected {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Makes the new path what it was. Reports whether that has succeeded.
@@ -286,14 +393,13 @@ impl TreeMove {
         self.metadata.report_renames(self.mount, renames).await;
     }
 
-    /// Copies `members` to the new directory, and adds each copy that exists to `copied`, also if the call fails. With
-    /// `may_be_there`, copies from an earlier attempt count.
+    /// Copies `members` to the new directory, and adds each copy that exists to `copied`, also if the call fails.
     async fn copy(
         &self,
         members: &Members,
         copied: &mut Members,
-        may_be_there: bool,
-    ) -> Result<(), UfsError> {
+        note: &mut JournaledRename,
+    ) -> Result<(), ClientError> {
         self.make_dir("").await?;
         let (dirs, files) = split(members);
         // The paths are sorted, so parents come before their children.
@@ -308,19 +414,21 @@ impl TreeMove {
         }
         let mut copies = stream::iter(files)
             .map(|(path, metadata)| async move {
-                let result = self.copy_one(&path, &metadata, may_be_there).await;
+                let result = self.copy_one(&path, &metadata).await;
                 (path, metadata, result)
             })
             .buffer_unordered(PARALLEL);
         let mut failed = None;
         while let Some((path, metadata, result)) = copies.next().await {
-            match result {
-                Ok(()) => {
-                    copied.insert(path, metadata);
+            let noted = match result {
+                Ok(version) => {
+                    copied.insert(path.clone(), metadata);
+                    note_copy(note, path, version).await
                 }
-                // The other copies are awaited, so that `copied` is complete.
-                Err(error) => failed = failed.or(Some(error)),
-            }
+                Err(error) => Err(error.into()),
+            };
+            // The other copies are awaited, so that `copied` is complete.
+            failed = failed.or_else(|| noted.err());
         }
         match failed {
             Some(error) => Err(error),
@@ -337,41 +445,43 @@ impl TreeMove {
         }
     }
 
-    /// Copies the file or link `path`. If the outcome of an attempt is unknown, a file of the same size at the new path
-    /// counts as the copy, since the new directory was empty. With `may_be_there`, it always does.
+    /// Removes the keys that listings hide from the old directory, if it `has_hidden` ones.
+    async fn remove_hidden(&self, has_hidden: bool) -> Result<(), UfsError> {
+        if has_hidden {
+            let call = ObjectCall::RemoveHidden;
+            self.ufs.object_call(&self.from, &call).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies the file or link `path`, and returns the version of the copy. If the outcome of an attempt is unknown, a
+    /// file of the same size at the new path counts as the copy, since there was none before.
     async fn copy_one(
         &self,
         path: &str,
         metadata: &Metadata,
-        may_be_there: bool,
-    ) -> Result<(), UfsError> {
+    ) -> Result<Option<FileVersion>, UfsError> {
         let (from, to) = (join(&self.from, path), join(&self.to, path));
         let mut tries = 0;
         loop {
             tries += 1;
             let error = match self.ufs.copy(&from, &to, &Condition::Absent).await {
                 Ok(copy) => {
-                    let file = copy
-                        .version
-                        .and_then(|new| renamed_file(metadata, Some(new)));
+                    let file =
+                        (copy.version.clone()).and_then(|new| renamed_file(metadata, Some(new)));
                     self.copies
                         .lock()
                         .extend(file.map(|file| (path.to_owned(), file)));
-                    return Ok(());
+                    return Ok(copy.version);
                 }
                 Err(error) => error,
             };
             let exists = error.refusal() == Some(Refusal::Exists);
             let unsure = may_have_happened(&error);
-            if exists && (may_be_there || tries > 1) {
+            if exists && tries > 1 {
                 let there = self.ufs.stat(&to).await?;
-                // The original was saved again after an earlier process had copied it.
-                if may_be_there && metadata.mtime > there.mtime {
-                    let condition = there.version.map_or(Condition::Any, Condition::Version);
-                    return self.ufs.copy(&from, &to, &condition).await.map(drop);
-                }
                 return match there.kind == metadata.kind && there.size == metadata.size {
-                    true => Ok(()),
+                    true => Ok(there.version),
                     false => Err(error),
                 };
             }
@@ -428,7 +538,11 @@ impl TreeMove {
         // The copies need not have the versions of their originals.
         let mut copies = copied.clone();
         copies.values_mut().for_each(|copy| copy.version = None);
-        if self.remove_members(&self.to, &copies).await.is_err() {
+        let removal = async {
+            self.remove_all_but_last(&self.to, &copies).await?;
+            self.remove_last(&self.to, &copies).await
+        };
+        if removal.await.is_err() {
             return false;
         }
         if !top_is_new {
@@ -442,17 +556,16 @@ impl TreeMove {
 
     /// Removes the old directory. `copied` are its members that have copies; files that were added meanwhile are copied
     /// first. `has_hidden` says whether it has keys that listings hide, which have copies too.
-    async fn finish(&self, mut copied: Members, has_hidden: bool) -> Result<(), ClientError> {
-        if has_hidden {
-            self.ufs
-                .object_call(&self.from, &ObjectCall::RemoveHidden)
-                .await?;
-        }
+    async fn finish(
+        &self,
+        mut copied: Members,
+        has_hidden: bool,
+        note: &mut JournaledRename,
+    ) -> Result<(), ClientError> {
+        self.remove_hidden(has_hidden).await?;
         for _ in 0..ROUNDS {
-            let now = match list_tree(&*self.ufs, &self.from, u64::MAX).await {
-                Ok(now) => now.unwrap_or_default(),
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-                Err(error) => return Err(error.into()),
+            let Some(now) = self.list_all(&self.from).await? else {
+                return Ok(());
             };
             self.copies.lock().retain(|(path, file)| {
                 now.get(path)
@@ -471,25 +584,17 @@ impl TreeMove {
                 .filter(|(path, metadata)| is_new(path, metadata))
                 .map(|(path, metadata)| (path.clone(), metadata.clone()))
                 .collect();
-            if fresh.is_empty() {
-                self.report_copies().await;
-                let removal = async {
-                    self.remove_members(&self.from, &now).await?;
-                    self.ufs.remove_dir(&self.from).await
-                };
-                return match removal.await {
-                    // A file was saved meanwhile, which the next round moves.
-                    Err(error) if error.refusal() == Some(Refusal::NotEmpty) => continue,
-                    Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
-                    Ok(()) | Err(_) => Ok(()),
-                };
+            // Otherwise a file was saved meanwhile, which the next round moves.
+            if fresh.is_empty() && self.remove_originals(&now, note).await? {
+                return Ok(());
             }
             for (path, metadata) in &fresh {
                 if metadata.is_directory() {
                     self.make_dir(path).await?;
                 } else {
                     let (from, to) = (join(&self.from, path), join(&self.to, path));
-                    self.ufs.copy(&from, &to, &Condition::Any).await?;
+                    let copy = self.ufs.copy(&from, &to, &Condition::Any).await?;
+                    note_copy(note, path.clone(), copy.version).await?;
                 }
             }
             copied.extend(fresh);
@@ -497,11 +602,35 @@ impl TreeMove {
         Err(ClientError::refused("rename", &self.from, Refusal::InUse))
     }
 
-    /// Removes `members` below `dir`: files before directories, and the deepest directories first.
-    /// A file stays if it has another version than its member names.
-    async fn remove_members(&self, dir: &str, members: &Members) -> Result<(), UfsError> {
-        let (dirs, mut files) = split(members);
-        let last = files.pop();
+    /// Removes the old directory, whose `members` all have copies. Returns `false` if it has others.
+    async fn remove_originals(
+        &self,
+        members: &Members,
+        note: &mut JournaledRename,
+    ) -> Result<bool, ClientError> {
+        self.report_copies().await;
+        for step in note.progress().steps_to_remove(members) {
+            note.record(step).await?;
+        }
+        self.remove_all_but_last(&self.from, members).await?;
+        note.record(Step::RemovingLast).await?;
+        let removal = async {
+            self.remove_last(&self.from, members).await?;
+            ignore_missing(self.ufs.remove_dir(&self.from).await)
+        };
+        match removal.await {
+            Ok(()) => Ok(true),
+            Err(error) if error.refusal() == Some(Refusal::NotEmpty) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Removes the files among `members` below `dir`, except the [last one](last_file). A file stays
+    /// if it has another version than its member names.
+    async fn remove_all_but_last(&self, dir: &str, members: &Members) -> Result<(), UfsError> {
+        let last = last_file(members);
+        let (_, mut files) = split(members);
+        files.retain(|(path, _)| Some(path) != last);
         stream::iter(files)
             .map(|(path, member)| async move {
                 let at = join(dir, &path);
@@ -515,21 +644,38 @@ impl TreeMove {
                 ignore_replaced(remove_surely(remove).await)
             })
             .buffer_unordered(PARALLEL)
-            .try_collect::<Vec<()>>()
-            .await?;
+            .try_collect()
+            .await
+    }
+
+    /// Removes the last file of `members` below `dir` in the same way, and then the directories, the
+    /// deepest first.
+    async fn remove_last(&self, dir: &str, members: &Members) -> Result<(), UfsError> {
         // This removal leaves a marker, so that neither the directory nor its parent disappears before its turn.
-        if let Some((path, member)) = last {
-            let at = join(dir, &path);
-            let remove = || match &member.version {
+        if let Some(path) = last_file(members) {
+            let at = join(dir, path);
+            let remove = || match &members[path].version {
                 Some(version) => self.ufs.remove_copied(&at, version),
                 None => self.ufs.remove(&at),
             };
             ignore_replaced(remove_surely(remove).await)?;
         }
-        for (path, _) in dirs.into_iter().rev() {
-            ignore_missing(self.ufs.remove_dir(&join(dir, &path)).await)?;
+        for (path, _) in members.iter().rev().filter(|(_, it)| it.is_directory()) {
+            ignore_missing(self.ufs.remove_dir(&join(dir, path)).await)?;
         }
         Ok(())
+    }
+}
+
+/// Notes that the file `path` has a copy, if that has a `version`.
+async fn note_copy(
+    note: &mut JournaledRename,
+    path: String,
+    version: Option<FileVersion>,
+) -> Result<(), ClientError> {
+    match version {
+        Some(version) => note.record(Step::Copied(path, version)).await,
+        None => Ok(()),
     }
 }
 

@@ -1,4 +1,7 @@
-//! Directory renames that are interrupted at each request, and finished by the next client.
+//! Directory renames that are interrupted at each request, and what the next client makes of them.
+
+use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use async_trait::async_trait;
 use futures::StreamExt as _;
@@ -18,10 +21,21 @@ struct Cut {
     left: AtomicU32,
     /// True if the first failed call takes place.
     takes_place: bool,
+    /// The directory of the client's notes.
+    journal: PathBuf,
+    /// The directory that gets the notes as they are at the first failure: those of a client that dies there.
+    left_by_death: PathBuf,
+    death: Once,
 }
 
 impl Cut {
-    fn failed() -> UfsError {
+    fn failed(&self) -> UfsError {
+        self.death.call_once(|| {
+            for note in std::fs::read_dir(&self.journal).unwrap() {
+                let note = note.unwrap();
+                std::fs::copy(note.path(), self.left_by_death.join(note.file_name())).unwrap();
+            }
+        });
         UfsError::new(ErrorKind::Unavailable, UfsOp::Stat, "cut:", "cut off")
     }
 
@@ -37,9 +51,9 @@ impl Cut {
         match before {
             Ok(1) if self.takes_place => {
                 let _ = call.await;
-                Err(Self::failed())
+                Err(self.failed())
             }
-            Ok(0 | 1) | Err(_) => Err(Self::failed()),
+            Ok(0 | 1) | Err(_) => Err(self.failed()),
             Ok(_) => call.await,
         }
     }
@@ -69,7 +83,7 @@ impl Ufs for Cut {
             .left
             .fetch_update(Ordering::SeqCst, Ordering::SeqCst, left);
         match before {
-            Ok(0 | 1) | Err(_) => stream::iter([Err(Self::failed())]).boxed(),
+            Ok(0 | 1) | Err(_) => stream::iter([Err(self.failed())]).boxed(),
             Ok(_) => self.inner.list(dir),
         }
     }
@@ -124,23 +138,29 @@ impl Ufs for Cut {
     }
 }
 
-/// Starts a client of `uri`. All its requests fail from number `cut` on.
-async fn cut_off(
+/// Has a client of `uri` rename `/old` to `/new`. All its requests fail from number `cut` on, and
+/// `left_by_death` gets the notes that it has then. Returns whether the call has succeeded, and the
+/// notes that it has left.
+async fn rename_until(
     (uri, options): (&str, &BTreeMap<String, String>),
-    journal: &std::path::Path,
+    left_by_death: &Path,
     cut: u32,
     takes_place: bool,
-) -> FileSystem {
+) -> (bool, tempfile::TempDir) {
+    let journal = tempfile::tempdir().unwrap();
     let inner = millpond_ufs::open(uri, options, UfsContext::detached()).await;
     let ufs: Arc<dyn Ufs> = Arc::new(Cut {
         inner: inner.unwrap(),
         left: AtomicU32::new(cut),
         takes_place,
+        journal: journal.path().to_owned(),
+        left_by_death: left_by_death.to_owned(),
+        death: Once::new(),
     });
     let config = ClientConfig {
         // Failed look-ups are repeated for this time.
         deadline: Duration::from_millis(500),
-        rename_journal: Some(journal.to_owned()),
+        rename_journal: Some(journal.path().to_owned()),
         ..small()
     };
     let fs = client_with(mounts(&[("/", uri)]), config).await;
@@ -150,7 +170,126 @@ async fn cut_off(
         .store(MountId(1))
         .unwrap()
         .preset(ufs);
-    fs
+    let renamed = fs.rename("/old", "/new", RenameMode::Replace).await;
+    fs.shutdown().await;
+    (renamed.is_ok(), journal)
+}
+
+/// Mounts `uri` with the notes in `journal`, which must all go. Returns the number of finished renames.
+async fn mount_again(uri: &str, journal: &Path) -> usize {
+    let config = ClientConfig {
+        rename_journal: Some(journal.to_owned()),
+        ..strict()
+    };
+    let fs = standalone(uri, config).await;
+    let finished = fs.finish_renames().await;
+    fs.shutdown().await;
+    assert_eq!(std::fs::read_dir(journal).unwrap().count(), 0);
+    finished
+}
+
+/// Returns the objects of `store` without claims.
+fn objects(store: &MemoryStore) -> BTreeMap<String, Option<Bytes>> {
+    let keys = store.keys().into_iter();
+    let keys = keys.filter(|key| !key.starts_with(".millpond-rename-"));
+    keys.map(|key| (key.clone(), store.get(&key))).collect()
+}
+
+/// Replaces the directory `dir` by one with `files`, each of which has `text`, and a `config`.
+fn save_run(store: &MemoryStore, dir: &str, files: &[&str], text: &'static str) {
+    for key in store.keys().iter().filter(|key| key.starts_with(dir)) {
+        store.delete(key);
+    }
+    store.put(&format!("{dir}/"), "");
+    store.put(&format!("{dir}/config"), "{}");
+    for file in files {
+        store.put(&format!("{dir}/{file}"), text);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_mount_leaves_both_paths_to_those_who_have_used_them_since() {
+    let later_runs: [(&str, &[&str]); 4] = [
+        ("old", &["a", "b"]),
+        ("old", &["other"]),
+        ("old", &[]),
+        ("new", &["a", "b"]),
+    ];
+    let run = async |(dir, files): (&str, &[&str])| {
+        for cut in 1.. {
+            let (store, uri) = fresh_store();
+            save_run(&store, "old", &["a", "b"], "first");
+            let notes = tempfile::tempdir().unwrap();
+            let place = (&*uri, &BTreeMap::new());
+            if rename_until(place, notes.path(), cut, true).await.0 {
+                break;
+            }
+            save_run(&store, dir, files, "later");
+            let mut expected = objects(&store);
+            mount_again(&uri, notes.path()).await;
+            let mut found = objects(&store);
+            if dir == "new" {
+                // The old directory may go if it was empty.
+                expected.remove("old/");
+                found.remove("old/");
+            }
+            assert_eq!(found, expected, "cut at {cut}, then {files:?} in {dir}");
+        }
+    };
+    futures::future::join_all(later_runs.map(run)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rename_that_has_returned_an_error_leaves_nothing_to_finish() {
+    for cut in 1.. {
+        let (store, uri) = fresh_store();
+        save_run(&store, "old", &["a", "b"], "first");
+        let unused = tempfile::tempdir().unwrap();
+        let place = (&*uri, &BTreeMap::new());
+        let (is_renamed, notes) = rename_until(place, unused.path(), cut, true).await;
+        let expected = objects(&store);
+        assert_eq!(mount_again(&uri, notes.path()).await, 0, "cut at {cut}");
+        assert_eq!(objects(&store), expected, "cut at {cut}");
+        assert_eq!(store.keys().len(), expected.len(), "a claim is left");
+        if is_renamed {
+            break;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_note_of_an_earlier_release_is_finished_unless_the_old_path_has_newer_files() {
+    for has_later_run in [false, true] {
+        let mut finished = 0;
+        for cut in 1.. {
+            let (store, uri) = fresh_store();
+            save_run(&store, "old", &["a", "b"], "first");
+            let notes = tempfile::tempdir().unwrap();
+            let place = (&*uri, &BTreeMap::new());
+            if rename_until(place, notes.path(), cut, true).await.0 {
+                break;
+            }
+            // Release 0.7.0 writes only the lines with both paths.
+            for note in std::fs::read_dir(notes.path()).unwrap() {
+                let path = note.unwrap().path();
+                let text = std::fs::read_to_string(&path).unwrap();
+                let lines = text.split_inclusive('\n');
+                let old: String = lines.filter(|line| line.contains("from_uri")).collect();
+                std::fs::write(path, old).unwrap();
+            }
+            if has_later_run {
+                save_run(&store, "old", &["other"], "later");
+            }
+            let before = objects(&store);
+            if mount_again(&uri, notes.path()).await == 0 {
+                assert_eq!(objects(&store), before, "cut at {cut}");
+            } else {
+                assert_eq!(store.keys(), ["new/", "new/a", "new/b", "new/config"]);
+                finished += 1;
+            }
+        }
+        assert_eq!(finished > 5, !has_later_run, "{finished}");
+    }
 }
 
 /// Returns the directory to be renamed, at the path `top`.
@@ -210,9 +349,8 @@ async fn interrupt_rename(options: BTreeMap<String, String>, before: Tree, after
                     _ => drop(fs.mkdir(&path, &attributes).await.unwrap()),
                 }
             }
-            let broken = cut_off((&uri, &options), journal.path(), cut, takes_place).await;
-            let renamed = broken.rename("/old", "/new", RenameMode::Replace).await;
-            broken.shutdown().await;
+            let renaming = rename_until((&uri, &options), journal.path(), cut, takes_place);
+            let (is_renamed, _) = renaming.await;
             // The note of a rename that has not begun only has its claim removed.
             let notes = std::fs::read_dir(journal.path()).unwrap();
             let begun = notes
@@ -223,13 +361,13 @@ async fn interrupt_rename(options: BTreeMap<String, String>, before: Tree, after
             assert_eq!(finished, begun, "cut at {cut}");
             assert_eq!(std::fs::read_dir(journal.path()).unwrap().count(), 0);
             let shown = shown(&fs).await.unwrap();
-            if renamed.is_ok() || finished > 0 {
+            if is_renamed || finished > 0 {
                 assert_eq!(shown, after, "cut at {cut}");
             } else {
-                assert_eq!(shown, before, "cut at {cut}: {renamed:?}");
+                assert_eq!(shown, before, "cut at {cut}");
             }
             fs.shutdown().await;
-            if renamed.is_ok() {
+            if is_renamed {
                 succeeded[usize::from(takes_place)] = true;
                 break;
             }
