@@ -17,21 +17,22 @@ mod new_keys;
 mod pending;
 mod standing;
 mod trees;
+mod turns;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_names::{NameLimits, NameState};
+use millpond_names::{NameLimits, NameState, UnlinkLog, UnlinkNote, instant_before};
 use millpond_net::clock::{self, BootTime};
 use millpond_proto::change::parent;
 use millpond_proto::lease::{RENEWAL, WatchedPaths};
 use millpond_proto::timeouts::Timeouts;
 use millpond_proto::wire::query::{LeaseAnswer, WatchAnswer, WatchPosition};
-use millpond_proto::{MountId, PathChange};
+use millpond_proto::{FileId, MountId, PathChange};
 use millpond_store::BlockStore;
 use millpond_ufs::info_cache::InfoCache;
 use millpond_ufs::{Metadata, Ufs};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -55,6 +56,7 @@ use self::new_keys::NewKeys;
 use self::standing::Standing;
 pub(crate) use self::trees::{NO_MOUNT, TreeLinks};
 use self::trees::{TreeHolder, Trees};
+use self::turns::Turns;
 
 /// A path in the namespace with its store.
 #[derive(Debug, Clone)]
@@ -125,6 +127,10 @@ pub struct NodeMetadata {
     new_keys: NewKeys,
     changes: ChangeBroadcast,
     leases: Leases,
+    pub(crate) turns: Turns,
+    /// For clients that have missed some of these notes.
+    unlinks: Mutex<UnlinkLog>,
+    timeouts: Timeouts,
     coherence: Arc<RwLock<Coherence>>,
     /// Wakes the task that catches up after an absence.
     gap_changed: Notify,
@@ -189,6 +195,9 @@ impl NodeMetadata {
             new_keys: NewKeys::new(own_memory / 4, names),
             changes: ChangeBroadcast::new(),
             leases: Leases::new(timeouts),
+            turns: Turns::new(timeouts),
+            unlinks: Mutex::default(),
+            timeouts,
             coherence,
             gap_changed: Notify::new(),
             standing: Standing::new(timeouts),
@@ -212,6 +221,7 @@ impl NodeMetadata {
         self.coherence
             .write()
             .record_finished(changes, BootTime::now());
+        self.hear_unlinks(changes, Duration::ZERO);
         // A client has all nodes forget, and only then has them publish. In between, the holder of
         // a flat listing may still have the old state.
         if !publish || !self.coherence.write().settle(changes, origin) {
@@ -257,6 +267,7 @@ impl NodeMetadata {
             }
             self.forget_call(&all[first..], origin);
         }
+        self.hear_unlinks(&all, self.timeouts.pending());
         self.publish(&all, origin).wait().await;
         self.standing.outwait_earlier_leases().await;
     }
@@ -272,7 +283,22 @@ impl NodeMetadata {
         let ended = coherence.pending.end(origin, number);
         coherence.record_finished(&ended, BootTime::now());
         drop(coherence);
+        self.hear_unlinks(&ended, Duration::ZERO);
         self.publish(&ended, origin);
+    }
+
+    /// Records the notes among `changes`, whose calls may go on for `time_left`.
+    fn hear_unlinks(&self, changes: &[PathChange], time_left: Duration) {
+        for note in changes.iter().filter_map(UnlinkNote::parse) {
+            self.unlinks.lock().hear(note, clock::now(), time_left);
+        }
+    }
+
+    /// Reports whether the file that had `version` at `path` `age_ms` ago is known to have lost
+    /// that name.
+    pub(crate) fn was_unlinked(&self, path: &str, version: FileId, age_ms: u64) -> bool {
+        let opened = instant_before(age_ms, clock::now());
+        self.unlinks.lock().was_unlinked(path, version, opened)
     }
 
     /// Ends the pending changes whose writers have died, and frees outdated listings.

@@ -3,6 +3,7 @@
 mod access;
 mod batch;
 mod cached;
+mod changes;
 mod fill_ahead;
 mod heat;
 mod local_clients;

@@ -90,6 +90,8 @@ pub use read_times::{HopTimes, ReadTimes};
 pub use reading::cached_object::CachedObject;
 pub use reading::file::FileHandle;
 pub use reading::prefetch::{HintList, PrefetchProgress, Trace};
+#[doc(hidden)]
+pub use reading::saved_version::SavedOpenTime;
 pub use reading::saved_version::SavedVersion;
 pub use records::{Record, RecordId, RecordKind, SharedRecords, Transaction, saved_time};
 pub use sources::SourceBytes;

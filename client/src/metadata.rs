@@ -34,9 +34,11 @@ pub(crate) mod owner;
 mod path_proofs;
 pub(crate) mod remote_changes;
 mod stalls;
+pub(crate) mod turns;
+mod unlinks;
 mod watched_paths;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use millpond_proto::MetadataTrust;
 use millpond_proto::change::PathChange;
@@ -90,6 +92,10 @@ pub(crate) struct MetadataService {
     node_returns: watch::Sender<()>,
     /// Identifies this client's own changes at the nodes, which do not report them back.
     pub(crate) origin: u64,
+    /// The id under which it takes turns, if that is not `origin`. All processes of a mount have the
+    /// same, so that none waits for the one that it has taken over from.
+    pub(crate) turn_client: OnceLock<u64>,
+    unlinks: unlinks::Unlinks,
 }
 
 shareable!(MetadataService {
@@ -112,7 +118,9 @@ shareable!(MetadataService {
     first_lease,
     watch_turn,
     node_returns,
-    origin
+    origin,
+    turn_client,
+    unlinks
 });
 
 impl MetadataService {
@@ -150,6 +158,8 @@ impl MetadataService {
             watch_turn: tokio::sync::Mutex::default(),
             node_returns: watch::Sender::new(()),
             origin: rand::random(),
+            turn_client: OnceLock::new(),
+            unlinks: unlinks::Unlinks::default(),
             cluster,
         })
     }

@@ -14,12 +14,13 @@ pub mod saved_time;
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{MemfdFlags, memfd_create};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use cells::Cells;
 pub use cells::RecordId;
@@ -107,6 +108,14 @@ impl SharedRecords {
     /// If this process has too many open files.
     pub fn memory(&self) -> io::Result<OwnedFd> {
         self.store.lock().cells.file().try_clone().map(Into::into)
+    }
+
+    /// Returns a number that these records have in each process, and no others on any host.
+    pub(crate) fn identity(&self) -> Option<u64> {
+        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let boot = u128::from_str_radix(&boot.trim().replace('-', ""), 16).ok()?;
+        let inode = self.store.lock().cells.file().metadata().ok()?.ino();
+        Some(boot as u64 ^ inode)
     }
 
     /// Reports whether every record could be saved so far.
@@ -230,6 +239,16 @@ impl Drop for Record {
             self.records.begin().remove(self.id);
         }
     }
+}
+
+/// Reads the last field of a record, which may end before it.
+#[allow(clippy::unnecessary_wraps, reason = "serde needs this signature")]
+pub(crate) fn read_if_there<'de, D, T>(from: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de> + Default,
+{
+    Ok(T::deserialize(from).unwrap_or_default())
 }
 
 #[cfg(test)]

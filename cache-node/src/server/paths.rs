@@ -150,10 +150,8 @@ impl NodeService {
                 self.forget_under_all_paths(&changes, origin, publish).await;
                 encode_answer(&())
             }
-            PathQuery::Store { .. }
-            | PathQuery::WriteBack { .. }
-            | PathQuery::Manage(_)
-            | PathQuery::Batch(_) => {
+            PathQuery::Store { call, .. } => self.run_change_call(caller, &call).await,
+            PathQuery::WriteBack { .. } | PathQuery::Manage(_) | PathQuery::Batch(_) => {
                 let message = "the request does not match its operation";
                 Err(RequestRefusal::new(ErrorKind::Invalid, message))
             }
@@ -170,14 +168,8 @@ impl NodeService {
                 ended,
                 origin,
             } => {
-                for (_, change) in &begun {
-                    check_path_access(caller, &change.path)?;
-                }
-                for number in ended {
-                    self.metadata.end_changes(origin, number);
-                    self.metadata.end_changes(alias_origin(origin), number);
-                }
-                self.begin_under_all_paths(begun, origin).await;
+                self.update_pending(caller, begun, ended, origin, Vec::new())
+                    .await?;
                 encode_answer(&())
             }
             PathQuery::WatchPaths {
@@ -217,44 +209,6 @@ impl NodeService {
             return Ok(());
         };
         Err(RequestRefusal::new(ErrorKind::Busy, message))
-    }
-
-    /// Forgets `changes` of the client `origin` in each mount that shows their files. With
-    /// `publish`, waits until this node's clients have done so too.
-    async fn forget_under_all_paths(&self, changes: &[PathChange], origin: u64, publish: bool) {
-        let aliases: Vec<_> = changes.iter().flat_map(|it| self.aliases_of(it)).collect();
-        tokio::join!(
-            self.metadata.forget_announced(changes, origin, publish),
-            self.metadata
-                .forget_announced(&aliases, alias_origin(origin), publish),
-        );
-        // The refresh of a tree is followed by listings, which cost the store less.
-        for change in changes.iter().chain(&aliases).filter(|it| !it.recursive) {
-            self.suspect_change(change);
-        }
-    }
-
-    /// Makes the changes that the client `origin` has `begun` pending, in each mount that shows
-    /// their files.
-    async fn begin_under_all_paths(&self, begun: Vec<(u64, PathChange)>, origin: u64) {
-        let mut aliases = Vec::new();
-        for (number, change) in &begun {
-            aliases.extend(self.aliases_of(change).into_iter().map(|it| (*number, it)));
-        }
-        let all: Vec<_> = begun.iter().chain(&aliases).cloned().collect();
-        tokio::join!(
-            self.metadata.begin_changes(begun, origin),
-            self.metadata.begin_changes(aliases, alias_origin(origin)),
-        );
-        for (_, change) in &all {
-            self.suspect_change(change);
-        }
-    }
-
-    /// Returns `change` under the other paths of its files. Nodes find these, because a writer's
-    /// token may not cover the other mounts.
-    fn aliases_of(&self, change: &PathChange) -> Vec<PathChange> {
-        self.view.load().aliases().of_change(change).collect()
     }
 
     /// Returns the state of a path for `caller`.
@@ -297,12 +251,6 @@ impl NodeService {
             ufs,
         })
     }
-}
-
-/// Returns the id under which the changes of the client `origin` are announced for their other
-/// paths. It is not the client's own, so that the client and its kernel are told like any other.
-const fn alias_origin(origin: u64) -> u64 {
-    !origin
 }
 
 /// Reports whether the caller may be told about a change.

@@ -52,6 +52,7 @@ use crate::changing::ChangeService;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::metadata::change_of;
+use crate::metadata::turns::Turn;
 
 impl ChangeService {
     /// Makes `changes` by `call`, within the client's deadline, and caches what a volume returns.
@@ -62,10 +63,22 @@ impl ChangeService {
         changes: &[PathChange],
         call: impl Future<Output = Result<T, UfsError>>,
     ) -> Result<T, ClientError> {
+        self.make_change_in(Turn::Exclusive, action, target, changes, call)
+            .await
+    }
+
+    /// Does the same as [`make_change`](Self::make_change) in this kind of `turn`.
+    async fn make_change_in<T>(
+        self: &Arc<Self>,
+        turn: Turn,
+        action: &'static str,
+        target: &Target,
+        changes: &[PathChange],
+        call: impl Future<Output = Result<T, UfsError>>,
+    ) -> Result<T, ClientError> {
         let (seq, begun) = (self.metadata.coherence.seq(), clock::now());
-        let done = self
-            .make_timed_change(action, target, changes, call)
-            .await?;
+        let limited = self.within_deadline(action, target, call);
+        let done = self.run_change(turn, changes, limited).await?;
         // The commit of a volume returns the changed inodes, for which the kernel asks next.
         for PathChange { path, .. } in changes {
             if let Some(volume) = target.ufs.inodes()
@@ -114,18 +127,36 @@ impl ChangeService {
         changes: &[PathChange],
         call: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
-        let result = self.metadata.change(changes, Box::pin(call)).await;
+        self.run_change(Turn::Exclusive, changes, call).await
+    }
+
+    /// Makes `changes` by `call` in this kind of `turn`, and draws this client's conclusions.
+    async fn run_change<T>(
+        self: &Arc<Self>,
+        turn: Turn,
+        changes: &[PathChange],
+        call: impl Future<Output = Result<T, ClientError>>,
+    ) -> Result<T, ClientError> {
+        let result = self.metadata.change(changes, turn, Box::pin(call)).await;
         // A program that uses a mount sees only `ENOTEMPTY`, for a directory that lists as empty.
         if let Err(ClientError::Ufs(error)) = &result
             && remove::hides_data(error)
         {
             tracing::warn!("{error}");
         }
-        if result.is_err() {
+        match result {
+            Ok(_) => self.metadata.hear_own_unlinks(changes),
             // The cached listing that allowed the change may be outdated.
-            self.metadata.forget_here(changes);
+            Err(_) => self.metadata.forget_here(changes),
         }
         result
+    }
+
+    /// Returns the changes to announce when the file at `target` is removed.
+    fn removal_changes(&self, target: &Target) -> Vec<PathChange> {
+        let mut changes = entry_changes(target);
+        changes.extend(self.metadata.unlink_note(target));
+        changes
     }
 }
 

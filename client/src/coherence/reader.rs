@@ -382,6 +382,14 @@ impl Reader {
         }
     }
 
+    /// Reports whether writers wait for this client if they remove `path` with all below it.
+    pub(crate) fn watches_near(&self, path: &str) -> bool {
+        self.watched.is_near(&PathChange {
+            path: path.to_owned(),
+            recursive: true,
+        })
+    }
+
     /// Returns the number of the last known change.
     // Changes are numbered and not timed, so that no clock decides whether an answer is older.
     pub(crate) const fn seq(&self) -> u64 {

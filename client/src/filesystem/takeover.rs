@@ -15,6 +15,9 @@ impl FileSystem {
     /// Saves every change of a draft in `records` from now on. Only the first call has an effect.
     pub fn save_drafts_in(&self, records: &Arc<SharedRecords>) {
         self.services.changing.staging.set_records(records);
+        if let Some(identity) = records.identity() {
+            let _ = self.services.metadata.turn_client.set(identity);
+        }
     }
 
     /// Continues the drafts that an earlier process has saved in the records. Drafts whose bytes are gone are logged

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millpond_names::TurnRequest;
 use millpond_proto::PathChange;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -24,6 +25,9 @@ const FEW: usize = 2;
 
 /// Most bytes of paths in one message, unless a single change has more.
 const LONGEST: usize = 4 << 10;
+
+/// Bytes that the numbers of one call count for in that limit.
+const CALL_BYTES: usize = 8;
 
 /// Most ended calls in one message.
 const MOST_ENDED: usize = 128;
@@ -51,7 +55,17 @@ struct BatchState {
 struct Beginning {
     number: u64,
     changes: Vec<PathChange>,
-    confirmed: oneshot::Sender<Option<Confirmation>>,
+    turn: Option<TurnRequest>,
+    confirmed: oneshot::Sender<Begun>,
+}
+
+/// The nodes' answer to the changes of one call.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Begun {
+    /// `None` unless all have confirmed them.
+    pub(crate) confirmation: Option<Confirmation>,
+    /// True if one of them has not granted the call's turn.
+    pub(crate) must_wait: bool,
 }
 
 /// Says that all nodes keep a change pending.
@@ -91,7 +105,7 @@ impl BatchState {
             if len > room && !batch.is_empty() {
                 break;
             }
-            room = room.saturating_sub(len);
+            room = room.saturating_sub(len + CALL_BYTES);
             batch.extend(self.waiting.pop_front());
         }
         if !batch.is_empty() {
@@ -102,30 +116,32 @@ impl BatchState {
 }
 
 impl MetadataService {
-    /// Makes `changes` of the call `number` pending at all nodes, and waits until they have confirmed them or count as
-    /// silent. Returns `None` unless all have confirmed them.
+    /// Makes `changes` of the call `number` pending at all nodes, and asks for its `turn`. Waits until
+    /// they have confirmed them or count as silent.
     pub(crate) async fn begin_at_nodes(
         self: &Arc<Self>,
         number: u64,
         changes: &[PathChange],
-    ) -> Option<Confirmation> {
+        turn: Option<TurnRequest>,
+    ) -> Begun {
         if self.cluster.snapshot().has_no_nodes() {
-            return None;
+            return Begun::default();
         }
         let (confirmed, mut is_confirmed) = oneshot::channel();
         let changes = changes.to_vec();
         self.batches.0.lock().waiting.push_back(Beginning {
             number,
             changes,
+            turn,
             confirmed,
         });
         loop {
             self.start_batch();
-            if let Ok(confirmation) = timeout(NEXT_AFTER, &mut is_confirmed).await {
-                return confirmation.ok().flatten();
+            if let Ok(begun) = timeout(NEXT_AFTER, &mut is_confirmed).await {
+                return begun.unwrap_or_default();
             }
             if self.cluster.tasks.is_cancelled() {
-                return None;
+                return Begun::default();
             }
         }
     }
@@ -158,24 +174,27 @@ impl MetadataService {
                 sleep_until(at).await;
             }
             let asked = Instant::now();
-            let (batch, ended) = {
+            let (mut batch, ended) = {
                 let mut state = service.batches.0.lock();
                 let count = state.ended.len().min(MOST_ENDED);
                 (state.take(asked), state.ended.drain(..count).collect())
             };
+            let turns = batch.iter_mut().filter_map(|it| it.turn.take()).collect();
             let begun = batch.iter().flat_map(|call| {
                 call.changes
                     .iter()
                     .map(|change| (call.number, change.clone()))
             });
-            let arrivals = service
-                .update_pending_at_nodes(begun.collect(), ended)
+            let told = service
+                .update_pending_at_nodes(begun.collect(), ended, turns)
                 .await;
+            let arrivals = told.complete_arrivals();
             for call in batch {
                 // The caller may have stopped waiting.
-                let _ = call
-                    .confirmed
-                    .send(arrivals.map(|arrivals| Confirmation { arrivals, asked }));
+                let _ = call.confirmed.send(Begun {
+                    confirmation: arrivals.map(|arrivals| Confirmation { arrivals, asked }),
+                    must_wait: told.waiting.contains(&call.number),
+                });
             }
             {
                 let mut state = service.batches.0.lock();
@@ -201,6 +220,7 @@ mod tests {
         Beginning {
             number: 1,
             changes: vec![change],
+            turn: None,
             confirmed: oneshot::channel().0,
         }
     }

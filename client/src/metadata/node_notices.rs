@@ -9,14 +9,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
+use millpond_names::{ChangeCall, TurnRequest};
 use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, Age as _, BootTime};
 use millpond_net::roster::{NodeProcess, RosterQuestion};
 use millpond_proto::lease::WRITER_RETRY;
 use millpond_proto::wire::frame::NodeOp;
 use millpond_proto::wire::manage::{CacheCall, Rename, split_for_calls};
-use millpond_proto::wire::query::PathQuery;
-use millpond_proto::{ErrorKind, MountId, NodeId, PathChange};
+use millpond_proto::wire::query::{PathQuery, encode};
+use millpond_proto::{Epoch, ErrorKind, MountId, NodeId, PathChange};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::peers::Peers;
@@ -34,26 +35,79 @@ pub struct Refreshed {
     pub silent: Vec<NodeId>,
 }
 
+/// A message for all nodes.
+#[derive(Debug)]
+struct Notice {
+    /// The form that asks for turns, which nodes before 0.8.0 refuse.
+    with_turns: Option<PathQuery>,
+    /// The form that every release takes.
+    plain: Option<PathQuery>,
+}
+
+impl Notice {
+    const fn plain(query: PathQuery) -> Self {
+        Self {
+            with_turns: None,
+            plain: Some(query),
+        }
+    }
+}
+
+/// The answers to a [`Notice`].
+#[derive(Debug, Default)]
+pub(super) struct Told {
+    nodes: Refreshed,
+    /// The [arrivals](MetadataService::node_arrivals) that they cover.
+    arrivals: u64,
+    /// The numbers of the calls whose turn a node has not granted.
+    pub(super) waiting: HashSet<u64>,
+}
+
+impl Told {
+    /// Returns the arrivals that the answers cover, if all nodes have confirmed the notice.
+    pub(super) fn complete_arrivals(&self) -> Option<u64> {
+        self.nodes.silent.is_empty().then_some(self.arrivals)
+    }
+}
+
 impl MetadataService {
-    /// Begins and ends pending changes at all nodes. Returns the [arrivals](Self::node_arrivals) that this covers, if all
-    /// have confirmed it.
-    pub(crate) async fn update_pending_at_nodes(
+    /// Begins and ends pending changes at all nodes, and asks them for `turns`.
+    pub(super) async fn update_pending_at_nodes(
         self: &Arc<Self>,
         begun: Vec<(u64, PathChange)>,
         ended: Vec<u64>,
-    ) -> Option<u64> {
+        turns: Vec<TurnRequest>,
+    ) -> Told {
         // The batch before may have hung for a moment, and left nothing for this one.
         if begun.is_empty() && ended.is_empty() {
-            return None;
+            return Told::default();
         }
         let changes: Vec<_> = begun.iter().map(|(_, change)| change.clone()).collect();
-        let query = PathQuery::Pending {
+        let origin = self.origin;
+        let with_turns = (!turns.is_empty()).then(|| {
+            query_of(&ChangeCall::Begin {
+                begun: begun.clone(),
+                ended: ended.clone(),
+                origin,
+                turns,
+            })
+        });
+        let plain = Some(PathQuery::Pending {
             begun,
             ended,
-            origin: self.origin,
+            origin,
+        });
+        self.tell_all(&Notice { with_turns, plain }, &changes).await
+    }
+
+    /// Makes one round of `request` at all nodes. Reports whether its call has to wait on.
+    pub(super) async fn await_turn_at_nodes(self: &Arc<Self>, request: TurnRequest) -> bool {
+        let changes = request.paths.clone();
+        let notice = Notice {
+            with_turns: Some(query_of(&ChangeCall::AwaitTurn(request))),
+            plain: None,
         };
-        let (answers, arrivals) = self.tell_all(&query, &changes).await;
-        answers.silent.is_empty().then_some(arrivals)
+        !self.tell_all(&notice, &changes).await.waiting.is_empty()
     }
 
     /// Returns a number that grows whenever a node begins to be told of changes.
@@ -76,40 +130,38 @@ impl MetadataService {
         changes: &[PathChange],
     ) -> Refreshed {
         // First all nodes forget, then all tell their clients: a client asks again at once, and may ask any node.
-        self.tell_all(&forget_query(origin, changes, false), changes)
+        self.tell_all(&forget_notice(origin, changes, false), changes)
             .await;
-        self.tell_all(&forget_query(origin, changes, true), changes)
+        self.tell_all(&forget_notice(origin, changes, true), changes)
             .await
-            .0
+            .nodes
     }
 
-    /// Sends the `query` about `changes` to all nodes, also to those that become known meanwhile.
-    /// Returns their answers, and the [arrivals](Self::node_arrivals) that these cover.
-    async fn tell_all(
-        self: &Arc<Self>,
-        query: &PathQuery,
-        changes: &[PathChange],
-    ) -> (Refreshed, u64) {
-        let mut answers = Refreshed::default();
+    /// Sends the `notice` about `changes` to all nodes, also to those that become known meanwhile.
+    async fn tell_all(self: &Arc<Self>, notice: &Notice, changes: &[PathChange]) -> Told {
+        let mut told = Told::default();
         let Some(peers) = &self.cluster.peers else {
-            return (answers, 0);
+            return told;
         };
         let mut asked = HashSet::new();
         loop {
-            let arrivals = self.node_arrivals();
+            told.arrivals = self.node_arrivals();
             let mut nodes = peers.audience.lock().processes(clock::now());
             nodes.retain(|node| asked.insert(*node));
             let notices = nodes
                 .iter()
-                .map(|node| self.tell_node(peers, *node, query, changes));
-            for (has_confirmed, (id, _)) in join_all(notices).await.into_iter().zip(nodes) {
-                match has_confirmed {
-                    true => answers.told.push(id),
-                    false => answers.silent.push(id),
+                .map(|node| self.tell_node(peers, *node, notice, changes));
+            for (answer, (id, _)) in join_all(notices).await.into_iter().zip(nodes) {
+                match answer {
+                    Some(waiting) => {
+                        told.nodes.told.push(id);
+                        told.waiting.extend(waiting);
+                    }
+                    None => told.nodes.silent.push(id),
                 }
             }
-            if self.node_arrivals() == arrivals {
-                return (answers, arrivals);
+            if self.node_arrivals() == told.arrivals {
+                return told;
             }
         }
     }
@@ -129,12 +181,12 @@ impl MetadataService {
             .flatten()
             .flat_map(|question| question.peers);
         let owners: HashMap<_, _> = owners.map(|peer| (peer.id, peer)).collect();
-        let query = forget_query(self.origin, std::slice::from_ref(change), true);
+        let notice = forget_notice(self.origin, std::slice::from_ref(change), true);
         let deadline = clock::now() + self.cluster.timeouts().hint();
         join_all(
             owners
                 .values()
-                .map(|peer| self.send_notice(peer, &query, deadline)),
+                .map(|peer| self.send_notice(peer, &notice, deadline)),
         )
         .await;
     }
@@ -146,14 +198,7 @@ impl MetadataService {
         mount: MountId,
         renames: impl IntoIterator<Item = Rename>,
     ) {
-        let snapshot = self.cluster.snapshot();
-        let answering = snapshot.view().serving().filter(|node| {
-            let peers = self.cluster.peers.as_ref();
-            peers.is_some_and(|it| !it.audience.lock().is_silent((node.id, node.incarnation)))
-        });
-        let mut peers: Vec<_> = answering
-            .filter_map(|node| snapshot.peer(node.id))
-            .collect();
+        let mut peers = self.answering_nodes();
         for renames in split_for_calls(renames) {
             let query = PathQuery::Manage(CacheCall::Renamed { mount, renames });
             let began = clock::now();
@@ -167,15 +212,27 @@ impl MetadataService {
         }
     }
 
-    /// Sends `node` the `query` about `changes` until it confirms them, or its leases have ended. Reports whether it has
-    /// confirmed them.
+    /// Returns the nodes in service, without the silent ones.
+    pub(super) fn answering_nodes(&self) -> Vec<PeerAddr> {
+        let snapshot = self.cluster.snapshot();
+        let answering = snapshot.view().serving().filter(|node| {
+            let peers = self.cluster.peers.as_ref();
+            peers.is_some_and(|it| !it.audience.lock().is_silent((node.id, node.incarnation)))
+        });
+        answering
+            .filter_map(|node| snapshot.peer(node.id))
+            .collect()
+    }
+
+    /// Sends `node` the `notice` about `changes` until it confirms them, or its leases have ended.
+    /// Returns the calls that have to wait there; `None` if it has not confirmed them.
     async fn tell_node(
         self: &Arc<Self>,
         peers: &Peers,
         node: NodeProcess,
-        query: &PathQuery,
+        notice: &Notice,
         changes: &[PathChange],
-    ) -> bool {
+    ) -> Option<Vec<u64>> {
         let began = clock::now();
         // A node is not silent for the time in which this process stood still.
         let mut stalled = Duration::ZERO;
@@ -190,12 +247,12 @@ impl MetadataService {
                 NoticeStep::Send(peer, deadline) => (peer, deadline),
                 NoticeStep::Miss => {
                     self.record_missed(peers, node, changes);
-                    return false;
+                    return None;
                 }
-                NoticeStep::Skip => return false,
+                NoticeStep::Skip => return None,
             };
-            match count_stalls(self.send_notice(&peer, query, deadline), &mut stalled).await {
-                Ok(()) => return true,
+            match count_stalls(self.send_notice(&peer, notice, deadline), &mut stalled).await {
+                Ok(waiting) => return Some(waiting),
                 // The node is of an earlier release, or this client may not name the path.
                 Err(error)
                     if matches!(
@@ -203,7 +260,7 @@ impl MetadataService {
                         ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Denied
                     ) =>
                 {
-                    return false;
+                    return None;
                 }
                 Err(_) => {
                     self.pause_before_retry(node, deadline.saturating_duration_since(clock::now()))
@@ -258,10 +315,10 @@ impl MetadataService {
     /// Sends the silent `node` an empty notice, and reports whether it answers. Meanwhile it is
     /// dialled anew each [`WRITER_RETRY`], because one attempt repeats its packets ever more rarely.
     async fn call_silent_node(&self, peers: &Peers, node: NodeProcess, peer: &PeerAddr) -> bool {
-        let query = forget_query(self.origin, &[], false);
+        let notice = forget_notice(self.origin, &[], false);
         let calling = async {
             let deadline = clock::now() + self.cluster.timeouts().writer_patience();
-            let has_answered = self.send_notice(peer, &query, deadline).await.is_ok();
+            let has_answered = self.send_notice(peer, &notice, deadline).await.is_ok();
             if !has_answered {
                 self.pause_before_retry(node, WRITER_RETRY).await;
             }
@@ -285,17 +342,16 @@ impl MetadataService {
         }
     }
 
-    /// Sends `query` to `peer`, once. If that has a later view, also learns the nodes in it.
+    /// Sends `notice` to `peer`, once, and returns the calls that have to wait there. If the node has
+    /// a later view, also learns the nodes in it.
     async fn send_notice(
         &self,
         peer: &PeerAddr,
-        query: &PathQuery,
+        notice: &Notice,
         deadline: Instant,
-    ) -> Result<(), ClientError> {
+    ) -> Result<Vec<u64>, ClientError> {
         let telling = async {
-            let ((), epoch) = self
-                .ask_node_with_epoch(peer, NodeOp::Forget, query.clone(), deadline)
-                .await?;
+            let (waiting, epoch) = self.deliver(peer, notice, deadline).await?;
             let is_behind = |peers: &&Peers| peers.audience.lock().is_behind(epoch);
             if let Some(peers) = self.cluster.peers.as_ref().filter(is_behind) {
                 let asking =
@@ -304,20 +360,54 @@ impl MetadataService {
                     peers.audience.lock().learn(epoch, roster, clock::now());
                 }
             }
-            Ok(())
+            Ok(waiting)
         };
         telling.await.inspect_err(|error: &ClientError| {
             tracing::debug!(node = %peer.id, error = error as &dyn std::error::Error, "a node did not confirm a change");
         })
     }
+
+    /// Sends `peer` the latest form of `notice` that it takes. Returns its answer and its epoch.
+    async fn deliver(
+        &self,
+        peer: &PeerAddr,
+        notice: &Notice,
+        deadline: Instant,
+    ) -> Result<(Vec<u64>, Epoch), ClientError> {
+        if let Some(query) = notice.with_turns.clone() {
+            match self
+                .ask_node_with_epoch(peer, NodeOp::Forget, query, deadline)
+                .await
+            {
+                Err(error) if error.kind() == ErrorKind::Invalid => {}
+                answer => return answer,
+            }
+        }
+        let Some(query) = notice.plain.clone() else {
+            return Ok((Vec::new(), Epoch(0)));
+        };
+        let ((), epoch) = self
+            .ask_node_with_epoch(peer, NodeOp::Forget, query, deadline)
+            .await?;
+        Ok((Vec::new(), epoch))
+    }
+}
+
+/// Returns the query as which `call` travels.
+pub(super) fn query_of(call: &ChangeCall) -> PathQuery {
+    PathQuery::Store {
+        mount: MountId(0),
+        // Numbers, texts and lists can always be encoded.
+        call: encode(call).unwrap_or_default(),
+    }
 }
 
 /// Returns the request to forget what `changes` of the client `origin` concern. With `publish`, a
 /// node's clients forget it too.
-fn forget_query(origin: u64, changes: &[PathChange], publish: bool) -> PathQuery {
-    PathQuery::Forget {
+fn forget_notice(origin: u64, changes: &[PathChange], publish: bool) -> Notice {
+    Notice::plain(PathQuery::Forget {
         changes: changes.to_vec(),
         origin,
         publish,
-    }
+    })
 }

@@ -21,6 +21,7 @@ use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{LookupContext, PathState};
 use crate::metadata::node_notices::Refreshed;
+use crate::metadata::turns::{Turn, TurnRounds};
 
 impl MetadataService {
     /// Forgets `path`, and everything below it if `recursive`: here, at the nodes, and at all clients.
@@ -57,11 +58,12 @@ impl MetadataService {
         let _ = timeout(LEASE, self.feed.wait_for_followers()).await;
     }
 
-    /// Runs `call`, which makes `changes` in the store. No client of the cluster caches their paths meanwhile, or has their
-    /// old state afterwards, whatever the outcome.
+    /// Runs `call`, which makes `changes` in the store, when it is its `turn`. No client of the cluster
+    /// caches their paths meanwhile, or has their old state afterwards, whatever the outcome.
     pub(crate) async fn change<T>(
         self: &Arc<Self>,
         changes: &[PathChange],
+        turn: Turn,
         call: impl Future<Output = T>,
     ) -> T {
         let own = OwnChange::begin(self, changes);
@@ -70,17 +72,28 @@ impl MetadataService {
         }
         let timeouts = self.cluster.timeouts();
         let mut node_returns = self.node_returns.subscribe();
-        let mut confirmed = self.begin_at_nodes(own.number, changes).await;
-        let mut call = pin!(call);
+        let rounds = self.request_turn(own.number, changes, turn);
+        let begin = || {
+            let request = rounds.as_ref().map(TurnRounds::request);
+            self.begin_at_nodes(own.number, changes, request)
+        };
+        let first = begin().await;
+        let mut confirmed = first.confirmation;
+        let mut call = pin!(async {
+            if let Some(rounds) = &rounds {
+                self.take_turn(rounds, first.must_wait).await;
+            }
+            call.await
+        });
         let outcome = loop {
             let renewal = async {
                 let _ = timeout(timeouts.pending() / 3, node_returns.changed()).await;
-                self.begin_at_nodes(own.number, changes).await
+                begin().await
             };
             tokio::select! {
                 biased;
                 outcome = &mut call => break outcome,
-                renewed = renewal => confirmed = renewed,
+                renewed = renewal => confirmed = renewed.confirmation,
             }
         };
         let arrivals = self.node_arrivals();
@@ -96,7 +109,8 @@ impl MetadataService {
 
     /// Announces `changes` that the store has already. When this returns, no client of the cluster has their old state.
     pub(crate) async fn announce(self: &Arc<Self>, changes: &[PathChange]) {
-        self.change(changes, std::future::ready(())).await;
+        self.change(changes, Turn::Needless, std::future::ready(()))
+            .await;
     }
 
     /// Removes the paths of the logged `changes` from the cache, but not the other names in their directories.

@@ -49,6 +49,8 @@ pub struct FileHandle {
     service: Arc<ReadService>,
     file: Arc<OpenFile>,
     attr: Arc<Attr>,
+    /// Removals and renames of its path after this time concern its file.
+    pub(crate) opened_at: std::time::Instant,
     streams: Mutex<Streams>,
     /// The read-ahead that all handles of a large file share.
     large: Option<LargeFile>,
@@ -82,6 +84,7 @@ impl FileHandle {
             service,
             file,
             attr,
+            opened_at: millpond_net::clock::now(),
             streams: Mutex::new(Streams::new(serial + 1)),
             fetched_to: AtomicU64::new(u64::MAX),
             directory: None,

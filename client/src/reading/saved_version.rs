@@ -2,15 +2,18 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 
+use millpond_net::clock::{self, Age as _, BootTime};
 use millpond_proto::wire::query::PathAttr;
 use millpond_proto::{FileId, FileVersion};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::attr::{Attr, FileKind};
 use crate::error::ClientError;
 use crate::reading::ReadService;
 use crate::reading::file::FileHandle;
+use crate::records::read_if_there;
 
 /// One version of one file, with its attributes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -25,6 +28,39 @@ pub struct SavedVersion<'a> {
     uid: Option<u32>,
     gid: Option<u32>,
     nlink: Option<u32>,
+}
+
+/// The time at which a handle was opened, by a clock that all processes of a host share. It is the
+/// last field of its record, because releases up to 0.7.0 neither write nor read it.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub struct SavedOpenTime(Option<Duration>);
+
+impl SavedOpenTime {
+    /// Returns the time of `file`, if there is one.
+    pub fn of(file: Option<&FileHandle>) -> Self {
+        Self(file.map(|file| BootTime::now().0.saturating_sub(file.opened_at.age())))
+    }
+
+    /// Reports whether there is nothing to save.
+    pub const fn is_none(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Gives the time to `file`, which was opened again, so that renames since then still concern it.
+    pub fn restore(self, mut file: FileHandle) -> FileHandle {
+        let age = self.0.map(|at| BootTime::now().0.saturating_sub(at));
+        if let Some(opened_at) = age.and_then(|age| clock::now().checked_sub(age)) {
+            file.opened_at = opened_at;
+        }
+        file
+    }
+}
+
+impl<'de> Deserialize<'de> for SavedOpenTime {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        read_if_there(from).map(Self)
+    }
 }
 
 impl FileHandle {

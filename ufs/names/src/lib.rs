@@ -12,11 +12,13 @@
 //! | `demand` | [`Demand`]: decides when a listing costs less than further look-ups |
 //! | `look_up` | [`look_up()`]: the cheapest request that tells the state of one path |
 //! | `wire`, `tree_calls` | the answers of nodes to look-ups; calls about flat listings |
+//! | `turns`, `unlinks`, `change_calls` | the order of the changes of one path; names that have lost their file; calls about both |
 //!
 //! Everything but `look_up` is pure: time is an argument. Callers decide how long an
 //! answer is valid. Each answer carries the time at which the store was asked.
 
 mod cache;
+mod change_calls;
 mod create_bursts;
 mod demand;
 mod flat_listing;
@@ -26,9 +28,13 @@ mod look_up;
 mod name_group;
 mod page;
 mod tree_calls;
+mod turns;
+mod unlinks;
 mod wire;
 
 pub use cache::{Answer, ListingSummary, NameCache, NameLimits};
+#[doc(hidden)]
+pub use change_calls::ChangeCall;
 pub use create_bursts::{CreateBursts, LARGEST_GROUP};
 pub use demand::{Demand, EarnedListing, LONG_LIFETIME, Miss};
 pub use flat_listing::{ChangedPaths, DirectoryScan, FlatListing, FlatMiss, PageKeys};
@@ -41,4 +47,8 @@ pub use tree_calls::{
     FlatProgress, HeardChanges, KeyQuestion, ListingPart, LoadedTree, TreeAnswer, TreeCall,
     TreeQuestion, TreeSubject, WantedListing,
 };
+#[doc(hidden)]
+pub use turns::{TurnQueue, TurnRequest};
+#[doc(hidden)]
+pub use unlinks::{UnlinkLog, UnlinkNote};
 pub use wire::{LookUpAnswer, NameState, SharedPage, age_in_ms, instant_before, lacks_version};

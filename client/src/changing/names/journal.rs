@@ -297,6 +297,7 @@ impl ChangeService {
             Ok(resumed)
         };
         let mut changes = rename_changes(&source, &target, true);
+        changes.extend(self.metadata.unlink_note(&source));
         changes.push(change_of(&claim_path(&target.path)));
         self.make_long_change(&changes, resuming).await
     }

@@ -15,6 +15,7 @@ use crate::cluster::target::Target;
 use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 use crate::metadata::change_of;
+use crate::metadata::turns::Turn;
 
 impl ChangeService {
     /// Creates the directory `path`, and returns its attributes.
@@ -32,8 +33,14 @@ impl ChangeService {
         // The time is taken before the directory exists, since from then on other clients may create files in it.
         let (changes, at) = (entry_changes(&target), clock::now());
         let seq = self.metadata.coherence.seq();
-        self.make_change("making the directory", &target, &changes, call)
-            .await?;
+        self.make_change_in(
+            Turn::Shared,
+            "making the directory",
+            &target,
+            &changes,
+            call,
+        )
+        .await?;
         if millpond_proto::change::parent(path).is_some_and(|dir| self.emptied.get(dir).is_some()) {
             // For other clients, the directories above it have come back.
             Box::pin(self.announce_parents(&target, false)).await;

@@ -27,8 +27,12 @@ impl ChangeService {
         }
         let target = self.existing_target("change", path).await?;
         let change = target.ufs.object_call(&target.below, call);
+        let changes = match call {
+            ObjectCall::RemoveIf(_) => self.removal_changes(&target),
+            _ => entry_changes(&target),
+        };
         let answer = self
-            .make_change("changing", &target, &entry_changes(&target), change)
+            .make_change("changing", &target, &changes, change)
             .await?;
         match call {
             ObjectCall::RemoveMarker => {
@@ -47,10 +51,8 @@ impl ChangeService {
     pub(crate) async fn remove_object(self: &Arc<Self>, path: &str) -> Result<(), ClientError> {
         let path = namespace::normalize(path)?;
         let target = self.existing_target("remove", path).await?;
-        let (changes, call) = (
-            entry_changes(&target),
-            target.ufs.remove_member(&target.below),
-        );
+        let changes = self.removal_changes(&target);
+        let call = target.ufs.remove_member(&target.below);
         let removal = self.make_change("removing", &target, &changes, call);
         self.remove_with_draft(path, removal).await?;
         self.announce_parents(&target, true).await;

@@ -20,7 +20,7 @@ impl ChangeService {
         let call = remove_checked(target.ufs.remove(&target.below), || {
             target.ufs.stat(&target.below)
         });
-        let changes = entry_changes(&target);
+        let changes = self.removal_changes(&target);
         let removal = self.make_change("removing", &target, &changes, call);
         self.remove_with_draft(path, removal).await?;
         self.keep_empty_parent(&target).await;

@@ -17,6 +17,7 @@ use super::remove::hides_data;
 use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::error::ClientError;
+use crate::metadata::turns::Turn;
 
 /// The outcome for one entry that was to be removed.
 #[derive(Debug)]
@@ -67,11 +68,15 @@ impl ChangeService {
             path: path.to_owned(),
             recursive: true,
         });
+        changes.extend(self.metadata.unlink_note(&target));
         let removing = async {
             removal.remove_files().await;
             removal.remove_dirs().await;
         };
-        self.metadata.change(&changes, Box::pin(removing)).await;
+        let removing = Box::pin(removing);
+        self.metadata
+            .change(&changes, Turn::Exclusive, removing)
+            .await;
         self.marked.remove(path);
         self.keep_empty_parent(&target).await;
         Ok(())

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use millpond_proto::wire::manage::{Rename, RenamedFile};
-use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, change};
+use millpond_proto::{ErrorKind, FileId, FileVersion, PathChange, Refusal, change};
 use millpond_ufs::move_file::{FileMove, may_have_happened};
 use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode, UfsError};
 
@@ -101,9 +101,8 @@ impl ChangeService {
         target: &Target,
         mode: RenameMode,
     ) -> Result<(), ClientError> {
-        let recursive =
-            self.metadata.look_up(&source.path).await?.is_dir() || mode == RenameMode::Exchange;
-        let changes = rename_changes(source, target, recursive);
+        let is_dir = self.metadata.look_up(&source.path).await?.is_dir();
+        let changes = rename_changes(source, target, is_dir || mode == RenameMode::Exchange);
         let moving = async {
             source
                 .ufs
@@ -119,9 +118,12 @@ impl ChangeService {
                 renames.extend(peers.write_back.logged_renames(source.mount, &target.below));
             }
             self.metadata.report_renames(source.mount, renames).await;
-            Ok(())
+            Ok(None)
         };
-        match self.make_long_change(&changes, moving).await {
+        match self
+            .make_rename(source, target, mode, changes, moving)
+            .await
+        {
             Err(error)
                 if error.kind() == ErrorKind::Unsupported && !source.abilities.atomic_rename =>
             {
@@ -144,8 +146,7 @@ impl ChangeService {
         mode: RenameMode,
     ) -> Result<(), ClientError> {
         let is_dir = self.metadata.look_up(&source.path).await?.is_dir();
-        let recursive = is_dir || mode == RenameMode::Exchange;
-        let changes = rename_changes(source, target, recursive);
+        let changes = rename_changes(source, target, is_dir || mode == RenameMode::Exchange);
         let ufs = &source.ufs;
         // A volume's blocks keep their ids, and it finds out itself what became of a lost answer.
         if ufs.inodes().is_some() {
@@ -177,9 +178,10 @@ impl ChangeService {
             if mode != RenameMode::Exchange && (file.is_some() || before.is_directory()) {
                 self.report_rename(source, target, file).await;
             }
-            Ok(())
+            Ok(None)
         };
-        self.make_long_change(&changes, renaming).await
+        self.make_rename(source, target, mode, changes, renaming)
+            .await
     }
 
     /// Renames in an object store, by copies and removals.
@@ -205,8 +207,9 @@ impl ChangeService {
         let mut changes = rename_changes(source, target, is_dir);
         if is_dir {
             changes.push(change_of(&claim_path(&target.path)));
+            let moving = async { self.move_tree(source, target, mode).await.map(|()| None) };
             let result = self
-                .make_long_change(&changes, self.move_tree(source, target, mode))
+                .make_rename(source, target, mode, changes, moving)
                 .await;
             self.marked.remove(&source.path);
             result?;
@@ -224,16 +227,47 @@ impl ChangeService {
                     is_new_name: there.is_none(),
                 };
                 let moved = file_move.run(before, condition).await?;
+                let successor = moved.clone().and_then(|(old, new)| {
+                    let version = Some(new);
+                    target.attr(Metadata { version, ..old }).file_id
+                });
                 let file = moved.and_then(|(old, new)| renamed_file(&old, Some(new)));
                 if file.is_some() {
                     self.report_rename(source, target, file).await;
                 }
-                Ok(())
+                Ok(successor)
             };
-            self.make_long_change(&changes, moving).await?;
+            self.make_rename(source, target, mode, changes, moving)
+                .await?;
         }
         if change::parent(&source.path) != change::parent(&target.path) {
             self.keep_empty_parent(source).await;
+        }
+        Ok(())
+    }
+
+    /// Runs `moving`, which renames `source` to `target` by `changes`, and tells all clients that the
+    /// files of both lose their names. `moving` returns the file's new version, if it knows that.
+    async fn make_rename(
+        self: &Arc<Self>,
+        source: &Target,
+        target: &Target,
+        mode: RenameMode,
+        mut changes: Vec<PathChange>,
+        moving: impl Future<Output = Result<Option<FileId>, ClientError>>,
+    ) -> Result<(), ClientError> {
+        let replaces = match mode {
+            RenameMode::NoReplace => false,
+            // A directory replaces only an empty one.
+            RenameMode::Replace => !changes.iter().any(|change| change.recursive),
+            RenameMode::Exchange => true,
+        };
+        let replaced = self.metadata.unlink_note(target).filter(|_| replaces);
+        changes.extend(self.metadata.unlink_note(source));
+        changes.extend(replaced.clone());
+        let successor = self.make_long_change(&changes, moving).await?;
+        if let Some(note) = replaced {
+            Box::pin(self.metadata.announce_successor(&note, successor)).await;
         }
         Ok(())
     }

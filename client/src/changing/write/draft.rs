@@ -8,6 +8,7 @@
 //! | `early_parts`, `changed_parts` | sends parts while it is written; changes of parts that were sent |
 //! | `reading`, `changing`, `local_write` | reads; changes; writes that do not wait for a store |
 //! | `size_limits`, `room` | the sizes that a file may have; room in the staging directory |
+//! | `other_writers` | decides what happens if other clients write the file too: pure |
 //! | `sharing`, `appending` | files that several clients write under locks; that they append to |
 //! | `former` | the file that readers keep when appends go to another one |
 //! | `inode` | files of a volume: their patches, sizes and later versions |
@@ -28,6 +29,7 @@ pub(super) mod life;
 mod local_write;
 mod log_timer;
 mod noting;
+mod other_writers;
 mod reading;
 mod resume;
 mod retained;
@@ -40,9 +42,10 @@ use std::fmt;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use futures::future::BoxFuture;
+use millpond_net::clock;
 use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal};
 use millpond_ufs::{Abilities, AttributeChange, Attributes};
 use millpond_write_back::is_saved_version;
@@ -59,8 +62,8 @@ use super::content::ContentMap;
 use super::recovery::note::RecoveredNote;
 use super::staging::staged::{Staged, StagedFile};
 use super::upload::early_upload::UploadState;
-use appending::Appends;
 use life::{Event, Life, Purpose};
+use other_writers::{OtherWriters, Placement};
 pub use resume::ResumedDraft;
 use saved::{DraftRecord, SavingLock, SendProgress, StateGuard};
 use sharing::HeldLock;
@@ -105,17 +108,13 @@ struct DraftState {
     modified: SystemTime,
     /// True if the file must not exist when it is sent.
     exclusive: bool,
-    on_conflict: OnConflict,
-    /// `Some` if the file was only created or appended to since the base version.
-    appends: Option<Appends>,
-    /// True once there was a sign that another client writes the file.
-    has_other_writers: bool,
-    /// True once [`Draft::note_readers`] was called.
-    has_readers: bool,
+    others: OtherWriters,
     /// The [former file](former), which reads and attributes show in place of the content.
     former: Option<Arc<Draft>>,
     /// The number of the last change in the cluster when the file was opened or sent.
     known_change: u64,
+    /// The time since which the draft has been without a base version, if it has none.
+    new_since: Instant,
     /// The abilities of the store when the file was opened.
     abilities: Abilities,
     /// The upload of the parts that are sent while the file is written.
@@ -129,24 +128,8 @@ struct DraftState {
     record: Option<Box<DraftRecord>>,
     /// The attributes of the base version, or of a new file.
     shown: Attr,
-    /// True if the base version has got changes of another client, and nobody has asked since.
-    has_foreign_changes: bool,
     /// The lease under which the file was last locked.
     lock_lease: Option<HeldLock>,
-}
-
-/// The treatment of a version that another client has stored since the base version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OnConflict {
-    /// It is replaced: the last close wins. [Appends](appending) go to its end instead.
-    Replace,
-    /// The flush fails.
-    Fail,
-    /// Its changes are merged, since the clients take locks.
-    Merge {
-        /// True if that has happened since [`Draft::share`] last returned.
-        has_merged: bool,
-    },
 }
 
 impl Draft {
@@ -168,7 +151,7 @@ impl Draft {
             state.attributes = attributes;
         }
         state.exclusive = exclusive;
-        state.appends = Some(Appends::default());
+        state.others.on_write(Placement::End, true);
         draft
     }
 
@@ -198,6 +181,7 @@ impl Draft {
             None => Self::new_file(service, target, Attributes::default(), false),
         };
         let state = draft.state.get_mut();
+        state.others = OtherWriters::new(true);
         state.content = note.content.clone();
         if state.patches() {
             // The note counts holes as written, and sending a long one would take as long as data.
@@ -209,7 +193,6 @@ impl Draft {
                 .for_each(|hole| state.content.unstage(hole));
         }
         state.staged = Staged::File(Arc::clone(file));
-        state.on_conflict = OnConflict::Fail;
         if let Some(whole) = note.whole.as_ref().filter(|_| state.abilities.attributes) {
             state.change = whole.change();
         }
@@ -239,15 +222,10 @@ impl Draft {
                 change: AttributeChange::default(),
                 modified: SystemTime::now(),
                 exclusive: false,
-                on_conflict: match service.cluster.config.if_match {
-                    true => OnConflict::Fail,
-                    false => OnConflict::Replace,
-                },
-                appends: None,
-                has_other_writers: false,
-                has_readers: false,
+                others: OtherWriters::new(service.cluster.config.if_match),
                 former: None,
                 known_change: service.metadata.coherence.seq(),
+                new_since: clock::now(),
                 abilities: target.abilities,
                 upload: UploadState::None,
                 life: Life::default(),
@@ -255,7 +233,6 @@ impl Draft {
                 progress: SendProgress::Idle,
                 record: None,
                 shown,
-                has_foreign_changes: false,
                 lock_lease: None,
             }),
         }
@@ -590,11 +567,6 @@ impl DraftState {
     fn keeps_holes(&self) -> bool {
         // Encrypted and compressed files have no holes, and their stores copy no parts.
         (self.abilities.local_files && self.abilities.copy_parts) || self.patches()
-    }
-
-    /// Reports whether other clients write the file too, under locks.
-    const fn is_shared(&self) -> bool {
-        matches!(self.on_conflict, OnConflict::Merge { .. })
     }
 }
 

@@ -13,6 +13,7 @@ use super::host::HostState;
 use super::network::HostId;
 use super::workload::KEYS;
 use crate::FileSystem;
+use crate::metadata::turns::Turn;
 use crate::tests::small;
 
 /// Returns the time that the first client takes to write a file.
@@ -200,7 +201,9 @@ fn a_slow_change_becomes_pending_at_a_node_that_returns_meanwhile() {
     let writer = Arc::clone(&cluster.programs[0].fs.services.metadata);
     cluster.host(CLIENTS[0]).spawn(async move {
         let changes = [crate::metadata::change_of("/data/a/x")];
-        writer.change(&changes, std::future::pending::<()>()).await;
+        writer
+            .change(&changes, Turn::Exclusive, std::future::pending::<()>())
+            .await;
     });
     cluster.run_ms(100);
     freeze.end(&mut cluster);

@@ -12,6 +12,7 @@ use super::host::HostState;
 use super::network::HostId;
 use super::workload::DIRECTORIES;
 use crate::metadata::change_of;
+use crate::metadata::turns::Turn;
 
 const WRITER: HostId = CLIENTS[0];
 
@@ -153,7 +154,7 @@ impl OpenChange {
                 call.send(answered.clone()).unwrap();
                 answered.cancelled().await;
             };
-            writer.change(&changes, store).await;
+            writer.change(&changes, Turn::Exclusive, store).await;
         });
         let answered = cluster.call(WRITER, called).unwrap();
         Self { answered, task }

@@ -47,7 +47,7 @@ async fn check_passed_version(mount: &MountState, path: &str, passed: FileId) ->
 }
 
 /// Switches all handles on the file to the version that the store has now, and has the kernel drop
-/// older pages.
+/// older pages. Leaves them as they are if that is another file.
 async fn switch_to_stored_version(
     mount: &Arc<MountState>,
     open: &FuseFile,
@@ -68,6 +68,9 @@ async fn switch_to_stored_version(
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
                 Err(error) => return Err(error),
             };
+            if mount.fs.was_unlinked(&path, file).await {
+                return Ok(());
+            }
             mount.inodes.lock().switch_to_draft(open.ino, &draft);
             draft
         }

@@ -1,16 +1,16 @@
 //! Files that several clients append to, without locks.
 //!
 //! A draft that has nothing but appends may replace only its base version. If the store has another
-//! one, the appended bytes move to the end of that.
+//! one, [`OtherWriters`](super::other_writers::OtherWriters) decides where they go, and this moves them.
 
 use std::ops::Range;
 use std::sync::{Arc, Once};
 
 use bytes::Bytes;
-use millpond_proto::{ErrorKind, PathChange, Refusal};
+use millpond_net::clock;
+use millpond_proto::change::parent;
+use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::{AttributeChange, Attributes};
-use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use crate::changing::write::content::ContentMap;
 use crate::changing::write::recovery::note::NoteLine;
@@ -18,66 +18,31 @@ use crate::changing::write::staging::StagedBytes;
 use crate::changing::write::staging::buffer::Buffer;
 use crate::changing::write::staging::staged::{IN_MEMORY, Staged, StagedFile};
 use crate::cluster::target::Target;
-use crate::coherence::reader::Reader;
+use crate::coherence::reader::Scope;
 use crate::error::ClientError;
-use crate::metadata::append_note::AppendNote;
-use crate::metadata::cache::PathState;
 use crate::metadata::change_of;
 use crate::reading::file::FileHandle;
 
-use super::{Draft, DraftState, OnConflict, usize_of};
+use super::former::Comparison;
+use super::other_writers::{AppendAction, Conflict, News, Placement};
+use super::{Draft, DraftState, usize_of};
 
 /// Bytes that are compared or moved at a time.
 const STEP: u32 = 1 << 20;
 
-/// Most uploads without an answer that are remembered.
-const MAX_UNANSWERED: usize = 64;
-
-/// The way in which a write has got its offset.
+/// The outcome of looking at the store's present version before an upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Placement {
-    /// The program has chosen it.
-    Fixed,
-    /// It is the end of the file, wherever that is.
-    End,
-}
-
-/// The state of a draft whose unsent changes are all appends.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Appends {
-    /// The sizes of the uploads that the store may have taken, in ascending order. It has taken at
-    /// most one, since all had the same condition.
-    unanswered: Vec<u64>,
-}
-
-impl Appends {
-    /// Records that `size` bytes are about to be uploaded. Returns `false` if that was in doubt already.
-    pub(super) fn begin_upload(&mut self, size: u64) -> bool {
-        if self.unanswered.last() == Some(&size) {
-            return false;
-        }
-        if self.unanswered.len() == MAX_UNANSWERED {
-            // Requests arrive at the beginning of an outage, or at its end.
-            self.unanswered.remove(MAX_UNANSWERED / 2);
-        }
-        self.unanswered.push(size);
-        true
-    }
-
-    /// Records that the store has certainly not taken the last upload.
-    pub(super) fn note_refusal(&mut self) {
-        self.unanswered.pop();
-    }
+pub(super) enum CaughtUp {
+    /// The draft has changes that the store lacks.
+    ToSend,
+    /// The store has all that the draft has.
+    Stored,
 }
 
 impl DraftState {
     /// Reports whether the unsent bytes belong at the end of whatever version the store has.
     pub(super) fn only_appends(&self) -> bool {
-        self.appends.is_some()
-            && self.on_conflict != OnConflict::Fail
-            && !self.exclusive
-            && !self.patches()
-            && !self.life.is_private()
+        self.others.only_appends() && !self.exclusive && !self.patches() && !self.life.is_private()
     }
 }
 
@@ -85,19 +50,30 @@ impl Draft {
     /// Records the `placement` of a change that is about to be made. Fails for an offset in a former file.
     pub(super) fn note_placement(&self, placement: Placement) -> Result<(), ClientError> {
         let mut state = self.state();
+        if placement == Placement::Fixed && state.former.is_some() {
+            drop(state);
+            return Err(self.stale());
+        }
+        let is_first = !state.content.is_changed();
         // Each assignment saves the state.
-        match placement {
-            Placement::Fixed if state.former.is_some() => {
-                drop(state);
-                return Err(self.stale());
-            }
-            Placement::Fixed if state.appends.is_some() => state.appends = None,
-            Placement::End if !state.content.is_changed() => {
-                state.appends = Some(Appends::default())
-            }
-            _ => {}
+        if state.others.is_changed_by(placement, is_first) {
+            state.others.on_write(placement, is_first);
         }
         Ok(())
+    }
+
+    /// Records that a writer holds a lock that other hosts cannot see. Appended bytes that the store
+    /// already has at the same offset are then not sent again.
+    #[doc(hidden)]
+    pub fn note_host_lock(&self) {
+        self.state().others.on_host_lock();
+    }
+
+    /// Reports whether the draft has bytes that the store lacks, and all were appended.
+    #[doc(hidden)]
+    pub fn has_unsent_appends(&self) -> bool {
+        let state = self.state();
+        state.others.appends().is_some() && state.content.has_written()
     }
 
     /// Does the same as [`append`](Self::append) for a call that an earlier process may have made in
@@ -120,40 +96,32 @@ impl Draft {
         Ok(rest_at.saturating_sub(done as u64))
     }
 
-    /// Prepares the upload of appends, if the cluster has told of other writers of the file.
-    pub(super) async fn follow_other_writers(&self, target: &Target) -> Result<(), ClientError> {
+    /// Returns what the cluster has told of `path` since the draft was opened or sent.
+    pub(super) fn news_of(&self, path: &str) -> News {
         let coherence = &self.service.metadata.coherence;
         let known = self.state().known_change;
-        if !coherence.is_changed_by_others(&target.path)
-            && !coherence.knows_change(known, |change| change.concerns(&target.path))
-        {
-            return Ok(());
+        // The upload of this draft is logged when it begins.
+        let own = usize::from(coherence.reader().is_changing(path));
+        let dir = Scope::Entries(parent(path).unwrap_or(path));
+        match coherence.count_changes(known, path) {
+            _ if coherence.is_changed_by_others(path) => News::Changed,
+            Some(count) if count > own => News::Changed,
+            Some(_) if coherence.ticket(dir).is_valid => News::Unchanged,
+            _ => News::Incomplete,
+        }
+    }
+
+    /// Moves appends behind the store's version, if the cluster has told of other writers of the file.
+    pub(super) async fn follow_other_writers(
+        &self,
+        target: &Target,
+    ) -> Result<CaughtUp, ClientError> {
+        if !self.state().only_appends() || self.news_of(&target.path) != News::Changed {
+            return Ok(CaughtUp::ToSend);
         }
         // A single writer does not pay for this test. After a failure the next upload repeats it.
         let _ = target.ufs.find_conditions().await;
-        self.wait_for_turn(&target.path).await;
-        self.catch_up(target).await.map(drop)
-    }
-
-    /// Reports whether appends are sent without a condition: the store would need a request to check
-    /// it, and nothing shows another writer.
-    pub(super) fn spares_condition(&self, target: &Target) -> bool {
-        if target.abilities.if_version
-            || self.state().has_other_writers
-            || self.service.cluster.writes_back(target.mount)
-        {
-            return false;
-        }
-        match self
-            .service
-            .metadata
-            .cached(&target.path)
-            .map(|it| it.known)
-        {
-            Some(PathState::Present(attr)) => attr.file_id == self.below(),
-            Some(PathState::Absent) => self.below().is_none(),
-            None => true,
-        }
+        self.catch_up(target).await
     }
 
     /// Makes the directories above `target` again, as an upload to an object store does.
@@ -172,57 +140,74 @@ impl Draft {
         Ok(())
     }
 
-    /// Waits for the changes of `path` that other clients have begun. Otherwise the last winner, which
-    /// has nothing to download, would always be faster than other appends, and than a rename.
-    async fn wait_for_turn(&self, path: &str) {
-        let coherence = &self.service.metadata.coherence;
-        let appends = |reader: &Reader| -> Vec<AppendNote> {
-            let parse = |change: &PathChange| AppendNote::parse(change, path);
-            reader.others_pending().filter_map(parse).collect()
-        };
-        let earlier = appends(&coherence.reader());
-        let turn = coherence.wait_for(|reader| {
-            let now = appends(reader);
-            match now.is_empty() {
-                true => !reader.others_pending().any(|change| change.concerns(path)),
-                false => !now.iter().any(|note| earlier.contains(note)),
-            }
-        });
-        let _ = timeout(self.service.cluster.timeouts().pending(), turn).await;
-    }
-
     /// Moves the appended bytes to the end of the store's present version, or into a new file if there
-    /// is none. Returns `false` if that changes nothing. The caller must have locked the draft.
-    pub(super) async fn catch_up(&self, target: &Target) -> Result<bool, ClientError> {
+    /// is none. The caller must have locked the draft.
+    pub(super) async fn catch_up(&self, target: &Target) -> Result<CaughtUp, ClientError> {
         if self.state().content.has_released() {
-            return Ok(false);
+            return Ok(CaughtUp::ToSend);
         }
-        let (base, (unsent, compared)) = loop {
-            let base = match target.stat(None).await? {
+        let (stored, conflict, compared) = loop {
+            let stored = match target.stat(None).await? {
                 Some(metadata) => Some(self.open_stored(target, metadata)?.1),
                 None => None,
             };
-            if base.as_ref().map(FileHandle::file_id) == self.below() {
-                return Ok(false);
+            if stored.is_some() && stored.as_ref().map(FileHandle::file_id) == self.below() {
+                return Ok(CaughtUp::ToSend);
             }
+            self.check_name(&target.path).await;
             let examining = async {
-                let unsent = self.missing_in(base.as_ref()).await?;
+                let conflict = self.compare_appends(stored.as_ref()).await?;
                 let compared = self
-                    .compare_for_readers(&target.path, base.as_ref())
+                    .compare_for_readers(&target.path, stored.as_ref())
                     .await?;
-                Ok::<_, ClientError>((unsent, compared))
+                Ok::<_, ClientError>((conflict, compared))
             };
             match examining.await {
+                Ok((conflict, compared)) => break (stored, conflict, compared),
                 Err(error) if error.kind() == ErrorKind::Stale => {
                     let now = target.stat(None).await?.and_then(|now| now.version);
-                    if now.as_ref() == base.as_ref().map(|base| &base.source().version) {
+                    if now.as_ref() == stored.as_ref().map(|it| &it.source().version) {
                         return Err(error);
                     }
                 }
-                found => break (base, found?),
+                Err(error) => return Err(error),
             }
         };
-        warn_without_conditions(target);
+        let action = self.state().others.place_appends(conflict);
+        match action {
+            AppendAction::MoveFrom(_) if stored.is_none() && self.below().is_none() => {}
+            AppendAction::MoveFrom(from) => {
+                self.move_appends(target, from..conflict.len, stored, compared)
+                    .await?;
+            }
+            AppendAction::Stay => return Ok(CaughtUp::Stored),
+            AppendAction::Fail => {
+                tracing::warn!(
+                    path = target.path,
+                    "appended bytes are not uploaded: another host has renamed or removed the file, and they \
+                     would be stored twice or without what precedes them; if the hosts rely on locks, set shared=true"
+                );
+                return Err(self.stale());
+            }
+        }
+        Ok(match self.is_changed() {
+            true => CaughtUp::ToSend,
+            false => CaughtUp::Stored,
+        })
+    }
+
+    /// Makes `base` the base version, and stages the bytes `unsent` behind it. `compared` is its
+    /// comparison with the last one, if that has readers.
+    async fn move_appends(
+        &self,
+        target: &Target,
+        unsent: Range<u64>,
+        base: Option<FileHandle>,
+        compared: Option<Comparison>,
+    ) -> Result<(), ClientError> {
+        if self.service.cluster.peers.is_none() {
+            warn_without_conditions(target);
+        }
         let mut content = match &base {
             Some(base) => ContentMap::of_base(base.attr().size),
             None => ContentMap::new_file(),
@@ -260,16 +245,12 @@ impl Draft {
             if !content.is_changed() {
                 state.change = AttributeChange::default();
             }
-            if state.is_shared() {
-                state.on_conflict = OnConflict::Merge { has_merged: true };
-            }
-            state.appends = content.is_changed().then(Appends::default);
+            state.others.on_moved(content.is_changed());
+            state.new_since = clock::now();
             state.base = base.map(Arc::new);
             state.content = content;
             state.truncations += 1;
-            state.has_foreign_changes = true;
             state.upload.abort();
-            state.has_other_writers = true;
             state.staged = staged;
             old
         };
@@ -279,28 +260,36 @@ impl Draft {
         if let Some(file) = old {
             file.unlink();
         }
-        Ok(true)
+        Ok(())
     }
 
-    /// Returns the appended bytes that `stored` has not got from an upload whose answer was lost.
-    async fn missing_in(&self, stored: Option<&FileHandle>) -> Result<Range<u64>, ClientError> {
-        let mut missing = self.state().content.beyond_base();
-        let appends = self.state().appends.clone().unwrap_or_default();
-        let Some(stored) = stored else {
-            return Ok(missing);
+    /// Finds out how far `stored` has the appended bytes. Reads it only if an answer was lost, or
+    /// under a lock of this host.
+    async fn compare_appends(&self, stored: Option<&FileHandle>) -> Result<Conflict, ClientError> {
+        let appended = self.state().content.beyond_base();
+        let end = self.state().others.compared_end(appended.end);
+        let mut conflict = Conflict {
+            base_len: appended.start,
+            len: appended.end,
+            stored_len: stored.map(|stored| stored.attr().size),
+            equal_end: appended.start,
         };
-        for size in appends.unanswered {
-            for step in steps(missing.start..size) {
-                let theirs = stored
-                    .read(step.start, (step.end - step.start) as u32)
-                    .await?;
-                if theirs != self.read_range(step).await? {
-                    return Ok(missing);
-                }
+        let Some(stored) = stored else {
+            return Ok(conflict);
+        };
+        for step in steps(appended.start..end.min(stored.attr().size)) {
+            let theirs = stored
+                .read(step.start, (step.end - step.start) as u32)
+                .await?;
+            let ours = self.read_range(step.clone()).await?;
+            if ours != theirs {
+                let equal = ours.iter().zip(&theirs).take_while(|(a, b)| a == b);
+                conflict.equal_end += equal.count() as u64;
+                break;
             }
-            missing.start = size.clamp(missing.start, missing.end);
+            conflict.equal_end = step.end;
         }
-        Ok(missing)
+        Ok(conflict)
     }
 
     /// Stages a copy of the bytes `unsent` at the place that `content` has for them behind `base`,
@@ -363,7 +352,8 @@ pub(super) fn steps(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
         .map(move |at| at..end.min(at + u64::from(STEP)))
 }
 
-/// Warns once if the store cannot keep the writers of `target` from overwriting each other.
+/// Warns once if the store cannot keep the writers of `target`, who take no turns, from overwriting
+/// each other.
 fn warn_without_conditions(target: &Target) {
     static WARNED: Once = Once::new();
     if !target.ufs.abilities().if_version {
@@ -371,7 +361,7 @@ fn warn_without_conditions(target: &Target) {
             tracing::warn!(
                 path = target.path,
                 "another host also writes this file, and its store has no conditional writes: \
-                 appends that are uploaded at the same moment can be lost; give each host its own file"
+                 appends that are uploaded at the same moment can be lost; use a cluster, or give each host its own file"
             );
         });
     }

@@ -17,8 +17,8 @@ use crate::changing::write::staging::staged::{IN_MEMORY, Staged, StagedFile};
 use crate::changing::write::upload::plan::Edit;
 use crate::error::ClientError;
 
-use super::appending::Placement;
 use super::life::Event;
+use super::other_writers::Placement;
 use super::{Draft, DraftState, usize_of};
 
 /// Most bytes of a base version that is staged completely when it is first changed.

@@ -20,10 +20,13 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::metadata::append_note::AppendNote;
 use crate::metadata::change_of;
+use crate::metadata::turns::Turn;
 use crate::reading::file::FileHandle;
 
+use super::appending::CaughtUp;
+use super::other_writers::News;
 use super::reading::DraftBytes;
-use super::{Draft, DraftState, OnConflict, SendProgress, cache_fill};
+use super::{Draft, DraftState, SendProgress, cache_fill};
 
 /// Most times that the changes of other clients are merged while one file is sent. Each time,
 /// another client was faster.
@@ -100,8 +103,23 @@ impl DraftState {
         })
     }
 
+    /// Returns the condition of an upload. `store_checks` says that a condition costs no request.
+    fn condition(&self, store_checks: bool, news: News) -> Condition {
+        let is_careful = (self.others).needs_condition(self.only_appends(), store_checks, news);
+        match &self.base {
+            None if is_careful || self.exclusive => Condition::Absent,
+            Some(base) if is_careful => Condition::Version(base.source().version.clone()),
+            _ => Condition::Any,
+        }
+    }
+
     /// Plans an attempt to store the draft, and in a volume then `edit`. No part may be in flight.
-    fn plan_flush(&mut self, abilities: &Abilities, edit: Option<&Edit>) -> FlushPlan {
+    fn plan_flush(
+        &mut self,
+        abilities: &Abilities,
+        condition: Condition,
+        edit: Option<&Edit>,
+    ) -> FlushPlan {
         let keeps_holes = self.keeps_holes();
         let requests = if let Some((inode, _)) = self.base_inode() {
             let modified = edit.map_or(self.modified, |_| SystemTime::now());
@@ -116,14 +134,6 @@ impl DraftState {
             early.plan_rest(&self.content, keeps_holes)
         } else {
             Requests::whole(&self.content, abilities, keeps_holes)
-        };
-        // A file that was locked or appended to is written by several clients in turn, so it may only
-        // replace the version that it was merged with.
-        let is_careful = self.on_conflict != OnConflict::Replace || self.only_appends();
-        let condition = match (&self.base, is_careful) {
-            (None, is_careful) if is_careful || self.exclusive => Condition::Absent,
-            (Some(base), true) => Condition::Version(base.source().version.clone()),
-            _ => Condition::Any,
         };
         FlushPlan {
             size: self.content.size(),
@@ -192,12 +202,12 @@ impl Draft {
             return Err(ClientError::Stale { path });
         }
         let metadata = &self.service.metadata;
-        if self.state().only_appends() {
-            Box::pin(self.follow_other_writers(&target)).await?;
-            if !self.is_changed() {
-                metadata.forget_here(&[change_of(&target.path)]);
-                return Ok(());
-            }
+        // Without a base version there is no note, and readers would take the append for a replacement.
+        if self.below().is_none()
+            && Box::pin(self.follow_other_writers(&target)).await? == CaughtUp::Stored
+        {
+            metadata.forget_here(&[change_of(&target.path)]);
+            return Ok(());
         }
         let mut changes = entry_changes(&target);
         if self.state().base.is_some() {
@@ -223,7 +233,8 @@ impl Draft {
         };
         let begun = metadata.coherence.seq();
         self.state().progress.begin();
-        let change = Box::pin(metadata.change(&changes, Box::pin(sending)));
+        let turn = Turn::of_upload(&self.state().condition(true, News::Incomplete));
+        let change = Box::pin(metadata.change(&changes, turn, Box::pin(sending)));
         // Another client may have moved or removed the directory since the file was opened.
         let sent = self.service.with_new_parents(&target, change).await;
         {
@@ -265,31 +276,44 @@ impl Draft {
         let (mut failed, mut merges) = (FailedUploads::default(), 0);
         let mut groundless = 0;
         let had_base = self.below().is_some();
+        let mut noted_base = self.below();
+        if Box::pin(self.follow_other_writers(target)).await? == CaughtUp::Stored {
+            return Ok(None);
+        }
+        let store_checks =
+            target.abilities.if_version || self.service.cluster.writes_back(target.mount);
         loop {
+            // An append that continues another version by now needs another note.
+            let note = self.state().append_note();
+            if let Some(note) = note.filter(|note| Some(note.base) != noted_base) {
+                let changes = [note.to_change(&target.path), change_of(&target.path)];
+                Box::pin(self.service.metadata.announce(&changes)).await;
+                noted_base = Some(note.base);
+            }
             let began = Instant::now();
             let attributes = self.attributes_to_send(target).await?;
             self.note_complete().await;
             self.finish_early_parts(&target.below).await;
             let abilities = failed.abilities(target);
-            let mut plan = self.state().plan_flush(&abilities, edit.as_ref());
             let only_appends = self.state().only_appends();
-            let is_alone = only_appends && merges == 0 && !self.state().is_shared();
-            if is_alone && self.spares_condition(target) {
-                plan.condition = Condition::Any;
-            }
+            let news = match only_appends {
+                true => self.news_of(&target.path),
+                false => News::Incomplete,
+            };
+            let condition = self.state().condition(store_checks, news);
+            let plan = self
+                .state()
+                .plan_flush(&abilities, condition, edit.as_ref());
+            let is_alone = only_appends && merges == 0 && !self.state().others.is_locked();
             if plan.condition != Condition::Any && self.inode().is_none() && !is_alone {
                 self.service.cluster.find_conditions_of(&target.ufs);
             }
-            let adds_doubt = only_appends
-                && (self.state().appends.as_mut()).is_some_and(|it| it.begin_upload(plan.size));
+            let adds_doubt = only_appends && self.state().others.on_upload(plan.size);
             let bytes = DraftBytes(self);
             let outcome = run(&self.service.staging, target, &plan, &attributes, &bytes).await;
             let next = (self.state()).finish_flush(&plan.requests, outcome, &mut failed);
-            if adds_doubt
-                && next.is_certain_refusal()
-                && let Some(appends) = &mut self.state().appends
-            {
-                appends.note_refusal();
+            if adds_doubt && next.is_certain_refusal() {
+                self.state().others.on_refusal();
             }
             match next {
                 Next::Done(stored, begun_with) => {
@@ -333,19 +357,12 @@ impl Draft {
                     let longest = began.elapsed() * merges.min(MAX_PAUSE_FACTOR);
                     sleep(longest.mul_f64(rand::random())).await;
                     let refused = self.below();
-                    if !self.merge(target).await? {
-                        return Err(error);
+                    match self.merge(target).await? {
+                        Some(CaughtUp::ToSend) => {}
+                        Some(CaughtUp::Stored) => return Ok(None),
+                        None => return Err(error),
                     }
                     groundless += u32::from(self.below() == refused);
-                    if !self.is_changed() {
-                        return Ok(None);
-                    }
-                    // The append now continues another version.
-                    let note = self.state().append_note();
-                    if let Some(note) = note {
-                        let changes = [note.to_change(&target.path), change_of(&target.path)];
-                        Box::pin(self.service.metadata.announce(&changes)).await;
-                    }
                     (failed, merges) = (FailedUploads::default(), merges + 1);
                 }
                 Next::Fail(error) => return Err(error),
@@ -398,7 +415,7 @@ impl Draft {
         state.attributes = Attributes::default();
         state.change = AttributeChange::default();
         state.exclusive = false;
-        state.appends = None;
+        state.others.on_stored();
         state.upload = UploadState::None;
     }
 }

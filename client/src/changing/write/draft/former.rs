@@ -19,9 +19,10 @@ use crate::error::ClientError;
 use crate::metadata::append_note::AppendNote;
 use crate::reading::file::FileHandle;
 
-use super::appending::{Appends, steps};
+use super::appending::steps;
 use super::changing::COPIED_UP;
 use super::life::Event;
+use super::other_writers::Placement;
 use super::{Draft, DraftState};
 
 /// A former file may fill one part in so many of the staging directory.
@@ -40,9 +41,9 @@ pub(super) struct Comparison {
 }
 
 impl DraftState {
-    /// Reports whether programs rely on the bytes of the base version. Under locks they expect others.
+    /// Reports whether programs rely on the bytes of the base version.
     pub(super) const fn has_readers_of_base(&self) -> bool {
-        self.has_readers && self.former.is_none() && !self.is_shared()
+        self.others.protects_readers() && self.former.is_none()
     }
 
     /// Moves the content to a former file. The caller has to set a new content.
@@ -67,7 +68,7 @@ impl Draft {
         let state = draft.state.get_mut();
         state.path = None;
         state.note(Event::Removed);
-        state.appends = Some(Appends::default());
+        state.others.on_write(Placement::End, true);
         draft
     }
 
@@ -76,8 +77,8 @@ impl Draft {
     pub fn note_readers(&self) {
         let mut state = self.state();
         // Each assignment saves the state.
-        if !state.has_readers {
-            state.has_readers = true;
+        if !state.others.has_readers() {
+            state.others.on_reader();
         }
     }
 
@@ -91,7 +92,8 @@ impl Draft {
         self.state().former.as_ref().map(Arc::clone)
     }
 
-    /// Compares `stored`, the version at `path`, with the base version, if that has readers.
+    /// Compares `stored`, the version at `path`, with the base version, if that has readers. Reads the
+    /// store, for a large file only its end.
     pub(super) async fn compare_for_readers(
         &self,
         path: &str,

@@ -16,7 +16,7 @@ use crate::error::ClientError;
 use crate::metadata::change_of;
 use crate::reading::file::FileHandle;
 
-use super::{Draft, OnConflict};
+use super::Draft;
 
 impl Draft {
     /// Returns the number of the file's inode, if a formatted volume has the file.
@@ -49,14 +49,14 @@ impl Draft {
     /// Reports whether the base version has got changes of other clients since the last call of
     /// [`take_foreign_changes`](Self::take_foreign_changes).
     pub fn has_foreign_changes(&self) -> bool {
-        self.state().has_foreign_changes
+        self.state().others.has_foreign_changes()
     }
 
     /// Reports whether the base version has got changes of other clients since the last
     /// call. Bytes that were read before are then outdated.
     pub fn take_foreign_changes(&self) -> bool {
         let mut state = self.state();
-        state.has_foreign_changes && std::mem::take(&mut state.has_foreign_changes)
+        state.others.has_foreign_changes() && state.others.take_foreign_changes()
     }
 
     /// Takes over `stored`, which a volume has returned for the file, if they belong to the base
@@ -144,9 +144,8 @@ impl Draft {
         let staged = state.staged.file().map(Arc::clone);
         state.replace_base(Arc::new(base));
         state.change = AttributeChange::default();
-        state.has_foreign_changes |= is_foreign;
-        if is_foreign && state.is_shared() {
-            state.on_conflict = OnConflict::Merge { has_merged: true };
+        if is_foreign {
+            state.others.on_merged(true);
         }
         staged
     }

@@ -6,7 +6,7 @@ use tokio::sync::MutexGuard;
 
 use crate::changing::write::staging::staged::{IN_MEMORY, NotePhase, Staged};
 
-use super::appending::Placement;
+use super::other_writers::Placement;
 use super::{Draft, range};
 
 impl Draft {

@@ -23,7 +23,7 @@ use crate::records::{RecordId, RecordKind, SharedRecords};
 use super::life::{Life, SavedLife};
 use super::retained;
 use super::saved::{DraftRecord, SavedDraft, SendProgress};
-use super::{Draft, OnConflict, log_timer};
+use super::{Draft, log_timer};
 
 /// A draft of an earlier process that this one continues.
 #[derive(Debug)]
@@ -76,6 +76,7 @@ impl ChangeService {
                 Some(base) => self.reading.reopen(base).await?,
                 None => None,
             };
+            let base = base.map(|base| saved.sharing.base_opened.restore(base));
             found.push((id, saved, target, base));
         }
         let mut resumed = Vec::with_capacity(found.len());
@@ -129,11 +130,13 @@ impl ChangeService {
         state.modified = saved.modified;
         state.life = life;
         state.exclusive = saved.exclusive;
-        state.appends.clone_from(&saved.appends.unsent);
-        // The earlier process may have seen both.
-        state.has_readers = true;
-        state.has_other_writers = true;
-        state.former = saved.appends.former_size.map(|size| {
+        state
+            .others
+            .resume(saved.sharing.unsent.clone(), saved.shared);
+        if saved.sharing.keeps_offsets {
+            state.others.on_host_lock();
+        }
+        state.former = saved.sharing.former_size.map(|size| {
             Draft::nameless(
                 self,
                 &target,
@@ -142,9 +145,6 @@ impl ChangeService {
             )
             .shared()
         });
-        if saved.shared {
-            state.on_conflict = OnConflict::Merge { has_merged: false };
-        }
         if saved.may_be_stored {
             state.progress = SendProgress::Uncertain;
         }

@@ -11,17 +11,17 @@ use std::time::SystemTime;
 use millpond_proto::FileId;
 use millpond_ufs::{AttributeChange, Attributes};
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use crate::changing::write::content::ContentMap;
 use crate::changing::write::staging::staged::{NotePhase, Staged, StagedFile};
 use crate::changing::write::upload::early_upload::UploadState;
 use crate::reading::file::FileHandle;
-use crate::reading::saved_version::SavedVersion;
-use crate::records::{RecordId, RecordKind, SharedRecords, saved_time};
+use crate::reading::saved_version::{SavedOpenTime, SavedVersion};
+use crate::records::{RecordId, RecordKind, SharedRecords, read_if_there, saved_time};
 
-use super::appending::Appends;
 use super::life::Event;
+use super::other_writers::Appends;
 use super::{Draft, DraftState};
 
 /// Most separate ranges of a draft in memory. All are saved at each write, so a draft with more moves to a file.
@@ -57,29 +57,30 @@ pub(super) struct SavedDraft<'a> {
     pub(super) note: Option<Cow<'a, str>>,
     /// Releases up to 0.6.0 neither write nor read this. It has to stay the last field.
     #[serde(
-        skip_serializing_if = "SavedAppends::is_empty",
-        deserialize_with = "SavedAppends::read_if_there"
+        skip_serializing_if = "SavedSharing::is_empty",
+        deserialize_with = "read_if_there"
     )]
-    pub(super) appends: SavedAppends,
+    pub(super) sharing: SavedSharing,
 }
 
-/// The state of a draft that is appended to.
+/// The state of a draft that other clients may write too.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct SavedAppends {
+pub(super) struct SavedSharing {
     pub(super) unsent: Option<Appends>,
     /// The size of the [former file](super::former). Its bytes are not saved.
     pub(super) former_size: Option<u64>,
+    /// Releases up to 0.7.0 neither write nor read the fields from here on.
+    #[serde(deserialize_with = "read_if_there")]
+    pub(super) keeps_offsets: bool,
+    pub(super) base_opened: SavedOpenTime,
 }
 
-impl SavedAppends {
+impl SavedSharing {
     const fn is_empty(&self) -> bool {
-        self.unsent.is_none() && self.former_size.is_none()
-    }
-
-    /// Reads the last field of a record, which may end before it.
-    #[allow(clippy::unnecessary_wraps, reason = "serde needs this signature")]
-    fn read_if_there<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Ok(Self::deserialize(from).unwrap_or_default())
+        self.unsent.is_none()
+            && self.former_size.is_none()
+            && !self.keeps_offsets
+            && self.base_opened.is_none()
     }
 }
 
@@ -303,7 +304,7 @@ impl DraftRecord {
             change: Cow::Borrowed(&state.change),
             modified: state.modified,
             exclusive: state.exclusive,
-            shared: state.is_shared(),
+            shared: state.others.is_locked(),
             is_open: state.life.handles() > 0 || state.life.is_left_open(),
             may_be_stored: matches!(state.upload, UploadState::Starting)
                 || matches!(
@@ -318,9 +319,11 @@ impl DraftRecord {
             },
             bytes,
             note: note.or(self.next_note.as_deref()).map(Cow::Borrowed),
-            appends: SavedAppends {
-                unsent: state.appends.clone(),
+            sharing: SavedSharing {
+                unsent: state.others.appends().cloned(),
                 former_size: state.former.as_ref().map(|former| former.size()),
+                keeps_offsets: state.others.keeps_offsets(),
+                base_opened: SavedOpenTime::of(state.base.as_deref()),
             },
         };
         if let SendProgress::Stored(version) = &state.progress {
@@ -328,8 +331,9 @@ impl DraftRecord {
             content.mark_committed();
             saved.content = Some(Cow::Owned(content.copy_for_note()));
             saved.base = Some(version.saved_version());
+            saved.sharing.base_opened = SavedOpenTime::of(Some(version));
             saved.retained_note = None;
-            saved.appends.unsent = None;
+            saved.sharing.unsent = None;
             (saved.attributes, saved.change) = Default::default();
             (saved.exclusive, saved.may_be_stored, saved.is_unannounced) = (false, false, true);
         }
@@ -370,5 +374,9 @@ mod tests {
         assert!(saved.is_open && saved.change.mode == Some(6), "{why}");
         assert_eq!(postcard::to_stdvec(&saved).unwrap(), first, "{why}");
         assert_eq!(SharedRecords::FORMAT, 1);
+        // Release 0.7.0 has added the unanswered uploads and the size of a former file.
+        let second = [first, &[1, 1, 8, 1, 5]].concat();
+        let saved: SavedDraft<'_> = postcard::from_bytes(&second).expect(why);
+        assert_eq!(saved.sharing.former_size, Some(5), "{why}");
     }
 }

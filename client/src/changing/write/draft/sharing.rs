@@ -15,8 +15,10 @@ use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 use crate::{ClusterLocks, LockLease};
 
+use super::appending::CaughtUp;
 use super::life::Purpose;
-use super::{Draft, DraftState, OnConflict};
+use super::other_writers::WriteAction;
+use super::{Draft, DraftState};
 
 /// The lease under which a file was locked.
 #[derive(Debug)]
@@ -61,7 +63,7 @@ impl Draft {
             Some(HeldLock::Volume(lease)) => lease.is_over(),
             None => false,
         };
-        state.is_shared() && !is_lost
+        state.others.is_locked() && !is_lost
     }
 
     /// [Flushes](Self::flush) the file, and merges the changes of other clients from now on: bytes that were not
@@ -72,30 +74,25 @@ impl Draft {
     pub fn share(&self) -> BoxFuture<'_, Result<bool, ClientError>> {
         Box::pin(async move {
             let _lock = self.lock().await;
-            let merge = OnConflict::Merge { has_merged: false };
-            if !self.state().is_shared() {
-                self.state().on_conflict = merge;
-            }
+            self.state().others.on_lock();
             self.flush_locked().await?;
-            Ok(std::mem::replace(&mut self.state().on_conflict, merge) != merge)
+            Ok(self.state().others.take_merged())
         })
     }
 
-    /// Makes the store's present version the base, if the draft has no changes of its own. If the file was removed, the
-    /// draft stays as it is.
+    /// Makes the store's present version the base, if the draft has no changes of its own. If the file was removed,
+    /// renamed or replaced, the draft stays as it is.
     ///
     /// # Errors
-    /// An error of the store; `Stale` if the draft shows a former file, which cannot be renewed.
+    /// An error of the store.
     pub fn renew(&self) -> BoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move {
             if let Some(file) = self.file() {
                 return self.advance(file.stat_fresh().await?).await;
             }
             let _lock = self.lock().await;
-            if self.shows_former_file() {
-                return Err(self.stale());
-            }
-            let Some(path) = self.path().filter(|_| !self.is_changed()) else {
+            let is_own = self.is_changed() || self.shows_former_file();
+            let Some(path) = self.path().filter(|_| !is_own) else {
                 return Ok(());
             };
             let (file, attr) = match self.service.reading.open_file(&path).await {
@@ -103,7 +100,7 @@ impl Draft {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
                 Err(error) => return Err(error),
             };
-            if self.below() != Some(file.id) {
+            if self.below() != Some(file.id) && self.check_name(&path).await {
                 let base = self.service.reading.handle(file, attr);
                 self.state().replace_base(Arc::new(base));
             }
@@ -111,12 +108,31 @@ impl Draft {
         })
     }
 
+    /// Reports whether the draft's file still has the name `path`, and records it if not. Must be
+    /// called after the version there was looked up, since a rename is announced before it is made.
+    pub(super) async fn check_name(&self, path: &str) -> bool {
+        let metadata = &self.service.metadata;
+        let base = self.state().base.clone();
+        let since = self.state().new_since;
+        let was_unlinked = match base {
+            _ if self.inode().is_some() => false,
+            Some(base) => Box::pin(metadata.was_unlinked(path, &base)).await,
+            None => Box::pin(metadata.was_unlinked_by_others(path, FileId([0; 16]), since)).await,
+        };
+        let mut state = self.state();
+        if was_unlinked {
+            state.others.on_unlinked();
+        }
+        !state.others.is_unlinked()
+    }
+
     /// Makes exactly the version `to` the base, if that is still `from` and the draft has no changes of its own.
     pub fn move_base(&self, from: Option<FileId>, to: Arc<FileHandle>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let _lock = self.lock().await;
             let is_other = from != Some(to.file_id());
-            if is_other && self.below() == from && !self.is_changed() && self.path().is_some() {
+            let is_own = self.is_changed() || self.state().others.keeps_offsets();
+            if is_other && self.below() == from && !is_own && self.path().is_some() {
                 self.state().replace_base(to);
             }
         })
@@ -131,7 +147,7 @@ impl Draft {
         };
         let has_appends = state.only_appends() && state.content.is_changed();
         is_from_other
-            && (state.is_shared() || has_appends)
+            && (state.others.is_locked() || has_appends)
             && !state.exclusive
             && !state.content.has_released()
     }
@@ -147,29 +163,43 @@ impl Draft {
             .await?
             .ok_or_else(|| self.stale())?;
         let before = self.below();
+        self.merge(&target).await?;
         // If the version is the same, the missing bytes will not come back.
-        match self.merge(&target).await? && self.below() != before {
+        match self.below() != before {
             true => Ok(()),
             false => Err(self.stale()),
         }
     }
 
-    /// Fetches the store's present version, makes it the base, and keeps the bytes written here. Returns `false` if the
-    /// file was removed, and they are no appends.
-    pub(crate) async fn merge(&self, target: &Target) -> Result<bool, ClientError> {
+    /// Fetches the store's present version, and puts the bytes written here behind it or over it.
+    /// Returns `None` if they have no place, because the file was removed or is another one.
+    pub(super) async fn merge(&self, target: &Target) -> Result<Option<CaughtUp>, ClientError> {
         if self.state().only_appends() && self.is_changed() {
-            return Box::pin(self.catch_up(target)).await.map(|_| true);
+            return Box::pin(self.catch_up(target)).await.map(Some);
         }
-        // Clients that hold locks on different ranges write at the same time, while stores only take whole objects. So
-        // each lays its own ranges over the version of the others.
-        let Some(metadata) = target.stat(self.inode()).await? else {
-            return Ok(false);
+        let stored = target.stat(self.inode()).await?;
+        self.check_name(&target.path).await;
+        let action = {
+            let mut state = self.state();
+            let base_len = state.content.base();
+            state.others.place_writes(base_len)
         };
-        self.rebase_onto(self.open_stored(target, metadata)?.1);
+        match (action, stored) {
+            // Clients that hold locks on different ranges write at the same time, while stores only
+            // take whole objects. So each lays its own ranges over the version of the others.
+            (WriteAction::Merge, Some(stored)) => {
+                self.rebase_onto(self.open_stored(target, stored)?.1)
+            }
+            (WriteAction::Replace, _) => return Ok(Some(CaughtUp::ToSend)),
+            (WriteAction::Merge, None) | (WriteAction::Fail, _) => return Ok(None),
+        }
         if let Some(begun) = self.first_line().await? {
             self.note(begun).await;
         }
-        Ok(true)
+        Ok(Some(match self.is_changed() {
+            true => CaughtUp::ToSend,
+            false => CaughtUp::Stored,
+        }))
     }
 
     /// Makes `base` the base version, and keeps the bytes written here.
@@ -185,8 +215,8 @@ impl Draft {
         }
         state.shown = base.attr().clone();
         state.base = Some(Arc::new(base));
-        state.on_conflict = OnConflict::Merge { has_merged: true };
-        state.has_foreign_changes = state.patches();
+        let is_unannounced = state.patches();
+        state.others.on_merged(is_unannounced);
         state.upload.abort();
     }
 }

@@ -14,6 +14,7 @@ use crate::changing::names::validation::check_name;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::turns::Turn;
 
 use super::{UploadSource, parts_in, send_part};
 
@@ -29,7 +30,7 @@ impl ChangeService {
         // The bytes are already in one place, so staging them would only write them to disk once more.
         let target = self.target_to_send(path, condition).await?;
         let sending = self.send_to_store(&target, attributes, condition, source);
-        self.replace_file(&target, sending).await
+        self.replace_file(&target, condition, sending).await
     }
 
     /// Returns the target for a file at `path`, if one can be sent there under `condition`.
@@ -78,10 +79,12 @@ impl ChangeService {
     pub(crate) async fn replace_file<E>(
         &self,
         target: &Target,
+        condition: &Condition,
         send: impl Future<Output = Result<Metadata, E>>,
     ) -> Result<Attr, E> {
         let (begun, changes) = (self.metadata.coherence.seq(), entry_changes(target));
-        let change = Box::pin(self.metadata.change(&changes, Box::pin(send)));
+        let turn = Turn::of_upload(condition);
+        let change = Box::pin(self.metadata.change(&changes, turn, Box::pin(send)));
         let metadata = self.with_new_parents(target, change).await?;
         let attr = target.attr(metadata);
         self.metadata

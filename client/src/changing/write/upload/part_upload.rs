@@ -244,7 +244,10 @@ impl PartUpload {
                     }
                 }
             };
-            let attr = self.service.replace_file(&target, sending).await?;
+            let attr = self
+                .service
+                .replace_file(&target, condition, sending)
+                .await?;
             if let Err(error) = self.abort().await {
                 tracing::warn!(path = target.path, %error, "the parts of a complete file are left; `millpond gc` removes them");
             }

@@ -250,7 +250,8 @@ async fn readers_follow_the_appends_of_others_and_keep_a_replaced_file_while_the
         assert_eq!(log.read(0, 99).await.unwrap(), shown);
     }
     assert_eq!(stored(&fs, "/log").await, "anothera");
-    assert_eq!(log.renew().await.unwrap_err().kind(), ErrorKind::Stale);
+    log.renew().await.unwrap();
+    assert_eq!(log.read(0, 99).await.unwrap(), "babaa");
     assert_eq!(log.truncate(1).await.unwrap_err().kind(), ErrorKind::Stale);
     assert_eq!(log.append(pattern(1, 3 * MIB).into()).await.unwrap(), 5);
     assert_eq!(log.read(0, 1).await.unwrap_err().kind(), ErrorKind::Stale);
@@ -312,4 +313,40 @@ async fn a_log_with_a_former_file_keeps_its_order_and_follows_a_rename_and_a_rem
     fs.unlink("/moved").await.unwrap();
     log.close().await.unwrap();
     assert!(store.get("log").is_none() && store.get("moved").is_none());
+}
+
+#[tokio::test]
+async fn under_a_lock_of_this_host_a_download_keeps_its_offsets_whoever_is_ahead() {
+    let (store, uri) = fresh_store();
+    let fs = standalone(&uri, small()).await;
+    let file = open(&fs).await;
+    file.note_host_lock();
+    for (theirs, ours, expected) in [
+        ("a", "ab", "ab"),
+        ("abcd", "c", "abcd"),
+        ("abcd", "de", "abcde"),
+    ] {
+        store.put("log", theirs);
+        append(&file, ours).await;
+        file.flush().await.unwrap();
+        assert_eq!(store.get("log").unwrap(), expected);
+    }
+    store.delete("log");
+    append(&file, "f").await;
+    assert_eq!(file.flush().await.unwrap_err().kind(), ErrorKind::Stale);
+    assert!(store.get("log").is_none());
+}
+
+#[tokio::test]
+async fn under_a_lock_of_this_host_a_common_log_gets_all_lines_and_can_be_rotated() {
+    let (store, uri) = fresh_store();
+    let fs = standalone(&uri, small()).await;
+    let log = open(&fs).await;
+    log.note_host_lock();
+    for (theirs, expected) in [("b", "ba"), ("baa", "baaa"), ("", "a")] {
+        store.put("log", theirs);
+        append(&log, "a").await;
+        log.flush().await.unwrap();
+        assert_eq!(store.get("log").unwrap(), expected);
+    }
 }

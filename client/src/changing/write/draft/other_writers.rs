@@ -1,0 +1,340 @@
+//! Decides what a draft does about other clients that write its file. Pure: the draft says what
+//! has happened and what the store has, and does what is returned.
+//!
+//! | the draft | if the store has another version than its base |
+//! |---|---|
+//! | has only appends | they move behind that version, or begin a new file |
+//! | the same, under a lock that only this host sees | those that the store has at their offset stay there |
+//! | is written under a cluster lock | its written ranges are laid over that version, if that is the same file |
+//! | otherwise | it replaces that version; with `if_match` it fails |
+//!
+//! Whatever would store a byte twice, or mix two files, fails with `Stale` and keeps the data.
+
+use serde::{Deserialize, Serialize};
+
+/// Most uploads without an answer that are remembered.
+const MAX_UNANSWERED: usize = 64;
+
+/// What a draft knows of the other writers of its file.
+#[derive(Debug, Clone, Default)]
+pub(super) struct OtherWriters {
+    /// True if a version of another client must not be replaced.
+    is_strict: bool,
+    /// True once the file was locked between hosts.
+    is_locked: bool,
+    /// `Some` if the file was only created or appended to since the base version.
+    appends: Option<Appends>,
+    purpose: AppendPurpose,
+    /// True once there was a sign of another writer.
+    are_seen: bool,
+    /// True if programs read the draft.
+    has_readers: bool,
+    /// True if the base version is known to have lost its name.
+    is_unlinked: bool,
+    /// True if the next upload replaces that other file, although the file was locked.
+    replaces: bool,
+    /// True if changes of others were merged under a lock, and nobody has asked since.
+    has_merged: bool,
+    /// True if the base version has got changes of others, and nobody has asked since.
+    has_foreign_changes: bool,
+}
+
+/// The state of a draft whose unsent changes are all appends.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Appends {
+    /// The sizes of the uploads that the store may have taken, in ascending order. It has taken at
+    /// most one, since all had the same condition.
+    unanswered: Vec<u64>,
+}
+
+/// What is known of the reason why a file is appended to.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum AppendPurpose {
+    /// Nothing, so the bytes belong at the end of the file, wherever that is.
+    #[default]
+    Unknown,
+    /// The writer holds a lock that other hosts cannot see, and so takes itself for the only one.
+    /// Another host may be writing the same bytes, as when both download a file.
+    Exclusive,
+    /// Another writer has put other bytes at the same offset, as happens in a common log.
+    Log,
+}
+
+/// The way in which a write has got its offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Placement {
+    /// The program has chosen it.
+    Fixed,
+    /// It is the end of the file, wherever that is.
+    End,
+}
+
+/// What the cluster has told of the draft's path since it was opened or sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum News {
+    /// Nobody else has changed it.
+    Unchanged,
+    /// Somebody has.
+    Changed,
+    /// This client may have missed a change.
+    Incomplete,
+}
+
+/// A draft with appends, beside the other version that the store has.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Conflict {
+    /// The length of the base version, where the appends begin.
+    pub(super) base_len: u64,
+    /// The length of the draft.
+    pub(super) len: u64,
+    /// The length of the store's version; `None` if there is no file.
+    pub(super) stored_len: Option<u64>,
+    /// The offset up to which that has the appended bytes, as far as they were
+    /// [compared](OtherWriters::compared_end).
+    pub(super) equal_end: u64,
+}
+
+/// What becomes of appends after a [`Conflict`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AppendAction {
+    /// Those from this offset on move behind the store's version, which has the others.
+    MoveFrom(u64),
+    /// The store has them all, and more. The draft stays as it is, so that later ones keep their offsets.
+    Stay,
+    Fail,
+}
+
+/// What becomes of other changes under a lock, if the store has another version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WriteAction {
+    /// They are laid over that version.
+    Merge,
+    /// They replace it.
+    Replace,
+    Fail,
+}
+
+impl OtherWriters {
+    /// Returns the state of a new draft. With `is_strict`, it replaces no version of another client.
+    pub(super) fn new(is_strict: bool) -> Self {
+        Self {
+            is_strict,
+            ..Self::default()
+        }
+    }
+
+    /// Continues from what an earlier process has saved, which may have seen readers and writers.
+    pub(super) fn resume(&mut self, appends: Option<Appends>, is_locked: bool) {
+        self.appends = appends;
+        self.is_locked = is_locked;
+        self.has_readers = true;
+        self.are_seen = true;
+    }
+
+    pub(super) const fn appends(&self) -> Option<&Appends> {
+        self.appends.as_ref()
+    }
+
+    /// Reports whether the unsent changes belong at the end of whatever version the store has.
+    pub(super) const fn only_appends(&self) -> bool {
+        self.appends.is_some() && (self.is_locked || !self.is_strict)
+    }
+
+    pub(super) const fn is_locked(&self) -> bool {
+        self.is_locked
+    }
+
+    pub(super) const fn is_unlinked(&self) -> bool {
+        self.is_unlinked
+    }
+
+    pub(super) const fn has_readers(&self) -> bool {
+        self.has_readers
+    }
+
+    pub(super) const fn has_foreign_changes(&self) -> bool {
+        self.has_foreign_changes
+    }
+
+    /// Reports whether appended bytes have to keep their offsets. The draft then does not grow by
+    /// those of others.
+    pub(super) fn keeps_offsets(&self) -> bool {
+        self.purpose == AppendPurpose::Exclusive
+    }
+
+    /// Reports whether a write with this `placement` changes anything here. `is_first` says that
+    /// the draft has no unsent content.
+    pub(super) const fn is_changed_by(&self, placement: Placement, is_first: bool) -> bool {
+        match placement {
+            Placement::Fixed => self.appends.is_some(),
+            Placement::End => is_first,
+        }
+    }
+
+    /// Records a write, or with `End` also the creation of the file.
+    pub(super) fn on_write(&mut self, placement: Placement, is_first: bool) {
+        if self.is_changed_by(placement, is_first) {
+            self.appends = (placement == Placement::End).then(Appends::default);
+        }
+    }
+
+    /// Records that programs read the draft.
+    pub(super) const fn on_reader(&mut self) {
+        self.has_readers = true;
+    }
+
+    /// Records that the writer holds a lock that other hosts cannot see.
+    pub(super) fn on_host_lock(&mut self) {
+        if self.purpose == AppendPurpose::Unknown {
+            self.purpose = AppendPurpose::Exclusive;
+        }
+    }
+
+    /// Records that a lock between hosts is taken or released.
+    pub(super) const fn on_lock(&mut self) {
+        self.is_locked = true;
+    }
+
+    /// Reports whether changes of others were merged under a lock since the last call.
+    pub(super) fn take_merged(&mut self) -> bool {
+        std::mem::take(&mut self.has_merged)
+    }
+
+    /// Records that the base version has lost its name, so that the path holds another file or none.
+    pub(super) const fn on_unlinked(&mut self) {
+        self.is_unlinked = true;
+    }
+
+    /// Reports whether the path's present version may take the place of the base version for readers,
+    /// although it has other bytes. Under a lock they expect the writes of others, but no other file.
+    pub(super) const fn may_renew(&self) -> bool {
+        self.is_locked && !self.is_unlinked
+    }
+
+    /// Reports whether readers must keep the base version unless the next one continues it.
+    pub(super) const fn protects_readers(&self) -> bool {
+        self.has_readers && !self.may_renew()
+    }
+
+    /// Reports whether an upload may replace only the base version. That costs a request if the store
+    /// does not check conditions itself, so appends then do without until there is a sign of others.
+    pub(super) fn needs_condition(&self, moves: bool, store_checks: bool, news: News) -> bool {
+        let may_have_company = self.are_seen || news != News::Unchanged;
+        (self.is_locked && !self.replaces)
+            || self.is_strict
+            || (moves && (store_checks || may_have_company))
+    }
+
+    /// Records that `size` bytes are about to be uploaded. Returns `false` unless that puts more
+    /// appends in doubt.
+    pub(super) fn on_upload(&mut self, size: u64) -> bool {
+        let Some(Appends { unanswered }) = &mut self.appends else {
+            return false;
+        };
+        if unanswered.last() == Some(&size) {
+            return false;
+        }
+        if unanswered.len() == MAX_UNANSWERED {
+            // Requests arrive at the beginning of an outage, or at its end.
+            unanswered.remove(MAX_UNANSWERED / 2);
+        }
+        unanswered.push(size);
+        true
+    }
+
+    /// Records that the store has certainly not taken the last upload.
+    pub(super) fn on_refusal(&mut self) {
+        if let Some(appends) = &mut self.appends {
+            appends.unanswered.pop();
+        }
+    }
+
+    /// Records that the store has taken the draft as the new base version.
+    pub(super) fn on_stored(&mut self) {
+        self.appends = None;
+        self.is_unlinked = false;
+        self.replaces = false;
+    }
+
+    /// Returns the offset up to which a draft of `len` bytes has to be compared with the store's
+    /// version. Ranks often write equal lines, so equal bytes alone prove nothing.
+    pub(super) fn compared_end(&self, len: u64) -> u64 {
+        match self.keeps_offsets() {
+            true => len,
+            false => self.unanswered().last().copied().unwrap_or(0),
+        }
+    }
+
+    /// Decides what becomes of the appends.
+    pub(super) fn place_appends(&mut self, conflict: Conflict) -> AppendAction {
+        let Conflict {
+            base_len,
+            len,
+            equal_end,
+            ..
+        } = conflict;
+        let stored_len = conflict.stored_len.unwrap_or(0);
+        let is_cut = stored_len < base_len;
+        if self.keeps_offsets() {
+            if is_cut {
+                // The rest of a download must not pass for the whole.
+                return AppendAction::Fail;
+            } else if equal_end < len.min(stored_len) {
+                self.purpose = AppendPurpose::Log;
+            } else if stored_len > len {
+                return AppendAction::Stay;
+            } else {
+                return AppendAction::MoveFrom(stored_len);
+            }
+        }
+        let in_doubt = self.unanswered().iter().filter(|size| **size > base_len);
+        match in_doubt.clone().rfind(|size| **size <= equal_end) {
+            Some(size) => AppendAction::MoveFrom(*size),
+            // The file that was moved away may have got the bytes.
+            None if in_doubt.count() > 0 && (is_cut || self.is_unlinked) => AppendAction::Fail,
+            None => AppendAction::MoveFrom(base_len),
+        }
+    }
+
+    /// Records that the appends have moved to another base version. `has_rest` says that some are unsent.
+    pub(super) fn on_moved(&mut self, has_rest: bool) {
+        self.appends = has_rest.then(Appends::default);
+        self.are_seen = true;
+        self.is_unlinked = false;
+        self.on_merged(true);
+    }
+
+    /// Decides what becomes of changes under a lock. `base_len` is the number of bytes of the base
+    /// version that the draft has not cut off.
+    pub(super) const fn place_writes(&mut self, base_len: u64) -> WriteAction {
+        if self.may_renew() {
+            return WriteAction::Merge;
+        }
+        if base_len > 0 || self.is_strict {
+            return WriteAction::Fail;
+        }
+        // It owes nothing to the old file, as with a lock file that was removed and made again. So the
+        // last close wins, as it does without a lock.
+        self.replaces = true;
+        WriteAction::Replace
+    }
+
+    /// Records that the base version has got changes of others. `is_unannounced` says that the kernel
+    /// has yet to learn of that.
+    pub(super) const fn on_merged(&mut self, is_unannounced: bool) {
+        self.has_merged = self.is_locked;
+        self.has_foreign_changes |= is_unannounced;
+    }
+
+    /// Reports whether the base version has got changes of others since the last call.
+    pub(super) fn take_foreign_changes(&mut self) -> bool {
+        std::mem::take(&mut self.has_foreign_changes)
+    }
+
+    fn unanswered(&self) -> &[u64] {
+        self.appends.as_ref().map_or(&[], |it| &it.unanswered)
+    }
+}
+
+#[cfg(test)]
+mod model;

@@ -1,0 +1,97 @@
+//! Has a change wait until other clients have ended theirs of the same paths. The rules are those
+//! of [`millpond_names::TurnQueue`].
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use millpond_names::TurnRequest;
+use millpond_proto::{PathChange, StoreKind};
+use millpond_ufs::Condition;
+use millpond_ufs::name::UNFINISHED;
+
+use crate::metadata::MetadataService;
+
+/// The changes of other clients that a change does not run beside.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Turn {
+    /// All. It depends on what its paths hold, and a store may ignore its conditions.
+    Exclusive,
+    /// The exclusive ones. The store makes it in one step, and all ranks of a job may do so at once.
+    Shared,
+    /// None, because the store has it already.
+    Needless,
+}
+
+impl Turn {
+    /// Returns the turn of an upload with this `condition`.
+    pub(crate) const fn of_upload(condition: &Condition) -> Self {
+        match condition {
+            Condition::Any => Self::Shared,
+            _ => Self::Exclusive,
+        }
+    }
+}
+
+/// A call's request for its turn, which goes through its rounds.
+#[derive(Debug)]
+pub(super) struct TurnRounds {
+    first: TurnRequest,
+    round: AtomicU32,
+}
+
+impl TurnRounds {
+    /// Returns the request of the present round.
+    pub(super) fn request(&self) -> TurnRequest {
+        TurnRequest {
+            round: self.round.load(Ordering::Relaxed),
+            ..self.first.clone()
+        }
+    }
+}
+
+impl MetadataService {
+    /// Returns the request of the call `number`, which makes `changes`; `None` if it needs no turn.
+    pub(super) fn request_turn(
+        &self,
+        number: u64,
+        changes: &[PathChange],
+        turn: Turn,
+    ) -> Option<TurnRounds> {
+        let snapshot = self.cluster.snapshot();
+        let (mount, _) = snapshot.view().mounts.resolve(&changes.first()?.path)?;
+        // The database of a volume and the log of write-back order changes themselves.
+        if turn == Turn::Needless
+            || StoreKind::of(&mount.ufs) == StoreKind::Volume
+            || self.cluster.writes_back(mount.id)
+        {
+            return None;
+        }
+        let is_note = |change: &PathChange| change.path.contains(UNFINISHED);
+        let paths = changes
+            .iter()
+            .filter(|change| !is_note(change) && !change.only_sets_times(changes));
+        let since = SystemTime::now().duration_since(UNIX_EPOCH);
+        Some(TurnRounds {
+            first: TurnRequest {
+                number,
+                client: self.turn_client.get().copied().unwrap_or(self.origin),
+                since_us: since.unwrap_or_default().as_micros() as u64,
+                round: 0,
+                is_exclusive: turn == Turn::Exclusive,
+                paths: paths.cloned().collect(),
+            },
+            round: AtomicU32::new(0),
+        })
+    }
+
+    /// Takes the turn, after a first round that `must_wait` or not. Waits as long as the clients
+    /// before this one are alive: their calls to the store have deadlines.
+    pub(super) async fn take_turn(self: &Arc<Self>, rounds: &TurnRounds, mut must_wait: bool) {
+        while must_wait {
+            rounds.round.fetch_add(1, Ordering::Relaxed);
+            must_wait = Box::pin(self.await_turn_at_nodes(rounds.request())).await;
+        }
+        rounds.round.store(TurnRequest::RUNNING, Ordering::Relaxed);
+    }
+}
