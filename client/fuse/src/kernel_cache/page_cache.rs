@@ -208,7 +208,7 @@ impl PageCache {
         }
         self.is_direct(flags, || {
             // The page cache splits a write at a page's end, and another host could append in between.
-            if flags.0 & libc::O_APPEND != 0 && flags.acc_mode() == OpenAccMode::O_WRONLY {
+            if flags.0 & libc::O_APPEND != 0 && flags.acc_mode() != OpenAccMode::O_RDONLY {
                 return true;
             }
             // Without pages, no write has to make the kernel drop any.
