@@ -31,6 +31,7 @@ mod cli {
     mod killed;
     mod limits;
     mod load_paths;
+    mod locked_appends;
     mod locks;
     mod look_ups;
     mod mapped;
@@ -43,6 +44,7 @@ mod cli {
     mod retention;
     mod s3_server;
     mod shared_option;
+    mod sqlite_wal;
     mod stopped;
     mod takeover;
     mod telemetry;
@@ -63,6 +65,7 @@ mod cli {
         pub(super) mod map;
         pub(super) mod mount_fixture;
         pub(super) mod process;
+        pub(super) mod python;
         pub(super) mod released_names;
         pub(super) mod slow;
         pub(super) mod supervised;

@@ -59,6 +59,8 @@ pub(crate) struct MountState {
     pub(crate) saved: Option<SavedState>,
     /// The version and the capabilities that the kernel has offered.
     pub(crate) kernel_offer: OnceLock<KernelOffer>,
+    /// The major and minor device number of the mount.
+    pub(crate) device: OnceLock<(u32, u32)>,
     /// Stops the threads of the session between two requests.
     pub(crate) gate: SessionGate,
     /// Requests and other work in flight; an unmount waits for them.
@@ -138,6 +140,7 @@ impl MountState {
             metrics,
             saved,
             kernel_offer: OnceLock::new(),
+            device: OnceLock::new(),
             gate: SessionGate::default(),
             tasks: TaskTracker::new(),
             services: TaskTracker::new(),

@@ -5,6 +5,7 @@
 //! | `handles`, `handle_cache` | open handles by number; files that the kernel opened without a request |
 //! | `dir_cursor`, `in_memory_dir` | open directories: streamed from the store, or listed in memory |
 //! | `locks`, `kept_locks` | locks that the coordinators keep; those that the mount or a volume keeps |
+//! | `locked_appends` | the files that were appended to under each lock between hosts |
 //! | `logs`, `recent_appends` | decides which files are logs; the appends of other clients |
 
 pub(crate) mod dir_cursor;
@@ -12,6 +13,7 @@ pub(crate) mod handle_cache;
 pub(crate) mod handles;
 pub(crate) mod in_memory_dir;
 pub(crate) mod kept_locks;
+pub(crate) mod locked_appends;
 pub(crate) mod locks;
 pub(crate) mod logs;
 mod recent_appends;
@@ -32,6 +34,7 @@ use handle_cache::HandleCache;
 use handles::Handles;
 use in_memory_dir::InMemoryDir;
 use kept_locks::KeptLocks;
+use locked_appends::{AppendChecks, LockedAppends};
 use locks::FileLocks;
 use logs::LogNames;
 use recent_appends::RecentAppends;
@@ -51,6 +54,8 @@ pub(crate) struct OpenFiles {
     pub(crate) locks: Option<FileLocks>,
     /// All other locks that the kernel sends.
     pub(crate) kept_locks: KeptLocks,
+    /// The appends that the store must have before a lock passes on.
+    pub(crate) locked_appends: LockedAppends,
     /// A random number of this mount. It names files without a path in lock requests, together with
     /// their inode numbers, so that two mounts never lock the same name by accident.
     pub(crate) unnamed_lock_id: u64,
@@ -78,6 +83,7 @@ impl OpenFiles {
             gets_locks: locks.is_some() || has_volume,
             locks: locks.map(|cluster| FileLocks::new(cluster, records.cloned())),
             kept_locks: KeptLocks::new(records.cloned()),
+            locked_appends: LockedAppends::default(),
             unnamed_lock_id: RandomState::new().hash_one(0),
             log_names: options.log_names.clone(),
             recent_appends: parking_lot::Mutex::default(),
@@ -111,8 +117,10 @@ pub(crate) struct FuseFile {
     pub(crate) draft: Option<Arc<Draft>>,
     /// The client's write handle. `None` if the file was opened read-only.
     pub(crate) writer: Option<Writer>,
-    /// The processes whose `close` uploads the file.
+    /// The process that opened the handle, and those whose `close` uploads the file.
     pub(crate) writer_processes: WriterProcesses,
+    /// What has been found out about the locks of those who append.
+    pub(crate) append_checks: AppendChecks,
     /// State shared by all handles that are open on the inode.
     pub(crate) group: Arc<HandleGroup>,
     /// Set if the open has the kernel drop its cached pages, until the first request through this

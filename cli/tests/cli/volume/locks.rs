@@ -9,6 +9,8 @@ use std::process::Command;
 use millpond_s3_fixture::{Need, lacks};
 
 use super::TestVolume;
+use crate::cli::locked_appends::{NO_TIMER, check_appends_precede_the_next_holder};
+use crate::cli::sqlite_wal::check_one_host_at_a_time;
 use crate::cli::support::locker::Locker;
 use crate::cli::support::mount_fixture::{MILLPOND, succeeds, wait_for};
 use crate::cli::support::supervised::SupervisedMount;
@@ -123,6 +125,20 @@ for _ in range(20):
         .args(["-c", script])
         .arg(host.fixture.dir().join("f"));
     succeeds(&python.output().unwrap());
+}
+
+#[test]
+fn locks_guard_the_appends_of_their_holder_and_keep_sqlites_wal_mode_on_one_host() {
+    if lacks(&[Need::Tool("python3")]) {
+        return;
+    }
+    let Some(volume) = TestVolume::with_settings(false, None, &[]) else {
+        return;
+    };
+    let hosts = [(); 2].map(|()| volume.host(&[NO_TIMER]));
+    let [one, two] = hosts.each_ref().map(|host| host.fixture.dir());
+    check_appends_precede_the_next_holder(&one, &two);
+    check_one_host_at_a_time(&one, &two);
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Lock requests for [kept locks](crate::open_files::kept_locks): those of volumes, and those of other files
 //! that the kernel sends although the coordinators do not keep them.
 //!
-//! Locks on a volume order writes. What was written is committed before others can get a lock, and
-//! whoever gets one sees all open files as the database has them.
+//! Locks on a volume order writes. What was written to the file, or appended to others under its
+//! lock, is committed before others can get that lock. Whoever gets one sees all open files as the
+//! database has them.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::lock_request::LockRequest;
 use super::resolve::{self, Resolved, Stored};
 use super::setlk::CLOSE_GRACE;
-use super::{close, volume};
+use super::{close, locked_appends, sqlite_wal, volume};
 use crate::callers::caller;
 use crate::inode::Event;
 use crate::inode::HandleGroup;
@@ -25,6 +26,7 @@ use crate::kernel_cache::files;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 use crate::open_files::kept_locks::{HeldLocks, SavedLocks};
+use crate::open_files::locked_appends::LockedBytes;
 use crate::open_files::locks::{BOTH, FCNTL, FLOCK, LockFamilies};
 use crate::reply::ReplyEmpty;
 
@@ -132,9 +134,11 @@ pub(super) async fn change_lock(
     };
     Box::pin(collect_mapped_writes(mount, &open, wanted)).await;
     let unlock = |held: &mut HeldLocks| held.release(wanted.owner, family, range);
+    let appended = locked_appends::send(mount, wanted.locked_bytes()?).await;
     let Some(kind) = wanted.kind()? else {
-        return commit_and_unlock(mount, &open, unlock).await;
+        return appended.and(commit_and_unlock(mount, &open, unlock).await);
     };
+    appended?;
     commit(mount, &open).await?;
     let families = families_of(mount, wanted, family).iter();
     let locks: Vec<Lock> = families
@@ -143,6 +147,7 @@ pub(super) async fn change_lock(
     let taken = Box::pin(take(mount, &open, wanted, &locks, waits)).await;
     mount.open.kept_locks.end_wait(wanted.owner);
     taken?;
+    mount.open.locked_appends.begin_round();
     if let Err(errno) = Box::pin(show_stored_version(mount, &open)).await {
         // The program is told that it has no lock, so it would not release this one.
         commit_and_unlock(mount, &open, unlock).await?;
@@ -165,15 +170,23 @@ pub(super) fn flush(
     pid: u32,
     reply: ReplyEmpty,
 ) {
+    let Some(open) = mount.open.files.get(fh.0) else {
+        return close::flush(mount, fh, pid, reply);
+    };
     let task = Arc::clone(mount);
+    let bytes = LockedBytes::whole(open.ino, owner);
+    let killed = locked_appends::holder_is_killed(mount, bytes, pid);
     mount.run_to_end(async move {
-        if let Some(open) = task.open.files.get(fh.0) {
+        let work = Box::pin(async {
+            let appended = locked_appends::send(&task, bytes).await;
             let unlock = |held: &mut HeldLocks| held.remove_owners(|known, _| known == owner);
-            if let Err(errno) = commit_and_unlock(&task, &open, unlock).await {
-                return reply.error(errno);
-            }
-        }
-        close::flush(&task, fh, pid, reply);
+            appended.and(commit_and_unlock(&task, &open, unlock).await)
+        });
+        let answer = |done: Option<_>| match done.unwrap_or(Err(Errno::EINTR)) {
+            Ok(()) => close::flush(&task, fh, pid, reply),
+            Err(errno) => reply.error(errno),
+        };
+        caller::answer_unless(killed, work, answer).await;
     });
 }
 
@@ -195,7 +208,11 @@ pub(super) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: FileHandle, rep
     let task = Arc::clone(mount);
     mount.run_to_end(async move {
         if let Some(open) = task.open.files.get(fh.0) {
-            // No program waits for the result, and a failure is logged.
+            // No program waits for the results, and a failure is logged.
+            let handles = task.open.kept_locks.held(ino.0).handles;
+            for (owner, _) in handles.into_iter().filter(|it| it.1 == fh.0) {
+                let _ = locked_appends::send(&task, LockedBytes::whole(ino.0, owner)).await;
+            }
             let _ = commit_and_unlock(&task, &open, |held| held.remove_owners(is_its)).await;
         }
         finish(&task, reply);
@@ -219,6 +236,7 @@ pub(crate) fn resume_locks(mount: &Arc<MountState>, saved: Vec<(RecordId, SavedL
             keep_renewing(mount, &open);
         }
     }
+    locked_appends::resume(mount);
 }
 
 fn check_not_lost(mount: &MountState, wanted: LockRequest) -> Result<(), Errno> {
@@ -355,7 +373,26 @@ async fn try_take(
         return Err(Errno::ENOLCK);
     }
     let stored = store(mount, held, was_locked).await;
-    stored.inspect_err(|_| mount.open.kept_locks.lose(open.ino))
+    let is_taken = stored.inspect_err(|_| mount.open.kept_locks.lose(open.ino))?;
+    match index_path(mount, open.ino).filter(|_| !is_taken) {
+        Some(path) => Err(sqlite_wal::refuse(&path)),
+        None => Ok(is_taken),
+    }
+}
+
+/// Returns the path of the file `ino`, if that is an [index of SQLite](sqlite_wal) in a volume.
+fn index_path(mount: &MountState, ino: u64) -> Option<String> {
+    match resolve::inode(mount, INodeNo(ino)) {
+        Resolved::Control | Resolved::Object(_) => None,
+        Resolved::Volume(file) => sqlite_wal::is_index(file.path()).then(|| file.path().to_owned()),
+    }
+}
+
+/// Returns `locks` on the file `ino` as its volume gets them: those on an index come with a claim.
+fn with_claim(mount: &MountState, ino: u64, locks: &[Lock]) -> Vec<Lock> {
+    let index = index_path(mount, ino).filter(|_| !locks.is_empty());
+    let claim = index.map(|_| sqlite_wal::claim(String::new(), ino));
+    locks.iter().cloned().chain(claim).collect()
 }
 
 /// Commits what was written to `open`, if it is in a volume.
@@ -372,15 +409,25 @@ async fn commit(mount: &Arc<MountState>, open: &FuseFile) -> Result<(), Errno> {
 async fn commit_and_unlock(
     mount: &Arc<MountState>,
     open: &FuseFile,
-    remove: impl FnOnce(&mut HeldLocks) + Send,
+    remove: impl Fn(&mut HeldLocks) + Send,
 ) -> Result<(), Errno> {
+    let mut guarded = Ok(());
+    if let Some(path) = index_path(mount, open.ino) {
+        // Any owner that leaves may turn out to be the last one.
+        let mut held = mount.open.kept_locks.held(open.ino);
+        let owners = held.handles.len();
+        remove(&mut held);
+        if held.handles.len() < owners {
+            guarded = sqlite_wal::send_guarded_files(mount, &path).await;
+        }
+    }
     let committed = commit(mount, open).await;
     if let (Err(_), Some(draft)) = (committed, open.draft()) {
         // A later flush must not overwrite the next holder.
         draft.note_lease(&ended_lease());
     }
     Box::pin(unlock(mount, open, remove)).await?;
-    committed
+    committed.and(guarded)
 }
 
 /// Removes locks by `remove`. If the volume does not hear of that, they end with their lease.
@@ -412,7 +459,8 @@ async fn store(mount: &MountState, held: HeldLocks, was_locked: bool) -> Result<
         Stored::Object(_) => None,
         Stored::Volume(file) => {
             let sent = LockLease::now();
-            match file.set_locks(held.client, &held.locks).await {
+            let locks = with_claim(mount, held.ino, &held.locks);
+            match file.set_locks(held.client, &locks).await {
                 Ok(Ok(length)) => Some(sent + length - length / LEASE_MARGIN),
                 Ok(Err(_)) => return Ok(false),
                 Err(error) => return Err(no_locks(&error)),
@@ -425,14 +473,20 @@ async fn store(mount: &MountState, held: HeldLocks, was_locked: bool) -> Result<
     }
 }
 
-/// Returns a lock of another mount that is in the way of `locks`.
+/// Returns a lock of another mount that is in the way of `locks`. For an index of SQLite, fails
+/// instead.
 async fn test(mount: &MountState, held: &HeldLocks, locks: &[Lock]) -> Result<Option<Lock>, Errno> {
     match resolve::inode(mount, INodeNo(held.ino)) {
         Resolved::Control | Resolved::Object(_) => Ok(None),
-        Resolved::Volume(file) => file
-            .test_locks(held.client, locks)
-            .await
-            .map_err(|error| no_locks(&error)),
+        Resolved::Volume(file) => {
+            let locks = with_claim(mount, held.ino, locks);
+            match file.test_locks(held.client, &locks).await {
+                Ok(Some(_)) if sqlite_wal::is_index(file.path()) => {
+                    Err(sqlite_wal::refuse(file.path()))
+                }
+                found => found.map_err(|error| no_locks(&error)),
+            }
+        }
     }
 }
 

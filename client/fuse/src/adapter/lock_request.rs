@@ -4,6 +4,7 @@ use fuser::{Errno, FileHandle, INodeNo};
 use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
 
 use crate::mount_state::MountState;
+use crate::open_files::locked_appends::LockedBytes;
 
 /// A request to take, release or test a lock.
 #[derive(Debug, Clone, Copy)]
@@ -26,6 +27,15 @@ impl LockRequest {
     /// Returns the range to lock.
     pub(super) fn range(&self) -> Result<LockRange, Errno> {
         LockRange::new(self.bytes.0, self.bytes.1).ok_or(Errno::EINVAL)
+    }
+
+    /// Returns the bytes whose locks the request changes.
+    pub(super) fn locked_bytes(&self) -> Result<LockedBytes, Errno> {
+        Ok(LockedBytes {
+            ino: self.ino.0,
+            owner: self.owner,
+            range: self.range()?,
+        })
     }
 
     /// Returns the lock that is asked for, as one of `family` on `path`.

@@ -16,6 +16,7 @@
 //! | `opendir` | `opendir` |
 //! | `read_unopened` | reads of files that the kernel opened by itself |
 //! | `version_switch` | lets open files follow what other clients append |
+//! | `wal_claims` | keeps an SQLite database in WAL mode on one host |
 //! | `xattr` | the sources of extended attributes |
 
 mod attempt;
@@ -32,6 +33,7 @@ mod opendir;
 pub(super) mod read_unopened;
 pub(super) mod unlock_on_close;
 mod version_switch;
+mod wal_claims;
 pub(super) mod xattr;
 
 pub(super) use attributes::{getattr, refreshed_size, set_attributes};

@@ -23,6 +23,7 @@ use crate::metrics::{FuseOp, FuseOutcome};
 use crate::mount_state::MountState;
 use crate::mounting::session;
 use crate::open_files::FuseFile;
+use crate::open_files::locked_appends::AppendChecks;
 use crate::reply::ReplyOpen;
 use crate::takeover::{self, HandleRecord};
 
@@ -83,14 +84,17 @@ pub(super) fn open(
     mount.run(request.instrument(tracing::debug_span!("open", ino = ino.0)));
 }
 
-/// Records that the thread `pid` has opened `opened` with these `flags`, if that may write.
+/// Records that the thread `pid` has opened `opened` with these `flags`.
 pub(super) fn note_opener(
     mount: &MountState,
     opened: &mut FuseFile,
     (flags, pid): (OpenFlags, u32),
 ) {
-    if let Some(writer) = &opened.writer {
+    // A handle that only reads may hold the lock under which its opener appends.
+    if !mount.read_only {
         opened.writer_processes = WriterProcesses::opened_by(pid, &mount.callers.process_ids);
+    }
+    if let Some(writer) = &opened.writer {
         mount.open.log_names.apply(writer, flags);
     }
 }
@@ -233,6 +237,7 @@ pub(super) fn open_stored(
         draft: None,
         writer: None,
         writer_processes: WriterProcesses::default(),
+        append_checks: AppendChecks::default(),
         group,
         pages_unconfirmed,
         record: HandleRecord::default(),
@@ -271,6 +276,7 @@ pub(super) fn register_draft_open(
         draft: Some(draft),
         writer,
         writer_processes: WriterProcesses::default(),
+        append_checks: AppendChecks::default(),
         group,
         pages_unconfirmed,
         record: HandleRecord::default(),

@@ -8,7 +8,7 @@ use millpond_client::{ClientError, Writer};
 use tracing::Instrument;
 
 use super::attempt::Attempt;
-use super::{fsync, setid_bits};
+use super::{fsync, locked_appends, setid_bits};
 use crate::callers::caller;
 use crate::inode::Event;
 use crate::kernel_cache::files;
@@ -49,6 +49,10 @@ pub(super) fn write(
     // `O_APPEND`.
     let appends =
         flags.0 & libc::O_APPEND != 0 && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+    let lock_check = open.writer.as_ref().filter(|_| appends).and_then(|writer| {
+        locked_appends::note_append(mount, &open, writer, pid);
+        locked_appends::look_at_kernel_locks(mount, &open, writer, pid)
+    });
     let attempt = Attempt::current();
     attempt.begin_write(&open);
     let written = data.len() as u32;
@@ -65,6 +69,7 @@ pub(super) fn write(
     // The kernel computes the place of an append from the size that it has cached. If that is
     // outdated, the slow path finds the real end.
     if let Some(writer) = &open.writer
+        && lock_check.is_none()
         && beyond_quota.is_none()
         && !clears_setid_bits
         && !(appends && may_have_grown(writer))
@@ -80,6 +85,9 @@ pub(super) fn write(
     let request = async move {
         let work = Box::pin(async {
             let writer = open.writer.as_ref()?;
+            if let Some(lock_check) = lock_check {
+                lock_check.await;
+            }
             if let Some(end) = beyond_quota
                 && let Err(error) = quota::admit(&task, writer, end).await
             {

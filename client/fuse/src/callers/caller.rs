@@ -127,13 +127,22 @@ pub(crate) async fn answer_when_done<T>(
     if tid == 0 {
         return answer(Some(work.await));
     }
+    answer_unless(wait_for_kill(tid), work, answer).await;
+}
+
+/// Does the same as [`answer_when_done`] for a caller that stops waiting when `given_up` ends.
+pub(crate) async fn answer_unless<T>(
+    given_up: impl Future<Output = ()>,
+    work: impl Future<Output = T>,
+    answer: impl FnOnce(Option<T>),
+) {
     let mut work = pin!(work);
     // In this order, so that a call that has ended is answered with its result even if the thread
     // was killed.
     let done = tokio::select! {
         biased;
         done = &mut work => Some(done),
-        () = wait_for_kill(tid) => None,
+        () = given_up => None,
     };
     let goes_on = done.is_none();
     answer(done);
@@ -143,7 +152,7 @@ pub(crate) async fn answer_when_done<T>(
 }
 
 /// Returns when the thread `tid` has a pending SIGKILL. Never returns if the thread cannot be seen.
-async fn wait_for_kill(tid: u32) {
+pub(crate) async fn wait_for_kill(tid: u32) {
     wait_for_status(tid, KILL_POLL, has_kill).await;
 }
 
@@ -181,7 +190,9 @@ pub(crate) async fn was_killed(pid: u32) -> Option<bool> {
 /// Runs `read` on another thread. Returns `Some(false)` if it does not end in time.
 // Some kernels of 2026 hold a lock of `/proc/PID/stat` while `exec` closes files, and so until the
 // mount has answered (Linux, commits 6650527444da and e780259b54e6). A process that is killed holds none.
-async fn within_exec_limit(read: impl FnOnce() -> Option<bool> + Send + 'static) -> Option<bool> {
+pub(crate) async fn within_exec_limit(
+    read: impl FnOnce() -> Option<bool> + Send + 'static,
+) -> Option<bool> {
     match tokio::time::timeout(EXEC_LIMIT, tokio::task::spawn_blocking(read)).await {
         Ok(read) => read.ok()?,
         Err(_) => Some(false),
@@ -306,7 +317,7 @@ pub(crate) async fn lock_family(tid: u32) -> Option<LockFamily> {
 
 /// Reports whether `/proc` uses the same process numbers as the kernel's requests. In a container
 /// it may be the host's `/proc`, where the same number belongs to another process.
-fn proc_shows_our_pids() -> bool {
+pub(super) fn proc_shows_our_pids() -> bool {
     static OWN: OnceLock<bool> = OnceLock::new();
     *OWN.get_or_init(|| {
         let status = std::fs::read_to_string("/proc/self/status");

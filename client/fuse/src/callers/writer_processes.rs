@@ -90,6 +90,11 @@ impl WriterProcesses {
         is_new
     }
 
+    /// Returns the process that opened the handle; 0 if it is unknown.
+    pub(crate) const fn opener(&self) -> u32 {
+        self.opener
+    }
+
     /// Reports whether anything was written through the handle.
     pub(crate) fn has_written(&self) -> bool {
         self.has_written.load(Ordering::Relaxed)
@@ -171,10 +176,17 @@ impl KilledWriters {
     }
 }
 
-/// Caches the process of each thread. Reading it makes the kernel format a page of text, and a
-/// program that writes many files does so from few threads.
+/// Caches the process of each thread, and its parent. Reading them makes the kernel format a page
+/// of text, and a program that writes many files does so from few threads.
 #[derive(Debug, Default)]
-pub(crate) struct ProcessIds(Mutex<HashMap<u32, (u32, Instant)>>);
+pub(crate) struct ProcessIds(Mutex<HashMap<u32, (Process, Instant)>>);
+
+#[derive(Debug, Clone, Copy)]
+struct Process {
+    id: u32,
+    /// 0 for the first process of a PID namespace.
+    parent: u32,
+}
 
 /// Time for which an entry of [`ProcessIds`] is used. The kernel does not reuse a thread ID that
 /// soon.
@@ -184,36 +196,55 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 const CACHE_CAPACITY: usize = 1024;
 
 impl ProcessIds {
-    /// Returns the process of the thread `pid`, as [`read_process_id`] does.
+    /// Returns the process of the thread `pid`; 0 if the thread has ended or cannot be seen.
     pub(crate) fn process_of(&self, pid: u32) -> u32 {
+        self.find(pid).map_or(0, |process| process.id)
+    }
+
+    /// Returns the process of the thread `pid`, and then its ancestors; nothing if the thread
+    /// cannot be seen.
+    pub(crate) fn lineage(&self, pid: u32) -> Vec<u32> {
+        let mut lineage = Vec::new();
+        let mut next = self.find(pid).filter(|_| caller::proc_shows_our_pids());
+        // An ID that was reused could close a circle.
+        while let Some(process) = next.filter(|it| !lineage.contains(&it.id)) {
+            lineage.push(process.id);
+            next = self.find(process.parent);
+        }
+        lineage
+    }
+
+    fn find(&self, pid: u32) -> Option<Process> {
         let now = Instant::now();
         if let Some((process, at)) = self.0.lock().get(&pid)
             && now < *at + CACHE_TIME
         {
-            return *process;
+            return Some(*process);
         }
-        let process = read_process_id(pid);
+        // A failure is not cached: the thread may have become visible by the next call.
+        let process = read_process(pid)?;
         let mut known = self.0.lock();
         if known.len() >= CACHE_CAPACITY {
             known.clear();
         }
-        // 0 is not cached: the thread may have become visible by the next call.
-        if process != 0 {
-            known.insert(pid, (process, now));
-        }
-        process
+        known.insert(pid, (process, now));
+        Some(process)
     }
 }
 
-/// Reads the process of the thread `pid` from `/proc`. Returns 0 if the thread has ended or cannot
-/// be seen.
-fn read_process_id(pid: u32) -> u32 {
+/// Reads the process of the thread `pid` from `/proc`. `None` if the thread has ended or cannot be
+/// seen.
+fn read_process(pid: u32) -> Option<Process> {
     if pid == 0 {
-        return 0;
+        return None;
     }
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let process = proc_status::field(&status, "Tgid:");
-    process.and_then(|tgid| tgid.parse().ok()).unwrap_or(0)
+    let status = std::fs::read(format!("/proc/{pid}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let number = |name| proc_status::field(&status, name)?.parse().ok();
+    Some(Process {
+        id: number("Tgid:")?,
+        parent: number("PPid:")?,
+    })
 }
 
 #[cfg(test)]

@@ -169,6 +169,7 @@ impl MountedFs {
             mount.spawn_service(watch_lost_locks(Arc::clone(&mount), ended.clone()));
         }
         if let Some(device) = own.as_ref().map(OwnMount::device) {
+            let _ = mount.device.set(device);
             mount.spawn_service(control::serve(Arc::clone(&mount), device));
         }
         Self {
@@ -257,7 +258,12 @@ impl MountedFs {
             let tasks = futures::future::join(self.mount.tasks.wait(), self.mount.services.wait());
             let _ = tokio::time::timeout(LAZY_END_TIMEOUT, tasks).await;
             if let Some(locks) = &self.mount.open.locks {
-                let _ = tokio::time::timeout(END_TIMEOUT, locks.cluster.close()).await;
+                // If the store is too slow for this, the locks end only with the client.
+                let release = async {
+                    crate::adapter::send_all_locked_appends(&self.mount).await;
+                    locks.cluster.close().await;
+                };
+                let _ = tokio::time::timeout(END_TIMEOUT, release).await;
             }
             // The session's thread lives as long as the mount has users, so joining it could block
             // forever.

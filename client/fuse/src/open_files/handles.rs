@@ -58,6 +58,11 @@ impl<T> Handles<T> {
         self.open.read().values().map(Arc::clone).collect()
     }
 
+    /// Reports whether `test` accepts any open handle. It must not use this table.
+    pub(crate) fn any(&self, test: impl Fn(&T) -> bool) -> bool {
+        self.open.read().values().any(|handle| test(handle))
+    }
+
     /// Removes the handle with this number and returns it.
     pub(crate) fn remove(&self, number: u64) -> Option<Arc<T>> {
         self.open.write().remove(&number)

@@ -17,6 +17,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::locked_appends::{GrantedLock, LockedBytes, Reach};
+
 /// The locks of one file. Pure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HeldLocks {
@@ -245,6 +247,30 @@ impl KeptLocks {
             file.renewals = Some(ended.clone().drop_guard());
             ended
         })
+    }
+
+    /// Returns the locks of all files.
+    pub(crate) fn granted(&self) -> Vec<GrantedLock> {
+        let mut granted = Vec::new();
+        for file in self.state.lock().files.values() {
+            for &(owner, fh) in &file.held.handles {
+                let own = file.held.locks.iter().filter(|lock| lock.owner == owner);
+                granted.extend(own.map(|lock| GrantedLock {
+                    bytes: LockedBytes {
+                        ino: file.held.ino,
+                        owner,
+                        range: lock.range,
+                    },
+                    pid: lock.pid,
+                    fh,
+                    reach: match file.lease {
+                        Some(_) => Reach::AllHosts,
+                        None => Reach::ThisHost(lock.kind),
+                    },
+                }));
+            }
+        }
+        granted
     }
 
     /// Reports whether `ino` has a lock whose owner and handle `test` accepts.

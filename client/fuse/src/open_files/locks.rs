@@ -7,8 +7,10 @@ use std::io;
 use std::sync::Arc;
 
 use millpond_client::{ClusterLocks, Record, RecordKind, SharedRecords};
-use millpond_proto::{LockFamily, LockKind, LockRange};
+use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
 use parking_lot::Mutex;
+
+use super::locked_appends::{GrantedLock, LockedBytes, Reach};
 
 /// Locks that the coordinators keep for this mount, by inode.
 ///
@@ -25,6 +27,17 @@ pub(crate) struct FileLocks {
     saved: Mutex<HashMap<(u64, u64), Record>>,
     /// Hashes of the paths that were ever locked. They are short, which bounds their number.
     ever_locked: Mutex<HashSet<u16>>,
+    /// The claims on indexes of SQLite, by inode. They are changed only under its `lock_turn`.
+    pub(crate) wal_claims: Mutex<HashMap<u64, Arc<WalClaim>>>,
+}
+
+/// The lock by which this mount keeps others from locking an index of SQLite. Each request for a
+/// lock on the index has a reference to it.
+#[derive(Debug)]
+pub(crate) struct WalClaim {
+    pub(crate) lock: Lock,
+    /// The lease under which it was granted. `None` while it may or may not be.
+    pub(crate) lease: Option<u64>,
 }
 
 /// A holder in the shared records: inode, owner, file handle and path.
@@ -58,6 +71,25 @@ pub(crate) struct LockHolder {
     pub(crate) fh: u64,
     /// The lease under which the last lock was taken; 0 before the first one.
     pub(crate) lease: u64,
+    /// The process that took the last lock; 0 if that cannot be seen.
+    pub(crate) pid: u32,
+    /// The bytes that are locked.
+    pub(crate) ranges: Vec<LockRange>,
+}
+
+impl LockHolder {
+    /// Records that `range` is locked.
+    pub(crate) fn add_range(&mut self, range: LockRange) {
+        let joined = self.ranges.extract_if(.., |held| held.touches(range));
+        let joined = joined.fold(range, LockRange::union);
+        self.ranges.push(joined);
+    }
+
+    /// Records that `range` is not locked any more.
+    pub(crate) fn remove_range(&mut self, range: LockRange) {
+        let rests = self.ranges.iter().flat_map(|held| held.subtract(range));
+        self.ranges = rests.flatten().collect();
+    }
 }
 
 impl FileLocks {
@@ -69,6 +101,7 @@ impl FileLocks {
             records,
             saved: Mutex::default(),
             ever_locked: Mutex::default(),
+            wal_claims: Mutex::default(),
         }
     }
 
@@ -89,6 +122,8 @@ impl FileLocks {
                 owner,
                 fh,
                 lease: EARLIER_LEASE,
+                pid: 0,
+                ranges: Vec::new(),
             };
             self.add_holder(ino, holder);
             self.saved.lock().insert((ino, owner), records.adopt(id));
@@ -102,6 +137,30 @@ impl FileLocks {
         let mut holders = files.values().flatten();
         let held = holders.find(|holder| holder.lease > 0 && !self.lease_ended(holder));
         held.map(|holder| holder.path.clone())
+    }
+
+    /// Returns the locks on all files.
+    pub(crate) fn granted(&self) -> Vec<GrantedLock> {
+        let mut granted = Vec::new();
+        for (&ino, holders) in self.holders.lock().iter() {
+            for holder in holders {
+                let owner = holder.owner;
+                granted.extend(holder.ranges.iter().map(|&range| GrantedLock {
+                    bytes: LockedBytes { ino, owner, range },
+                    pid: holder.pid,
+                    fh: holder.fh,
+                    reach: Reach::AllHosts,
+                }));
+            }
+        }
+        granted
+    }
+
+    /// Reports whether any bytes of the file `ino` are locked.
+    pub(crate) fn is_locked(&self, ino: u64) -> bool {
+        let files = self.holders.lock();
+        let mut holders = files.get(&ino).into_iter().flatten();
+        holders.any(|holder| !holder.ranges.is_empty() && !self.lease_ended(holder))
     }
 
     /// Returns the record of `owner` for the file `ino`.

@@ -27,6 +27,14 @@ impl LogNames {
         }
     }
 
+    /// Reports whether the file `ino` of `writer` would be a log also without `O_APPEND`: by its
+    /// name, or as the standard output or error of the thread `tid`.
+    pub(crate) fn is_plain_log(&self, writer: &Writer, ino: u64, tid: u32) -> bool {
+        has_name(writer, |name| {
+            self.matches(name) || (caller::has_as_output(tid, ino, name) && !is_dd(tid))
+        })
+    }
+
     /// Reports whether a file with this `name` is a log.
     pub(crate) fn matches(&self, name: &str) -> bool {
         self.0.iter().any(|pattern| pattern.matches(name))
@@ -60,11 +68,15 @@ impl Default for LogNames {
 /// and then makes it a log.
 pub(crate) fn note_output(writer: &Writer, ino: u64, tid: u32) -> bool {
     let is_output = has_name(writer, |name| caller::has_as_output(tid, ino, name));
-    // `dd` makes the file of `of=` its standard output.
-    if is_output && !caller::program_name(tid).starts_with(b"dd\n") {
+    if is_output && !is_dd(tid) {
         writer.make_log();
     }
     is_output
+}
+
+/// Reports whether the thread `tid` runs `dd`, which makes the file of `of=` its standard output.
+fn is_dd(tid: u32) -> bool {
+    caller::program_name(tid).starts_with(b"dd\n")
 }
 
 /// Reports whether the file of `writer` has a name that passes `test`.

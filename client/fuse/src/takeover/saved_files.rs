@@ -16,6 +16,7 @@ use crate::callers::caller::RequestNumber;
 use crate::callers::writer_processes::WriterProcesses;
 use crate::mount_state::MountState;
 use crate::open_files::FuseFile;
+use crate::open_files::locked_appends::AppendChecks;
 
 /// An open file in the shared records.
 #[derive(Debug, Serialize, Deserialize)]
@@ -146,6 +147,7 @@ impl SavedState {
             draft: draft.cloned(),
             writer: draft.filter(|_| saved.writes).map(Writer::reopen),
             writer_processes: WriterProcesses::resume(&saved.processes),
+            append_checks: AppendChecks::default(),
             group,
             // Only a new open can prove again that the kernel has no older pages.
             pages_unconfirmed: AtomicBool::new(false),

@@ -217,9 +217,10 @@ pub(in crate::adapter) async fn set_attributes(
     }
     let path = mount.inodes.lock().current_path(ino.0);
     let path = path.ok_or(Errno::ESTALE)?;
-    if !wanted.attributes.is_empty() {
+    let change = &wanted.attributes;
+    if !change.is_empty() && !super::wal_claims::keeps_owner(mount, ino.0, &path, change) {
         open_readers::attach_draft(mount, ino.0).await;
-        let set = mount.fs.set_attributes(&path, &wanted.attributes).await;
+        let set = mount.fs.set_attributes(&path, change).await;
         let attr = set.map_err(failed)?;
         if attr.is_dir() && wanted.attributes.mtime.is_some() {
             mount.attr_defaults.directory_times.note_set_time(ino.0);

@@ -1,8 +1,8 @@
 //! The `flock` and `fcntl` locks that the coordinators keep, by the paths of objects.
 //!
-//! Locks order writes. What was written through a file is uploaded before others can get a lock on
-//! it. Whoever gets a lock sees everything that was closed, synced or unlocked before, in this file
-//! and in all others.
+//! Locks order writes. What was written through a file, or appended to others under its lock, is
+//! uploaded before others can get that lock. Whoever gets a lock sees everything that was closed,
+//! synced or unlocked before, in this file and in all others.
 
 use std::sync::Arc;
 
@@ -10,8 +10,9 @@ use fuser::{Errno, INodeNo};
 use millpond_client::{ClientError, LockError, LockGrant};
 use millpond_proto::{Lock, LockFamily, LockRange};
 
-use super::{hard_links, lock_renewal};
+use super::{hard_links, lock_renewal, wal_claims};
 use crate::adapter::lock_request::LockRequest;
+use crate::adapter::locked_appends;
 use crate::adapter::resolve::{self, Stored};
 use crate::adapter::setlk::CLOSE_GRACE;
 use crate::callers::caller;
@@ -31,6 +32,7 @@ pub(in crate::adapter) async fn conflicting_lock(
     let (locks, _open) = locked_file(mount, wanted)?;
     let kind = wanted.kind()?.ok_or(Errno::EINVAL)?;
     let path = lock_path(mount, locks, wanted.ino);
+    wal_claims::check(locks, wanted.ino.0, &path).await?;
     // `flock` has no such query.
     let lock = wanted.lock(path, LockFamily::Fcntl, kind)?;
     let found = locks.cluster.test(lock).await;
@@ -44,32 +46,55 @@ pub(in crate::adapter) async fn change_lock(
     waits: bool,
 ) -> Result<(), Errno> {
     let (locks, open) = locked_file(mount, wanted)?;
+    let changed = Box::pin(change_own_lock(mount, locks, &open, wanted, waits)).await;
+    changed.and(Box::pin(wal_claims::end_if_unused(mount, locks, &open)).await)
+}
+
+/// Does all of [`change_lock`] but ending the mount's claim.
+async fn change_own_lock(
+    mount: &Arc<MountState>,
+    locks: &FileLocks,
+    open: &FuseFile,
+    wanted: LockRequest,
+    waits: bool,
+) -> Result<(), Errno> {
     let (range, kind) = (wanted.range()?, wanted.kind()?);
     // Before anything else, because whoever gets the lock next must see what was written under it.
-    let sent = share_written(mount, &open).await;
+    let appended = locked_appends::send(mount, wanted.locked_bytes()?).await;
+    let shared = share_written(mount, open).await;
+    let shared = shared.map_err(|error| log_failure(kind.map_or("unlock", |_| "lock"), &error));
+    let sent = appended.and(shared);
     if range != LockRange::WHOLE {
         note_fcntl(locks, wanted).await;
     }
     let Some(kind) = kind else {
         // The lock is released even if the upload failed. The caller is told of that failure.
         release_range(locks, wanted, range).await?;
-        return sent.map_err(|error| log_failure("unlock", &error));
+        return sent;
     };
-    sent.map_err(|error| log_failure("lock", &error))?;
+    sent?;
     let holder = find_or_make_holder(mount, locks, wanted, range).await;
     locks.add_holder(wanted.ino.0, holder.clone());
+    let claim = Box::pin(wal_claims::take(mount, locks, open, &holder.path)).await?;
     let lock = wanted.lock(holder.path.clone(), LockFamily::Fcntl, kind)?;
     let taken = take_in_families(locks, &holder, &lock, waits.then_some(wanted.tid)).await?;
     locks.update_holder(wanted.ino.0, wanted.owner, |holder| {
         holder.lease = taken.lease;
         holder.whole_file = (range == LockRange::WHOLE).then_some(kind);
+        holder.pid = wanted.pid;
+        holder.add_range(range);
     });
+    mount.open.locked_appends.begin_round();
+    if claim.is_some_and(|claim| claim.lease != Some(taken.lease)) {
+        release_range(locks, wanted, range).await?;
+        return Err(errno_of_lock(&LockError::Ended));
+    }
     if taken.others {
         // Other clients have released locks since this one last asked. The metadata that it has
         // cached may be older than their changes.
         lock_scope::see_changes_of_others(mount).await;
     }
-    if let Err(errno) = Box::pin(lock_renewal::renew(mount, &open, &holder.path)).await {
+    if let Err(errno) = Box::pin(lock_renewal::renew(mount, open, &holder.path)).await {
         // The program is told that it has no lock, so it would not release this one before it
         // closes the file.
         release_range(locks, wanted, range).await?;
@@ -218,6 +243,9 @@ async fn release_range(
             .release(&holder.path, *family, wanted.owner, range);
         released.await.map_err(|error| errno_of_lock(&error))?;
     }
+    if range != LockRange::WHOLE {
+        locks.update_holder(wanted.ino.0, wanted.owner, |it| it.remove_range(range));
+    }
     Ok(())
 }
 
@@ -247,6 +275,8 @@ async fn find_or_make_holder(
         owner: wanted.owner,
         fh: wanted.fh.0,
         lease: 0,
+        pid: wanted.pid,
+        ranges: Vec::new(),
     }
 }
 

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use fuser::{Errno, INodeNo};
 use millpond_client::{Attributes, ClientError, FileHandle, Writer};
+use millpond_proto::Refusal;
 
 use super::version_switch;
 use crate::adapter::attempt::Attempt;
 use crate::adapter::entry::{self, KernelEntry};
 use crate::adapter::open::{open_draft, open_stored, register_draft_open, undo_open};
 use crate::adapter::resolve::ObjectIno;
-use crate::adapter::setid_bits;
+use crate::adapter::{setid_bits, sqlite_wal};
 use crate::inode::Event;
 use crate::kernel_cache::files;
 use crate::lock_scope;
@@ -158,6 +159,15 @@ pub(in crate::adapter) async fn create(
         let made = attempt.made(mount, &path, made).await;
         made.map_err(|error| log_failure("create", &error))?;
         exclusive = false;
+    } else if sqlite_wal::is_index_or_log(&path) && lock_scope::is_cluster_wide(mount, &path) {
+        // Two hosts may make it at once. The one that is then refused must not replace it with an
+        // empty file at its `close`.
+        match mount.fs.make_file(&path, &attributes).await {
+            Err(error) if error.refusal() != Some(Refusal::Exists) => {
+                return Err(log_failure("create", &error));
+            }
+            _ => {}
+        }
     }
     let user = attributes.uid;
     let created = mount.fs.create(&path, attributes, exclusive).await;

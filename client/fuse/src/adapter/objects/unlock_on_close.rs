@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
-use fuser::{FileHandle, INodeNo};
+use fuser::{Errno, FileHandle, INodeNo};
 
 use super::cluster_locks::share_written;
-use crate::adapter::close;
+use super::wal_claims;
+use crate::adapter::{close, locked_appends};
+use crate::callers::caller;
 use crate::mount_state::{MountState, log_failure};
+use crate::open_files::FuseFile;
+use crate::open_files::locked_appends::LockedBytes;
 use crate::open_files::locks::LockHolder;
 use crate::reply::ReplyEmpty;
 
@@ -33,28 +37,22 @@ pub(in crate::adapter) fn flush(
     }
     let open = mount.open.files.get(fh.0);
     let task = Arc::clone(mount);
-    mount.spawn(async move {
-        let sent = match &open {
-            Some(open) => {
-                if open
-                    .writer_processes
-                    .includes(pid, &task.callers.process_ids)
-                {
-                    // `share_written` fails for the same reason.
-                    let _ = close::end_if_killed(&task, open, pid).await;
-                }
-                share_written(&task, open).await
+    let killed = locked_appends::holder_is_killed(mount, LockedBytes::whole(ino.0, owner), pid);
+    mount.spawn_to_end(async move {
+        let work = Box::pin(async {
+            if let Some(open) = &open
+                && (open.writer_processes).includes(pid, &task.callers.process_ids)
+            {
+                // `share_written` fails for the same reason.
+                let _ = close::end_if_killed(&task, open, pid).await;
             }
-            None => Ok(()),
-        };
-        // Not before the upload: whoever gets the lock next must see what was written under it.
-        if let Some(locks) = &task.open.locks {
-            locks.release_all(&gone).await;
-        }
-        match sent {
+            send_and_unlock(&task, ino, open.as_deref(), &gone).await
+        });
+        let answer = |done: Option<_>| match done.unwrap_or(Err(Errno::EINTR)) {
             Ok(()) => reply.ok(),
-            Err(error) => reply.error(log_failure("close", &error)),
-        }
+            Err(errno) => reply.error(errno),
+        };
+        caller::answer_unless(killed, work, answer).await;
     });
 }
 
@@ -64,20 +62,43 @@ pub(in crate::adapter) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: Fil
         return;
     };
     let gone = locks.remove_holders(ino.0, |holder| holder.fh == fh.0);
-    if gone.is_empty() {
+    // A claim outlasts its locks if the request that should have ended it was killed.
+    if gone.is_empty() && !wal_claims::exists(locks, ino.0) {
         return;
     }
     // Taken here, because `close::release` removes the handle from the table next.
     let open = mount.open.files.get(fh.0);
     let task = Arc::clone(mount);
-    mount.spawn(async move {
-        if let Some(open) = &open
-            && let Err(error) = share_written(&task, open).await
-        {
-            log_failure("close", &error);
-        }
-        if let Some(locks) = &task.open.locks {
-            locks.release_all(&gone).await;
-        }
+    mount.spawn_to_end(async move {
+        // No program waits for the result, and a failure is logged.
+        let _ = send_and_unlock(&task, ino, open.as_deref(), &gone).await;
     });
+}
+
+/// Uploads what the holders that are `gone` have written under their locks on `ino`, so that the
+/// next holder sees it. Then releases the locks, also after a failure.
+async fn send_and_unlock(
+    mount: &Arc<MountState>,
+    ino: INodeNo,
+    open: Option<&FuseFile>,
+    gone: &[LockHolder],
+) -> Result<(), Errno> {
+    let Some(locks) = &mount.open.locks else {
+        return Ok(());
+    };
+    let mut sent = Ok(());
+    for holder in gone {
+        let bytes = LockedBytes::whole(ino.0, holder.owner);
+        sent = sent.and(locked_appends::send(mount, bytes).await);
+    }
+    if let Some(open) = open.filter(|_| !gone.is_empty()) {
+        let shared = share_written(mount, open).await;
+        let shared = shared.map_err(|error| log_failure("close", &error));
+        sent = sent.and(shared);
+    }
+    locks.release_all(gone).await;
+    match open {
+        Some(open) => sent.and(Box::pin(wal_claims::end_if_unused(mount, locks, open)).await),
+        None => sent,
+    }
 }

@@ -1,0 +1,178 @@
+//! Appends on two hosts, by programs that hold a lock on another file.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use millpond_s3_fixture::{Need, lacks};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::support::lake::Lake;
+use super::support::mount_fixture::{MILLPOND, can_mount};
+use super::support::python::Python;
+
+/// The flag with which no open log is sent for the sake of time.
+pub(super) const NO_TIMER: &str = "--log-interval=0s";
+
+/// Has a child append to the file `name`, and keep it open until its standard input ends.
+const CHILD_APPENDS: &str = "child = subprocess.Popen(['sh', '-c', \
+    'exec 3>>$0; exec python3 -IS -c \"$1\"', name, \
+    'import os; os.write(3, b\"part\"); print(flush=True); os.read(0, 1)'], stdin=-1, stdout=-1); \
+    child.stdout.readline()";
+
+const APPENDS: &str = "file = open(name, 'ab', 0); file.write(b'part')";
+
+/// Starts a cluster with these `options`, and mounts all of it as `one` and `two`.
+fn two_hosts(options: &[&str]) -> Option<Lake> {
+    if lacks(&[Need::Tool("python3")]) || !can_mount() {
+        return None;
+    }
+    let mut lake = Lake::start(1, 1, options);
+    fs::create_dir(lake.path("plain")).unwrap();
+    let plain = format!("file://{}", lake.path("plain").display());
+    lake.run(&["mounts", "add", "/plain", &plain]);
+    for name in ["one", "two"] {
+        lake.mount_path(name, "/", Command::new(MILLPOND), &[NO_TIMER]);
+    }
+    Some(lake)
+}
+
+/// Checks that the next holder finds the appends, however a lock ends, and that no others are sent.
+/// The directories `one` and `two` are the same on two hosts.
+pub(super) fn check_appends_precede_the_next_holder(one: &Path, two: &Path) {
+    let [mut holder, mut stranger, mut next] = [one, one, two].map(Python::start);
+    let mut cases = 0..;
+    let mut check = |holder: &mut Python, call: &str, append: &str, end: &dyn Fn(&mut Python)| {
+        let case = cases.next().unwrap();
+        let open = format!("name = 'f{case}'; lock = open(name + '.lock', 'a+')");
+        holder.run(&format!("{open}; {call}(lock, LOCK_EX); {append}"));
+        next.tell(&format!(
+            "{open}; {call}(lock, LOCK_SH); answer = open(name).read(); lock.close()"
+        ));
+        end(holder);
+        assert_eq!(next.answer(), "part", "case {case}");
+    };
+    for (call, append, end) in [
+        ("lockf", APPENDS, "lockf(lock, LOCK_UN)"),
+        ("lockf", APPENDS, "lockf(lock, LOCK_SH)"),
+        ("lockf", APPENDS, "lock.close()"),
+        ("flock", APPENDS, "lock.close()"),
+        ("flock", CHILD_APPENDS, "flock(lock, LOCK_UN)"),
+    ] {
+        check(&mut holder, call, append, &|holder| holder.run(end));
+    }
+    for (call, signal) in [("lockf", Signal::SIGKILL), ("flock", Signal::SIGTERM)] {
+        // The child outlives its parent, because it has the input of that.
+        let append = CHILD_APPENDS.replace("stdin=-1, ", "");
+        check(&mut Python::start(one), call, &append, &|holder| {
+            holder.process.signal(signal);
+        });
+    }
+
+    holder.run("own = open('own', 'ab', 0); own.write(b'between two locks')");
+    holder.run("lock = open('lock', 'w'); lockf(lock, LOCK_EX)");
+    stranger.run("log = open('other', 'ab', 0); log.write(b'no holder')");
+    holder.run("lockf(lock, LOCK_UN)");
+    next.run("lock = open('lock', 'w'); lockf(lock, LOCK_EX); lock.close()");
+    for name in ["own", "other"] {
+        assert_eq!(fs::read(two.join(name)).unwrap_or_default(), b"", "{name}");
+    }
+}
+
+#[test]
+fn the_store_has_the_appends_of_a_holder_before_its_lock_passes_on() {
+    let Some(lake) = two_hosts(&["shared=true"]) else {
+        return;
+    };
+    let [one, two] = ["one/data", "two/data"].map(|dir| lake.path(dir));
+    check_appends_precede_the_next_holder(&one, &two);
+
+    fs::write(one.join("whole"), "old").unwrap();
+    let [mut holder, mut next] = [&one, &two].map(|dir| Python::start(dir));
+    holder.run("lock = open('lock', 'w'); lockf(lock, LOCK_EX)");
+    holder.run("file = open('whole', 'wb', 0); file.write(b'half')");
+    holder.process.end(Signal::SIGKILL);
+    next.run("lock = open('lock', 'w'); lockf(lock, LOCK_EX | LOCK_NB)");
+    assert_eq!(next.ask("answer = open('whole').read()"), "old");
+
+    // The locks also end with their mount.
+    next.run(&format!("name = 'last'; {APPENDS}"));
+    let mut waiter = Python::start(&one);
+    waiter.tell("lock = open('lock', 'w'); lockf(lock, LOCK_EX); answer = open('last').read()");
+    let mount = Pid::from_raw(lake.process("two").pid() as i32);
+    kill(mount, Signal::SIGTERM).unwrap();
+    assert_eq!(waiter.answer(), "part");
+}
+
+#[test]
+fn what_two_hosts_append_under_locks_of_their_own_is_stored_once_but_for_logs() {
+    // With a shared cluster mount beside it, the mount keeps these locks, and otherwise the kernel.
+    for options in [&[][..], &["shared=true"]] {
+        let Some(lake) = two_hosts(options) else {
+            return;
+        };
+        let mut hosts = ["one/plain", "two/plain"].map(|dir| Python::start(&lake.path(dir)));
+        let late = "file = open(name, 'ab', 0); lockf(file, LOCK_EX); file.write(b'part')";
+        let by_helper = "subprocess.run(['flock', '0'], stdin=lock)";
+        let of_directory = "lock = os.open('.', 0); flock(lock, LOCK_EX)";
+        for (name, lock, append, stored) in [
+            ("unlocked", "pass", APPENDS, "partpart"),
+            ("shared", "flock(lock, LOCK_SH)", APPENDS, "partpart"),
+            ("a.log", "flock(lock, LOCK_EX)", APPENDS, "partpart"),
+            ("flock", "flock(lock, LOCK_EX)", APPENDS, "part"),
+            ("child", "lockf(lock, LOCK_EX)", CHILD_APPENDS, "part"),
+            ("helper", by_helper, APPENDS, "part"),
+            ("itself", "pass", late, "part"),
+            ("directory", of_directory, APPENDS, "part"),
+        ] {
+            for host in &mut hosts {
+                host.run(&format!(
+                    "name = '{name}'; lock = open(name + '.lock', 'w')"
+                ));
+                host.run(&format!("{lock}; {append}"));
+            }
+            for host in &mut hosts {
+                host.run(match append {
+                    CHILD_APPENDS => "child.communicate()",
+                    _ => "file.close()",
+                });
+            }
+            let found = fs::read_to_string(lake.path("plain").join(name)).unwrap();
+            assert_eq!(found, stored, "{name}, {options:?}");
+        }
+    }
+}
+
+#[test]
+fn an_append_in_mode_a_plus_is_one_request_and_can_be_read_and_mapped() {
+    let Some(lake) = two_hosts(&[]) else {
+        return;
+    };
+    let config = fs::read_to_string(lake.path("one/.millpond/config")).unwrap();
+    let config: serde_json::Value = serde_json::from_str(&config).unwrap();
+    let writes = || {
+        let metrics = fs::read_to_string(lake.path("one/.millpond/metrics")).unwrap();
+        let counts = metrics.lines().filter(|line| {
+            line.starts_with("millpond_fuse_requests_total") && line.contains("op=\"write\"")
+        });
+        let counts = counts.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
+        counts.sum::<u64>()
+    };
+    fs::write(lake.path("two/data/f"), [b'a'; 4090]).unwrap();
+    let mut python = Python::start(&lake.path("one/data"));
+    python.run("file = open('f', 'a+b', 0)");
+    // An upload between two requests would put the lines of another host in the middle of this one.
+    python.run("file.write(b'over a page end')");
+    // Older kernels cannot map a file that bypasses their cache.
+    if config["page_cache"] == "auto" {
+        assert_eq!(writes(), 1);
+    }
+    python.run("file.seek(4089); assert file.read() == b'aover a page end'");
+    python.run("map = mmap.mmap(file.fileno(), 0); assert map[4089:] == b'aover a page end'");
+    python.run("file.write(b'!'); map[0:1] = b'b'; map.close()");
+    python.run("map = mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE); assert map[-2:] == b'd!'");
+    python.run("map.close(); file.close()");
+    let stored = fs::read(lake.path("two/data/f")).unwrap();
+    assert!(stored.starts_with(b"ba") && stored.ends_with(b"aover a page end!"));
+}

@@ -1,0 +1,184 @@
+//! Appends whose writer holds a lock, on whatever file of this mount.
+//!
+//! | the lock | the appended bytes |
+//! |---|---|
+//! | holds between hosts | are sent before it ends |
+//! | is exclusive, and holds only on this host | may come from another host too, so their draft is told |
+//!
+//! A writer holds the locks that it or an ancestor has taken, or whose file one of them has opened:
+//! in `(flock 9; curl -C - …) 9>lock`, the process that took the lock is gone.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use fuser::Errno;
+use futures::future::join_all;
+use millpond_client::{Draft, Writer};
+use millpond_proto::LockKind;
+
+use super::close;
+use crate::callers::{caller, kernel_locks};
+use crate::mount_state::{MountState, log_failure};
+use crate::open_files::FuseFile;
+use crate::open_files::locked_appends::{GrantedLock, LockedBytes, Reach};
+
+/// Longest time for which the exit of a killed process waits for the appends under one lock.
+const KILLED_HOLDER_WAIT: Duration = Duration::from_secs(1);
+
+/// Looks at the locks that the mount has granted, before the thread `tid` appends through `open`.
+pub(super) fn note_append(mount: &MountState, open: &FuseFile, writer: &Writer, tid: u32) {
+    let appends = &mount.open.locked_appends;
+    if !appends.is_check_due(&open.append_checks, tid) {
+        return;
+    }
+    let mut granted = mount.open.kept_locks.granted();
+    granted.extend(mount.open.locks.iter().flat_map(|locks| locks.granted()));
+    if granted.is_empty() {
+        return;
+    }
+    let lineage = mount.callers.process_ids.lineage(tid);
+    let is_log = || is_plain_log(mount, open, writer, tid);
+    let is_held = |lock: &&GrantedLock| match lineage.is_empty() {
+        // A writer that cannot be seen may hold any lock whose holder cannot be seen either.
+        true => mount.callers.process_ids.lineage(lock.pid).is_empty() && !is_log(),
+        false => {
+            let handle = mount.open.files.get(lock.fh);
+            lineage.contains(&lock.pid)
+                || handle.is_some_and(|it| lineage.contains(&it.writer_processes.opener()))
+        }
+    };
+    for lock in granted.iter().filter(is_held) {
+        match lock.reach {
+            Reach::AllHosts => appends.add(lock.bytes, open.ino, writer.draft()),
+            Reach::ThisHost(LockKind::Exclusive) if writer.inode().is_none() && !is_log() => {
+                writer.note_host_lock();
+            }
+            Reach::ThisHost(_) => {}
+        }
+    }
+}
+
+/// Returns a look at the locks that the kernel keeps, if this is the first append through `open`
+/// and the thread `tid` may hold any. The append has to wait for it, or its writer could unlock
+/// first.
+pub(super) fn look_at_kernel_locks(
+    mount: &MountState,
+    open: &FuseFile,
+    writer: &Writer,
+    tid: u32,
+) -> Option<impl Future<Output = ()> + use<>> {
+    let is_first = !(open.append_checks.has_appended).swap(true, Ordering::Relaxed);
+    if !is_first || writer.inode().is_some() {
+        return None;
+    }
+    // The kernel always keeps the locks of directories, and their openers are not recorded.
+    let has_dirs = mount.open.dirs.len() > 0;
+    if (mount.open.gets_locks && !has_dirs) || is_plain_log(mount, open, writer, tid) {
+        return None;
+    }
+    let device = *mount.device.get()?;
+    let mut processes = mount.callers.process_ids.lineage(tid);
+    let own = *processes.first()?;
+    // A lock needs an open file, which only the writer itself is expected to have inherited.
+    let has_opened = |process| {
+        (mount.open.files).any(|file: &FuseFile| file.writer_processes.opener() == process)
+    };
+    processes.retain(|process| *process == own || has_dirs || has_opened(*process));
+    let draft = Arc::clone(writer.draft());
+    Some(async move {
+        let look = move || Some(kernel_locks::holds_exclusive(&processes, device));
+        if caller::within_exec_limit(look).await == Some(true) {
+            draft.note_host_lock();
+        }
+    })
+}
+
+fn is_plain_log(mount: &MountState, open: &FuseFile, writer: &Writer, tid: u32) -> bool {
+    let find = || mount.open.log_names.is_plain_log(writer, open.ino, tid);
+    *open.append_checks.is_plain_log.get_or_init(find)
+}
+
+/// Puts all unsent appends under all kept locks, because an earlier process knew whose they are.
+pub(super) fn resume(mount: &MountState) {
+    let mut locks = mount.open.kept_locks.granted();
+    if locks.is_empty() {
+        return;
+    }
+    mount.open.locked_appends.begin_round();
+    locks.retain(|lock| lock.reach == Reach::AllHosts);
+    for open in mount.open.files.all() {
+        if let Some(writer) = open.writer.as_ref().filter(|it| it.has_unsent_appends()) {
+            for lock in &locks {
+                (mount.open.locked_appends).add(lock.bytes, open.ino, writer.draft());
+            }
+        }
+    }
+}
+
+/// Sends what was appended to other files under the locks on `bytes`, which are about to change.
+pub(super) async fn send(mount: &Arc<MountState>, bytes: LockedBytes) -> Result<(), Errno> {
+    let appends = &mount.open.locked_appends;
+    let round = appends.begin_round();
+    let mut files = appends.unsent(Some(bytes));
+    // The caller sends the locked file, and merges it with the changes of other holders.
+    files.retain(|(ino, _)| *ino != bytes.ino);
+    let sent = send_files(mount, files).await;
+    appends.forget(bytes, round);
+    sent
+}
+
+/// Sends what was appended under any lock, because all are about to end with the mount.
+pub(crate) async fn send_all_locked_appends(mount: &Arc<MountState>) {
+    // No program waits for the result, and a failure is logged.
+    let _ = send_files(mount, mount.open.locked_appends.unsent(None)).await;
+}
+
+/// Sends the drafts of these inodes to their end, also if the caller is dropped.
+pub(super) async fn send_files(
+    mount: &Arc<MountState>,
+    files: Vec<(u64, Arc<Draft>)>,
+) -> Result<(), Errno> {
+    let send = |(ino, draft): (u64, Arc<Draft>)| {
+        let task = Arc::clone(mount);
+        async move {
+            let (done, result) = tokio::sync::oneshot::channel();
+            mount.spawn_to_end(async move {
+                let sent = close::update_inode(&task, ino, &draft, draft.flush()).await;
+                if sent.is_err() && draft.inode().is_none() {
+                    // The lock ends anyway, and its next holder may write the same bytes.
+                    draft.note_host_lock();
+                }
+                let _ = done.send(sent.map_err(|error| log_failure("unlock", &error)));
+            });
+            result.await.unwrap_or(Err(Errno::EIO))
+        }
+    };
+    let results = join_all(files.into_iter().map(send)).await;
+    results.into_iter().collect()
+}
+
+/// Returns when the `close` by the thread `tid`, which ends the locks on `bytes`, must be answered
+/// because its process is killed. The locks still end only after their appends are sent.
+pub(super) fn holder_is_killed(
+    mount: &MountState,
+    bytes: LockedBytes,
+    tid: u32,
+) -> impl Future<Output = ()> + use<> {
+    let files = mount.open.locked_appends.unsent(Some(bytes));
+    let has_appends = files.iter().any(|(ino, _)| *ino != bytes.ino);
+    let exits = async move {
+        // A short wait lets the parent find the lock free, as it would on a local disk.
+        tokio::time::sleep(KILLED_HOLDER_WAIT).await;
+        if !has_appends || caller::was_killed(tid).await != Some(true) {
+            pending::<()>().await;
+        }
+    };
+    async move {
+        tokio::select! {
+            () = caller::wait_for_kill(tid) => {}
+            () = exits => {}
+        }
+    }
+}
