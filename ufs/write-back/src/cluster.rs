@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
+use crate::ambient;
 use crate::failure::{Failure, Result};
 use crate::links::{LeaderLink, NodeLink};
 use crate::shards::{Label, ShardId};
@@ -191,7 +192,7 @@ impl Cluster {
             .view
             .serving()
             .partition(|it| holders.contains(&it.id));
-        free.shuffle(&mut rand::rng());
+        ambient::with_rng(|rng| free.shuffle(rng));
         let mut refusals = self.refusals.lock();
         refusals.retain(|_, at| at.elapsed() < AVOID_TIME);
         spread(taken, free, count, |node| {

@@ -11,6 +11,7 @@ use millpond_write_log::{Expected, Record, RecordState, WriteId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::ambient;
 use crate::failure::{Failure, Result};
 
 /// Longest details of a record. A file with more is written to the store at once.
@@ -34,7 +35,7 @@ pub(crate) struct Details {
 impl Details {
     /// Returns the details of a new entry in a store with `abilities`.
     pub(crate) fn new(kind: EntryKind, attributes: &Attributes, abilities: Abilities) -> Self {
-        let now = Some(SystemTime::now());
+        let now = Some(ambient::now());
         let metadata = Metadata {
             kind,
             mtime: now.filter(|_| kind != EntryKind::Directory),
@@ -133,7 +134,7 @@ pub(crate) struct Amendment {
 
 impl Amendment {
     pub(crate) fn new(change: AttributeChange, tags: Option<ObjectTags>) -> Self {
-        let at = SystemTime::now();
+        let at = ambient::now();
         Self { change, tags, at }
     }
 

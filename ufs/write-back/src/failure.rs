@@ -106,6 +106,12 @@ pub(crate) fn if_found<T>(result: Result<T, impl Into<Failure>>) -> Result<Optio
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
+    // Another thread would finish at a moment that no seed fixes.
+    #[cfg(test)]
+    if crate::simulation::now().is_some() {
+        tokio::task::yield_now().await;
+        return work();
+    }
     tokio::task::spawn_blocking(work)
         .await
         .map_err(io::Error::other)?

@@ -9,6 +9,7 @@
 //! | `cluster` | [`Cluster`]: the way of a process to the nodes, and the choice of nodes for a file |
 //! | `links` | the calls that leave a process |
 //! | `log_copy` | [`LogCopy`]: a process's copy of a mount's log, and waits for shipping |
+//! | `ambient`, `watched` | chance, time and waits, in forms that a seed can fix |
 //! | `details` | the attributes in a record |
 //! | `write_id` | the id by which a shipped object is recognised |
 //! | `sighting` | an answer of the store, as nodes compare it with their last listings |
@@ -18,6 +19,7 @@
 //! | `node` | [`WriteBackNode`]: keeps shards, ships records, repairs and releases |
 //! | [`export`] | saves unshipped files to a local directory |
 
+mod ambient;
 mod cluster;
 mod details;
 pub mod export;
@@ -31,6 +33,7 @@ mod shared_dir;
 mod sighting;
 #[cfg(test)]
 mod simulation;
+mod watched;
 mod write_id;
 
 pub use cluster::{Cluster, log_of};

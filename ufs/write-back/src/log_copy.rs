@@ -11,11 +11,12 @@ use millpond_write_log::{
 };
 use moka::sync::Cache;
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::failure::{Failure, Result};
 use crate::links::LeaderLink;
+use crate::watched::Watched;
 
 /// Time for which a call is repeated while no coordinator leads.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -56,7 +57,7 @@ type QueuedOp = (LogOp, oneshot::Sender<Option<LogRefusal>>);
 pub struct LogCopy {
     leader: Arc<dyn LeaderLink>,
     pub(crate) mount: MountId,
-    log: watch::Sender<WriteLog>,
+    log: Watched<WriteLog>,
     /// The files that the store refuses, as of the leader's last answer.
     refused: Mutex<Vec<RefusedFile>>,
     /// The leader's clock, and the moment at which it was read.
@@ -116,7 +117,7 @@ impl LogCopy {
         Self {
             leader,
             mount,
-            log: watch::Sender::default(),
+            log: Watched::default(),
             refused: Mutex::default(),
             clock: Mutex::new((0, Instant::now())),
             refreshed: tokio::sync::Mutex::default(),
@@ -154,8 +155,9 @@ impl LogCopy {
         Ok(())
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<WriteLog> {
-        self.log.subscribe()
+    /// Returns the copy, for waiting until it changes.
+    pub(crate) const fn watched(&self) -> &Watched<WriteLog> {
+        &self.log
     }
 
     /// Returns the present time by the leader's clock.
@@ -364,7 +366,7 @@ impl LogCopy {
     fn follow(&self, mut answer: LogAnswer) -> Result<()> {
         *self.refused.lock() = std::mem::take(&mut answer.delta.refused);
         *self.clock.lock() = (answer.now_ms, Instant::now());
-        self.log.send_if_modified(|log| {
+        self.log.change(|log| {
             let own = log.header().position;
             let is_whole = answer.delta.is_whole();
             if !log.follow(answer.delta) {

@@ -13,6 +13,7 @@ use millpond_ufs::object_call::{ObjectCall, ObjectInfo, WRITE_ID};
 use millpond_ufs::{Attributes, Ufs};
 use millpond_write_log::WriteId;
 
+use crate::ambient;
 use crate::failure::Result;
 
 /// The extended attribute that takes the place of [`WRITE_ID`] in local directories.
@@ -20,7 +21,7 @@ pub(crate) const WRITE_ID_XATTR: &str = "user.millpond-write-id";
 
 /// Returns the id for a new content that is saved as the object `uri`.
 pub(crate) fn new_id_for(uri: &str) -> WriteId {
-    WriteId(rand::random::<u128>() << 32 | u128::from(crc32c(uri.as_bytes())))
+    WriteId(ambient::random::<u128>() << 32 | u128::from(crc32c(uri.as_bytes())))
 }
 
 /// Reports whether the content `id` was saved as the object `uri`, and not renamed or copied to it.

@@ -379,8 +379,9 @@ impl Shipper {
     pub(super) async fn keep_listings(&self) {
         let (node, mount) = (&self.node, self.log.mount);
         let follow = async {
-            let mut changes = self.log.subscribe();
-            while changes.changed().await.is_ok() {
+            let mut changes = self.log.watched().subscribe();
+            loop {
+                changes.next().await;
                 node.with_listings(mount, Listings::trim);
                 sleep(TICK / 4).await;
             }

@@ -6,6 +6,7 @@ use millpond_ufs::probe;
 use tokio::time::sleep;
 
 use super::Shipper;
+use crate::ambient;
 use crate::failure::Result;
 use crate::shared_dir::{ask_nodes_for_mark, name_mark, remove_mark, set_mark};
 
@@ -44,7 +45,7 @@ impl Shipper {
     async fn propose_mark(&self) -> Result<()> {
         let store = &*self.store;
         let has_entries = probe(store).await?;
-        let id = rand::random();
+        let id = ambient::random();
         set_mark(store, id).await?;
         let votes = ask_nodes_for_mark(&self.node.cluster, self.log.mount, id).await;
         match 2 * votes.found + usize::from(has_entries) > votes.asked {

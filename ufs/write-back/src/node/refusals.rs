@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::Shipper;
 use super::schedule::{cause_of, shortened};
 use super::shipment::{Shipment, is_expected};
+use crate::ambient;
 use crate::failure::{Failure, Result, if_found};
 use crate::overlay::{below, split};
 
@@ -302,7 +303,7 @@ impl Recent {
 
 /// Reports whether `store` accepts the beginning of an upload, which nobody sees.
 async fn takes_files(store: &dyn Ufs) -> bool {
-    let name = format!(".millpond-trial-{:016x}", rand::random::<u64>());
+    let name = format!(".millpond-trial-{:016x}", ambient::random::<u64>());
     let Ok(upload) = store.upload(&name, &Attributes::default()).await else {
         return false;
     };

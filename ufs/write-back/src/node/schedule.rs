@@ -48,7 +48,8 @@ const MAX_CAUSE: usize = 900;
 
 impl Shipper {
     pub(super) async fn ship_records(self: &Arc<Self>) {
-        let (mut changes, mut tasks) = (self.log.subscribe(), JoinSet::new());
+        let mut changes = self.log.watched().subscribe();
+        let mut tasks = JoinSet::new();
         // The record of each task, and whether each of these records is a long file.
         let (mut numbers, mut running) = (HashMap::new(), HashMap::<u64, bool>::new());
         // The first record, while nobody works on it, and the time since which that is so.
@@ -99,8 +100,7 @@ impl Shipper {
                 log.backlog() == 0
             });
             tokio::select! {
-                _ = changes.changed() => {}
-                () = sleep(DUE_INTERVAL), if !is_idle => {}
+                biased;
                 Some(ended) = tasks.join_next_with_id() => {
                     let others = std::iter::from_fn(|| tasks.try_join_next_with_id());
                     for ended in [ended].into_iter().chain(others) {
@@ -108,6 +108,8 @@ impl Shipper {
                         numbers.remove(&task).and_then(|number| running.remove(&number));
                     }
                 }
+                () = changes.next() => {}
+                () = sleep(DUE_INTERVAL), if !is_idle => {}
             }
         }
     }
@@ -161,11 +163,8 @@ impl Shipper {
 
     /// Tests whether the store checks conditions, once there is a backlog that gains from it.
     pub(super) async fn test_conditions(&self) {
-        let _ = self
-            .log
-            .subscribe()
-            .wait_for(|log| log.backlog() > LONG_BACKLOG)
-            .await;
+        let log = self.log.watched();
+        log.wait_for(|log| log.backlog() > LONG_BACKLOG).await;
         while self.store.find_conditions().await.is_err() {
             sleep(10 * TICK).await;
         }
@@ -176,12 +175,13 @@ impl Shipper {
     pub(super) async fn correct_caches(&self, mount: &Mount, hooks: &dyn NodeHooks) {
         let root = mount.path.as_str().trim_end_matches('/');
         let keeps_times = self.store.abilities().attributes;
-        let mut changes = self.log.subscribe();
+        let mut changes = self.log.watched().subscribe();
         let mut seen = self.log.read(|log| log.header().clone());
         // The paths of the files whose time the log gives, by the numbers of their records.
         let (mut timed, mut revision) = (BTreeMap::new(), 0);
-        while changes.changed().await.is_ok() {
-            let log = changes.borrow_and_update();
+        loop {
+            changes.next().await;
+            let log = self.log.watched().borrow();
             let before = std::mem::replace(&mut seen, log.header().clone());
             let is_new_log = before.position.log != 0 && before.position.log != seen.position.log;
             if is_new_log

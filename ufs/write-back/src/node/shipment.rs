@@ -101,7 +101,7 @@ impl Shipment<'_> {
                 let is_blocked = now.header().blocked.is_some();
                 now.is_turn_of(record) || is_blocked && (long.is_none() || log.is_store_full())
             };
-            let _ = log.subscribe().wait_for(is_over).await;
+            log.watched().wait_for(is_over).await;
             if long.is_none() {
                 self.shipper.wait_for_own_second(record).await;
             }
@@ -117,6 +117,7 @@ impl Shipment<'_> {
             check_mark(self.store, log).await.map(|()| left)
         };
         tokio::select! {
+            biased;
             left = work => left,
             refusal = self.lease.keep() => Err(refusal),
         }

@@ -11,6 +11,7 @@ use millpond_write_log::{Append, Change, Commit, Content, LogOp, LogRefusal, New
 use super::WriteBackUfs;
 use super::lookup::{Found, covers};
 use super::reading::replaced;
+use crate::ambient;
 use crate::details::Details;
 use crate::failure::{Failure, Result, if_found};
 use crate::log_copy::Begun;
@@ -95,7 +96,7 @@ impl WriteBackUfs {
         kind: CommitKind<'_>,
         plan: impl Fn() -> BoxFuture<'a, Result<Plan>>,
     ) -> Result<()> {
-        let (id, mut absent_until) = (rand::random(), None);
+        let (id, mut absent_until) = (ambient::random(), None);
         Box::pin(self.check_share()).await?;
         if !self.log.is_recent() {
             self.log.refresh().await?;
@@ -402,7 +403,7 @@ pub(super) fn check_form(path: &str) -> Result<()> {
 /// Returns the change that puts a new content of `size` bytes, which the log does not keep.
 pub(super) fn put_without_bytes(size: u64) -> Change {
     Change::Put(Content {
-        id: WriteId(rand::random()),
+        id: WriteId(ambient::random()),
         size,
         shards: None,
         source: None,

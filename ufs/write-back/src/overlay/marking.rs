@@ -8,6 +8,7 @@ use millpond_ufs::{UfsError, UfsOp};
 
 use super::WriteBackUfs;
 use super::outage::Answer;
+use crate::ambient;
 use crate::failure::{Failure, Result};
 use crate::shared_dir::{
     ask_nodes_for_mark, has_mark, lacks_mark, name_mark, remove_mark, set_mark,
@@ -33,7 +34,7 @@ impl WriteBackUfs {
         }
         let mut marks = self.marks.lock().await;
         if self.named_mark().is_none() {
-            let own = *marks.own.get_or_insert_with(rand::random);
+            let own = *marks.own.get_or_insert_with(ambient::random);
             match set_mark(store, own).await {
                 Ok(()) => self.propose_mark(own).await?,
                 Err(error) => tracing::debug!(%error, "the store cannot be marked"),

@@ -12,7 +12,6 @@ use millpond_proto::wire::query::decode;
 use millpond_proto::{ErrorKind, NodeId};
 use millpond_ufs::{Ufs, UfsEntry, UfsError, probe};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -21,6 +20,7 @@ use crate::cluster::NodeCall;
 use crate::failure::Failure;
 use crate::shared_dir::has_mark;
 use crate::sighting::Sighting;
+use crate::watched::Watched;
 
 /// Time without an answer after which the store is tested.
 const DOUBT_AFTER: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ enum StoreState {
 /// The state of the store, and the task that tests it.
 #[derive(Debug, Default)]
 pub(super) struct StoreWatch {
-    state: watch::Sender<StoreState>,
+    state: Arc<Watched<StoreState>>,
     test: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
@@ -126,14 +126,18 @@ impl WriteBackUfs {
             }
             was_up
         };
-        if self.watch.state.send_if_modified(begin) {
-            let state = self.watch.state.clone();
+        if self.watch.state.change(begin) {
+            let state = Arc::clone(&self.watch.state);
             let test = test_until_up(Arc::clone(&self.store), self.named_mark(), state);
             *self.watch.test.lock() = Some(self.cluster.spawn(test));
         }
-        let mut states = self.watch.state.subscribe();
-        let result = states.wait_for(|it| *it != StoreState::UnderTest).await;
-        result.map_or(StoreState::Up, |state| *state)
+        let mut result = StoreState::UnderTest;
+        let has_ended = |state: &StoreState| {
+            result = *state;
+            result != StoreState::UnderTest
+        };
+        self.watch.state.wait_for(has_ended).await;
+        result
     }
 
     /// Returns the answer to [`NodeCall::LastListing`]; `None` if no node knows it.
@@ -175,9 +179,9 @@ impl WriteBackUfs {
 }
 
 /// Keeps `state` at `Down` for as long as `store` fails, or lacks the `mark` of its share.
-async fn test_until_up(store: Arc<dyn Ufs>, mark: Option<u64>, state: watch::Sender<StoreState>) {
+async fn test_until_up(store: Arc<dyn Ufs>, mark: Option<u64>, state: Arc<Watched<StoreState>>) {
     while is_down(&*store).await || is_bare(&*store, mark).await {
-        if state.send_replace(StoreState::Down) != StoreState::Down {
+        if state.change(|it| std::mem::replace(it, StoreState::Down) != StoreState::Down) {
             tracing::warn!(
                 store = store.uri(),
                 "the store does not answer: write-back goes on with its last listings"
@@ -185,7 +189,9 @@ async fn test_until_up(store: Arc<dyn Ufs>, mark: Option<u64>, state: watch::Sen
         }
         sleep(PROBE_PAUSE).await;
     }
-    if state.send_replace(StoreState::Up) == StoreState::Down {
+    let was_down = *state.borrow() == StoreState::Down;
+    state.change(|it| std::mem::replace(it, StoreState::Up) != StoreState::Up);
+    if was_down {
         tracing::info!(store = store.uri(), "the store answers again");
     }
 }

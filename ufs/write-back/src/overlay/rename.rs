@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::changes::{CommitKind, Plan, exists, is_a_directory};
 use super::lookup::Found;
 use super::{WriteBackUfs, below};
+use crate::ambient;
 use crate::details::{Details, state_of};
 use crate::failure::{Failure, Result};
 
@@ -272,7 +273,7 @@ fn copy_record(
             (content.id, Expected::Earlier, details)
         }
         None => (
-            WriteId(rand::random()),
+            WriteId(ambient::random()),
             state_of(Some(metadata)),
             Details::of_stored(metadata.clone())
                 .to_text()

@@ -22,6 +22,7 @@ use super::WriteBackUfs;
 use super::changes::CommitKind;
 use super::logged::last_known;
 use super::lookup::{Found, pending_below};
+use crate::ambient;
 use crate::details::Details;
 use crate::failure::{Failure, Result, if_found};
 use crate::log_copy::Begun;
@@ -104,7 +105,7 @@ impl WriteBackUfs {
         let file = self.new_file(path, attributes).await?;
         let writer = file.writer(self.layout).map(Arc::new);
         Ok(Box::new(WriteBackUpload {
-            id: format!("{UPLOAD_PREFIX}{:016x}", rand::random::<u64>()),
+            id: format!("{UPLOAD_PREFIX}{:016x}", ambient::random::<u64>()),
             file,
             _keep_alive: writer
                 .clone()

@@ -200,12 +200,17 @@ fn check_order(stored: &[Tree], model: &[Tree], renames_at_once: bool) {
 }
 
 async fn play(seed: u64, kind: StoreKind) {
+    play_steps(seed, kind, STEPS).await;
+}
+
+/// Makes random changes under random faults, checks them, and returns the history of the world.
+async fn play_steps(seed: u64, kind: StoreKind, steps: usize) -> Vec<String> {
     let world = World::start(seed, kind).await;
     let hosts = [world.host(), world.host()];
     let mut rng = StdRng::seed_from_u64(seed);
     let mut model = vec![Tree::new()];
     let mut dead = None;
-    while model.len() < STEPS {
+    while model.len() < steps {
         let (before, number) = (model.last().unwrap(), model.len());
         let Some(step) = Step::choose(&mut rng, before, kind != StoreKind::Objects) else {
             continue;
@@ -247,6 +252,7 @@ async fn play(seed: u64, kind: StoreKind) {
     let stored = world.store.states.lock().await.clone();
     check_order(&stored, &model, kind == StoreKind::SharedDirectory);
     world.assert_cleans_up().await;
+    world.history.lock().clone()
 }
 
 /// Returns a shared directory with the links `a` and `z`, which point to their own names and have no
@@ -349,5 +355,21 @@ fn a_released_file_stays_readable_after_its_rename_and_during_a_change_of_mode()
         with_seed(seed, async |seed| {
             play(seed, StoreKind::SharedDirectory).await
         });
+    }
+}
+
+#[test]
+fn two_runs_of_a_seed_are_equal() {
+    for (seed, kind) in [
+        (1, StoreKind::Objects),
+        (2, StoreKind::ObjectsWithAttributes),
+        (3, StoreKind::SharedDirectory),
+    ] {
+        let run = || with_seed(seed, async |seed| play_steps(seed, kind, STEPS / 4).await);
+        let [first, second] = [run(), run()];
+        let difference = first.iter().zip(&second).find(|(one, other)| one != other);
+        assert_eq!(difference, None, "{kind:?}");
+        assert_eq!(first.len(), second.len(), "{kind:?}");
+        assert!(first.len() > STEPS / 4, "{first:?}");
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -19,8 +19,10 @@ use millpond_ufs::{
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
+use crate::ambient;
 use crate::shared_dir::MARK_FILE;
 
 /// The default of the option `timeout`.
@@ -65,6 +67,8 @@ pub(super) struct FaultyStore {
     trouble: Arc<Mutex<(Trouble, StdRng)>>,
     /// The state after each change. Locked during one.
     pub(super) states: Arc<tokio::sync::Mutex<Vec<Tree>>>,
+    /// The simulated time of each request, by the real time of its end.
+    times: Arc<Mutex<BTreeMap<SystemTime, SystemTime>>>,
 }
 
 impl FaultyStore {
@@ -73,6 +77,7 @@ impl FaultyStore {
             inner,
             trouble: Arc::new(Mutex::new((Trouble::None, StdRng::seed_from_u64(seed)))),
             states: Arc::new(tokio::sync::Mutex::new(vec![Tree::new()])),
+            times: Arc::default(),
         }
     }
 
@@ -82,6 +87,44 @@ impl FaultyStore {
 
     fn trouble(&self) -> Trouble {
         self.trouble.lock().0
+    }
+
+    /// Returns all that the store has, without faults.
+    pub(super) async fn tree(&self) -> Result<Tree, UfsError> {
+        self.at_once(read_tree(&*self.inner)).await
+    }
+
+    /// Runs `request` while the simulation stands still. A local directory answers from other
+    /// threads, at moments that no seed fixes.
+    async fn at_once<T: Send>(&self, request: impl Future<Output = T> + Send) -> T {
+        static REAL_TIME: LazyLock<Runtime> =
+            LazyLock::new(|| Builder::new_current_thread().enable_time().build().unwrap());
+        let answer = match self.inner.abilities().local_files {
+            true => std::thread::scope(|scope| {
+                scope.spawn(|| REAL_TIME.block_on(request)).join().unwrap()
+            }),
+            false => request.await,
+        };
+        self.times.lock().insert(SystemTime::now(), ambient::now());
+        answer
+    }
+
+    /// Gives an object the simulated time in place of the real one. Stores that keep attributes
+    /// have it from the writer.
+    fn set_time(&self, metadata: &mut Metadata) {
+        if let Some(time) = metadata
+            .mtime
+            .as_mut()
+            .filter(|_| !self.abilities().attributes)
+        {
+            *time = *self.times.lock().range(*time..).next().unwrap().1;
+        }
+    }
+
+    /// Does the same for the result of a request.
+    fn with_time(&self, mut answer: Result<Metadata, UfsError>) -> Result<Metadata, UfsError> {
+        answer.iter_mut().for_each(|it| self.set_time(it));
+        answer
     }
 
     /// Lets a request arrive, or fails it.
@@ -100,21 +143,21 @@ impl FaultyStore {
         Ok(())
     }
 
-    async fn ask<T>(
+    async fn ask<T: Send>(
         &self,
-        question: impl Future<Output = Result<T, UfsError>>,
+        question: impl Future<Output = Result<T, UfsError>> + Send,
     ) -> Result<T, UfsError> {
         self.arrive().await?;
         // A question to a local directory takes several steps, which no change may come between.
         let _states = self.states.lock().await;
-        question.await
+        self.at_once(question).await
     }
 
     /// Makes a `change` that stores `len` bytes.
-    async fn change<T>(
+    async fn change<T: Send>(
         &self,
         len: usize,
-        change: impl Future<Output = Result<T, UfsError>>,
+        change: impl Future<Output = Result<T, UfsError>> + Send,
     ) -> Result<T, UfsError> {
         self.arrive().await?;
         let mut states = self.states.lock().await;
@@ -127,11 +170,15 @@ impl FaultyStore {
             }
             _ => {}
         }
-        let changed = change.await;
-        if self.inner.abilities().local_files {
-            std::thread::park_timeout(SETTLING_TIME);
-        }
-        states.push(read_tree(&*self.inner).await?);
+        let settled = async {
+            let changed = change.await;
+            if self.inner.abilities().local_files {
+                sleep(SETTLING_TIME).await;
+            }
+            changed
+        };
+        let changed = self.at_once(settled).await;
+        states.push(self.tree().await?);
         let (trouble, rng) = &mut *self.trouble.lock();
         match *trouble == Trouble::LosingAnswers && rng.random() {
             true => Err(failure(ErrorKind::Timeout)),
@@ -209,11 +256,16 @@ impl Ufs for FaultyStore {
 
     fn list(&self, dir: &str) -> EntryStream {
         let (store, dir) = (self.clone(), dir.to_owned());
-        stream::once(async move { store.ask(store.inner.list(&dir).try_concat()).await }).boxed()
+        let list = async move {
+            let mut page = store.ask(store.inner.list(&dir).try_concat()).await?;
+            (page.iter_mut()).for_each(|it| store.set_time(&mut it.metadata));
+            Ok(page)
+        };
+        stream::once(list).boxed()
     }
 
     async fn stat(&self, path: &str) -> Result<Metadata, UfsError> {
-        self.ask(self.inner.stat(path)).await
+        self.with_time(self.ask(self.inner.stat(path)).await)
     }
 
     async fn read(
@@ -222,7 +274,11 @@ impl Ufs for FaultyStore {
         version: &FileVersion,
         range: Range<u64>,
     ) -> Result<ByteStream, UfsError> {
-        self.ask(self.inner.read(path, version, range)).await
+        let read = async {
+            let pieces = self.inner.read(path, version, range).await?;
+            Ok(pieces.collect::<Vec<_>>().await)
+        };
+        Ok(stream::iter(self.ask(read).await?).boxed())
     }
 
     async fn read_link(&self, path: &str) -> Result<String, UfsError> {
@@ -238,7 +294,8 @@ impl Ufs for FaultyStore {
     }
 
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
-        self.inner.check_attributes(path, attributes).await
+        self.at_once(self.inner.check_attributes(path, attributes))
+            .await
     }
 
     async fn put(
@@ -248,11 +305,9 @@ impl Ufs for FaultyStore {
         attributes: &Attributes,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        self.change(
-            data.len(),
-            self.inner.put(path, data, attributes, condition),
-        )
-        .await
+        let len = data.len();
+        let put = self.inner.put(path, data, attributes, condition);
+        self.with_time(self.change(len, put).await)
     }
 
     // Only trial uploads have parts.
@@ -278,7 +333,7 @@ impl Ufs for FaultyStore {
             .unwrap()
             .get(from)
             .map_or(0, Entry::len);
-        self.change(len, self.inner.copy(from, to, condition)).await
+        self.with_time(self.change(len, self.inner.copy(from, to, condition)).await)
     }
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {

@@ -1,9 +1,11 @@
 //! Four nodes, their leader and store, and the calls between them.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::mem::discriminant;
 use std::path::Path;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -27,18 +29,16 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::store::{FaultyStore, Tree, Trouble, read_tree};
+use super::store::{FaultyStore, Tree, Trouble};
 use crate::cluster::NodeCall;
 use crate::failure::{Failure, Result};
 use crate::links::{LeaderLink, NodeLink};
-use crate::{Cluster, NodeHooks, ShardConfig, ShardStore, WriteBackNode};
+use crate::watched::Watched;
+use crate::{Cluster, NodeHooks, ShardConfig, ShardStore, WriteBackNode, ambient};
 
 pub(super) const NODES: u64 = 4;
 
 const MOUNT: MountId = MountId(1);
-
-/// The leader's time at the start.
-const START_MS: u64 = 1_800_000_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StoreKind {
@@ -52,16 +52,18 @@ pub(super) enum StoreKind {
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) store: FaultyStore,
-    pub(super) log: watch::Sender<WriteLog>,
+    pub(super) log: Watched<WriteLog>,
+    /// The calls to the leader and the nodes, with their times.
+    pub(super) history: Mutex<Vec<String>>,
     mount: Mount,
     reports: Mutex<ShipperReports>,
     /// The time until which no coordinator leads.
     led_from: Mutex<Instant>,
-    views: watch::Sender<Option<Arc<Routing>>>,
+    /// The view of each process. One channel would wake them in a random order.
+    views: Mutex<Vec<watch::Sender<Option<Arc<Routing>>>>>,
     /// The running nodes, each with the token that kills it.
     nodes: Mutex<BTreeMap<NodeId, (Arc<WriteBackNode>, CancellationToken)>>,
     rng: Mutex<StdRng>,
-    began: Instant,
     dir: TempDir,
 }
 
@@ -86,23 +88,27 @@ impl World {
         };
         let store = millpond_ufs::open(&uri, &options, UfsContext::detached()).await;
         options.insert("write_back".to_owned(), "2".to_owned());
-        let mut log = WriteLog::default();
-        log.renew_identity(START_MS);
+        let log = Watched::<WriteLog>::default();
+        log.change(|log| {
+            log.renew_identity(now_ms());
+            true
+        });
         let world = Arc::new(Self {
             store: FaultyStore::new(store.unwrap(), seed),
-            log: watch::Sender::new(log),
+            log,
+            history: Mutex::default(),
             mount: Mount {
                 id: MOUNT,
                 path: MountPath::root(),
-                ufs: uri,
+                // Nodes open this and take `store` instead. Opening a directory would need threads.
+                ufs: "memory:///simulation".to_owned(),
                 options,
             },
             reports: Mutex::default(),
             led_from: Mutex::new(Instant::now()),
-            views: watch::Sender::default(),
+            views: Mutex::default(),
             nodes: Mutex::default(),
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
-            began: Instant::now(),
             dir,
         });
         (1..=NODES).for_each(|node| world.start_node(NodeId(node)));
@@ -119,7 +125,10 @@ impl World {
 
     fn cluster(self: &Arc<Self>) -> Arc<Cluster> {
         let link = || Link(Arc::downgrade(self));
-        Cluster::with_links(self.views.subscribe(), Arc::new(link()), Box::new(link()))
+        let mut views = self.views.lock();
+        let (sender, view) = watch::channel(views.first().and_then(|it| it.borrow().clone()));
+        views.push(sender);
+        Cluster::with_links(view, Arc::new(link()), Box::new(link()))
     }
 
     pub(super) fn start_node(self: &Arc<Self>, id: NodeId) {
@@ -191,22 +200,25 @@ impl World {
             mounts,
             revoked: Vec::new(),
         };
-        self.views
-            .send_replace(Some(Arc::new(Routing::first(view))));
+        let routing = Arc::new(Routing::first(view));
+        for view in self.views.lock().iter() {
+            view.send_replace(Some(Arc::clone(&routing)));
+        }
     }
 
-    fn now_ms(&self) -> u64 {
-        START_MS + self.began.elapsed().as_millis() as u64
+    fn record(&self, call: impl Debug) {
+        self.history.lock().push(format!("{}: {call:?}", now_ms()));
     }
 
     /// Changes the log as the leader does.
     pub(super) fn apply(&self, op: &LogOp) -> Option<LogRefusal> {
         op.validate().unwrap();
         let mut refusal = None;
-        self.log.send_if_modified(|log| {
-            refusal = log.apply(op, self.now_ms()).err();
+        self.log.change(|log| {
+            refusal = log.apply(op, now_ms()).err();
             refusal.is_none()
         });
+        self.record((discriminant(op), &refusal));
         refusal
     }
 
@@ -218,16 +230,15 @@ impl World {
     pub(super) fn status(&self) -> LogStatus {
         let is_running = |node| self.nodes.lock().contains_key(&node);
         let log = self.log.borrow();
-        log.reported_status(&self.mount, is_running, &self.reports.lock(), self.now_ms())
+        log.reported_status(&self.mount, is_running, &self.reports.lock(), now_ms())
     }
 
     /// Ends the store's trouble, and returns its state once it has all changes.
     pub(super) async fn flush(&self) -> Tree {
         self.store.set_trouble(Trouble::None);
-        let mut log = self.log.subscribe();
         let emptied = timeout(
             Duration::from_secs(600),
-            log.wait_for(|it| it.backlog() == 0),
+            self.log.wait_for(|it| it.backlog() == 0),
         );
         assert!(emptied.await.is_ok(), "{:?}", self.status());
         self.stored().await
@@ -235,7 +246,7 @@ impl World {
 
     pub(super) async fn stored(&self) -> Tree {
         let _between_changes = self.store.states.lock().await;
-        read_tree(&*self.store.inner).await.unwrap()
+        self.store.tree().await.unwrap()
     }
 
     /// Checks that all records and shards go once the store has everything.
@@ -260,11 +271,11 @@ impl World {
     /// Returns the leader's answer to a copy at `known`.
     fn answer(&self, known: LogPosition, refusal: Option<LogRefusal>) -> LogAnswer {
         let mut delta = self.log.borrow().delta(known);
-        delta.refused = self.reports.lock().refused(MOUNT, self.now_ms());
+        delta.refused = self.reports.lock().refused(MOUNT, now_ms());
         LogAnswer {
             refusal,
             delta,
-            now_ms: self.now_ms(),
+            now_ms: now_ms(),
         }
     }
 }
@@ -291,6 +302,11 @@ impl Link {
     }
 }
 
+fn now_ms() -> u64 {
+    let since = ambient::now().duration_since(SystemTime::UNIX_EPOCH);
+    since.unwrap().as_millis() as u64
+}
+
 fn unavailable(cause: &str) -> Failure {
     Failure::new(ErrorKind::Unavailable, cause)
 }
@@ -306,9 +322,8 @@ impl LeaderLink for Link {
         };
         let world = self.travel_if_led().await?;
         let refusal = op.as_ref().and_then(|op| world.apply(op));
-        let mut log = world.log.subscribe();
-        let news = log.wait_for(|log| log.header().position != *known);
-        drop(timeout(Duration::from_millis(*wait_ms), news).await);
+        let news = world.log.wait_for(|log| log.header().position != *known);
+        let _ = timeout(Duration::from_millis(*wait_ms), news).await;
         let answer = world.answer(*known, refusal);
         self.travel_if_led().await.map(|_| answer)
     }
@@ -325,7 +340,7 @@ impl LeaderLink for Link {
 
     async fn report(&self, report: &ShipperReport) -> Result<()> {
         let world = self.travel_if_led().await?;
-        world.reports.lock().add(report.clone(), world.now_ms());
+        world.reports.lock().add(report.clone(), now_ms());
         Ok(())
     }
 }
@@ -341,7 +356,10 @@ impl NodeLink for Link {
         data: Option<&VerifiedData>,
     ) -> Result<Bytes> {
         let dead = || unavailable("the node is dead");
-        let found = self.travel().await?.nodes.lock().get(&peer.id).cloned();
+        let world = self.travel().await?;
+        world.record((peer.id, discriminant(&call)));
+        let found = world.nodes.lock().get(&peer.id).cloned();
+        drop(world);
         let (node, kill) = found.ok_or_else(dead)?;
         let work = Box::pin(node.carry_out(mount, call, data.cloned()));
         let answer = kill.run_until_cancelled(work).await.ok_or_else(dead)?;
