@@ -97,19 +97,36 @@ impl Shipper {
             false => recent.lock().has_lasted(key, is_up, Instant::now()),
         };
         if is_entry && (is_final || lacks_room) {
-            self.refusals
-                .make_known(record, refused.clone(), self.log.now_ms());
+            let renamed = self.log.read(|log| under_new_name(log, record, &refused));
+            for refused in renamed.into_iter().chain([refused.clone()]) {
+                self.refusals.make_known(record, refused, self.log.now_ms());
+            }
         }
         if !is_final
             || lacks_room
                 && Box::pin(self.try_to_make_room(shipment, &refused, takes_files)).await?
-            || !is_dispensable && !self.log.read(|log| log.holds_up_others(record))
+            || !is_dispensable && !self.holds_up_due_records(record)
         {
             return Err(error);
         }
         // A long file is refused before it is claimed.
         shipment.lease.renew().await?;
         self.pass(record, &error).await
+    }
+
+    /// Reports whether `record` holds up another one that could be shipped now. Giving way any
+    /// earlier would put it between a save and the rename that follows at once, and all that moves
+    /// with it would then seem to rely on that save.
+    fn holds_up_due_records(&self, record: &Record) -> bool {
+        let now_ms = self.log.now_ms();
+        self.log.read(|log| {
+            log.holds_up_others(record) && {
+                let reliant = log.relying_on(&[record]);
+                let reliant: HashSet<_> = reliant.iter().map(|it| it.number).collect();
+                let mut others = log.pending().filter(|it| !reliant.contains(&it.number));
+                others.any(|it| it.follows(record.number) && log.is_due(it, now_ms))
+            }
+        })
     }
 
     /// Tells the log that the store refuses `record` for good, with `error`.
@@ -165,6 +182,24 @@ impl Shipper {
         }
         Ok(has_made)
     }
+}
+
+/// Returns the refusal that awaits the file of `record` in another top-level directory, if it was
+/// renamed and is `refused` for its length. The rename may wait behind an earlier refused file, and
+/// is then never tried.
+fn under_new_name(log: &WriteLog, record: &Record, refused: &RefusedFile) -> Option<RefusedFile> {
+    let is_too_large = refused.refusal == Some(Refusal::TooLarge);
+    let id = record.content().filter(|_| is_too_large)?.id;
+    let mut names = log.with_content(id).filter(|it| it.is_pending());
+    let renamed = names.find(|it| !refused.is_beside(&it.path) && !log.is_dispensable(it))?;
+    let cause = refused.cause.clone();
+    Some(RefusedFile::new(
+        log,
+        renamed,
+        refused.kind,
+        refused.refusal,
+        cause,
+    ))
 }
 
 fn is_refusal(error: &Failure) -> bool {

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use millpond_proto::{ErrorKind, NodeId, Refusal};
 use millpond_ufs::{Attributes, Condition, RenameMode, Ufs, UfsError};
-use millpond_write_log::LogOp;
+use millpond_write_log::{LogOp, WriteLog};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
-use super::for_seeds;
 use super::store::{Entry, Tree, Trouble, read_tree};
 use super::world::{StoreKind, World};
+use super::{for_seeds, with_seed};
 
 /// The files of a checkpoint with their lengths, in the order in which they are saved.
 const FILES: [(&str, usize); 3] = [("model", 16_384), ("optimizer", 8192), ("DONE", 4096)];
@@ -193,6 +193,56 @@ fn a_job_with_top_level_checkpoints_learns_of_the_second_refusal_and_others_go_o
         world.flush().await;
         job.save(6).await.unwrap();
         assert_eq!(whole(&world.flush().await), ["step-3", "step-4", "step-6"]);
+    });
+}
+
+#[test]
+fn a_refused_checkpoint_does_not_give_way_in_the_middle_of_a_short_save() {
+    let test = async |seed: u64| {
+        let (world, job) = Job::start(seed, "step-", true).await;
+        let host = &*job.host;
+        world.store.set_trouble(Trouble::Largest(10_000));
+        job.save(3).await.unwrap();
+        job.remove(1).await;
+        // The nodes try every three seconds, which meets the save in one of two seeds.
+        sleep(Duration::from_millis(40_000 + 1500 * seed)).await;
+        for (name, len) in FILES {
+            write(host, &format!("step-4.tmp/{name}"), len)
+                .await
+                .unwrap();
+            sleep(Duration::from_millis(550)).await;
+        }
+        let renamed = host.rename("step-4.tmp", "step-4", RenameMode::Replace);
+        renamed.await.unwrap();
+        sleep(Duration::from_secs(40)).await;
+        assert_eq!(whole(&world.flush().await), ["step-2", "step-3", "step-4"]);
+        assert_eq!(world.status().conflicts, 0);
+    };
+    for seed in [0, 1] {
+        with_seed(seed, test);
+    }
+}
+
+#[test]
+fn a_refusal_counts_also_if_the_rename_of_its_checkpoint_waits_behind_the_first_one() {
+    with_seed(0, async |seed| {
+        let (world, job) = Job::start(seed, "step-", true).await;
+        let host = &*job.host;
+        world.store.set_trouble(Trouble::Largest(10_000));
+        job.save(3).await.unwrap();
+        sleep(Duration::from_secs(40)).await;
+        write(host, "step-4.tmp/model", SIZE).await.unwrap();
+        // The refused checkpoint gives way between this save and its rename.
+        let is_first = |log: &WriteLog| log.pending().next().unwrap().path == "step-4.tmp/model";
+        world.log.wait_for(is_first).await;
+        let renamed = host.rename("step-4.tmp", "step-4", RenameMode::Replace);
+        renamed.await.unwrap();
+        sleep(Duration::from_secs(40)).await;
+        let error = job.save(5).await.unwrap_err();
+        assert_eq!(error.refusal(), Some(Refusal::TooLarge), "{error}");
+
+        assert!(world.flush().await.contains_key("step-4/model"));
+        write(host, "step-4/DONE.txt", 1).await.unwrap();
     });
 }
 
