@@ -41,6 +41,7 @@ mod cli {
     mod ninety_days;
     mod prefetch;
     mod released;
+    mod replaced_files;
     mod retention;
     mod s3_server;
     mod shared_option;

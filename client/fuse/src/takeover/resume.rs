@@ -169,6 +169,7 @@ async fn restore(mount: &Arc<MountState>) -> io::Result<()> {
             Some(version) => mount.fs.reopen(version).await.map_err(io::Error::other)?,
             None => None,
         };
+        let file = file.map(|file| handle.opened.restore(file));
         handles.push(((id, handle), file));
     }
     let resumed = mount.fs.resume_drafts().await.map_err(io::Error::other)?;

@@ -6,7 +6,8 @@ use std::sync::atomic::AtomicBool;
 
 use fuser::FileHandle;
 use millpond_client::{
-    Draft, FileHandle as ClientFile, Record, RecordId, RecordKind, SavedVersion, Writer,
+    Draft, FileHandle as ClientFile, Record, RecordId, RecordKind, SavedOpenTime, SavedVersion,
+    Writer,
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ pub(super) struct SavedFile<'a> {
     writes: bool,
     /// The processes whose `close` uploads the file.
     processes: Vec<u32>,
+    #[serde(skip_serializing_if = "SavedOpenTime::is_none")]
+    pub(super) opened: SavedOpenTime,
 }
 
 /// The facts about a handle that only its record needs.
@@ -83,6 +86,7 @@ impl FuseFile {
             draft: self.draft.as_ref().and_then(|draft| draft.number()),
             writes: self.writer.is_some(),
             processes: self.writer_processes.processes(),
+            opened: SavedOpenTime::of(self.file.as_deref()),
         };
         record.save(RecordKind::FileHandle, &saved);
     }
@@ -176,6 +180,7 @@ mod tests {
             draft: Some(5),
             writes: true,
             processes: vec![6, 7],
+            opened: SavedOpenTime::default(),
         };
         crate::takeover::assert_format(&saved, 0xdab1_7a96);
     }
