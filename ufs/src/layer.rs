@@ -245,10 +245,18 @@ impl<L: UfsLayer> Ufs for L {
         path: &str,
         attributes: &Attributes,
     ) -> Result<Box<dyn Upload>, UfsError> {
+        self.upload_with(path, attributes, false).await
+    }
+
+    async fn upload_with(
+        &self,
+        path: &str,
+        attributes: &Attributes,
+        is_conditional: bool,
+    ) -> Result<Box<dyn Upload>, UfsError> {
         let info = CallInfo::new(UfsOp::Upload, path, CallCost::Light);
-        let inner = self
-            .wrap_call(info, self.inner().upload(path, attributes))
-            .await?;
+        let call = self.inner().upload_with(path, attributes, is_conditional);
+        let inner = self.wrap_call(info, call).await?;
         Ok(Box::new(LayeredUpload {
             layer: self.clone(),
             path: path.to_owned(),

@@ -294,7 +294,17 @@ impl Ufs for ObjectUfs {
         path: &str,
         attributes: &Attributes,
     ) -> Result<Box<dyn Upload>, UfsError> {
-        Arc::clone(&self.0).upload(path, attributes).await
+        self.upload_with(path, attributes, false).await
+    }
+
+    async fn upload_with(
+        &self,
+        path: &str,
+        attributes: &Attributes,
+        is_conditional: bool,
+    ) -> Result<Box<dyn Upload>, UfsError> {
+        let tree = Arc::clone(&self.0);
+        tree.upload(path, attributes, is_conditional).await
     }
 
     fn unfinished_uploads(&self, dir: &str) -> UnfinishedStream {

@@ -25,6 +25,10 @@ pub use server::CallServer;
 /// Most bytes that are sent with one call or answer.
 pub const MAX_DATA: u32 = 32 << 20;
 
+/// The data of a call that begins an upload which will be completed under a condition.
+// Earlier releases ignore the data of such a call, but could not decode another call or field.
+const CONDITIONAL_UPLOAD: &[u8] = &[1];
+
 /// Takes calls to processes that run them.
 #[async_trait]
 pub trait CallCarrier: Debug + Send + Sync + 'static {

@@ -277,6 +277,23 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         Err(read_only(UfsOp::Upload, self.object_uri(path)))
     }
 
+    /// Does the same for a caller that knows whether it will complete the upload under a condition.
+    /// Google checks a condition in the same step only if it was announced here, which costs a copy
+    /// of the object. Otherwise it is checked just before.
+    ///
+    /// # Errors
+    /// The errors of [`put`](Self::put).
+    #[doc(hidden)]
+    async fn upload_with(
+        &self,
+        path: &str,
+        attributes: &Attributes,
+        is_conditional: bool,
+    ) -> Result<Box<dyn Upload>, UfsError> {
+        let _ = is_conditional;
+        self.upload(path, attributes).await
+    }
+
     /// Lists the uploads below the directory `dir` that were neither completed nor aborted. Uploads
     /// that a client is still working on are among them.
     fn unfinished_uploads(&self, dir: &str) -> UnfinishedStream {

@@ -187,8 +187,17 @@ impl Ufs for EncodedUfs {
         path: &str,
         attributes: &Attributes,
     ) -> Result<Box<dyn Upload>, UfsError> {
+        self.upload_with(path, attributes, false).await
+    }
+
+    async fn upload_with(
+        &self,
+        path: &str,
+        attributes: &Attributes,
+        is_conditional: bool,
+    ) -> Result<Box<dyn Upload>, UfsError> {
         Ok(Box::new(
-            EncodedUpload::begin(self, path, attributes).await?,
+            EncodedUpload::begin(self, path, attributes, is_conditional).await?,
         ))
     }
 

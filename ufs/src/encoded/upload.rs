@@ -56,13 +56,15 @@ impl EncodedUpload {
         ufs: &EncodedUfs,
         path: &str,
         attributes: &Attributes,
+        is_conditional: bool,
     ) -> Result<Self, UfsError> {
         let (stored_path, uri) = (ufs.stored_path(UfsOp::Upload, path)?, ufs.object_uri(path));
         let spool = PartSpool::create().await;
         let spool = spool.map_err(|error| spool_error(&uri, &error))?;
         let encoder = ObjectEncoder::begin(ufs.keys.as_deref(), ufs.compresses, path).await;
         let attributes = ufs.stored_attributes(attributes);
-        let inner = ufs.inner.upload(&stored_path, &attributes).await?;
+        let begun = (ufs.inner).upload_with(&stored_path, &attributes, is_conditional);
+        let inner = begun.await?;
         let state = EncodingState {
             spool,
             encoder: Some(encoder),

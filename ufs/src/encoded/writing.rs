@@ -94,7 +94,8 @@ impl EncodedUfs {
             let data = read(0..size).await?;
             return self.put_encoded(to, data, &attributes, condition).await;
         }
-        let upload = &EncodedUpload::begin(self, to, &attributes).await?;
+        let is_conditional = *condition != Condition::Any;
+        let upload = &EncodedUpload::begin(self, to, &attributes, is_conditional).await?;
         let send = |(number, range): (u32, Range<u64>)| async move {
             upload.part(number, range.start, read(range).await?).await
         };

@@ -217,6 +217,15 @@ pub(crate) trait ObjectWriter: Debug + Send + Sync + 'static {
     /// Begins an upload, whose paths are keys.
     async fn upload(&self, key: &str, extra: &ExtraHeaders) -> Result<Box<dyn Upload>, UfsError>;
 
+    /// Begins an upload that will be completed under a condition.
+    async fn conditional_upload(
+        &self,
+        key: &str,
+        extra: &ExtraHeaders,
+    ) -> Result<Box<dyn Upload>, UfsError> {
+        self.upload(key, extra).await
+    }
+
     /// Lists unfinished uploads to keys that begin with `prefix`. `token` comes from the page
     /// before.
     async fn uploads(&self, prefix: &str, token: Option<String>) -> Result<RawUploads, UfsError>;

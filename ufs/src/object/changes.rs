@@ -71,11 +71,15 @@ impl ObjectTree {
         self: Arc<Self>,
         path: &str,
         attributes: &Attributes,
+        is_conditional: bool,
     ) -> Result<Box<dyn Upload>, UfsError> {
         let key = self.writable_key(UfsOp::Upload, path).await?;
         let extra = self.file_headers(UfsOp::Upload, &key, attributes).await?;
         self.check_metadata_size(UfsOp::Upload, &key, &extra)?;
-        let inner = self.writer().upload(&key, &extra).await?;
+        let inner = match is_conditional {
+            true => self.writer().conditional_upload(&key, &extra).await?,
+            false => self.writer().upload(&key, &extra).await?,
+        };
         Ok(Box::new(TreeUpload {
             inner,
             tree: self,

@@ -51,7 +51,8 @@ pub enum RemoteCall {
         attributes: Attributes,
         condition: Condition,
     },
-    /// [`RemoteAnswer::Upload`]
+    /// [`RemoteAnswer::Upload`]. Is sent with the byte 1 as data if the upload will be completed
+    /// under a condition.
     Upload {
         path: String,
         attributes: Attributes,

@@ -14,7 +14,7 @@ use futures::stream::{self, BoxStream};
 use millpond_proto::{ErrorKind, FileId, FileVersion, Lock, SpecialFile, StoreKind};
 
 use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
-use super::{CallCarrier, CarriedCall, MAX_DATA};
+use super::{CONDITIONAL_UPLOAD, CallCarrier, CarriedCall, MAX_DATA};
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
 use crate::inodes::{BlockMap, InodeStore, LockOutcome, PatchUpload, Patched};
@@ -381,6 +381,15 @@ impl Ufs for RemoteUfs {
         path: &str,
         attributes: &Attributes,
     ) -> Result<Box<dyn Upload>, UfsError> {
+        self.upload_with(path, attributes, false).await
+    }
+
+    async fn upload_with(
+        &self,
+        path: &str,
+        attributes: &Attributes,
+        is_conditional: bool,
+    ) -> Result<Box<dyn Upload>, UfsError> {
         let uri = self.object_uri(path);
         let (path, sent) = (path.into(), attributes.clone());
         let call = match attributes.headers.clone() {
@@ -398,7 +407,11 @@ impl Ufs for RemoteUfs {
                 attributes: sent,
             },
         };
-        let asked = self.link.ask(None, UfsOp::Upload, &uri, call, Bytes::new());
+        let data = match is_conditional {
+            true => Bytes::from_static(CONDITIONAL_UPLOAD),
+            false => Bytes::new(),
+        };
+        let asked = self.link.ask(None, UfsOp::Upload, &uri, call, data);
         let CarriedCall { by, answer, .. } = asked.await?;
         match answer {
             RemoteAnswer::Upload { upload, id } => Ok(Box::new(RemoteUpload {

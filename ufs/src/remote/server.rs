@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
 
-use super::MAX_DATA;
 use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
+use super::{CONDITIONAL_UPLOAD, MAX_DATA};
 use crate::error::{UfsError, UfsOp};
 use crate::inodes::split_inode_path;
 use crate::object_call::ObjectCall;
@@ -175,7 +175,8 @@ impl RunningCall {
                 RemoteAnswer::Metadata(put)
             }
             RemoteCall::Upload { path, attributes } => {
-                let upload: Arc<dyn Upload> = Arc::from(ufs.upload(&path, &attributes).await?);
+                let begun = ufs.upload_with(&path, &attributes, data == CONDITIONAL_UPLOAD);
+                let upload: Arc<dyn Upload> = Arc::from(begun.await?);
                 let id = upload.id().to_owned();
                 let upload = self
                     .pending

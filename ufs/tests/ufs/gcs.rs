@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
@@ -11,6 +12,7 @@ use futures::TryStreamExt as _;
 use futures::future::join_all;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_s3_fixture::{CUT, FailurePoint, FixtureConfig, S3Fixture, S3Op};
+use millpond_ufs::remote::{CallCarrier, CallServer, CarriedCall, RemoteCall, RemoteUfs};
 use millpond_ufs::{Attributes, Condition, Ufs, UfsError, Upload, read_to_bytes};
 
 use super::loopback::Loopback;
@@ -76,9 +78,14 @@ async fn start_google() -> (S3Fixture, Arc<dyn Ufs>) {
     (server, ufs)
 }
 
-/// Begins an upload of `d/log`, and sends `text` as its only part.
+/// Begins a conditional upload of `d/log`, and sends `text` as its only part.
 async fn upload_of(ufs: &dyn Ufs, text: &str) -> Box<dyn Upload> {
-    let upload = ufs.upload("d/log", &Attributes::default()).await.unwrap();
+    begin(ufs, "d/log", text, true).await
+}
+
+async fn begin(ufs: &dyn Ufs, path: &str, text: &str, is_conditional: bool) -> Box<dyn Upload> {
+    let none = Attributes::default();
+    let upload = ufs.upload_with(path, &none, is_conditional).await.unwrap();
     let data = Bytes::from(text.to_owned());
     upload.part(0, 0, data).await.unwrap();
     upload
@@ -105,6 +112,66 @@ fn assert_only_log_is_left(server: &S3Fixture) {
 
 fn is_unmet(error: &UfsError) -> bool {
     error.kind() == ErrorKind::Stale || error.refusal() == Some(Refusal::Exists)
+}
+
+/// Runs the calls of a [`RemoteUfs`] in this process.
+#[derive(Debug)]
+struct Node(Arc<dyn Ufs>, CallServer);
+
+#[async_trait]
+impl CallCarrier for Node {
+    async fn carry(
+        &self,
+        _: Option<u64>,
+        call: &RemoteCall,
+        data: Bytes,
+    ) -> Result<CarriedCall, (ErrorKind, String)> {
+        let ufs = Arc::clone(&self.0);
+        let (answer, data) = self.1.carry_out(ufs, call.clone(), data).await;
+        Ok(CarriedCall {
+            by: 1,
+            answer,
+            data,
+        })
+    }
+}
+
+#[tokio::test]
+async fn only_a_conditional_upload_makes_a_hidden_object() {
+    let (server, direct) = start_google().await;
+    let node = Arc::new(Node(Arc::clone(&direct), CallServer::default()));
+    let remote = Arc::new(RemoteUfs::open(node, "gs://lake").await.unwrap());
+    let endpoint = server.endpoint();
+    let options = [
+        ("endpoint", &*endpoint),
+        ("credentials", "anonymous"),
+        ("compression", "zstd"),
+        ("encryption", "none"),
+    ];
+    let compressed = mount("gs://lake", &options).await;
+    for ufs in [direct, remote, compressed] {
+        for is_conditional in [false, true] {
+            let upload = begin(&*ufs, "d/log", "one", is_conditional).await;
+            upload.complete(3, &Condition::Any).await.unwrap();
+            let history = server.backend().take_history("lake").unwrap();
+            let has_hidden = history.iter().any(|(key, _)| key.contains("unfinished"));
+            assert_eq!(has_hidden, is_conditional, "{ufs:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_upload_without_a_hidden_object_checks_its_condition_before_its_end() {
+    let (_server, ufs) = start_google().await;
+    // The second key leaves no room for a hidden name.
+    let long = format!("{}f", "directory/".repeat(101));
+    for (path, is_conditional) in [("d/log", false), (&*long, true)] {
+        let first = begin(&*ufs, path, "one", is_conditional).await;
+        let second = begin(&*ufs, path, "two", is_conditional).await;
+        first.complete(3, &Condition::Absent).await.unwrap();
+        let refused = second.complete(3, &Condition::Absent).await;
+        assert!(refused.as_ref().is_err_and(is_unmet), "{refused:?}");
+    }
 }
 
 #[tokio::test]

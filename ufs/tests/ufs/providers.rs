@@ -527,8 +527,16 @@ async fn an_object_at_google_keeps_its_key_without_the_version() {
     replace_both_ways(&*ufs).await;
     ufs.copy("f", "g", &Condition::Any).await.unwrap();
     put(&*ufs, "h", Condition::Absent).await.unwrap();
-    // The upload in parts makes three requests for objects: two for its hidden one, and a copy.
-    assert_eq!(written_with(&store, KEY), ["k", "k", "k", "k", "k", ""]);
+    assert_eq!(written_with(&store, KEY), ["k", "k", "k", ""]);
+    let replacing = Attributes {
+        replaces: true,
+        ..Attributes::default()
+    };
+    let upload = ufs.upload_with("f", &replacing, true).await.unwrap();
+    upload.part(0, 0, Bytes::from_static(b"x")).await.unwrap();
+    upload.complete(1, &Condition::Any).await.unwrap();
+    // A conditional upload makes three requests for objects: two for its hidden one, and a copy.
+    assert_eq!(written_with(&store, KEY), ["k", "k", "k"]);
 }
 
 #[tokio::test]

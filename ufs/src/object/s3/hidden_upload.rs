@@ -47,8 +47,8 @@ pub(super) struct HiddenUpload {
 }
 
 impl S3Writer {
-    /// Begins an upload to `key` that can be completed under a condition, unless the key leaves no
-    /// room for a hidden name.
+    /// Begins an upload to `key` that will be completed under a condition. If the key leaves no
+    /// room for a hidden name, it is a plain one, whose condition is checked just before its end.
     pub(super) async fn begin_hidden(
         &self,
         key: &str,

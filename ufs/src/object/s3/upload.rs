@@ -315,11 +315,6 @@ impl Upload for S3Upload {
             self.abort().await?;
             return Ok(object.into());
         }
-        if writer.dialect == Dialect::Google && *condition != Condition::Any {
-            let cause = "the key leaves no room for the hidden name that a condition needs";
-            let uri = writer.client.uri_of(key);
-            return Err(UfsError::refused(Refusal::NameTooLong, op, uri, cause));
-        }
         let mut request = self
             .request(Method::POST)
             .query("uploadId", self.id.as_str())
@@ -327,7 +322,8 @@ impl Upload for S3Upload {
             .body(completion_xml(&parts, writer.dialect).into());
         request.conflict_ends = true;
         let plain = request.clone();
-        let checks_conditions = !writer.missing.lacks(MissingFeature::UploadConditions);
+        let checks_conditions = writer.dialect == Dialect::Amazon
+            && !writer.missing.lacks(MissingFeature::UploadConditions);
         let request = match checks_conditions {
             true => writer.with_condition(request, condition).await?,
             // Another writer may replace the object between this check and the completion.

@@ -563,8 +563,16 @@ impl ObjectWriter for S3Writer {
     }
 
     async fn upload(&self, key: &str, extra: &ExtraHeaders) -> Result<Box<dyn Upload>, UfsError> {
+        Ok(Box::new(self.begin(UfsOp::Upload, key, extra).await?))
+    }
+
+    async fn conditional_upload(
+        &self,
+        key: &str,
+        extra: &ExtraHeaders,
+    ) -> Result<Box<dyn Upload>, UfsError> {
         match self.dialect {
-            Dialect::Amazon => Ok(Box::new(self.begin(UfsOp::Upload, key, extra).await?)),
+            Dialect::Amazon => self.upload(key, extra).await,
             Dialect::Google => self.begin_hidden(key, extra).await,
         }
     }

@@ -52,7 +52,8 @@ impl Shipment<'_> {
         let upload = match sent_ahead {
             Some(upload) => upload,
             None => {
-                let upload = self.begin_upload(path, content).await?;
+                let is_conditional = *condition != Condition::Any;
+                let upload = self.begin_with(path, content, is_conditional).await?;
                 self.send_parts(&*upload, content).await?;
                 upload
             }
@@ -63,14 +64,25 @@ impl Shipment<'_> {
         Ok(metadata)
     }
 
-    /// Begins an upload, and notes it in the record's claim.
+    /// Begins an upload ahead of the record's turn. It will be completed under a condition, so that
+    /// it replaces no file of another program.
     pub(super) async fn begin_upload(
         &self,
         path: &str,
         content: &Content,
     ) -> Result<Arc<dyn Upload>> {
+        self.begin_with(path, content, true).await
+    }
+
+    /// Begins an upload, and notes it in the record's claim.
+    async fn begin_with(
+        &self,
+        path: &str,
+        content: &Content,
+        is_conditional: bool,
+    ) -> Result<Arc<dyn Upload>> {
         let attributes = self.attributes(path, content).await?;
-        let begin = || self.store.upload(path, &attributes);
+        let begin = || self.store.upload_with(path, &attributes, is_conditional);
         let upload: Arc<dyn Upload> = match begin().await {
             // Unlike an upload, changes of its directories are visible.
             Err(error) if self.store.abilities().local_files && is_of_parent(&error) => {

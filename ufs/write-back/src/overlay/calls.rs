@@ -223,7 +223,16 @@ impl Ufs for WriteBackUfs {
         path: &str,
         attributes: &Attributes,
     ) -> Result<Box<dyn Upload>, UfsError> {
-        self.begin_upload(path, attributes)
+        self.upload_with(path, attributes, false).await
+    }
+
+    async fn upload_with(
+        &self,
+        path: &str,
+        attributes: &Attributes,
+        is_conditional: bool,
+    ) -> Result<Box<dyn Upload>, UfsError> {
+        self.begin_upload(path, attributes, is_conditional)
             .await
             .map_err(self.error_of(UfsOp::Upload, path))
     }

@@ -101,6 +101,7 @@ impl WriteBackUfs {
         &self,
         path: &str,
         attributes: &Attributes,
+        is_conditional: bool,
     ) -> Result<Box<dyn Upload>> {
         let file = self.new_file(path, attributes).await?;
         let writer = file.writer(self.layout).map(Arc::new);
@@ -117,6 +118,7 @@ impl WriteBackUfs {
                 .map_or_else(OnceLock::new, OnceLock::from),
             writer: writer.ok(),
             direct: OnceCell::new(),
+            is_conditional,
         }))
     }
 
@@ -285,6 +287,8 @@ struct WriteBackUpload {
     bypass: OnceLock<Failure>,
     /// The upload to the store that takes them then.
     direct: OnceCell<Box<dyn Upload>>,
+    /// True if the writer has announced a condition, which that upload has to know.
+    is_conditional: bool,
 }
 
 impl WriteBackUpload {
@@ -307,7 +311,8 @@ impl WriteBackUpload {
             if ufs.store.abilities().local_files {
                 ufs.wait_for_earlier_changes(&[path]).await?;
             }
-            Ok::<_, Failure>(ufs.store.upload(path, attributes).await?)
+            let begun = ufs.store.upload_with(path, attributes, self.is_conditional);
+            Ok::<_, Failure>(begun.await?)
         };
         Ok(&**self.direct.get_or_try_init(begin).await?)
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millpond_ufs::Condition;
 use millpond_ufs::parts::{FIRST, PartLayout};
 
 use crate::changing::write::recovery::note::NoteLine;
@@ -9,6 +10,7 @@ use crate::changing::write::upload::early_upload::{EarlyUpload, PartToSend, Uplo
 use crate::changing::write::upload::send_part;
 use crate::error::ClientError;
 
+use super::other_writers::News;
 use super::reading::DraftBytes;
 use super::{Draft, DraftState};
 
@@ -123,10 +125,13 @@ impl Draft {
         };
         let target = self.service.cluster.writable_target("write", &path).await?;
         let attributes = self.attributes_to_send(&target).await?;
-        let upload = target.ufs.upload(&target.below, &attributes).await?;
+        let is_conditional = self.state().condition(true, News::Incomplete) != Condition::Any;
+        let begun = (target.ufs).upload_with(&target.below, &attributes, is_conditional);
+        let upload = begun.await?;
         self.note(NoteLine::Upload(upload.id().to_owned())).await;
         let first = self.state().first_early_part();
-        let upload = EarlyUpload::new(&self.service, upload, target, attributes, first);
+        let service = &self.service;
+        let upload = EarlyUpload::new(service, upload, target, attributes, first, is_conditional);
         Ok(UploadState::Running(Box::new(upload)))
     }
 

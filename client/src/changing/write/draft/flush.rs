@@ -104,7 +104,7 @@ impl DraftState {
     }
 
     /// Returns the condition of an upload. `store_checks` says that a condition costs no request.
-    fn condition(&self, store_checks: bool, news: News) -> Condition {
+    pub(super) fn condition(&self, store_checks: bool, news: News) -> Condition {
         let is_careful = (self.others).needs_condition(self.only_appends(), store_checks, news);
         match &self.base {
             None if is_careful || self.exclusive => Condition::Absent,
@@ -121,6 +121,12 @@ impl DraftState {
         edit: Option<&Edit>,
     ) -> FlushPlan {
         let keeps_holes = self.keeps_holes();
+        // The file may have been locked since its early upload began. Released bytes exist only in
+        // that upload, so it has to be continued then.
+        let is_unfit = |early: &EarlyUpload| !early.fits_condition(&condition);
+        if self.upload.running().is_some_and(is_unfit) && !self.content.has_released() {
+            self.upload.abort();
+        }
         let requests = if let Some((inode, _)) = self.base_inode() {
             let modified = edit.map_or(self.modified, |_| SystemTime::now());
             Requests::Patch(PatchPlan::new(

@@ -126,8 +126,9 @@ impl ChangeService {
         condition: &Condition,
         source: &S,
     ) -> Result<Metadata, S::Error> {
-        let upload = target.ufs.upload(&target.below, attributes).await;
-        let upload = upload.map_err(store_error::<S>)?;
+        let is_conditional = *condition != Condition::Any;
+        let begun = (target.ufs).upload_with(&target.below, attributes, is_conditional);
+        let upload = begun.await.map_err(store_error::<S>)?;
         let size = source.size();
         let cut = PartLayout::with_parts_of(part_len, &target.abilities.parts, size);
         let sending = async {

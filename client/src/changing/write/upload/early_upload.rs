@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use millpond_ufs::parts::{PartLayout, UploadPart, abort};
 use millpond_ufs::window::TransferWindow;
-use millpond_ufs::{Attributes, Upload};
+use millpond_ufs::{Attributes, Condition, Upload};
 
 use crate::changing::ChangeService;
 use crate::changing::write::content::ContentMap;
@@ -66,6 +66,8 @@ pub(crate) struct EarlyUpload {
     pub(super) upload: Arc<dyn Upload>,
     /// The attributes with which the upload began.
     attributes: Attributes,
+    /// True if it would check a condition only just before its end, unlike a new upload.
+    misses_conditions: bool,
     /// The path below the mount for which it began.
     below: String,
     window: Arc<TransferWindow>,
@@ -123,8 +125,13 @@ impl EarlyUpload {
         target: Target,
         attributes: Attributes,
         next: u32,
+        is_conditional: bool,
     ) -> Self {
+        // Only Google has to know of a condition from the beginning. Write-back checks it itself.
+        let must_know =
+            target.ufs.uri().starts_with("gs:") && !service.cluster.writes_back(target.mount);
         Self {
+            misses_conditions: must_know && !is_conditional,
             upload: Arc::from(upload),
             attributes,
             cut: PartLayout::for_unknown_size(&target.abilities.parts),
@@ -258,6 +265,11 @@ impl EarlyUpload {
     /// Reports whether the upload can become the file of the present flush.
     pub(crate) const fn fits_flush(&self) -> bool {
         self.is_whole
+    }
+
+    /// Reports whether the upload can check `condition` as well as a new one could.
+    pub(crate) fn fits_condition(&self, condition: &Condition) -> bool {
+        *condition == Condition::Any || !self.misses_conditions
     }
 
     /// Returns the requests that complete the upload. No part may be in flight.

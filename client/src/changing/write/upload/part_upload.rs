@@ -330,7 +330,9 @@ impl<'a> JoinedParts<'a> {
         attributes: &Attributes,
         condition: &Condition,
     ) -> Result<Option<Metadata>, UfsError> {
-        let upload = self.ufs.upload(&target.below, attributes).await?;
+        let is_conditional = *condition != Condition::Any;
+        let begun = (self.ufs).upload_with(&target.below, attributes, is_conditional);
+        let upload = begun.await?;
         // On own disks, no copy may still take room when another has failed for the lack of it.
         let parallel = if is_on_own_disks(self.ufs.uri()) {
             1

@@ -2,7 +2,7 @@
 
 use millpond_ufs::inodes::Patched;
 use millpond_ufs::parts::{UploadPart, abort_on_error, send_parts};
-use millpond_ufs::{Attributes, Metadata, Upload};
+use millpond_ufs::{Attributes, Condition, Metadata, Upload};
 
 use crate::changing::write::Staging;
 use crate::changing::write::staging::staged::IN_MEMORY;
@@ -54,7 +54,9 @@ pub(crate) async fn run(
         }
         Requests::Parts(parts) => {
             let _buffers = staging.buffers.begin_upload();
-            let upload = target.ufs.upload(&target.below, attributes).await?;
+            let is_conditional = *condition != Condition::Any;
+            let begun = (target.ufs).upload_with(&target.below, attributes, is_conditional);
+            let upload = begun.await?;
             source.upload_begun(upload.id()).await;
             let sent = complete(staging, target, plan, &*upload, parts, source).await;
             abort_on_error(&*upload, &target.path, sent).await?

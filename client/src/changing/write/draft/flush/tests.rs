@@ -1,5 +1,7 @@
 //! Long files that are written to stores that differ from AWS.
 
+mod google;
+
 use bytes::Bytes;
 use millpond_s3_fixture::{Object, ObjectHeaders, Precondition, Quirk, S3Fixture};
 use millpond_ufs::Attributes;
