@@ -176,3 +176,52 @@ fn an_append_in_mode_a_plus_is_one_request_and_can_be_read_and_mapped() {
     let stored = fs::read(lake.path("two/data/f")).unwrap();
     assert!(stored.starts_with(b"ba") && stored.ends_with(b"aover a page end!"));
 }
+
+#[test]
+fn a_download_that_waits_for_its_first_bytes_keeps_its_offset() {
+    let Some(lake) = two_hosts(&[]) else { return };
+    let [mut fast, mut slow] = ["one/data", "two/data"].map(|dir| Python::start(&lake.path(dir)));
+    fs::write(lake.path("one/data/part"), "a").unwrap();
+    for host in [&mut slow, &mut fast] {
+        host.run("lock = open('lock', 'w'); flock(lock, LOCK_EX); file = open('part', 'ab', 0)");
+    }
+    fast.run("file.write(b'b'); os.fsync(file)");
+    slow.run("os.stat('part'); os.fstat(file.fileno()); file.write(b'bc'); file.close()");
+    assert_eq!(lake.read("/data/part"), b"abc");
+}
+
+#[test]
+fn ranks_that_hold_locks_of_their_own_keep_equal_lines_and_follow_a_rotation() {
+    let Some(lake) = two_hosts(&[]) else { return };
+    let mut ranks = ["one/data", "two/data"].map(|dir| Python::start(&lake.path(dir)));
+    for (number, rank) in ranks.iter_mut().enumerate() {
+        rank.run(&format!(
+            "lock = open('{number}.pid', 'w'); flock(lock, LOCK_EX)"
+        ));
+        rank.run("file = open('progress', 'ab', 0)");
+    }
+    for at in [0, 1, 0, 1] {
+        ranks[at].run("file.write(b'x'); os.fsync(file)");
+    }
+    assert_eq!(lake.read("/data/progress"), b"xxxx");
+    ranks[0].run("file = open('own', 'ab', 0); file.write(b'old'); os.fsync(file)");
+    ranks[1].run("os.rename('own', 'own.1')");
+    ranks[0].run("file.write(b'new'); file.close()");
+    assert_eq!(lake.read("/data/own"), b"new");
+}
+
+#[test]
+fn a_flock_does_not_end_with_that_of_the_file_that_was_closed_before() {
+    let Some(lake) = two_hosts(&["shared=true"]) else {
+        return;
+    };
+    let [mut near, mut far] = ["one/data", "two/data"].map(|dir| Python::start(&lake.path(dir)));
+    near.run("fd = os.open('lock', os.O_RDWR | os.O_CREAT); flock(fd, LOCK_EX)");
+    far.run("fd = os.open('lock', os.O_RDWR)");
+    for _ in 0..10 {
+        // The release has to wait for these bytes.
+        near.run("log = open('log', 'ab', 0); log.write(b'x')");
+        near.run("os.close(fd); fd = os.open('lock', os.O_RDWR); flock(fd, LOCK_EX)");
+        assert_eq!(far.ask("flock(fd, LOCK_EX | LOCK_NB)"), "EAGAIN");
+    }
+}

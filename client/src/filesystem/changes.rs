@@ -8,7 +8,6 @@ use crate::error::ClientError;
 use crate::metadata::change_feed::{ChangeMark, Changes};
 use crate::metadata::change_of;
 use crate::metadata::node_notices::Refreshed;
-use crate::reading::file::FileHandle;
 
 impl FileSystem {
     /// Forgets `path`, and everything below it if `recursive`: here, at the nodes, and at all clients. The next look-up
@@ -84,13 +83,6 @@ impl FileSystem {
             .filter_map(|it| crate::AppendNote::parse(it, path));
         let is_changed = reader.others_pending().any(|it| it.concerns(path));
         is_changed.then(|| appends.collect())
-    }
-
-    /// Reports whether a client of the cluster has removed, renamed or replaced `file`, whose name is
-    /// `path`, since it was opened. Another version at that path is then another file.
-    #[doc(hidden)]
-    pub fn was_unlinked<'a>(&'a self, path: &'a str, file: &'a FileHandle) -> BoxFuture<'a, bool> {
-        Box::pin(self.services.metadata.was_unlinked(path, file))
     }
 
     /// Reports whether this client or another one has changed an entry of the directory `path` since `mark`.

@@ -17,7 +17,6 @@ use crate::cluster::target::Target;
 use crate::coherence::reader::Scope;
 use crate::metadata::MetadataService;
 use crate::metadata::node_notices::query_of;
-use crate::reading::file::FileHandle;
 
 /// The notes that a client knows.
 #[derive(Debug, Default)]
@@ -87,19 +86,13 @@ impl MetadataService {
         }
     }
 
-    /// Reports whether a client of the cluster has removed, renamed or replaced `file`, whose name is
-    /// `path`, since it was opened.
-    pub(crate) async fn was_unlinked(&self, path: &str, file: &FileHandle) -> bool {
-        let version = file.file_id();
-        let opened = file.opened_at;
-        // Otherwise this client has moved the file itself to where another one has lost its name.
-        let has_stayed = file.source().path == path;
-        (has_stayed && self.unlinks.own.lock().was_unlinked(path, version, opened))
-            || self.was_unlinked_by_others(path, version, opened).await
+    /// Reports whether this client has taken the name `path` from the file that had `version` when it
+    /// was `opened`.
+    pub(crate) fn was_unlinked_here(&self, path: &str, version: FileId, opened: Instant) -> bool {
+        self.unlinks.own.lock().was_unlinked(path, version, opened)
     }
 
-    /// Reports whether another client has taken the name `path` from the file that had `version` when
-    /// it was `opened`. Asks the nodes if this client may have missed that.
+    /// Reports the same of other clients. Asks the nodes if this client may have missed their notes.
     pub(crate) async fn was_unlinked_by_others(
         &self,
         path: &str,

@@ -50,7 +50,7 @@ pub struct FileHandle {
     file: Arc<OpenFile>,
     attr: Arc<Attr>,
     /// Removals and renames of its path after this time concern its file.
-    pub(crate) opened_at: std::time::Instant,
+    pub(super) opened_at: std::time::Instant,
     streams: Mutex<Streams>,
     /// The read-ahead that all handles of a large file share.
     large: Option<LargeFile>,
@@ -107,6 +107,18 @@ impl FileHandle {
         self
     }
 
+    /// Reports whether a client of the cluster has removed, renamed or replaced the file, whose name is
+    /// `path`, since it was opened. Another version at that path is then another file.
+    #[doc(hidden)]
+    pub async fn was_unlinked(&self, path: &str) -> bool {
+        let metadata = &self.service.metadata;
+        let version = self.file_id();
+        // Otherwise this client has moved the file itself to where another one has lost its name.
+        let has_stayed = self.file.path == path;
+        (has_stayed && metadata.was_unlinked_here(path, version, self.opened_at))
+            || Box::pin(metadata.was_unlinked_by_others(path, version, self.opened_at)).await
+    }
+
     /// Returns the attributes as of `open`.
     pub fn attr(&self) -> &Attr {
         &self.attr
@@ -151,6 +163,12 @@ impl FileHandle {
     #[doc(hidden)]
     pub fn has_content_of<'a>(&'a self, earlier: &'a FileVersion) -> BoxFuture<'a, bool> {
         Box::pin(self.service.data.has_content_of(&self.file, earlier))
+    }
+
+    /// Asks the cluster for the path below its mount that exactly this version has got by renames.
+    pub(crate) async fn renamed_to(&self) -> Option<String> {
+        let (found, _) = Box::pin(self.service.data.ask_whereabouts(&self.file)).await;
+        Some(found?.0)
     }
 
     /// Returns the version that this handle reads, with everything needed to fetch it.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use fuser::Errno;
+use fuser::{Errno, OpenFlags};
 use futures::future::join_all;
 use millpond_client::{Draft, Writer};
 use millpond_proto::LockKind;
@@ -27,20 +27,53 @@ use crate::open_files::locked_appends::{GrantedLock, LockedBytes, Reach};
 /// Longest time for which the exit of a killed process waits for the appends under one lock.
 const KILLED_HOLDER_WAIT: Duration = Duration::from_secs(1);
 
+/// Looks at the locks of this host that the thread `tid` holds, which is opening `open` with `flags`.
+/// A download learns its offset now, and its first bytes may come much later.
+pub(super) fn note_open(mount: &Arc<MountState>, open: &FuseFile, flags: OpenFlags, tid: u32) {
+    let appends = |writer: &&Writer| flags.0 & libc::O_APPEND != 0 && writer.inode().is_none();
+    // A lock needs an open file.
+    let may_be_locked = mount.open.files.len() + mount.open.dirs.len() > 0;
+    let Some(writer) = open
+        .writer
+        .as_ref()
+        .filter(|it| may_be_locked && appends(it))
+    else {
+        return;
+    };
+    if mount.open.log_names.has_log_name(writer) {
+        return;
+    }
+    note_host_locks(mount, writer, &held_locks(mount, tid, || false));
+    if let Some(look) = kernel_look(mount, writer, tid) {
+        mount.spawn(look);
+    }
+}
+
 /// Looks at the locks that the mount has granted, before the thread `tid` appends through `open`.
 pub(super) fn note_append(mount: &MountState, open: &FuseFile, writer: &Writer, tid: u32) {
     let appends = &mount.open.locked_appends;
     if !appends.is_check_due(&open.append_checks, tid) {
         return;
     }
+    let held = held_locks(mount, tid, || is_plain_log(mount, open, writer, tid));
+    for lock in held.iter().filter(|lock| lock.reach == Reach::AllHosts) {
+        appends.add(lock.bytes, open.ino, writer.draft());
+    }
+    if writer.inode().is_none() {
+        note_host_locks(mount, writer, &held);
+    }
+}
+
+/// Returns those of the mount's own locks that the thread `tid` holds. `is_log` tells whether it
+/// writes a plain log.
+fn held_locks(mount: &MountState, tid: u32, is_log: impl Fn() -> bool) -> Vec<GrantedLock> {
     let mut granted = mount.open.kept_locks.granted();
     granted.extend(mount.open.locks.iter().flat_map(|locks| locks.granted()));
     if granted.is_empty() {
-        return;
+        return granted;
     }
     let lineage = mount.callers.process_ids.lineage(tid);
-    let is_log = || is_plain_log(mount, open, writer, tid);
-    let is_held = |lock: &&GrantedLock| match lineage.is_empty() {
+    granted.retain(|lock| match lineage.is_empty() {
         // A writer that cannot be seen may hold any lock whose holder cannot be seen either.
         true => mount.callers.process_ids.lineage(lock.pid).is_empty() && !is_log(),
         false => {
@@ -48,15 +81,21 @@ pub(super) fn note_append(mount: &MountState, open: &FuseFile, writer: &Writer, 
             lineage.contains(&lock.pid)
                 || handle.is_some_and(|it| lineage.contains(&it.writer_processes.opener()))
         }
-    };
-    for lock in granted.iter().filter(is_held) {
-        match lock.reach {
-            Reach::AllHosts => appends.add(lock.bytes, open.ino, writer.draft()),
-            Reach::ThisHost(LockKind::Exclusive) if writer.inode().is_none() && !is_log() => {
-                writer.note_host_lock();
-            }
-            Reach::ThisHost(_) => {}
-        }
+    });
+    granted
+}
+
+/// Tells `draft` of those among the `held` locks that are exclusive on this host only.
+fn note_host_locks(mount: &MountState, draft: &Draft, held: &[GrantedLock]) {
+    let is_host_lock = |lock: &&GrantedLock| lock.reach == Reach::ThisHost(LockKind::Exclusive);
+    let inodes = held.iter().filter(is_host_lock).map(|lock| lock.bytes.ino);
+    note_locked_inodes(mount, draft, &inodes.collect::<Vec<_>>());
+}
+
+fn note_locked_inodes(mount: &MountState, draft: &Draft, locked: &[u64]) {
+    if !locked.is_empty() {
+        let path = |ino: &u64| mount.inodes.lock().path(*ino);
+        draft.note_host_locks(&locked.iter().filter_map(path).collect::<Vec<_>>());
     }
 }
 
@@ -64,7 +103,7 @@ pub(super) fn note_append(mount: &MountState, open: &FuseFile, writer: &Writer, 
 /// and the thread `tid` may hold any. The append has to wait for it, or its writer could unlock
 /// first.
 pub(super) fn look_at_kernel_locks(
-    mount: &MountState,
+    mount: &Arc<MountState>,
     open: &FuseFile,
     writer: &Writer,
     tid: u32,
@@ -73,9 +112,22 @@ pub(super) fn look_at_kernel_locks(
     if !is_first || writer.inode().is_some() {
         return None;
     }
+    if is_plain_log(mount, open, writer, tid) {
+        writer.note_plain_log();
+        return None;
+    }
+    kernel_look(mount, writer, tid)
+}
+
+/// Returns a look at the kernel's locks that tells the draft of `writer`, if `tid` may hold any.
+fn kernel_look(
+    mount: &Arc<MountState>,
+    writer: &Writer,
+    tid: u32,
+) -> Option<impl Future<Output = ()> + use<>> {
     // The kernel always keeps the locks of directories, and their openers are not recorded.
     let has_dirs = mount.open.dirs.len() > 0;
-    if (mount.open.gets_locks && !has_dirs) || is_plain_log(mount, open, writer, tid) {
+    if mount.open.gets_locks && !has_dirs {
         return None;
     }
     let device = *mount.device.get()?;
@@ -87,11 +139,11 @@ pub(super) fn look_at_kernel_locks(
     };
     processes.retain(|process| *process == own || has_dirs || has_opened(*process));
     let draft = Arc::clone(writer.draft());
+    let mount = Arc::clone(mount);
     Some(async move {
-        let look = move || Some(kernel_locks::holds_exclusive(&processes, device));
-        if caller::within_exec_limit(look).await == Some(true) {
-            draft.note_host_lock();
-        }
+        let look = move || Some(kernel_locks::locked_inodes(&processes, device));
+        let locked = caller::within_exec_limit(look).await;
+        note_locked_inodes(&mount, &draft, &locked.unwrap_or_default());
     })
 }
 
@@ -148,7 +200,7 @@ pub(super) async fn send_files(
                 let sent = close::update_inode(&task, ino, &draft, draft.flush()).await;
                 if sent.is_err() && draft.inode().is_none() {
                     // The lock ends anyway, and its next holder may write the same bytes.
-                    draft.note_host_lock();
+                    draft.note_host_locks(&[]);
                 }
                 let _ = done.send(sent.map_err(|error| log_failure("unlock", &error)));
             });

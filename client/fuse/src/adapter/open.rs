@@ -86,7 +86,7 @@ pub(super) fn open(
 
 /// Records that the thread `pid` has opened `opened` with these `flags`.
 pub(super) fn note_opener(
-    mount: &MountState,
+    mount: &Arc<MountState>,
     opened: &mut FuseFile,
     (flags, pid): (OpenFlags, u32),
 ) {
@@ -97,6 +97,7 @@ pub(super) fn note_opener(
     if let Some(writer) = &opened.writer {
         mount.open.log_names.apply(writer, flags);
     }
+    super::locked_appends::note_open(mount, opened, flags, pid);
 }
 
 /// Answers an open on a mount whose inodes are bound to versions. The answer only tells whether the

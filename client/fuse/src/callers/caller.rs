@@ -187,15 +187,15 @@ pub(crate) async fn was_killed(pid: u32) -> Option<bool> {
     within_exec_limit(move || read_was_killed(pid)).await
 }
 
-/// Runs `read` on another thread. Returns `Some(false)` if it does not end in time.
+/// Runs `read` on another thread. Returns the default, such as `false`, if it does not end in time.
 // Some kernels of 2026 hold a lock of `/proc/PID/stat` while `exec` closes files, and so until the
 // mount has answered (Linux, commits 6650527444da and e780259b54e6). A process that is killed holds none.
-pub(crate) async fn within_exec_limit(
-    read: impl FnOnce() -> Option<bool> + Send + 'static,
-) -> Option<bool> {
+pub(crate) async fn within_exec_limit<T: Default + Send + 'static>(
+    read: impl FnOnce() -> Option<T> + Send + 'static,
+) -> Option<T> {
     match tokio::time::timeout(EXEC_LIMIT, tokio::task::spawn_blocking(read)).await {
         Ok(read) => read.ok()?,
-        Err(_) => Some(false),
+        Err(_) => Some(T::default()),
     }
 }
 

@@ -3,28 +3,38 @@
 
 use std::{fs, io};
 
-/// Reports whether one of `processes` holds an exclusive lock on a file of `device`. Blocks while
+/// An exclusive lock.
+#[derive(Debug, PartialEq, Eq)]
+struct KernelLock {
+    /// The process that took it; -1 for `F_OFD_SETLK`.
+    taker: i64,
+    ino: u64,
+}
+
+/// Returns the inodes of `device` on which one of `processes` holds an exclusive lock. Blocks while
 /// one of them is in `exec`.
-pub(crate) fn holds_exclusive(processes: &[u32], device: (u32, u32)) -> bool {
+pub(crate) fn locked_inodes(processes: &[u32], device: (u32, u32)) -> Vec<u64> {
+    let mut locks = Vec::new();
     let mut is_hidden = false;
     for process in processes {
-        match descriptors_hold(*process, device) {
-            Ok(true) => return true,
-            Ok(false) => {}
+        match locks_of_descriptors(*process, device) {
+            Ok(found) => locks.extend(found),
             Err(error) => is_hidden |= error.kind() == io::ErrorKind::PermissionDenied,
         }
     }
     // Everybody may read this list. But that takes milliseconds, and the list names only the
     // process that took a lock, not those that have inherited it.
-    is_hidden && {
+    if is_hidden {
         let all = fs::read_to_string("/proc/locks").unwrap_or_default();
-        let mut takers = all.lines().filter_map(|line| exclusive_taker(line, device));
-        takers.any(|taker| processes.iter().any(|it| i64::from(*it) == taker))
+        let all = all.lines().filter_map(|line| exclusive_lock(line, device));
+        locks.extend(all.filter(|lock| processes.iter().any(|it| i64::from(*it) == lock.taker)));
     }
+    locks.into_iter().map(|lock| lock.ino).collect()
 }
 
-/// Reports whether a descriptor of `process` has an exclusive lock on a file of `device`.
-fn descriptors_hold(process: u32, device: (u32, u32)) -> io::Result<bool> {
+/// Returns the exclusive locks that the descriptors of `process` have on files of `device`.
+fn locks_of_descriptors(process: u32, device: (u32, u32)) -> io::Result<Vec<KernelLock>> {
+    let mut locks = Vec::new();
     for entry in fs::read_dir(format!("/proc/{process}/fd"))? {
         let entry = entry?;
         match fs::read_link(entry.path()) {
@@ -35,25 +45,29 @@ fn descriptors_hold(process: u32, device: (u32, u32)) -> io::Result<bool> {
         }
         let info = format!("/proc/{process}/fdinfo/{}", entry.file_name().display());
         let info = fs::read_to_string(info).unwrap_or_default();
-        let mut locks = info.lines().filter_map(|line| line.strip_prefix("lock:"));
-        if locks.any(|line| exclusive_taker(line, device).is_some()) {
-            return Ok(true);
-        }
+        let lines = info.lines().filter_map(|line| line.strip_prefix("lock:"));
+        locks.extend(lines.filter_map(|line| exclusive_lock(line, device)));
     }
-    Ok(false)
+    Ok(locks)
 }
 
-/// Returns the process that took the lock in `line`, if that is granted, exclusive, and on a file
-/// of `device`. It is -1 for `F_OFD_SETLK`.
-fn exclusive_taker(line: &str, device: (u32, u32)) -> Option<i64> {
+/// Returns the lock in `line`, if that is granted, exclusive, and on a file of `device`.
+fn exclusive_lock(line: &str, device: (u32, u32)) -> Option<KernelLock> {
     let fields: Vec<_> = line.split_whitespace().collect();
     // A request that waits has an arrow as its second field.
     let [_, _, "ADVISORY", "WRITE", taker, file, ..] = fields[..] else {
         return None;
     };
-    let mut numbers = file.split(':').map(|it| u32::from_str_radix(it, 16).ok());
+    let (numbers, ino) = file.rsplit_once(':')?;
+    let mut numbers = numbers
+        .split(':')
+        .map(|it| u32::from_str_radix(it, 16).ok());
     let found = (numbers.next()??, numbers.next()??);
-    taker.parse().ok().filter(|_| found == device)
+    let lock = KernelLock {
+        taker: taker.parse().ok()?,
+        ino: ino.parse().ok()?,
+    };
+    (found == device).then_some(lock)
 }
 
 #[cfg(test)]
@@ -71,7 +85,8 @@ mod tests {
             ("5: FLOCK  ADVISORY  WRITE 75 00:47:5 0 EOF", None),
             ("6: LEASE  ACTIVE    WRITE 76 00:2f:5 0 EOF", None),
         ] {
-            assert_eq!(exclusive_taker(line, (0, 47)), taker, "{line}");
+            let lock = taker.map(|taker| KernelLock { taker, ino: 5 });
+            assert_eq!(exclusive_lock(line, (0, 47)), lock, "{line}");
         }
     }
 }

@@ -4,11 +4,13 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher as _;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 
 use millpond_client::{ClusterLocks, Record, RecordKind, SharedRecords};
 use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::locked_appends::{GrantedLock, LockedBytes, Reach};
 
@@ -21,6 +23,10 @@ pub(crate) struct FileLocks {
     /// The client's connection to the coordinators' lock service.
     pub(crate) cluster: ClusterLocks,
     holders: Mutex<HashMap<u64, Vec<LockHolder>>>,
+    /// The owners and paths of closed files whose locks are yet to be released.
+    closing: Mutex<Vec<(u64, String)>>,
+    /// Signals that such locks are released.
+    released: Notify,
     records: Option<Arc<SharedRecords>>,
     /// The records of holders that have got a lock, by inode and owner. They tell the next process
     /// whose locks were lost with this one.
@@ -98,6 +104,8 @@ impl FileLocks {
         Self {
             cluster,
             holders: Mutex::default(),
+            closing: Mutex::default(),
+            released: Notify::new(),
             records,
             saved: Mutex::default(),
             ever_locked: Mutex::default(),
@@ -250,7 +258,20 @@ impl FileLocks {
         gone
     }
 
-    /// Releases all locks of `holders`.
+    /// Does the same as [`remove_holders`](Self::remove_holders) for those that have closed the file.
+    /// The caller must pass them to [`release_all`](Self::release_all).
+    pub(crate) fn remove_closed(
+        &self,
+        ino: u64,
+        goes: impl Fn(&LockHolder) -> bool,
+    ) -> Vec<LockHolder> {
+        let mut closing = self.closing.lock();
+        let gone = self.remove_holders(ino, goes);
+        closing.extend(gone.iter().map(|it| (it.owner, it.path.clone())));
+        gone
+    }
+
+    /// Releases all locks of `holders`, which have closed their file.
     pub(crate) async fn release_all(&self, holders: &[LockHolder]) {
         for holder in holders {
             for family in holder.families {
@@ -258,6 +279,31 @@ impl FileLocks {
                 // Releasing everything cannot split a lock, so it never exceeds the limit on locks.
                 let _ = self.cluster.release(path, *family, owner, all).await;
             }
+            let mut closing = self.closing.lock();
+            let is_its =
+                |(owner, path): &(u64, String)| *owner == holder.owner && *path == holder.path;
+            if let Some(at) = closing.iter().position(is_its) {
+                closing.swap_remove(at);
+            }
+            self.released.notify_waiters();
+        }
+    }
+
+    /// Waits until the locks of an earlier `owner` of the same number on `path` are released. The
+    /// kernel gives that of a closed file to the next one, `fh`, whose lock would end with them.
+    pub(crate) async fn wait_for_earlier_owner(&self, ino: u64, path: &str, owner: u64, fh: u64) {
+        loop {
+            let mut released = pin!(self.released.notified());
+            released.as_mut().enable();
+            // The kernel reports the end of an open file only after its `close` has returned.
+            let is_closed = |holder: LockHolder| holder.families == FLOCK && holder.fh != fh;
+            let is_earlier = |it: &(u64, String)| it.0 == owner && it.1 == path;
+            if !self.holder(ino, owner).is_some_and(is_closed)
+                && !self.closing.lock().iter().any(is_earlier)
+            {
+                return;
+            }
+            released.await;
         }
     }
 

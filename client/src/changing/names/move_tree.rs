@@ -107,7 +107,15 @@ impl ChangeService {
                 .run(&members, top_is_new, replaced, &mut note, check_claim)
                 .await
         };
-        let moved = claim.keep_during(lifetime, Box::pin(moving)).await;
+        let moving = claim.unless_lapsed(lifetime, Box::pin(moving));
+        let moved = match claim.keep_during(lifetime, Box::pin(moving)).await {
+            Some(moved) => moved,
+            None => {
+                let needed = has_claim.then_some(&claim);
+                let resuming = self.resume_lapsed(source, target, &mut note, needed);
+                claim.keep_during(lifetime, Box::pin(resuming)).await
+            }
+        };
         let released = match has_claim && is_fresh() {
             true => claim.remove().await,
             false => claim.release().await,
@@ -122,6 +130,29 @@ impl ChangeService {
             _ => note.end().await,
         }
         moved
+    }
+
+    /// Continues a rename whose turn may have ended, as the next mount would after a crash: what the
+    /// old path has by now may be another run's.
+    async fn resume_lapsed(
+        &self,
+        source: &Target,
+        target: &Target,
+        note: &mut JournaledRename,
+        claim: Option<&NameClaim<'_>>,
+    ) -> Result<(), ClientError> {
+        let Some(obstacle) = resume(&self.metadata, source, target, note, claim).await? else {
+            return Ok(());
+        };
+        tracing::warn!(
+            from = source.path,
+            to = target.path,
+            "a directory rename has stood still for too long, and is not finished: {obstacle}"
+        );
+        Err(match obstacle {
+            Obstacle::ClaimLost => target.refusal("rename", Refusal::NotEmpty),
+            _ => source.refusal("rename", Refusal::InUse),
+        })
     }
 }
 

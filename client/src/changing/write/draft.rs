@@ -10,6 +10,7 @@
 //! | `size_limits`, `room` | the sizes that a file may have; room in the staging directory |
 //! | `other_writers` | decides what happens if other clients write the file too: pure |
 //! | `sharing`, `appending` | files that several clients write under locks; that they append to |
+//! | `host_locks` | appends under locks that other hosts cannot see |
 //! | `former` | the file that readers keep when appends go to another one |
 //! | `inode` | files of a volume: their patches, sizes and later versions |
 //! | `retained` | base versions that their store is about to lose |
@@ -24,6 +25,7 @@ mod early_parts;
 mod ending;
 mod flush;
 mod former;
+mod host_locks;
 mod inode;
 pub(super) mod life;
 mod local_write;
@@ -109,6 +111,8 @@ struct DraftState {
     /// True if the file must not exist when it is sent.
     exclusive: bool,
     others: OtherWriters,
+    /// Hashes of the paths of the [locks of this host](host_locks) that its writers hold.
+    host_locks: Vec<FileId>,
     /// The [former file](former), which reads and attributes show in place of the content.
     former: Option<Arc<Draft>>,
     /// The number of the last change in the cluster when the file was opened or sent.
@@ -223,6 +227,7 @@ impl Draft {
                 modified: SystemTime::now(),
                 exclusive: false,
                 others: OtherWriters::new(service.cluster.config.if_match),
+                host_locks: Vec::new(),
                 former: None,
                 known_change: service.metadata.coherence.seq(),
                 new_since: clock::now(),

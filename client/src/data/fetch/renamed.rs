@@ -85,7 +85,7 @@ impl DataService {
     }
 
     /// Asks several nodes for `file`, since one may have started after its rename.
-    async fn ask_whereabouts(&self, file: &OpenFile) -> Whereabouts {
+    pub(crate) async fn ask_whereabouts(&self, file: &OpenFile) -> Whereabouts {
         let Some(peers) = &self.cluster.peers else {
             return (None, false);
         };

@@ -222,3 +222,31 @@ fn a_lock_renews_a_file_across_writes_and_not_across_a_rename_or_a_removal() {
         }
     }
 }
+
+#[test]
+fn a_rename_that_has_stood_still_goes_on_only_if_its_directory_is_unchanged() {
+    for has_new_run in [false, true] {
+        let mut cluster = SimulatedCluster::start(1);
+        cluster.store.set_round_trip_ms(40);
+        cluster.store.put("a/run/step", "old");
+        let fs = cluster.programs[0].fs.clone();
+        let renaming = cluster.hosts[&CLIENTS[0]].spawn(async move {
+            let renamed = fs.rename("/data/a/run", "/data/a/old", RenameMode::Replace);
+            renamed.await.is_ok()
+        });
+        while cluster.store.get("a/old/step").is_none() {
+            cluster.run_ms(1);
+        }
+        cluster.host(CLIENTS[0]).state = HostState::Frozen;
+        cluster.run_ms(12_000);
+        if has_new_run {
+            run_on(&mut cluster, 1, |fs| async move {
+                save(&fs, "/data/a/run/step", "new").await
+            });
+        }
+        cluster.host(CLIENTS[0]).state = HostState::Running;
+        assert_eq!(cluster.call(CLIENTS[0], renaming).unwrap(), !has_new_run);
+        assert_eq!(cluster.store.get("a/old/step").unwrap(), "old");
+        assert_eq!(cluster.store.get("a/run/step").is_some(), has_new_run);
+    }
+}

@@ -59,6 +59,8 @@ async fn change_own_lock(
     waits: bool,
 ) -> Result<(), Errno> {
     let (range, kind) = (wanted.range()?, wanted.kind()?);
+    let path = lock_path(mount, locks, wanted.ino);
+    (locks.wait_for_earlier_owner(wanted.ino.0, &path, wanted.owner, wanted.fh.0)).await;
     // Before anything else, because whoever gets the lock next must see what was written under it.
     let appended = locked_appends::send(mount, wanted.locked_bytes()?).await;
     let shared = share_written(mount, open).await;

@@ -68,7 +68,7 @@ async fn switch_to_stored_version(
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
                 Err(error) => return Err(error),
             };
-            if mount.fs.was_unlinked(&path, file).await {
+            if file.was_unlinked(&path).await {
                 return Ok(());
             }
             mount.inodes.lock().switch_to_draft(open.ino, &draft);

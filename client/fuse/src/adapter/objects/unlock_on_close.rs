@@ -26,7 +26,7 @@ pub(in crate::adapter) fn flush(
     // Does not match `flock` locks: their owner is an open file, not a process.
     let is_its = |holder: &LockHolder| holder.owner == owner;
     let gone = match &mount.open.locks {
-        Some(locks) => locks.remove_holders(ino.0, is_its),
+        Some(locks) => locks.remove_closed(ino.0, is_its),
         None => Vec::new(),
     };
     if gone.is_empty() {
@@ -61,7 +61,7 @@ pub(in crate::adapter) fn release(mount: &Arc<MountState>, ino: INodeNo, fh: Fil
     let Some(locks) = &mount.open.locks else {
         return;
     };
-    let gone = locks.remove_holders(ino.0, |holder| holder.fh == fh.0);
+    let gone = locks.remove_closed(ino.0, |holder| holder.fh == fh.0);
     // A claim outlasts its locks if the request that should have ended it was killed.
     if gone.is_empty() && !wal_claims::exists(locks, ino.0) {
         return;

@@ -62,13 +62,6 @@ impl Draft {
         Ok(())
     }
 
-    /// Records that a writer holds a lock that other hosts cannot see. Appended bytes that the store
-    /// already has at the same offset are then not sent again.
-    #[doc(hidden)]
-    pub fn note_host_lock(&self) {
-        self.state().others.on_host_lock();
-    }
-
     /// Reports whether the draft has bytes that the store lacks, and all were appended.
     #[doc(hidden)]
     pub fn has_unsent_appends(&self) -> bool {
@@ -156,7 +149,7 @@ impl Draft {
             }
             self.check_name(&target.path).await;
             let examining = async {
-                let conflict = self.compare_appends(stored.as_ref()).await?;
+                let conflict = self.compare_appends(&target.path, stored.as_ref()).await?;
                 let compared = self
                     .compare_for_readers(&target.path, stored.as_ref())
                     .await?;
@@ -263,9 +256,13 @@ impl Draft {
         Ok(())
     }
 
-    /// Finds out how far `stored` has the appended bytes. Reads it only if an answer was lost, or
-    /// under a lock of this host.
-    async fn compare_appends(&self, stored: Option<&FileHandle>) -> Result<Conflict, ClientError> {
+    /// Finds out how `stored`, the version at `path`, relates to the draft. Reads it, and asks the
+    /// nodes, only if an answer was lost or under a lock of this host.
+    async fn compare_appends(
+        &self,
+        path: &str,
+        stored: Option<&FileHandle>,
+    ) -> Result<Conflict, ClientError> {
         let appended = self.state().content.beyond_base();
         let end = self.state().others.compared_end(appended.end);
         let mut conflict = Conflict {
@@ -273,7 +270,15 @@ impl Draft {
             len: appended.end,
             stored_len: stored.map(|stored| stored.attr().size),
             equal_end: appended.start,
+            may_share_lock: self.may_share_lock(path),
+            was_rotated: false,
         };
+        let base = self.state().base.clone();
+        if let Some(base) = base.filter(|_| self.state().others.needs_whereabouts()) {
+            let renamed = base.renamed_to().await;
+            conflict.was_rotated =
+                renamed.is_some_and(|to| to.rsplit('/').next() != path.rsplit('/').next());
+        }
         let Some(stored) = stored else {
             return Ok(conflict);
         };

@@ -142,6 +142,15 @@ impl Draft {
         let action = self.state().raise(event);
         match action {
             Action::Send | Action::SendOrKeep => match (self.send_changes(None).await, action) {
+                // The program learns of it now, and must be able to open the file anew.
+                (Err(error), Action::Send)
+                    if self.state().others.is_stuck()
+                        && matches!(event, Event::Sync | Event::Close) =>
+                {
+                    rescue::keep_unsent(self, &error).await;
+                    self.note_name_taken();
+                    return Err(error);
+                }
                 (sent, Action::Send) => return sent,
                 (Ok(()), _) => self.release_staged(),
                 (Err(error), _) => rescue::keep_unsent(self, &error).await,
@@ -174,7 +183,8 @@ impl Draft {
         }
     }
 
-    /// Gives up a draft that had to be new, because another client has created the file.
+    /// Gives up a draft whose name another client has taken: by creating a file that had to be new, or
+    /// by renaming one that was appended to.
     pub(crate) fn note_name_taken(&self) {
         let action = self.state().raise(Event::NameTaken);
         if let Action::Discard(_) = action {

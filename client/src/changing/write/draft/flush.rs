@@ -222,6 +222,7 @@ impl Draft {
         if let Some(note) = self.state().append_note() {
             changes.insert(0, note.to_change(&target.path));
         }
+        changes.extend(self.lock_notes(&target.path));
         let sending = async {
             let has_edit = edit.is_some();
             match self.store(&target, edit).await {
@@ -248,6 +249,9 @@ impl Draft {
             let mut state = self.state();
             state.progress.end();
             state.known_change = known_change;
+            if state.content.is_changed() {
+                state.others.on_news_lost();
+            }
         }
         // A new file in a volume has got its inode.
         if self.inode_id() != inode

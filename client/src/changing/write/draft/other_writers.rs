@@ -4,11 +4,13 @@
 //! | the draft | if the store has another version than its base |
 //! |---|---|
 //! | has only appends | they move behind that version, or begin a new file |
-//! | the same, under a lock that only this host sees | those that the store has at their offset stay there |
+//! | the same, under a lock that the other host has granted too | those that the store has at their offset stay there |
 //! | is written under a cluster lock | its written ranges are laid over that version, if that is the same file |
 //! | otherwise | it replaces that version; with `if_match` it fails |
 //!
 //! Whatever would store a byte twice, or mix two files, fails with `Stale` and keeps the data.
+
+use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +33,8 @@ pub(super) struct OtherWriters {
     has_readers: bool,
     /// True if the base version is known to have lost its name.
     is_unlinked: bool,
+    /// True if the appends were last found to have no place.
+    is_stuck: bool,
     /// True if the next upload replaces that other file, although the file was locked.
     replaces: bool,
     /// True if changes of others were merged under a lock, and nobody has asked since.
@@ -54,9 +58,10 @@ enum AppendPurpose {
     #[default]
     Unknown,
     /// The writer holds a lock that other hosts cannot see, and so takes itself for the only one.
-    /// Another host may be writing the same bytes, as when both download a file.
     Exclusive,
-    /// Another writer has put other bytes at the same offset, as happens in a common log.
+    /// So may the writer on another host, under the same lock, as when both download a file.
+    Duplicated,
+    /// The file is a log: by its name, or because others write other bytes, or under no such lock.
     Log,
 }
 
@@ -92,6 +97,10 @@ pub(super) struct Conflict {
     /// The offset up to which that has the appended bytes, as far as they were
     /// [compared](OtherWriters::compared_end).
     pub(super) equal_end: u64,
+    /// False if the other writers are known to hold none of the writer's locks of this host.
+    pub(super) may_share_lock: bool,
+    /// True if exactly the base version is known to have got another file name.
+    pub(super) was_rotated: bool,
 }
 
 /// What becomes of appends after a [`Conflict`].
@@ -148,6 +157,10 @@ impl OtherWriters {
         self.is_unlinked
     }
 
+    pub(super) const fn is_stuck(&self) -> bool {
+        self.is_stuck
+    }
+
     pub(super) const fn has_readers(&self) -> bool {
         self.has_readers
     }
@@ -158,8 +171,11 @@ impl OtherWriters {
 
     /// Reports whether appended bytes have to keep their offsets. The draft then does not grow by
     /// those of others.
-    pub(super) fn keeps_offsets(&self) -> bool {
-        self.purpose == AppendPurpose::Exclusive
+    pub(super) const fn keeps_offsets(&self) -> bool {
+        matches!(
+            self.purpose,
+            AppendPurpose::Exclusive | AppendPurpose::Duplicated
+        )
     }
 
     /// Reports whether a write with this `placement` changes anything here. `is_first` says that
@@ -187,6 +203,18 @@ impl OtherWriters {
     pub(super) fn on_host_lock(&mut self) {
         if self.purpose == AppendPurpose::Unknown {
             self.purpose = AppendPurpose::Exclusive;
+        }
+    }
+
+    /// Records that the file is a log, whatever locks its writers hold.
+    pub(super) const fn on_plain_log(&mut self) {
+        self.purpose = AppendPurpose::Log;
+    }
+
+    /// Records that what was heard of other writers is forgotten, although the draft is not stored.
+    pub(super) fn on_news_lost(&mut self) {
+        if self.purpose == AppendPurpose::Exclusive {
+            self.purpose = AppendPurpose::Duplicated;
         }
     }
 
@@ -253,6 +281,7 @@ impl OtherWriters {
     pub(super) fn on_stored(&mut self) {
         self.appends = None;
         self.is_unlinked = false;
+        self.is_stuck = false;
         self.replaces = false;
     }
 
@@ -265,30 +294,56 @@ impl OtherWriters {
         }
     }
 
+    /// Reports whether it matters where the base version is, if the path has lost it.
+    pub(super) fn needs_whereabouts(&self) -> bool {
+        self.keeps_offsets() || !self.unanswered().is_empty()
+    }
+
     /// Decides what becomes of the appends.
     pub(super) fn place_appends(&mut self, conflict: Conflict) -> AppendAction {
-        let Conflict {
-            base_len,
-            len,
-            equal_end,
-            ..
-        } = conflict;
-        let stored_len = conflict.stored_len.unwrap_or(0);
-        let is_cut = stored_len < base_len;
-        if self.keeps_offsets() {
-            if is_cut {
-                // The rest of a download must not pass for the whole.
-                return AppendAction::Fail;
-            } else if equal_end < len.min(stored_len) {
-                self.purpose = AppendPurpose::Log;
-            } else if stored_len > len {
-                return AppendAction::Stay;
-            } else {
-                return AppendAction::MoveFrom(stored_len);
-            }
+        let action = self
+            .place_at_offsets(conflict)
+            .unwrap_or_else(|| self.place_at_end(conflict));
+        self.is_stuck = action == AppendAction::Fail;
+        action
+    }
+
+    /// Decides for appends that keep their offsets. Returns `None` if they turn out to be a log's.
+    fn place_at_offsets(&mut self, conflict: Conflict) -> Option<AppendAction> {
+        if !self.keeps_offsets() {
+            return None;
         }
+        let stored_len = conflict.stored_len.unwrap_or(0);
+        let is_duplicated = self.purpose == AppendPurpose::Duplicated;
+        // A download is renamed by the writer of its last bytes, which were not those of the base.
+        let is_log = match stored_len.cmp(&conflict.base_len) {
+            _ if conflict.was_rotated && !is_duplicated => true,
+            // The rest of a download must not pass for the whole.
+            Ordering::Less => return Some(AppendAction::Fail),
+            Ordering::Equal => return Some(AppendAction::MoveFrom(stored_len)),
+            Ordering::Greater => {
+                let has_other_bytes = conflict.equal_end < conflict.len.min(stored_len);
+                has_other_bytes || !(is_duplicated || conflict.may_share_lock)
+            }
+        };
+        if is_log {
+            self.purpose = AppendPurpose::Log;
+            return None;
+        }
+        self.purpose = AppendPurpose::Duplicated;
+        Some(match stored_len > conflict.len {
+            true => AppendAction::Stay,
+            false => AppendAction::MoveFrom(stored_len),
+        })
+    }
+
+    /// Decides for appends that belong at the end, unless an upload without an answer has stored them.
+    fn place_at_end(&self, conflict: Conflict) -> AppendAction {
+        let base_len = conflict.base_len;
+        let is_cut = conflict.stored_len.unwrap_or(0) < base_len;
         let in_doubt = self.unanswered().iter().filter(|size| **size > base_len);
-        match in_doubt.clone().rfind(|size| **size <= equal_end) {
+        match in_doubt.clone().rfind(|size| **size <= conflict.equal_end) {
+            _ if conflict.was_rotated => AppendAction::MoveFrom(base_len),
             Some(size) => AppendAction::MoveFrom(*size),
             // The file that was moved away may have got the bytes.
             None if in_doubt.count() > 0 && (is_cut || self.is_unlinked) => AppendAction::Fail,

@@ -135,6 +135,7 @@ impl ChangeService {
             .resume(saved.sharing.unsent.clone(), saved.shared);
         if saved.sharing.keeps_offsets {
             state.others.on_host_lock();
+            state.others.on_news_lost();
         }
         state.former = saved.sharing.former_size.map(|size| {
             Draft::nameless(

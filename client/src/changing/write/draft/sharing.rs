@@ -116,7 +116,7 @@ impl Draft {
         let since = self.state().new_since;
         let was_unlinked = match base {
             _ if self.inode().is_some() => false,
-            Some(base) => Box::pin(metadata.was_unlinked(path, &base)).await,
+            Some(base) => base.was_unlinked(path).await,
             None => Box::pin(metadata.was_unlinked_by_others(path, FileId([0; 16]), since)).await,
         };
         let mut state = self.state();

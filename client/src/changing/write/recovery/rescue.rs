@@ -35,29 +35,25 @@ pub(crate) async fn keep_unsent(draft: &Draft, error: &ClientError) {
                 path,
                 error,
                 kept = %kept.display(),
-                "a file could not be sent after its last handle was closed; what was written \
-                 is kept in the staging directory"
+                "a file could not be sent; what was written is kept in the staging directory"
             );
         }
         Ok(None) => tracing::error!(
             path,
             error,
-            "what was written is lost: a file could not be sent after its last handle was \
-             closed, and there is no --staging-dir to keep it in"
+            "what was written is lost: a file could not be sent, and there is no --staging-dir to keep it in"
         ),
         Err(why) if draft.is_recoverable() => tracing::error!(
             path,
             error,
             %why,
-            "a file could not be sent after its last handle was closed; the next mount with \
-             this staging directory sees to it"
+            "a file could not be sent; the next mount with this staging directory sees to it"
         ),
         Err(why) => tracing::error!(
             path,
             error,
             %why,
-            "what was written is lost: a file could not be sent after its last handle was \
-             closed, nor kept in the staging directory"
+            "what was written is lost: a file could not be sent, nor kept in the staging directory"
         ),
     }
 }

@@ -320,7 +320,7 @@ async fn under_a_lock_of_this_host_a_download_keeps_its_offsets_whoever_is_ahead
     let (store, uri) = fresh_store();
     let fs = standalone(&uri, small()).await;
     let file = open(&fs).await;
-    file.note_host_lock();
+    file.note_host_locks(&[]);
     for (theirs, ours, expected) in [
         ("a", "ab", "ab"),
         ("abcd", "c", "abcd"),
@@ -335,6 +335,10 @@ async fn under_a_lock_of_this_host_a_download_keeps_its_offsets_whoever_is_ahead
     append(&file, "f").await;
     assert_eq!(file.flush().await.unwrap_err().kind(), ErrorKind::Stale);
     assert!(store.get("log").is_none());
+    let again = open(&fs).await;
+    append(&again, "a").await;
+    again.close().await.unwrap();
+    assert_eq!(store.get("log").unwrap(), "a");
 }
 
 #[tokio::test]
@@ -342,7 +346,7 @@ async fn under_a_lock_of_this_host_a_common_log_gets_all_lines_and_can_be_rotate
     let (store, uri) = fresh_store();
     let fs = standalone(&uri, small()).await;
     let log = open(&fs).await;
-    log.note_host_lock();
+    log.note_host_locks(&[]);
     for (theirs, expected) in [("b", "ba"), ("baa", "baaa"), ("", "a")] {
         store.put("log", theirs);
         append(&log, "a").await;

@@ -47,6 +47,8 @@ pub(super) struct Cluster {
     objects: RefCell<BTreeMap<String, Object>>,
     nodes: [RefCell<TurnQueue>; 2],
     unlinks: RefCell<UnlinkLog>,
+    /// The versions that have got another name.
+    renamed: RefCell<Vec<FileId>>,
     is_locked: Cell<bool>,
     acknowledged: RefCell<Vec<Byte>>,
     broken_promise: Cell<Option<&'static str>>,
@@ -57,11 +59,12 @@ impl Cluster {
         Rc::new(Self {
             without,
             rng: RefCell::new(StdRng::seed_from_u64(seed)),
-            start: Instant::now(),
+            start: millpond_net::clock::now(),
             clock: Cell::new(0),
             objects: RefCell::default(),
             nodes: [(); 2].map(|()| RefCell::new(TurnQueue::new(LEASE))),
             unlinks: RefCell::default(),
+            renamed: RefCell::default(),
             is_locked: Cell::new(false),
             acknowledged: RefCell::default(),
             broken_promise: Cell::new(None),
@@ -106,6 +109,10 @@ impl Cluster {
 
     pub(super) fn was_unlinked(&self, path: &str, version: FileId, opened: Instant) -> bool {
         self.follows(Rule::UnlinkNotes) && self.unlinks.borrow().was_unlinked(path, version, opened)
+    }
+
+    pub(super) fn was_renamed(&self, version: FileId) -> bool {
+        self.renamed.borrow().contains(&version)
     }
 
     pub(super) fn acknowledge(&self, bytes: impl IntoIterator<Item = Byte>) {
@@ -239,6 +246,7 @@ impl Host {
             self.step().await;
             if is_unchanged {
                 self.objects.borrow_mut().remove(from);
+                self.renamed.borrow_mut().push(original.id);
             }
         }
         announce(Duration::ZERO);

@@ -126,6 +126,8 @@ impl ModelDraft {
             len: own.len() as u64,
             stored_len: stored.as_ref().map(|_| theirs.len() as u64),
             equal_end: (base_len + equal.count()) as u64,
+            may_share_lock: true,
+            was_rotated: (self.base.as_ref()).is_some_and(|base| self.host.was_renamed(base.id)),
         };
         match self.others.place_appends(conflict) {
             AppendAction::MoveFrom(_) if stored.is_none() && self.base.is_none() => {}

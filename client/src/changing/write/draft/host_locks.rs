@@ -1,0 +1,66 @@
+//! Tells other hosts under which locks of this host a file is appended to.
+//!
+//! Two hosts that have both granted one lock run the same work twice. Writers that hold different
+//! locks, such as those of their own PID files, write a common log. Each upload announces the locks
+//! as notes: changes of paths below the file that no file can have.
+
+use millpond_proto::change::parent;
+use millpond_proto::{FileId, FileVersion, PathChange};
+use millpond_ufs::name::UNFINISHED;
+
+use crate::coherence::reader::Scope;
+use crate::metadata::change_of;
+
+use super::Draft;
+
+/// Most locks of one draft that are announced. With more, any other writer may share one.
+const MAX_LOCKS: usize = 16;
+
+impl Draft {
+    /// Records that a writer holds locks that other hosts cannot see, on the files `paths` as far as
+    /// they are known. Appended bytes that another holder has stored at the same offset are then not
+    /// sent again.
+    #[doc(hidden)]
+    pub fn note_host_locks(&self, paths: &[String]) {
+        let mut state = self.state();
+        state.others.on_host_lock();
+        for path in paths {
+            // A path may be too long to be a part of another.
+            let hash = FileId::derive(path, &FileVersion::Modified(0), 0);
+            if state.host_locks.len() < MAX_LOCKS && !state.host_locks.contains(&hash) {
+                state.host_locks.push(hash);
+            }
+        }
+    }
+
+    /// Records that the file is a log by its name or as standard output, so that locks do not count.
+    #[doc(hidden)]
+    pub fn note_plain_log(&self) {
+        self.state().others.on_plain_log();
+    }
+
+    /// Returns the notes for an upload to `path`.
+    pub(super) fn lock_notes(&self, path: &str) -> Vec<PathChange> {
+        let note = |hash| change_of(&format!("{path}/{UNFINISHED}lock/{hash}"));
+        self.state().host_locks.iter().map(note).collect()
+    }
+
+    /// Reports whether another host may have written `path` under one of the draft's locks, since the
+    /// draft was opened or sent.
+    pub(super) fn may_share_lock(&self, path: &str) -> bool {
+        let notes = self.lock_notes(path);
+        let known = self.state().known_change;
+        let coherence = &self.service.metadata.coherence;
+        let dir = Scope::Entries(parent(path).unwrap_or(path));
+        let hears_all = self.service.cluster.peers.is_some() && coherence.ticket(dir).is_valid;
+        if !hears_all || notes.is_empty() || notes.len() == MAX_LOCKS {
+            return true;
+        }
+        notes.iter().any(|note| {
+            // The note of this upload is logged when it begins. A new lease concerns every path.
+            let own = usize::from(coherence.reader().is_changing(&note.path));
+            let heard = coherence.count_changes(known, &note.path);
+            heard.is_none_or(|heard| heard > own) || coherence.is_changed_by_others(&note.path)
+        })
+    }
+}
