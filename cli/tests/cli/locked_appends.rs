@@ -188,6 +188,11 @@ fn a_download_that_waits_for_its_first_bytes_keeps_its_offset() {
     fast.run("file.write(b'b'); os.fsync(file)");
     slow.run("os.stat('part'); os.fstat(file.fileno()); file.write(b'bc'); file.close()");
     assert_eq!(lake.read("/data/part"), b"abc");
+
+    // The rest of a download does not begin a new file.
+    slow.run("file = open('part', 'ab', 0)");
+    fast.run("file.close(); os.rename('part', 'part.bad')");
+    assert_eq!(slow.ask("file.write(b'd'); file.close()"), "ESTALE");
 }
 
 #[test]
@@ -208,6 +213,13 @@ fn ranks_that_hold_locks_of_their_own_keep_equal_lines_and_follow_a_rotation() {
     ranks[1].run("os.rename('own', 'own.1')");
     ranks[0].run("file.write(b'new'); file.close()");
     assert_eq!(lake.read("/data/own"), b"new");
+    for rank in &mut ranks {
+        rank.run("votes = open('votes', 'ab', 0); flock(votes, LOCK_EX); votes.write(b'ok')");
+    }
+    for rank in &mut ranks {
+        rank.run("votes.close()");
+    }
+    assert_eq!(lake.read("/data/votes"), b"okok");
 }
 
 #[test]

@@ -1,11 +1,15 @@
 //! Has a change wait until other clients have ended theirs of the same paths. The rules are those
 //! of [`millpond_names::TurnQueue`].
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::Poll;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use millpond_names::TurnRequest;
+use millpond_net::clock::BootTime;
 use millpond_proto::{PathChange, StoreKind};
 use millpond_ufs::Condition;
 use millpond_ufs::name::UNFINISHED;
@@ -83,6 +87,30 @@ impl MetadataService {
             },
             round: AtomicU32::new(0),
         })
+    }
+
+    /// Runs `work`, which has its turn. Stops it and returns `None` once this client has stood still,
+    /// or was cut off from the nodes, for so long that others may have gone on without it.
+    pub(crate) async fn unless_turn_lapses<T>(
+        &self,
+        mut work: impl Future<Output = T> + Unpin,
+    ) -> Option<T> {
+        // A turn is renewed after a third of its time.
+        let limit = self.cluster.timeouts().pending() * 2 / 3;
+        let mut ticks = tokio::time::interval(limit / 4);
+        let mut last_contact = BootTime::now();
+        poll_fn(|context| {
+            let now = BootTime::now();
+            if now > last_contact + limit {
+                return Poll::Ready(None);
+            }
+            while ticks.poll_tick(context).is_ready() {}
+            if self.coherence.is_cache_usable() || self.cluster.snapshot().has_no_nodes() {
+                last_contact = now;
+            }
+            Pin::new(&mut work).poll(context).map(Some)
+        })
+        .await
     }
 
     /// Takes the turn, after a first round that `must_wait` or not. Waits as long as the clients

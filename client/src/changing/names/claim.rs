@@ -4,16 +4,11 @@
 //! rewrites that regularly, and removes it at its end. A claim that stays unchanged is a dead client's.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
-use millpond_net::clock::BootTime;
 use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal};
 use millpond_ufs::move_file::remove_surely;
 use millpond_ufs::{Attributes, Condition, UfsError, read_to_bytes};
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::move_tree::check_replaceable;
@@ -39,8 +34,6 @@ pub(super) struct NameClaim<'a> {
     below: String,
     /// The text with which that file begins.
     token: String,
-    /// The last time at which this client was running and reached the store.
-    last_contact: Mutex<BootTime>,
 }
 
 impl<'a> NameClaim<'a> {
@@ -50,7 +43,6 @@ impl<'a> NameClaim<'a> {
             target,
             below: claim_path(&target.below),
             token: format!("{id:016x}"),
-            last_contact: Mutex::new(BootTime::now()),
         }
     }
 
@@ -110,32 +102,10 @@ impl<'a> NameClaim<'a> {
         }
     }
 
-    /// Runs `work` within [`keep_during`](Self::keep_during), but stops it and returns `None` once this
-    /// client has stood still or was cut off for so long that others may have gone on without it.
-    pub(super) async fn unless_lapsed<T>(
-        &self,
-        lifetime: Duration,
-        mut work: impl Future<Output = T> + Unpin,
-    ) -> Option<T> {
-        *self.last_contact.lock() = BootTime::now();
-        // A turn is renewed after a third of its lifetime.
-        let has_lapsed = || BootTime::now() > *self.last_contact.lock() + lifetime * 2 / 3;
-        poll_fn(|context| match has_lapsed() {
-            true => Poll::Ready(None),
-            false => Pin::new(&mut work).poll(context).map(Some),
-        })
-        .await
-    }
-
     async fn renew(&self, interval: Duration) -> Infallible {
         loop {
             sleep(interval).await;
-            let asked = BootTime::now();
-            let found = self.own_version().await;
-            if found.is_ok() {
-                *self.last_contact.lock() = asked;
-            }
-            if let Ok(Some(version)) = found
+            if let Ok(Some(version)) = self.own_version().await
                 && let Err(error) = self.write(&Condition::Version(version)).await
             {
                 tracing::debug!(%error, "the claim of a rename was not renewed");

@@ -103,19 +103,14 @@ impl ChangeService {
             };
             note.record(Step::listed(&members)).await?;
             note.enter(stage).await?;
-            moving
-                .run(&members, top_is_new, replaced, &mut note, check_claim)
-                .await
-        };
-        let moving = claim.unless_lapsed(lifetime, Box::pin(moving));
-        let moved = match claim.keep_during(lifetime, Box::pin(moving)).await {
-            Some(moved) => moved,
-            None => {
-                let needed = has_claim.then_some(&claim);
-                let resuming = self.resume_lapsed(source, target, &mut note, needed);
-                claim.keep_during(lifetime, Box::pin(resuming)).await
+            let running = moving.run(&members, top_is_new, replaced, &mut note, check_claim);
+            if let Some(moved) = self.metadata.unless_turn_lapses(Box::pin(running)).await {
+                return moved;
             }
+            let needed = has_claim.then_some(&claim);
+            Box::pin(self.resume_lapsed(source, target, &mut note, needed)).await
         };
+        let moved = claim.keep_during(lifetime, Box::pin(moving)).await;
         let released = match has_claim && is_fresh() {
             true => claim.remove().await,
             false => claim.release().await,
@@ -144,6 +139,10 @@ impl ChangeService {
         let Some(obstacle) = resume(&self.metadata, source, target, note, claim).await? else {
             return Ok(());
         };
+        let old = list_tree(&*source.ufs, &source.below, u64::MAX).await?;
+        if note.progress().has_moved_all(&old.unwrap_or_default()) {
+            return Ok(());
+        }
         tracing::warn!(
             from = source.path,
             to = target.path,

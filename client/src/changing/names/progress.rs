@@ -142,6 +142,15 @@ impl Progress {
         self.phase == Phase::Copying
     }
 
+    /// Reports whether all members have copies, and none of the files `old` at the old path is one.
+    pub(super) fn has_moved_all(&self, old: &Members) -> bool {
+        let is_member = |(path, now): (&String, &Metadata)| {
+            let stamp = self.members.as_ref().and_then(|members| members.get(path));
+            !now.is_directory() && stamp == Some(&Stamp::of(now))
+        };
+        !self.is_copying() && !old.iter().any(is_member)
+    }
+
     /// Returns the steps to note before the first of `old` is removed.
     pub(super) fn steps_to_remove(&self, old: &Members) -> Vec<Step> {
         match self.check_old(old) {

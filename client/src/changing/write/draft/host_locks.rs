@@ -16,6 +16,10 @@ use super::Draft;
 /// Most locks of one draft that are announced. With more, any other writer may share one.
 const MAX_LOCKS: usize = 16;
 
+/// Most bytes that count as a record of a log if they are appended under a lock on the file itself.
+/// That is how programs keep their lines apart.
+const MAX_RECORD: u64 = 4096;
+
 impl Draft {
     /// Records that a writer holds locks that other hosts cannot see, on the files `paths` as far as
     /// they are known. Appended bytes that another holder has stored at the same offset are then not
@@ -25,8 +29,7 @@ impl Draft {
         let mut state = self.state();
         state.others.on_host_lock();
         for path in paths {
-            // A path may be too long to be a part of another.
-            let hash = FileId::derive(path, &FileVersion::Modified(0), 0);
+            let hash = hash_of(path);
             if state.host_locks.len() < MAX_LOCKS && !state.host_locks.contains(&hash) {
                 state.host_locks.push(hash);
             }
@@ -41,19 +44,27 @@ impl Draft {
 
     /// Returns the notes for an upload to `path`.
     pub(super) fn lock_notes(&self, path: &str) -> Vec<PathChange> {
-        let note = |hash| change_of(&format!("{path}/{UNFINISHED}lock/{hash}"));
-        self.state().host_locks.iter().map(note).collect()
+        let state = self.state();
+        state.host_locks.iter().map(|it| note(path, *it)).collect()
     }
 
     /// Reports whether another host may have written `path` under one of the draft's locks, since the
     /// draft was opened or sent.
     pub(super) fn may_share_lock(&self, path: &str) -> bool {
-        let notes = self.lock_notes(path);
+        let mut notes = self.lock_notes(path);
+        let appended = self.state().content.beyond_base();
+        if !notes.is_empty() && (1..=MAX_RECORD).contains(&(appended.end - appended.start)) {
+            let own = note(path, hash_of(path));
+            notes.retain(|it| *it != own);
+            if notes.is_empty() {
+                return false;
+            }
+        }
         let known = self.state().known_change;
         let coherence = &self.service.metadata.coherence;
         let dir = Scope::Entries(parent(path).unwrap_or(path));
         let hears_all = self.service.cluster.peers.is_some() && coherence.ticket(dir).is_valid;
-        if !hears_all || notes.is_empty() || notes.len() == MAX_LOCKS {
+        if !hears_all || notes.is_empty() || self.state().host_locks.len() == MAX_LOCKS {
             return true;
         }
         notes.iter().any(|note| {
@@ -63,4 +74,14 @@ impl Draft {
             heard.is_none_or(|heard| heard > own) || coherence.is_changed_by_others(&note.path)
         })
     }
+}
+
+/// Returns the note that the file `path` is written under the `lock` with this hash.
+fn note(path: &str, lock: FileId) -> PathChange {
+    change_of(&format!("{path}/{UNFINISHED}lock/{lock}"))
+}
+
+/// Returns what stands for `path` in a note, where it may be too long itself.
+fn hash_of(path: &str) -> FileId {
+    FileId::derive(path, &FileVersion::Modified(0), 0)
 }

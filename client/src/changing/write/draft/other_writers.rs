@@ -33,6 +33,8 @@ pub(super) struct OtherWriters {
     has_readers: bool,
     /// True if the base version is known to have lost its name.
     is_unlinked: bool,
+    /// True once the store has taken an upload of the draft.
+    has_stored: bool,
     /// True if the appends were last found to have no place.
     is_stuck: bool,
     /// True if the next upload replaces that other file, although the file was locked.
@@ -281,6 +283,7 @@ impl OtherWriters {
     pub(super) fn on_stored(&mut self) {
         self.appends = None;
         self.is_unlinked = false;
+        self.has_stored = true;
         self.is_stuck = false;
         self.replaces = false;
     }
@@ -315,9 +318,9 @@ impl OtherWriters {
         }
         let stored_len = conflict.stored_len.unwrap_or(0);
         let is_duplicated = self.purpose == AppendPurpose::Duplicated;
-        // A download is renamed by the writer of its last bytes, which were not those of the base.
         let is_log = match stored_len.cmp(&conflict.base_len) {
-            _ if conflict.was_rotated && !is_duplicated => true,
+            // Nobody else has written the file, so its renamer has not finished the same download.
+            _ if conflict.was_rotated && self.has_stored && !is_duplicated => true,
             // The rest of a download must not pass for the whole.
             Ordering::Less => return Some(AppendAction::Fail),
             Ordering::Equal => return Some(AppendAction::MoveFrom(stored_len)),
