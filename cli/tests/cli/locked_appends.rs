@@ -114,6 +114,8 @@ fn what_two_hosts_append_under_locks_of_their_own_is_stored_once_but_for_logs() 
         };
         let mut hosts = ["one/plain", "two/plain"].map(|dir| Python::start(&lake.path(dir)));
         let late = "file = open(name, 'ab', 0); lockf(file, LOCK_EX); file.write(b'part')";
+        let long = format!("{late}; file.write(b'part' * 2000)");
+        let long_once = "part".repeat(2001);
         let by_helper = "subprocess.run(['flock', '0'], stdin=lock)";
         let of_directory = "lock = os.open('.', 0); flock(lock, LOCK_EX)";
         for (name, lock, append, stored) in [
@@ -123,7 +125,8 @@ fn what_two_hosts_append_under_locks_of_their_own_is_stored_once_but_for_logs() 
             ("flock", "flock(lock, LOCK_EX)", APPENDS, "part"),
             ("child", "lockf(lock, LOCK_EX)", CHILD_APPENDS, "part"),
             ("helper", by_helper, APPENDS, "part"),
-            ("itself", "pass", late, "part"),
+            ("record", "pass", late, "partpart"),
+            ("itself", "pass", &long, &long_once),
             ("directory", of_directory, APPENDS, "part"),
         ] {
             for host in &mut hosts {
