@@ -119,7 +119,7 @@ pub(crate) struct FuseFile {
     pub(crate) writer: Option<Writer>,
     /// The process that opened the handle, and those whose `close` uploads the file.
     pub(crate) writer_processes: WriterProcesses,
-    /// What has been found out about the locks of those who append.
+    /// The checks of the locks that its appenders hold.
     pub(crate) append_checks: AppendChecks,
     /// State shared by all handles that are open on the inode.
     pub(crate) group: Arc<HandleGroup>,

@@ -71,7 +71,7 @@ pub struct UnlinkLog {
 /// The calls that have taken one name.
 #[derive(Debug)]
 struct Unlinks {
-    /// Those that have not ended, each with the time at which its client counts as dead.
+    /// The ids of the running calls, each with the time at which its client counts as dead.
     running: Vec<(u64, Instant)>,
     /// The last time at which one began, and at which one ended.
     began: Instant,

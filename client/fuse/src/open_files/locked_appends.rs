@@ -117,7 +117,7 @@ impl LockedAppends {
     }
 }
 
-/// What is known about the appends through one handle.
+/// The results of the lock checks for one handle, so that most appends skip them.
 #[derive(Debug, Default)]
 pub(crate) struct AppendChecks {
     /// The round and the thread of the last look at the locks that the mount has granted.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 /// Everything below a directory, by relative path; directories included.
 pub(super) type Members = BTreeMap<String, Metadata>;
 
-/// That by which a member is recognised.
+/// The attributes that tell a member from a later file of the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stamp {
     kind: EntryKind,
@@ -88,7 +88,7 @@ enum Phase {
     RemovingLast,
 }
 
-/// How far a rename has come.
+/// A rename's members, copies and phase, as its note records them.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// `None` before the first step.

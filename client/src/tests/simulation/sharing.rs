@@ -150,7 +150,7 @@ fn a_live_client_keeps_its_turn_and_a_dead_one_only_for_its_lease() {
     assert!(took <= lease + Duration::from_secs(1), "{took:?}");
 }
 
-/// What happens to the client that has a file open, while another one changes it.
+/// The fault of the client that has a file open, while another one changes it.
 #[derive(Debug, Clone, Copy)]
 enum Meanwhile {
     Nothing,

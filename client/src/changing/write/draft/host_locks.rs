@@ -17,7 +17,7 @@ use super::Draft;
 const MAX_LOCKS: usize = 16;
 
 /// Most bytes that count as a record of a log if they are appended under a lock on the file itself.
-/// That is how programs keep their lines apart.
+/// Programs take such a lock to keep their lines apart.
 const MAX_RECORD: u64 = 4096;
 
 impl Draft {

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// Most uploads without an answer that are remembered.
 const MAX_UNANSWERED: usize = 64;
 
-/// What a draft knows of the other writers of its file.
+/// The state from which a draft resolves conflicts with other writers of its file.
 #[derive(Debug, Clone, Default)]
 pub(super) struct OtherWriters {
     /// True if a version of another client must not be replaced.
@@ -37,7 +37,7 @@ pub(super) struct OtherWriters {
     has_stored: bool,
     /// True if the appends were last found to have no place.
     is_stuck: bool,
-    /// True if the next upload replaces that other file, although the file was locked.
+    /// True if the next upload needs no condition despite the lock: see `place_writes`.
     replaces: bool,
     /// True if changes of others were merged under a lock, and nobody has asked since.
     has_merged: bool,
@@ -53,10 +53,10 @@ pub(super) struct Appends {
     unanswered: Vec<u64>,
 }
 
-/// What is known of the reason why a file is appended to.
+/// The known purpose of the appends, which decides whether they may move.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum AppendPurpose {
-    /// Nothing, so the bytes belong at the end of the file, wherever that is.
+    /// None is known, so the bytes belong at the end of the file, wherever that is.
     #[default]
     Unknown,
     /// The writer holds a lock that other hosts cannot see, and so takes itself for the only one.
@@ -76,7 +76,7 @@ pub(super) enum Placement {
     End,
 }
 
-/// What the cluster has told of the draft's path since it was opened or sent.
+/// The announced changes of the draft's path since it was opened or sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum News {
     /// Nobody else has changed it.
@@ -105,22 +105,22 @@ pub(super) struct Conflict {
     pub(super) was_rotated: bool,
 }
 
-/// What becomes of appends after a [`Conflict`].
+/// The resolution of a [`Conflict`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AppendAction {
-    /// Those from this offset on move behind the store's version, which has the others.
+    /// The bytes from this offset on move behind the store's version, which has the earlier ones.
     MoveFrom(u64),
     /// The store has them all, and more. The draft stays as it is, so that later ones keep their offsets.
     Stay,
     Fail,
 }
 
-/// What becomes of other changes under a lock, if the store has another version.
+/// The resolution of a conflict between changes in place under a lock and the store's version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriteAction {
-    /// They are laid over that version.
+    /// The changes are laid over that version.
     Merge,
-    /// They replace it.
+    /// The draft replaces that version.
     Replace,
     Fail,
 }
