@@ -342,8 +342,9 @@ async fn only_a_busy_client_has_several_connections_and_all_end_together() {
         fetch(number).await;
     }
     assert_eq!(node.metrics.connections.get(), 1);
+    // Up to six reads queue on one connection if round trips are long, as on a busy host.
     while node.metrics.connections.get() < 4 {
-        futures::future::join_all((0..8).map(fetch)).await;
+        futures::future::join_all((0..4 * 6).map(fetch)).await;
     }
     futures::future::join_all((0..8).map(fetch)).await;
     client.retain(|_| false);
