@@ -10,6 +10,7 @@
 //! | `outage`, `last_known` | stores that are down; the expired answers that serve meanwhile |
 //! | `object_info`, `new_keys` | headers and user metadata of objects; objects that a HEAD finds without a look-up |
 //! | `name_search` | look-ups of new names, many of which one request answers |
+//! | `seen` | the cached entries that changes begin with |
 //! | `own_changes`, `change_batches`, `node_notices` | changes of this client: forgotten here, and reported to the nodes in batches |
 //! | `remote_changes`, `change_feed` | changes of other clients: received with a lease, and passed on to followers |
 //! | `watched_paths`, `stalls` | the directories for which writers wait for this client; the time that it loses itself |
@@ -33,6 +34,7 @@ pub(crate) mod own_changes;
 pub(crate) mod owner;
 mod path_proofs;
 pub(crate) mod remote_changes;
+pub(crate) mod seen;
 mod stalls;
 pub(crate) mod turns;
 mod unlinks;

@@ -143,6 +143,10 @@ impl<L: UfsLayer> Ufs for L {
         self.wrap_pages(UfsOp::List, dir, self.inner().list(dir))
     }
 
+    fn list_without_attributes(&self, dir: &str) -> EntryStream {
+        self.wrap_pages(UfsOp::List, dir, self.inner().list_without_attributes(dir))
+    }
+
     fn lists_cheaply(&self) -> bool {
         self.inner().lists_cheaply()
     }
@@ -308,6 +312,11 @@ impl<L: UfsLayer> Ufs for L {
         self.wrap_call(info, self.inner().remove(path)).await
     }
 
+    async fn remove_seen(&self, path: &str) -> Result<bool, UfsError> {
+        let info = CallInfo::new(UfsOp::Remove, path, CallCost::Light);
+        self.wrap_call(info, self.inner().remove_seen(path)).await
+    }
+
     async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
         let info = CallInfo::new(UfsOp::Remove, path, CallCost::Light);
         self.wrap_call(info, self.inner().remove_copied(path, version))
@@ -394,6 +403,12 @@ impl<L: UfsLayer> Ufs for L {
             .await
     }
 
+    async fn attributes_seen(&self, path: &str, seen: &Metadata) -> Result<Attributes, UfsError> {
+        let info = CallInfo::new(UfsOp::GetAttributes, path, CallCost::Light);
+        self.wrap_call(info, self.inner().attributes_seen(path, seen))
+            .await
+    }
+
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
         let info = CallInfo::new(UfsOp::GetAttributes, path, CallCost::Light);
         self.wrap_call(info, self.inner().check_attributes(path, attributes))
@@ -407,6 +422,17 @@ impl<L: UfsLayer> Ufs for L {
     ) -> Result<Metadata, UfsError> {
         let info = CallInfo::new(UfsOp::SetAttributes, path, CallCost::MovesData);
         self.wrap_call(info, self.inner().set_attributes(path, change))
+            .await
+    }
+
+    async fn set_attributes_seen(
+        &self,
+        path: &str,
+        seen: &Metadata,
+        change: &AttributeChange,
+    ) -> Result<Metadata, UfsError> {
+        let info = CallInfo::new(UfsOp::SetAttributes, path, CallCost::MovesData);
+        self.wrap_call(info, self.inner().set_attributes_seen(path, seen, change))
             .await
     }
 }

@@ -25,6 +25,7 @@ mod lookup;
 mod network;
 mod notices;
 mod object_calls;
+mod own_writes;
 mod paged_keys;
 mod pager;
 mod parts;
@@ -70,8 +71,9 @@ use crate::metadata::{Metadata, NamePage, SortedKeys};
 use crate::metrics::UfsMetrics;
 use crate::name::{self, KeyPrefix, UNFINISHED};
 use crate::object::backslash::TriedBackslash;
-use crate::object::changes::DirectoryMode;
+use crate::object::changes::{DirectoryMode, Expected};
 use crate::object::headers::ContentTypes;
+use crate::object::own_writes::OwnWrites;
 use crate::object::pager::EntryPager;
 use crate::object::posix::PosixAttributes;
 use crate::object_call::{ObjectAnswer, ObjectCall};
@@ -112,6 +114,7 @@ struct ObjectTree {
     backslash: TriedBackslash,
     /// The latest objects that were copied onto themselves.
     self_copies: parking_lot::Mutex<VecDeque<attributes::SelfCopy>>,
+    own_writes: OwnWrites,
 }
 
 impl ObjectUfs {
@@ -142,25 +145,12 @@ impl ObjectUfs {
             is_unordered: AtomicBool::new(false),
             backslash: TriedBackslash::default(),
             self_copies: parking_lot::Mutex::default(),
+            own_writes: OwnWrites::default(),
         })))
     }
-}
 
-#[async_trait]
-impl Ufs for ObjectUfs {
-    fn uri(&self) -> &str {
-        &self.0.uri
-    }
-
-    fn object_uri(&self, path: &str) -> String {
-        self.0.object_uri(path)
-    }
-
-    async fn stat(&self, path: &str) -> Result<Metadata, UfsError> {
-        self.0.stat(path).await
-    }
-
-    fn list(&self, dir: &str) -> EntryStream {
+    /// Lists the directory `dir`, and asks for the attributes of each entry if it `adds_attributes`.
+    fn list_pages(&self, dir: &str, adds_attributes: bool) -> EntryStream {
         let below = match self.0.directory(dir) {
             Ok(below) => below,
             Err(error) => return futures::stream::iter([Err(error)]).boxed(),
@@ -173,7 +163,7 @@ impl Ufs for ObjectUfs {
             next: NextPage::First,
             folder_blobs: None,
         };
-        futures::stream::try_unfold(state, |mut state| async move {
+        futures::stream::try_unfold(state, move |mut state| async move {
             let token = match std::mem::replace(&mut state.next, NextPage::Done) {
                 NextPage::First => None,
                 NextPage::After(token) => Some(token),
@@ -204,10 +194,36 @@ impl Ufs for ObjectUfs {
             inner
                 .find_folder_blobs(&state.below, state.folder_blobs.as_ref(), &mut page.entries)
                 .await?;
-            let entries = inner.add_attributes(&state.below, page.entries).await?;
+            let entries = match adds_attributes {
+                true => inner.add_attributes(&state.below, page.entries).await?,
+                false => page.entries,
+            };
             Ok(Some((entries, state)))
         })
         .boxed()
+    }
+}
+
+#[async_trait]
+impl Ufs for ObjectUfs {
+    fn uri(&self) -> &str {
+        &self.0.uri
+    }
+
+    fn object_uri(&self, path: &str) -> String {
+        self.0.object_uri(path)
+    }
+
+    async fn stat(&self, path: &str) -> Result<Metadata, UfsError> {
+        self.0.stat(path).await
+    }
+
+    fn list(&self, dir: &str) -> EntryStream {
+        self.list_pages(dir, self.0.attributes.are_read())
+    }
+
+    fn list_without_attributes(&self, dir: &str) -> EntryStream {
+        self.list_pages(dir, false)
     }
 
     fn lists_cheaply(&self) -> bool {
@@ -322,7 +338,7 @@ impl Ufs for ObjectUfs {
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        self.0.copy(from, None, to, condition).await
+        self.0.copy(from, to, condition).await
     }
 
     async fn copy_seen(
@@ -332,7 +348,7 @@ impl Ufs for ObjectUfs {
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        self.0.copy(from, Some(seen), to, condition).await
+        self.0.copy_seen(from, seen, to, condition).await
     }
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
@@ -340,7 +356,13 @@ impl Ufs for ObjectUfs {
     }
 
     async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        self.0.remove(path, None, self.0.directories).await
+        let removal = self.0.remove(path, Expected::AnyFile, self.0.directories);
+        removal.await.map(drop)
+    }
+
+    async fn remove_seen(&self, path: &str) -> Result<bool, UfsError> {
+        let removal = self.0.remove(path, Expected::SeenFile, self.0.directories);
+        removal.await
     }
 
     async fn hold(
@@ -353,13 +375,17 @@ impl Ufs for ObjectUfs {
     }
 
     async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        self.0.remove(path, Some(version), self.0.directories).await
+        let removal = self
+            .0
+            .remove(path, Expected::Version(version), self.0.directories);
+        removal.await.map(drop)
     }
 
     async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        self.0
-            .remove(path, Some(version), DirectoryMode::Implicit)
-            .await
+        let removal = self
+            .0
+            .remove(path, Expected::Version(version), DirectoryMode::Implicit);
+        removal.await.map(drop)
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
@@ -403,7 +429,11 @@ impl Ufs for ObjectUfs {
     }
 
     async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
-        self.0.all_attributes(path).await
+        self.0.all_attributes(path, None).await
+    }
+
+    async fn attributes_seen(&self, path: &str, seen: &Metadata) -> Result<Attributes, UfsError> {
+        self.0.all_attributes(path, Some(seen)).await
     }
 
     async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
@@ -419,7 +449,16 @@ impl Ufs for ObjectUfs {
         path: &str,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
-        self.0.set_attributes(path, change).await
+        self.0.set_attributes(path, None, change).await
+    }
+
+    async fn set_attributes_seen(
+        &self,
+        path: &str,
+        seen: &Metadata,
+        change: &AttributeChange,
+    ) -> Result<Metadata, UfsError> {
+        self.0.set_attributes(path, Some(seen), change).await
     }
 }
 

@@ -80,6 +80,13 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     /// kinds of [`stat`](Self::stat).
     fn list(&self, dir: &str) -> EntryStream;
 
+    /// Does the same, but may leave out what costs a request for each entry: modes, owners and the
+    /// writer's times. A link or special file then counts as the file that stores it.
+    #[doc(hidden)]
+    fn list_without_attributes(&self, dir: &str) -> EntryStream {
+        self.list(dir)
+    }
+
     /// Reports whether a page of a listing costs about as much as one [`stat`](Self::stat). Then it
     /// pays to list a directory in which a few names are looked up.
     fn lists_cheaply(&self) -> bool {
@@ -326,7 +333,8 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         Err(read_only(UfsOp::Copy, self.object_uri(from)))
     }
 
-    /// Does the same for a file that the caller has just `seen`, which may spare a look-up.
+    /// Does the same for a file that the caller has just `seen`, which may spare a look-up. Only the
+    /// size and the version of the result are certain.
     ///
     /// # Errors
     /// It may be `Stale` if the file was replaced since; the errors of [`copy`](Self::copy).
@@ -364,6 +372,16 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         Err(read_only(UfsOp::Remove, self.object_uri(path)))
     }
 
+    /// Does the same for a file or link that the caller has just seen, which may spare a look-up.
+    /// Returns `true` if its directory is known to stay even when it is empty.
+    ///
+    /// # Errors
+    /// The errors of [`remove`](Self::remove). That there is no such file may be no error.
+    #[doc(hidden)]
+    async fn remove_seen(&self, path: &str) -> Result<bool, UfsError> {
+        self.remove(path).await.map(|()| false)
+    }
+
     /// Removes a file or link whose directory is being removed with all its content. An object
     /// store then does not look for a directory of that name first, and leaves no marker for the
     /// parent directory.
@@ -392,13 +410,13 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         remove_if_unchanged(self, path, version, self.remove(path)).await
     }
 
-    /// Does the same if the copy is in the same directory, which therefore needs no marker.
+    /// Does the same without a marker for the directory: that has the copy, or is being removed.
     ///
     /// # Errors
     /// The errors of [`remove_copied`](Self::remove_copied).
     #[doc(hidden)]
     async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        self.remove_copied(path, version).await
+        remove_if_unchanged(self, path, version, self.remove_member(path)).await
     }
 
     /// Creates an empty directory at `path`.
@@ -472,6 +490,16 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         })
     }
 
+    /// Does the same for an entry that the caller has just `seen`, which may spare requests.
+    ///
+    /// # Errors
+    /// The errors of [`stat`](Self::stat).
+    #[doc(hidden)]
+    async fn attributes_seen(&self, path: &str, seen: &Metadata) -> Result<Attributes, UfsError> {
+        let _ = seen;
+        self.attributes(path).await
+    }
+
     /// Checks whether the file at `path`, which may not exist yet, could be written with
     /// `attributes`. Nothing is changed.
     ///
@@ -498,6 +526,21 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     ) -> Result<Metadata, UfsError> {
         let _ = change;
         Err(read_only(UfsOp::SetAttributes, self.object_uri(path)))
+    }
+
+    /// Does the same for an entry that the caller has just `seen`, which may spare requests.
+    ///
+    /// # Errors
+    /// The errors of [`set_attributes`](Self::set_attributes).
+    #[doc(hidden)]
+    async fn set_attributes_seen(
+        &self,
+        path: &str,
+        seen: &Metadata,
+        change: &AttributeChange,
+    ) -> Result<Metadata, UfsError> {
+        let _ = seen;
+        self.set_attributes(path, change).await
     }
 
     /// Reads or changes the headers, tags or versions of the object at `path`.

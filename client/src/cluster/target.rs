@@ -5,7 +5,7 @@ use std::sync::Arc;
 use millpond_proto::{ErrorKind, MountId, Refusal, StoreKind};
 use millpond_ufs::inodes::inode_path;
 use millpond_ufs::window::TransferWindow;
-use millpond_ufs::{Abilities, Metadata, Space, Ufs};
+use millpond_ufs::{Abilities, Attributes, Metadata, Space, Ufs, UfsError};
 use tokio::time::timeout;
 
 use crate::attr::Attr;
@@ -64,6 +64,14 @@ impl Target {
             Ok(found) => Ok(Some(found)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns all attributes that the store keeps for this path. The caller may have just `seen` it.
+    pub(crate) async fn attributes(&self, seen: Option<&Metadata>) -> Result<Attributes, UfsError> {
+        match seen {
+            Some(seen) => self.ufs.attributes_seen(&self.below, seen).await,
+            None => self.ufs.attributes(&self.below).await,
         }
     }
 

@@ -35,6 +35,10 @@ impl Ufs for EncodedUfs {
         self.inner.file_id(object_uri, version, size)
     }
 
+    fn list_without_attributes(&self, dir: &str) -> EntryStream {
+        self.list(dir)
+    }
+
     fn lists_cheaply(&self) -> bool {
         // The size of a listed file may take a request.
         false
@@ -373,6 +377,11 @@ impl Ufs for EncodedUfs {
             .await
     }
 
+    async fn remove_seen(&self, path: &str) -> Result<bool, UfsError> {
+        let path = self.stored_path(UfsOp::Remove, path)?;
+        self.inner.remove_seen(&path).await
+    }
+
     async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
         let path = self.stored_path(UfsOp::Remove, path)?;
         self.inner
@@ -381,7 +390,10 @@ impl Ufs for EncodedUfs {
     }
 
     async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        self.remove_copied(path, version).await
+        let path = self.stored_path(UfsOp::Remove, path)?;
+        self.inner
+            .remove_beside_copy(&path, &etag::stored_version(version))
+            .await
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
@@ -427,6 +439,19 @@ impl Ufs for EncodedUfs {
         self.inner
             .attributes(&self.stored_path(UfsOp::GetAttributes, path)?)
             .await
+    }
+
+    async fn attributes_seen(&self, path: &str, _: &Metadata) -> Result<Attributes, UfsError> {
+        self.attributes(path).await
+    }
+
+    async fn set_attributes_seen(
+        &self,
+        path: &str,
+        _: &Metadata,
+        change: &AttributeChange,
+    ) -> Result<Metadata, UfsError> {
+        self.set_attributes(path, change).await
     }
 
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {

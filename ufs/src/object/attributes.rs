@@ -95,9 +95,6 @@ impl ObjectTree {
         below: &str,
         entries: Vec<UfsEntry>,
     ) -> Result<Vec<UfsEntry>, UfsError> {
-        if !self.attributes.are_read() {
-            return Ok(entries);
-        }
         let described = entries.into_iter().map(|entry| async move {
             let key = format!("{below}{}", entry.name);
             let metadata = if entry.metadata.is_directory() {
@@ -175,28 +172,55 @@ impl ObjectTree {
         put.await.map(drop)
     }
 
-    /// Returns the attributes of the file or directory at `path`, extended ones included.
-    pub(super) async fn all_attributes(&self, path: &str) -> Result<Attributes, UfsError> {
+    /// Returns the object with the attributes of `path`, whose key is `key`. If the caller has `seen`
+    /// the entry, it is looked up only when its object is missing.
+    async fn describe_entry(
+        &self,
+        op: UfsOp,
+        path: &str,
+        key: &str,
+        seen: Option<&Metadata>,
+    ) -> Result<Described, UfsError> {
+        let below = format!("{key}/");
+        let found = match seen.map(Metadata::is_directory) {
+            Some(true) => self.writer().describe(&below).await?.map(Described::Marker),
+            Some(false) => self.writer().describe(key).await?.map(Described::File),
+            None => None,
+        };
+        if let Some(found) = found {
+            return Ok(found);
+        }
+        let found = match self.look_up(key, &below).await? {
+            (_, true) => {
+                let marker = self.writer().describe(&below).await?;
+                Some(marker.map_or(Described::Prefix, Described::Marker))
+            }
+            (Some(_), false) => self.writer().describe(key).await?.map(Described::File),
+            (None, false) => None,
+        };
+        found.ok_or_else(|| self.not_found(op, path))
+    }
+
+    /// Returns the attributes of the file or directory at `path`, extended ones included. The caller
+    /// may have just `seen` it.
+    pub(super) async fn all_attributes(
+        &self,
+        path: &str,
+        seen: Option<&Metadata>,
+    ) -> Result<Attributes, UfsError> {
         let op = UfsOp::GetAttributes;
         if !self.attributes.are_read() || path.is_empty() {
             let metadata = self.stat(path).await?;
             return Ok(posix::attributes(&metadata, &ExtraHeaders::default()));
         }
         let key = self.key(op, path)?;
-        let below = format!("{key}/");
-        let is_directory = match self.look_up(&key, &below).await? {
-            (_, true) => true,
-            (Some(_), false) => false,
-            (None, false) => return Err(self.not_found(op, path)),
-        };
-        let described = self
-            .writer()
-            .describe(if is_directory { &below } else { &key });
-        let (metadata, extra) = match described.await? {
-            Some((_, extra)) if is_directory => (posix::describe_directory(&extra), extra),
-            Some((object, extra)) => (posix::describe_file(object, &extra), extra),
-            None if is_directory => (Metadata::directory(), ExtraHeaders::default()),
-            None => return Err(self.not_found(op, path)),
+        if let Some(written) = seen.and_then(|seen| self.written_attributes(&key, seen)) {
+            return Ok(written);
+        }
+        let (metadata, extra) = match self.describe_entry(op, path, &key, seen).await? {
+            Described::File((object, extra)) => (posix::describe_file(object, &extra), extra),
+            Described::Marker((_, extra)) => (posix::describe_directory(&extra), extra),
+            Described::Prefix => (Metadata::directory(), ExtraHeaders::default()),
         };
         Ok(posix::attributes(&metadata, &extra))
     }
@@ -213,10 +237,12 @@ impl ObjectTree {
         self.check_metadata_size(op, &key, &extra)
     }
 
-    /// Changes attributes of the file or directory at `path`, and returns its new metadata.
+    /// Changes attributes of the file or directory at `path`, and returns its new metadata. The
+    /// caller may have just `seen` it.
     pub(super) async fn set_attributes(
         &self,
         path: &str,
+        mut seen: Option<&Metadata>,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
         let op = UfsOp::SetAttributes;
@@ -237,17 +263,20 @@ impl ObjectTree {
         let below = format!("{key}/");
         let mut tries = 0;
         loop {
-            let changed = match self.look_up(&key, &below).await? {
-                (_, true) => self.change_directory(op, &below, change).await.map(Some),
-                (Some(_), false) => self.change_file(op, &key, change).await,
-                (None, false) => return Err(self.not_found(op, path)),
+            let changed = match self.describe_entry(op, path, &key, seen.take()).await? {
+                Described::File((object, extra)) => {
+                    self.change_file(op, object, extra, change).await
+                }
+                Described::Marker(marker) => {
+                    self.change_directory(op, &below, Some(marker), change)
+                        .await
+                }
+                Described::Prefix => self.change_directory(op, &below, None, change).await,
             };
             match changed {
                 // Another client has written the file meanwhile. Its new object is changed then.
                 Err(error) if error.kind() == ErrorKind::Stale && tries < MAX_RACES => tries += 1,
-                Ok(None) => return Err(self.not_found(op, path)),
-                Ok(Some(metadata)) => return Ok(metadata),
-                Err(error) => return Err(error),
+                changed => return changed,
             }
         }
     }
@@ -258,13 +287,18 @@ impl ObjectTree {
         &self,
         op: UfsOp,
         below: &str,
+        marker: Option<(ObjectMeta, ExtraHeaders)>,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
         let kind = EntryKind::Directory;
-        let (marker, mut extra) = match self.writer().describe(below).await? {
+        let (marker, mut extra) = match marker {
             Some((marker, extra)) => (Some(marker), extra),
             None => (None, self.new_headers(kind, &Attributes::default())),
         };
+        let before = posix::describe_directory(&extra);
+        if marker.is_some() && posix::is_needless(change, &before, SystemTime::now()) {
+            return Ok(before);
+        }
         posix::apply_change(&mut extra, kind, change, SystemTime::now());
         self.check_metadata_size(op, below, &extra)?;
         let (writer, any) = (self.writer(), &Condition::Any);
@@ -280,19 +314,20 @@ impl ObjectTree {
         Ok(posix::describe_directory(&extra))
     }
 
-    /// Changes the attributes of a file, by copying the object onto itself. Returns `None` if it is
-    /// gone.
+    /// Changes the attributes of a file, by copying its `object` with the headers `extra` onto itself.
     async fn change_file(
         &self,
         op: UfsOp,
-        key: &str,
+        object: ObjectMeta,
+        mut extra: ExtraHeaders,
         change: &AttributeChange,
-    ) -> Result<Option<Metadata>, UfsError> {
-        let Some((object, mut extra)) = self.writer().describe(key).await? else {
-            return Ok(None);
-        };
+    ) -> Result<Metadata, UfsError> {
+        let key = &object.key;
         let mtime = object.mtime;
         let metadata = posix::describe_file(object.clone(), &extra);
+        if posix::is_needless(change, &metadata, SystemTime::now()) {
+            return Ok(metadata);
+        }
         if metadata.mtime == mtime && change.mtime.is_none() {
             // The copy has a new modification time in the store, so the old one is kept in the
             // metadata.
@@ -317,7 +352,7 @@ impl ObjectTree {
                 new,
             });
         }
-        Ok(Some(posix::describe_file(changed, &extra)))
+        Ok(self.note_written(changed, &extra, false))
     }
 
     /// Returns the version from which a recent change of attributes has made `version` of `key`.
@@ -352,6 +387,14 @@ impl ObjectTree {
         let cause = "its attributes are longer than the 2 KiB that a store keeps with an object";
         Err(UfsError::refused(Refusal::TooLarge, op, uri, cause))
     }
+}
+
+/// The object that has the attributes of a path, with its headers.
+enum Described {
+    File((ObjectMeta, ExtraHeaders)),
+    Marker((ObjectMeta, ExtraHeaders)),
+    /// There is none: the path is a directory without a marker.
+    Prefix,
 }
 
 /// The versions of an object before and after a change of its attributes.

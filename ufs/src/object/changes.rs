@@ -40,6 +40,28 @@ impl DirectoryMode {
     }
 }
 
+/// The file that a removal is meant for.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Expected<'a> {
+    /// Any file. The store is asked whether there is one.
+    AnyFile,
+    /// A file that the caller has just seen.
+    SeenFile,
+    /// The file in this version.
+    Version(&'a FileVersion),
+}
+
+/// The keys that keep a directory when one of its entries goes.
+#[derive(Debug, PartialEq, Eq)]
+enum ParentKeys {
+    /// It has a marker, or is the root.
+    Marker,
+    /// It has other entries, or need not stay.
+    Others,
+    /// There are none. It needs the marker with this key.
+    Missing(String),
+}
+
 impl ObjectTree {
     /// Creates or replaces the file at `path` with one request.
     pub(super) async fn put(
@@ -63,7 +85,9 @@ impl ObjectTree {
             .writer()
             .put_object(UfsOp::Put, &key, data, &extra, condition)
             .await?;
-        Ok(self.metadata_of(object, &extra))
+        let is_placeholder =
+            object.size == 0 && *condition == Condition::Absent && attributes.headers.is_none();
+        Ok(self.note_written(object, &extra, is_placeholder))
     }
 
     /// Begins an upload in parts, which becomes the file at `path` at its end.
@@ -113,29 +137,15 @@ impl ObjectTree {
         .boxed()
     }
 
-    /// Copies the file at `from` to `to` within the store. The caller may have just `seen` it.
+    /// Copies the file at `from` to `to` within the store, and returns the metadata of the copy.
     pub(super) async fn copy(
         &self,
         from: &str,
-        seen: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        // Only with an ETag does the store check that it copies the file that was seen.
-        let is_checked = |seen: &&Metadata| {
-            seen.kind == EntryKind::File && matches!(seen.version, Some(FileVersion::ETag(_)))
-        };
-        let source = match seen.filter(is_checked) {
-            Some(seen) => {
-                ObjectMeta::of(&self.writable_key(UfsOp::Copy, from).await?, seen.clone())
-            }
-            None => self.object_at(UfsOp::Copy, from).await?,
-        };
-        let key = self.writable_key(UfsOp::Copy, to).await?;
-        let object = self
-            .writer()
-            .copy(UfsOp::Copy, &source, &key, None, condition)
-            .await?;
+        let source = self.object_at(UfsOp::Copy, from).await?;
+        let object = self.copy_object(&source, to, condition).await?;
         if self.attributes.are_read() {
             let there = self.stat(to).await?;
             // Another writer may have replaced the copy already.
@@ -146,55 +156,95 @@ impl ObjectTree {
         Ok(object.into())
     }
 
-    /// Removes the file at `path`, in the version `only` if that is given. Its directory stays,
-    /// depending on `mode`.
+    /// Copies the file that the caller has `seen` at `from`. The result has no attributes.
+    pub(super) async fn copy_seen(
+        &self,
+        from: &str,
+        seen: &Metadata,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        // Only with an ETag does the store check that it copies the file that was seen.
+        let source = match (seen.kind, &seen.version) {
+            (EntryKind::File, Some(FileVersion::ETag(_))) => {
+                ObjectMeta::of(&self.writable_key(UfsOp::Copy, from).await?, seen.clone())
+            }
+            _ => self.object_at(UfsOp::Copy, from).await?,
+        };
+        Ok(self.copy_object(&source, to, condition).await?.into())
+    }
+
+    async fn copy_object(
+        &self,
+        source: &ObjectMeta,
+        to: &str,
+        condition: &Condition,
+    ) -> Result<ObjectMeta, UfsError> {
+        let key = self.writable_key(UfsOp::Copy, to).await?;
+        self.writer()
+            .copy(UfsOp::Copy, source, &key, None, condition)
+            .await
+    }
+
+    /// Removes the `expected` file at `path`. Its directory stays, depending on `mode`. Returns
+    /// `true` if that is known to have a marker.
     pub(super) async fn remove(
         &self,
         path: &str,
-        only: Option<&FileVersion>,
+        expected: Expected<'_>,
         mode: DirectoryMode,
-    ) -> Result<(), UfsError> {
+    ) -> Result<bool, UfsError> {
         let key = self.writable_key(UfsOp::Remove, path).await?;
-        let below = format!("{key}/");
-        let (found, marker) = futures::join!(
-            self.look_up(&key, &below),
-            self.marker_to_keep_parent(path, mode)
+        let (checked, parent) = futures::join!(
+            self.check_expected(path, &key, expected),
+            self.parent_keys(path, mode)
         );
-        let replaced = || {
-            self.error(
-                ErrorKind::Stale,
-                UfsOp::Remove,
-                path,
-                "the file was replaced",
-            )
-        };
-        match found? {
-            (_, true) => {
-                let cause = "it is a directory";
-                return Err(self.refused(Refusal::IsADirectory, UfsOp::Remove, path, cause));
-            }
-            (None, false) => return Err(self.not_found(UfsOp::Remove, path)),
-            (Some(object), false) if only.is_some() && object.version.as_ref() != only => {
-                return Err(replaced());
-            }
-            (Some(_), false) => {}
-        }
+        checked?;
+        let parent = parent?;
         // The marker is written before the file is removed, so that the directory never disappears
         // in between.
-        if let Some(marker) = marker? {
-            self.put_marker(UfsOp::Remove, &marker).await?;
-            // A store that ignores the condition below leaves only this comparison.
-            if only.is_some() && self.object_at(UfsOp::Remove, path).await?.version.as_ref() != only
-            {
-                return Err(replaced());
+        if let ParentKeys::Missing(marker) = &parent {
+            // A directory that was removed with the file must not come back.
+            if matches!(expected, Expected::SeenFile) {
+                self.check_expected(path, &key, Expected::AnyFile).await?;
+            }
+            self.put_marker(UfsOp::Remove, marker).await?;
+            if matches!(expected, Expected::Version(_)) {
+                self.check_expected(path, &key, expected).await?;
             }
         }
-        if let Some(version) = only
-            && self.writer().delete_if(&key, version).await?
+        let is_removed = match expected {
+            Expected::Version(version) => self.writer().delete_if(&key, version).await?,
+            Expected::AnyFile | Expected::SeenFile => false,
+        };
+        if !is_removed {
+            self.writer().delete(UfsOp::Remove, &key).await?;
+        }
+        Ok(parent != ParentKeys::Others)
+    }
+
+    /// Fails unless `path`, whose key is `key`, has the `expected` file.
+    // Many stores ignore the condition of a removal, which leaves only this comparison.
+    async fn check_expected(
+        &self,
+        path: &str,
+        key: &str,
+        expected: Expected<'_>,
+    ) -> Result<(), UfsError> {
+        let op = UfsOp::Remove;
+        let version = match expected {
+            Expected::SeenFile => return Ok(()),
+            Expected::AnyFile => return self.object_at(op, path).await.map(drop),
+            Expected::Version(version) => Some(version),
+        };
+        // A description is the cheapest answer, but the version may be that of a listing.
+        let described = self.writer().describe(key).await;
+        if matches!(&described, Ok(Some((object, _))) if object.version.as_ref() == version)
+            || self.object_at(op, path).await?.version.as_ref() == version
         {
             return Ok(());
         }
-        self.writer().delete(UfsOp::Remove, &key).await
+        Err(self.error(ErrorKind::Stale, op, path, "the file was replaced"))
     }
 
     /// Creates a directory by its marker.
@@ -230,10 +280,10 @@ impl ObjectTree {
         }
         let key = self.writable_key(UfsOp::RemoveDir, path).await?;
         let below = format!("{key}/");
-        let (page, namesake, parent_marker) = futures::join!(
+        let (page, namesake, parent) = futures::join!(
             self.first_names(&below, 2),
             self.namesake(&key, &below),
-            self.marker_to_keep_parent(path, self.directories)
+            self.parent_keys(path, self.directories)
         );
         let (page, namesake) = (page?, namesake?);
         let object = if page.has_keys() {
@@ -269,38 +319,37 @@ impl ObjectTree {
                 }
             };
         };
-        if let Some(marker) = parent_marker? {
+        if let ParentKeys::Missing(marker) = parent? {
             self.put_marker(UfsOp::RemoveDir, &marker).await?;
         }
         self.writer().delete(UfsOp::RemoveDir, &object).await
     }
 
-    /// Returns the key of the marker that the parent directory needs to outlive `path`, or `None`
-    /// if it needs none.
-    async fn marker_to_keep_parent(
-        &self,
-        path: &str,
-        mode: DirectoryMode,
-    ) -> Result<Option<String>, UfsError> {
+    /// Finds the keys by which the parent directory outlives `path`.
+    async fn parent_keys(&self, path: &str, mode: DirectoryMode) -> Result<ParentKeys, UfsError> {
         let Some((parent, _)) = path.rsplit_once('/') else {
-            // The root exists without any key.
-            return Ok(None);
+            return Ok(ParentKeys::Marker);
         };
         if mode == DirectoryMode::Implicit {
-            return Ok(None);
+            return Ok(ParentKeys::Others);
         }
         let below = self.directory(parent)?;
         let page = self.any_names(&below, 2).await?;
+        if page.has_marker || page.objects.iter().any(|object| object.key == below) {
+            return Ok(ParentKeys::Marker);
+        }
         let key = self.prefix.key(path).unwrap_or_default();
         let others = page.hidden > 0
-            || page.has_marker
             || page.next.is_some()
             || page.objects.iter().any(|object| object.key != key)
             || page
                 .prefixes
                 .iter()
                 .any(|prefix| prefix.strip_suffix('/') != Some(key.as_str()));
-        Ok((!others).then_some(below))
+        Ok(match others {
+            true => ParentKeys::Others,
+            false => ParentKeys::Missing(below),
+        })
     }
 
     /// Creates a directory marker, unless it exists.

@@ -127,6 +127,22 @@ pub(super) fn apply_change(
     };
 }
 
+/// Reports whether `change` would only move the time of change of `present`, by less than a second.
+// Programs that make a file often give it the mode and the owner that it has.
+pub(super) fn is_needless(change: &AttributeChange, present: &Metadata, now: SystemTime) -> bool {
+    let keeps = |new: Option<u32>, old| new.is_none() || new == old;
+    let age = present
+        .ctime
+        .and_then(|ctime| now.duration_since(ctime).ok());
+    age.is_some_and(|age| age < Duration::from_secs(1))
+        && keeps(change.mode.map(|mode| mode & 0o7777), present.mode)
+        && keeps(change.uid, present.uid)
+        && keeps(change.gid, present.gid)
+        && change.mtime.is_none()
+        && change.atime.is_none()
+        && change.xattrs.is_empty()
+}
+
 /// Returns the metadata of the file or link `object` with the headers `extra`.
 pub(super) fn describe_file(object: ObjectMeta, extra: &ExtraHeaders) -> Metadata {
     let mut metadata = Metadata::from(object);

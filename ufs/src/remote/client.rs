@@ -195,6 +195,10 @@ impl Ufs for RemoteUfs {
     }
 
     // `RemoteCall` has none of the next six. They do what the trait does by default.
+    fn list_without_attributes(&self, dir: &str) -> EntryStream {
+        self.list(dir)
+    }
+
     fn lists_cheaply(&self) -> bool {
         false
     }
@@ -481,12 +485,16 @@ impl Ufs for RemoteUfs {
         self.ask(UfsOp::Remove, path, call).await
     }
 
+    async fn remove_seen(&self, path: &str) -> Result<bool, UfsError> {
+        self.remove(path).await.map(|()| false)
+    }
+
     async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
         crate::ufs::remove_if_unchanged(self, path, version, self.remove(path)).await
     }
 
     async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        self.remove_copied(path, version).await
+        crate::ufs::remove_if_unchanged(self, path, version, self.remove_member(path)).await
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
@@ -554,6 +562,19 @@ impl Ufs for RemoteUfs {
             call: call.clone(),
         };
         self.ask(call.op(), path, sent).await
+    }
+
+    async fn attributes_seen(&self, path: &str, _: &Metadata) -> Result<Attributes, UfsError> {
+        self.attributes(path).await
+    }
+
+    async fn set_attributes_seen(
+        &self,
+        path: &str,
+        _: &Metadata,
+        change: &AttributeChange,
+    ) -> Result<Metadata, UfsError> {
+        self.set_attributes(path, change).await
     }
 
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {

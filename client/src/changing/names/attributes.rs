@@ -13,6 +13,7 @@ use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::metadata::change_of;
+use crate::metadata::seen::SeenEntry;
 
 impl ChangeService {
     /// Changes attributes of `path`, and returns the new ones. If the file has written data that its store does not
@@ -129,7 +130,14 @@ impl ChangeService {
         };
         let changes = [change_of(&target.path)];
         let begun = self.metadata.coherence.seq();
-        let call = target.ufs.set_attributes(&target.below, change);
+        let seen = self.metadata.seen(&target.path);
+        let call = async {
+            match seen.as_ref().and_then(SeenEntry::current) {
+                Some(seen) => target.ufs.set_attributes_seen(&target.below, seen, change),
+                None => target.ufs.set_attributes(&target.below, change),
+            }
+            .await
+        };
         let metadata = Box::pin(self.change_beside_content(
             "changing the attributes of",
             target,

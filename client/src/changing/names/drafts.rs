@@ -117,7 +117,7 @@ impl ChangeService {
             return Ok(None);
         };
         if draft.is_changed() && (!change.xattrs.is_empty() || draft.has_xattrs()) {
-            let mut attributes = draft.attributes_to_send(target).await?;
+            let mut attributes = draft.attributes_to_send(target, None).await?;
             attributes.apply(change);
             let checked = target.ufs.check_attributes(&target.below, &attributes);
             checked.await?;
@@ -151,6 +151,6 @@ impl ChangeService {
             Ok(target) => target,
             Err(error) => return Some(Err(error)),
         };
-        Some(draft.attributes_to_send(&target).await)
+        Some(draft.attributes_to_send(&target, None).await)
     }
 }

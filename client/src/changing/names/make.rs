@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use millpond_net::clock;
 use millpond_proto::{Refusal, SpecialFile};
-use millpond_ufs::{Attributes, Condition, RenameMode};
+use millpond_ufs::{Attributes, Condition, Metadata, RenameMode};
 
 use super::entry_changes;
 use super::validation::inherit;
@@ -46,6 +46,11 @@ impl ChangeService {
             Box::pin(self.announce_parents(&target, false)).await;
         }
         self.marked.insert(path);
+        // Such a store has nothing to tell of a directory.
+        if !target.abilities.attributes && !target.is_file_system() {
+            let attr = Arc::new(target.attr(Metadata::directory()));
+            self.metadata.cache_written(path, attr, seq);
+        }
         self.metadata.cache_empty_directory(&target, at, seq);
         self.new_attr(&target).await
     }

@@ -19,7 +19,7 @@ use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, FileVersion, MountId, Refusal};
 use millpond_ufs::move_file::{ignore_missing, may_have_happened, remove_surely};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
-use millpond_ufs::ufs::{ignore_replaced, remove_if_unchanged};
+use millpond_ufs::ufs::ignore_replaced;
 use millpond_ufs::{
     Attributes, Condition, EntryKind, Metadata, RenameMode, Ufs, UfsError, read_to_bytes,
 };
@@ -229,7 +229,7 @@ async fn list_tree(ufs: &dyn Ufs, dir: &str, limit: u64) -> Result<Option<Member
     let mut dirs = vec![String::new()];
     while let Some(below) = dirs.pop() {
         let at = join(dir, &below);
-        let mut pages = ufs.list(&at);
+        let mut pages = ufs.list_without_attributes(&at);
         loop {
             let page = match pages.next().await {
                 Some(Ok(page)) => page,
@@ -495,7 +495,18 @@ impl TreeMove {
         let mut tries = 0;
         loop {
             tries += 1;
-            let error = match self.ufs.copy(&from, &to, &Condition::Absent).await {
+            let copy = match self
+                .ufs
+                .copy_seen(&from, metadata, &to, &Condition::Absent)
+                .await
+            {
+                // It was saved again since the listing, which the next one shows.
+                Err(error) if error.kind() == ErrorKind::Stale => {
+                    self.ufs.copy(&from, &to, &Condition::Absent).await
+                }
+                copy => copy,
+            };
+            let error = match copy {
                 Ok(copy) => {
                     let file =
                         (copy.version.clone()).and_then(|new| renamed_file(metadata, Some(new)));
@@ -510,7 +521,7 @@ impl TreeMove {
             let unsure = may_have_happened(&error);
             if exists && tries > 1 {
                 let there = self.ufs.stat(&to).await?;
-                return match there.kind == metadata.kind && there.size == metadata.size {
+                return match !there.is_directory() && there.size == metadata.size {
                     true => Ok(there.version),
                     false => Err(error),
                 };
@@ -524,7 +535,12 @@ impl TreeMove {
     /// Creates the new directory for `path`, with the attributes of the old one if the store keeps any.
     async fn make_dir(&self, path: &str) -> Result<(), UfsError> {
         let attributes = match self.keeps_attributes {
-            true => self.ufs.attributes(&join(&self.from, path)).await?,
+            true => {
+                let old = join(&self.from, path);
+                self.ufs
+                    .attributes_seen(&old, &Metadata::directory())
+                    .await?
+            }
             false => Attributes::default(),
         };
         self.create_dir(&join(&self.to, path), &attributes).await
@@ -664,12 +680,9 @@ impl TreeMove {
         stream::iter(files)
             .map(|(path, member)| async move {
                 let at = join(dir, &path);
-                let remove = || async {
-                    let plain = self.ufs.remove_member(&at);
-                    match &member.version {
-                        Some(version) => remove_if_unchanged(&*self.ufs, &at, version, plain).await,
-                        None => plain.await,
-                    }
+                let remove = || match &member.version {
+                    Some(version) => self.ufs.remove_beside_copy(&at, version),
+                    None => self.ufs.remove_member(&at),
                 };
                 ignore_replaced(remove_surely(remove).await)
             })

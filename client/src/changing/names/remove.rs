@@ -2,28 +2,43 @@
 
 use std::sync::Arc;
 
-use millpond_proto::{ErrorKind, Refusal, change};
+use millpond_proto::{ErrorKind, PathChange, Refusal, change};
 use millpond_ufs::move_file::{ignore_missing, may_have_happened};
+use millpond_ufs::name::UNFINISHED;
 use millpond_ufs::{Attributes, Metadata, UfsError};
 
 use super::entry_changes;
 use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
+use crate::coherence::reader::{Scope, Ticket};
 use crate::error::ClientError;
+use crate::metadata::seen::SeenEntry;
 
 impl ChangeService {
     /// Removes the file or link `path`. If it is being written, its open handles stay usable.
     pub(crate) async fn unlink(self: &Arc<Self>, path: &str) -> Result<(), ClientError> {
         let path = namespace::normalize(path)?;
         let target = self.existing_target("remove", path).await?;
-        let call = remove_checked(target.ufs.remove(&target.below), || {
-            target.ufs.stat(&target.below)
-        });
+        let ticket = self.parent_ticket(&target);
+        let seen = self.metadata.seen(path);
+        let removal = async {
+            let entry = seen.as_ref().and_then(SeenEntry::current);
+            if entry.is_none_or(Metadata::is_directory) {
+                return target.ufs.remove(&target.below).await;
+            }
+            if target.ufs.remove_seen(&target.below).await?
+                && let Some(parent) = change::parent(path)
+            {
+                self.marked.insert(parent);
+            }
+            Ok(())
+        };
+        let call = remove_checked(removal, || target.ufs.stat(&target.below));
         let changes = self.removal_changes(&target);
         let removal = self.make_change("removing", &target, &changes, call);
         self.remove_with_draft(path, removal).await?;
-        self.keep_empty_parent(&target).await;
+        self.keep_empty_parent(&target, ticket).await;
         Ok(())
     }
 
@@ -34,6 +49,7 @@ impl ChangeService {
         if self.has_draft_below(path) {
             return Err(ClientError::refused("remove", path, Refusal::NotEmpty));
         }
+        let ticket = self.parent_ticket(&target);
         let call = remove_checked(target.ufs.remove_dir(&target.below), || {
             target.ufs.stat(&target.below)
         });
@@ -46,13 +62,27 @@ impl ChangeService {
         self.make_change("removing", &target, &entry_changes(&target), call)
             .await?;
         self.marked.remove(path);
-        self.keep_empty_parent(&target).await;
+        self.keep_empty_parent(&target, ticket).await;
         Ok(())
+    }
+
+    /// Returns the ticket by which a removal of `entry` finds other changes in its directory; `None`
+    /// if this client hears of none, or the removal goes into a log.
+    pub(super) fn parent_ticket(&self, entry: &Target) -> Option<Ticket> {
+        let is_heard = self.cluster.peers.is_some() && !self.cluster.snapshot().has_no_nodes();
+        let dir = Scope::Entries(change::parent(&entry.path)?);
+        (is_heard && !self.cluster.writes_back(entry.mount))
+            .then(|| self.metadata.coherence.ticket(dir))
     }
 
     /// Gives the parent of `removed`, an entry that is gone, a marker object if it is empty. Without one the directory
     /// would disappear from its object store. With `directories=implicit` it does, which is announced.
-    pub(super) async fn keep_empty_parent(self: &Arc<Self>, removed: &Target) {
+    /// `ticket` is from before the removal, if the store has looked for other entries in that.
+    pub(super) async fn keep_empty_parent(
+        self: &Arc<Self>,
+        removed: &Target,
+        ticket: Option<Ticket>,
+    ) {
         let is_implicit = !removed.abilities.atomic_rename
             && self.cluster.has_implicit_directories(removed.mount);
         if is_implicit && let Some(outer) = Box::pin(self.outermost_name(removed)).await {
@@ -60,7 +90,6 @@ impl ChangeService {
                 self.metadata.publish(change);
             }
         }
-        // This costs the requests of one `mkdir` for each removal in a directory without a known marker.
         let (Some(parent), Some((below, _))) = (
             change::parent(&removed.path),
             removed.below.rsplit_once('/'),
@@ -72,6 +101,15 @@ impl ChangeService {
         }
         if is_implicit {
             return Box::pin(self.announce_emptied_parents(removed)).await;
+        }
+        // Removals at the same time may each have counted on the other's entry.
+        let is_other = |other: &PathChange| {
+            other.concerns_listing(parent)
+                && other.path != removed.path
+                && !other.path.contains(UNFINISHED)
+        };
+        if ticket.is_some_and(|ticket| self.metadata.coherence.may_cache(ticket, is_other)) {
+            return;
         }
         match removed.ufs.create_dir(below, &Attributes::default()).await {
             Ok(()) => self.marked.insert(parent),

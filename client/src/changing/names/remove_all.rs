@@ -78,7 +78,7 @@ impl ChangeService {
             .change(&changes, Turn::Exclusive, removing)
             .await;
         self.marked.remove(path);
-        self.keep_empty_parent(&target).await;
+        self.keep_empty_parent(&target, None).await;
         Ok(())
     }
 }

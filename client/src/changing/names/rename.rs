@@ -2,6 +2,7 @@
 //! then removed, and a directory is [moved](super::move_tree) member by member.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, FileId, FileVersion, PathChange, Refusal, change};
@@ -19,6 +20,10 @@ use crate::metadata::change_of;
 
 /// The action in error messages.
 const ACTION: &str = "rename";
+
+/// Greatest age of a cached answer about the new name of a file.
+// No condition refuses a copy beside a directory that another program has made, and that would hide it.
+const MAX_TARGET_AGE: Duration = Duration::from_secs(1);
 
 impl ChangeService {
     /// Renames `from` to `to`. Files that are being written stay open, and get the new path.
@@ -90,7 +95,7 @@ impl ChangeService {
         }
         self.drafts.move_paths(from, to);
         self.lock_drafts(to).await?.rebase_and_unlock(self).await;
-        self.keep_empty_parent(&source).await;
+        self.keep_empty_parent(&source, None).await;
         Ok(())
     }
 
@@ -133,7 +138,7 @@ impl ChangeService {
         }
         self.marked.remove(&source.path);
         if change::parent(&source.path) != change::parent(&target.path) {
-            self.keep_empty_parent(source).await;
+            self.keep_empty_parent(source, None).await;
         }
         Ok(())
     }
@@ -191,6 +196,69 @@ impl ChangeService {
         target: &Target,
         mode: RenameMode,
     ) -> Result<(), ClientError> {
+        let ticket = self.parent_ticket(source);
+        if !Box::pin(self.move_seen_file(source, target, mode)).await? {
+            Box::pin(self.look_up_and_move(source, target, mode)).await?;
+        }
+        if change::parent(&source.path) != change::parent(&target.path) {
+            self.keep_empty_parent(source, ticket).await;
+        }
+        Ok(())
+    }
+
+    /// Moves the file that the cache has at `source`. Returns `false` if there is none, or if the
+    /// store has to be asked for what is at both paths.
+    async fn move_seen_file(
+        self: &Arc<Self>,
+        source: &Target,
+        target: &Target,
+        mode: RenameMode,
+    ) -> Result<bool, ClientError> {
+        let Some(old) = self.metadata.seen(&source.path) else {
+            return Ok(false);
+        };
+        let Some(before) = old.found.clone().filter(|it| it.kind == EntryKind::File) else {
+            return Ok(false);
+        };
+        let is_recent = self.metadata.trust_of(&target.path).presence() <= MAX_TARGET_AGE;
+        let new = self.metadata.seen(&target.path).filter(|_| is_recent);
+        let there = match &new {
+            Some(new) => new.found.clone(),
+            None => target.stat(None).await?,
+        };
+        if (there.as_ref()).is_some_and(|there| conflict(false, there, mode).is_some()) {
+            return Ok(false);
+        }
+        let moving = async {
+            if !old.is_current() || new.as_ref().is_some_and(|new| !new.is_current()) {
+                let path = source.path.clone();
+                return Err(ClientError::Stale { path });
+            }
+            self.move_file(source, target, mode, before, there.is_none())
+                .await
+        };
+        let changes = rename_changes(source, target, false);
+        match self
+            .make_rename(source, target, mode, changes, moving)
+            .await
+        {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound)
+                    || error.refusal() == Some(Refusal::Exists) =>
+            {
+                Ok(false)
+            }
+            moved => moved.map(|()| true),
+        }
+    }
+
+    /// Asks the store for `source` and `target`, and moves the file or directory.
+    async fn look_up_and_move(
+        self: &Arc<Self>,
+        source: &Target,
+        target: &Target,
+        mode: RenameMode,
+    ) -> Result<(), ClientError> {
         let (there, before) = futures::join!(target.stat(None), source.stat(None));
         let (there, Some(before)) = (there?, before?) else {
             Box::pin(self.forget_if_outdated(source, None)).await;
@@ -205,45 +273,52 @@ impl ChangeService {
             return Err(target.refusal(ACTION, why));
         }
         let mut changes = rename_changes(source, target, is_dir);
-        if is_dir {
-            changes.push(change_of(&claim_path(&target.path)));
-            let moving = async { self.move_tree(source, target, mode).await.map(|()| None) };
-            let result = self
+        if !is_dir {
+            let moving = self.move_file(source, target, mode, before, there.is_none());
+            return self
                 .make_rename(source, target, mode, changes, moving)
                 .await;
-            self.marked.remove(&source.path);
-            result?;
-            self.marked.insert(&target.path);
-        } else {
-            let condition = match mode {
-                RenameMode::NoReplace => Condition::Absent,
-                RenameMode::Replace | RenameMode::Exchange => Condition::Any,
-            };
-            let moving = async {
-                let file_move = FileMove {
-                    ufs: &*source.ufs,
-                    from: &source.below,
-                    to: &target.below,
-                    is_new_name: there.is_none(),
-                };
-                let moved = file_move.run(before, condition).await?;
-                let successor = moved.clone().and_then(|(old, new)| {
-                    let version = Some(new);
-                    target.attr(Metadata { version, ..old }).file_id
-                });
-                let file = moved.and_then(|(old, new)| renamed_file(&old, Some(new)));
-                if file.is_some() {
-                    self.report_rename(source, target, file).await;
-                }
-                Ok(successor)
-            };
-            self.make_rename(source, target, mode, changes, moving)
-                .await?;
         }
-        if change::parent(&source.path) != change::parent(&target.path) {
-            self.keep_empty_parent(source).await;
-        }
+        changes.push(change_of(&claim_path(&target.path)));
+        let moving = async { self.move_tree(source, target, mode).await.map(|()| None) };
+        let result = self
+            .make_rename(source, target, mode, changes, moving)
+            .await;
+        self.marked.remove(&source.path);
+        result?;
+        self.marked.insert(&target.path);
         Ok(())
+    }
+
+    /// Moves the file that was last seen as `before`. Returns its new version, if that is known.
+    async fn move_file(
+        &self,
+        source: &Target,
+        target: &Target,
+        mode: RenameMode,
+        before: Metadata,
+        is_new_name: bool,
+    ) -> Result<Option<FileId>, ClientError> {
+        let condition = match mode {
+            RenameMode::NoReplace => Condition::Absent,
+            RenameMode::Replace | RenameMode::Exchange => Condition::Any,
+        };
+        let file_move = FileMove {
+            ufs: &*source.ufs,
+            from: &source.below,
+            to: &target.below,
+            is_new_name,
+        };
+        let moved = Box::pin(file_move.run(before, condition)).await?;
+        let successor = moved.clone().and_then(|(old, new)| {
+            let version = Some(new);
+            target.attr(Metadata { version, ..old }).file_id
+        });
+        let file = moved.and_then(|(old, new)| renamed_file(&old, Some(new)));
+        if file.is_some() {
+            self.report_rename(source, target, file).await;
+        }
+        Ok(successor)
     }
 
     /// Runs `moving`, which renames `source` to `target` by `changes`, and tells all clients that the

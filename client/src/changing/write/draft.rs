@@ -49,7 +49,7 @@ use std::time::{Instant, SystemTime};
 use futures::future::BoxFuture;
 use millpond_net::clock;
 use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal};
-use millpond_ufs::{Abilities, AttributeChange, Attributes};
+use millpond_ufs::{Abilities, AttributeChange, Attributes, Metadata};
 use millpond_write_back::is_saved_version;
 use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
@@ -296,9 +296,11 @@ impl Draft {
     }
 
     /// Returns the attributes for the new version: those of the present one, with the draft's changes.
+    /// The caller may have just `seen` the present one.
     pub(crate) async fn attributes_to_send(
         &self,
         target: &Target,
+        seen: Option<&Metadata>,
     ) -> Result<Attributes, ClientError> {
         // Stores replace an object together with its attributes. Those of the present version would be lost if they
         // were not sent again.
@@ -310,7 +312,7 @@ impl Draft {
         // A patch leaves the attributes as they are.
         if target.abilities.attributes && self.inode().is_none() {
             if replaces {
-                attributes = match target.ufs.attributes(&target.below).await {
+                attributes = match target.attributes(seen).await {
                     Ok(kept) => kept,
                     // The file was removed meanwhile. The last close wins, so it is created again.
                     Err(error) if error.kind() == ErrorKind::NotFound => attributes,

@@ -1,18 +1,74 @@
 //! Stores that treat the conditions of writes in their own way. Some ignore them without an error,
 //! and some do not match an ETag in quotes.
 
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
 use bytes::Bytes;
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
+use reqwest::Method;
+use tokio::sync::OnceCell;
 
 use super::missing_features::MissingFeature;
 use super::writer::S3Writer;
 use crate::error::{UfsError, UfsOp};
+use crate::name::UNFINISHED;
 use crate::object::backend::{ExtraHeaders, ObjectWriter};
 use crate::object::client::{FailedRequest, StoreAnswer, StoreRequest};
 use crate::parts::abort_on_error;
 use crate::write::{Condition, Upload};
 
+/// Number of copies with a condition after which a trial of the store pays.
+const COPIES_BEFORE_TRIAL: u32 = 4;
+
+/// The knowledge of whether a store checks the condition of a copy. Few besides AWS and Google do.
+#[derive(Debug, Default)]
+pub(super) struct CopyChecks {
+    copies: AtomicU32,
+    outcome: OnceCell<bool>,
+}
+
 impl S3Writer {
+    /// Reports whether the store is known to check the condition of a copy to `key`. If there are
+    /// several such copies, tests that once, with an empty object beside `key`.
+    pub(super) async fn checks_copies(&self, key: &str) -> bool {
+        let CopyChecks { copies, outcome } = &*self.copy_checks;
+        if self.is_known_to_check_conditions() {
+            return true;
+        }
+        if !outcome.initialized() && copies.fetch_add(1, Relaxed) < COPIES_BEFORE_TRIAL {
+            return false;
+        }
+        *outcome.get_or_init(|| Box::pin(self.try_copy(key))).await
+    }
+
+    /// Reports whether the store refuses to copy a new object beside `key` onto itself, if the
+    /// target must be absent.
+    async fn try_copy(&self, key: &str) -> bool {
+        let op = UfsOp::Copy;
+        let dir = &key[..key.rfind('/').map_or(0, |at| at + 1)];
+        let key = &format!("{dir}{UNFINISHED}trial-{:016x}", rand::random::<u64>());
+        let tried = async {
+            let none = ExtraHeaders::default();
+            self.put_object(op, key, Bytes::new(), &none, &Condition::Any)
+                .await?;
+            let request = self
+                .with_source(StoreRequest::new(Method::PUT, op, key), key, None)
+                .header(&self.dialect.header("metadata-directive"), "REPLACE");
+            let request = self.with_extra(request, &none);
+            let prefix = self.missing.copy_condition_prefix();
+            let request = self
+                .add_condition(request, prefix, &Condition::Absent)
+                .await?;
+            let sent = self.client.send(&request).await;
+            Ok::<_, UfsError>(sent.is_err_and(|refused| refused.status == 412))
+        };
+        let is_checked = tried.await.unwrap_or(false);
+        if let Err(error) = self.delete(op, key).await {
+            tracing::debug!(%error, "a trial of the store may have left an empty, hidden object");
+        }
+        is_checked
+    }
+
     /// Sends a change that may have `If-Match`. If that is refused although the object has this ETag,
     /// tries it once without quotes.
     pub(super) async fn send_conditional(

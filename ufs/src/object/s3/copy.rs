@@ -33,7 +33,11 @@ impl S3Writer {
                 let cause = "there is no such object";
                 let missing = || self.client.error(ErrorKind::NotFound, op, &from.key, cause);
                 let answer = self.head(op, &from.key).await?.ok_or_else(missing)?;
-                let (_, old) = self.parse_head(op, &from.key, &answer)?;
+                let (present, old) = self.parse_head(op, &from.key, &answer)?;
+                // A store that ignores the condition below would leave a copy of unknown size.
+                if present.version != from.version && present.size != from.size {
+                    return Err(self.replaced_source(op, from));
+                }
                 let mut extra = given.cloned().unwrap_or(old);
                 // A copy in one request keeps the tags, but an upload in parts does not.
                 if in_parts {
@@ -71,9 +75,10 @@ impl S3Writer {
         let lacks = |what| self.missing.lacks(what);
         let takes_condition =
             !lacks(MissingFeature::Conditions) && !lacks(MissingFeature::CopyConditions);
-        // Few stores other than AWS and Google check the condition of a copy. A trial is to find
-        // out whether this one does.
-        if !takes_condition || (self.dialect == Dialect::Amazon && !is_of_trial(key)) {
+        // A trial of the store is to find out whether it checks the condition itself.
+        if *condition != Condition::Any
+            && !(takes_condition && (is_of_trial(key) || self.checks_copies(key).await))
+        {
             self.check_condition(op, key, condition).await?;
         }
         let plain = request.clone();
@@ -107,10 +112,14 @@ impl S3Writer {
             }
         }
         if refused.status == 412 {
-            let cause = "the object to copy was replaced";
-            return Err(self.client.error(ErrorKind::Stale, op, &from.key, cause));
+            return Err(self.replaced_source(op, from));
         }
         Err(refused.error)
+    }
+
+    fn replaced_source(&self, op: UfsOp, from: &ObjectMeta) -> UfsError {
+        let cause = "the object to copy was replaced";
+        self.client.error(ErrorKind::Stale, op, &from.key, cause)
     }
 
     /// Returns the object at `key` if it is a copy of `from`. Then an earlier attempt, whose answer

@@ -13,6 +13,7 @@ use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use reqwest::Method;
 use tokio::sync::OnceCell;
 
+use super::conditions::CopyChecks;
 use super::dialect::Dialect;
 use super::encryption::{self, NewEncryption};
 use super::hidden_upload;
@@ -45,6 +46,7 @@ pub(crate) struct S3Writer {
     pub(super) missing: Arc<MissingFeatures>,
     pub(super) encryption: NewEncryption,
     conditions_found: Arc<OnceCell<()>>,
+    pub(super) copy_checks: Arc<CopyChecks>,
     /// True once the store has answered a HEAD.
     has_answered_head: Arc<AtomicBool>,
     /// True once it was tested whether the credentials may read tags.
@@ -78,6 +80,7 @@ impl S3Writer {
             content_types,
             encryption: NewEncryption::default(),
             conditions_found: Arc::default(),
+            copy_checks: Arc::default(),
             has_answered_head: Arc::default(),
             has_tried_tags: Arc::default(),
         }
@@ -100,6 +103,11 @@ impl S3Writer {
             true => BodyChecksum::Crc32c,
             false => BodyChecksum::None,
         }
+    }
+
+    /// Reports whether the store is AWS or Google, which check the conditions of writes and copies.
+    pub(super) fn is_known_to_check_conditions(&self) -> bool {
+        self.dialect == Dialect::Google || self.client.identity.starts_with("s3://")
     }
 
     /// Notes that the store lacks `what`.
@@ -422,8 +430,7 @@ impl ObjectWriter for S3Writer {
     }
 
     async fn find_conditions(&self, key: &str) -> Result<(), UfsError> {
-        // AWS and Google are known to check conditions.
-        if self.dialect == Dialect::Google || self.client.identity.starts_with("s3://") {
+        if self.is_known_to_check_conditions() {
             return Ok(());
         }
         let found = self

@@ -54,6 +54,10 @@ impl Ufs for WriteBackUfs {
         self.store.file_id(object_uri, version, size)
     }
 
+    fn list_without_attributes(&self, dir: &str) -> EntryStream {
+        self.list(dir)
+    }
+
     fn lists_cheaply(&self) -> bool {
         self.store.lists_cheaply()
     }
@@ -280,6 +284,10 @@ impl Ufs for WriteBackUfs {
             .map_err(self.error_of(UfsOp::Remove, path))
     }
 
+    async fn remove_seen(&self, path: &str) -> Result<bool, UfsError> {
+        self.remove(path).await.map(|()| false)
+    }
+
     async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
         let removed = match self.remove_file_in_version(path, version).await {
             Err(Failure::Log(LogRefusal::Closed)) => {
@@ -291,7 +299,7 @@ impl Ufs for WriteBackUfs {
     }
 
     async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        self.remove_copied(path, version).await
+        millpond_ufs::ufs::remove_if_unchanged(self, path, version, self.remove_member(path)).await
     }
 
     async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
@@ -364,6 +372,19 @@ impl Ufs for WriteBackUfs {
     async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
         self.with_fresh_log(UfsOp::GetAttributes, path, self.attributes_of(path))
             .await
+    }
+
+    async fn attributes_seen(&self, path: &str, _: &Metadata) -> Result<Attributes, UfsError> {
+        self.attributes(path).await
+    }
+
+    async fn set_attributes_seen(
+        &self,
+        path: &str,
+        _: &Metadata,
+        change: &AttributeChange,
+    ) -> Result<Metadata, UfsError> {
+        self.set_attributes(path, change).await
     }
 
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {

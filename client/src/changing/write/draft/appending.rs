@@ -8,7 +8,6 @@ use std::sync::{Arc, Once};
 
 use bytes::Bytes;
 use millpond_net::clock;
-use millpond_proto::change::parent;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::{AttributeChange, Attributes};
 
@@ -18,7 +17,6 @@ use crate::changing::write::staging::StagedBytes;
 use crate::changing::write::staging::buffer::Buffer;
 use crate::changing::write::staging::staged::{IN_MEMORY, Staged, StagedFile};
 use crate::cluster::target::Target;
-use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 use crate::metadata::change_of;
 use crate::reading::file::FileHandle;
@@ -91,16 +89,11 @@ impl Draft {
 
     /// Returns what the cluster has told of `path` since the draft was opened or sent.
     pub(super) fn news_of(&self, path: &str) -> News {
-        let coherence = &self.service.metadata.coherence;
         let known = self.state().known_change;
-        // The upload of this draft is logged when it begins.
-        let own = usize::from(coherence.reader().is_changing(path));
-        let dir = Scope::Entries(parent(path).unwrap_or(path));
-        match coherence.count_changes(known, path) {
-            _ if coherence.is_changed_by_others(path) => News::Changed,
-            Some(count) if count > own => News::Changed,
-            Some(_) if coherence.ticket(dir).is_valid => News::Unchanged,
-            _ => News::Incomplete,
+        match self.service.metadata.has_other_change(path, known) {
+            Some(true) => News::Changed,
+            Some(false) => News::Unchanged,
+            None => News::Incomplete,
         }
     }
 

@@ -124,7 +124,7 @@ impl Draft {
             return Ok(UploadState::None);
         };
         let target = self.service.cluster.writable_target("write", &path).await?;
-        let attributes = self.attributes_to_send(&target).await?;
+        let attributes = self.attributes_to_send(&target, None).await?;
         let is_conditional = self.state().condition(true, News::Incomplete) != Condition::Any;
         let begun = (target.ufs).upload_with(&target.below, &attributes, is_conditional);
         let upload = begun.await?;

@@ -20,6 +20,7 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::metadata::append_note::AppendNote;
 use crate::metadata::change_of;
+use crate::metadata::seen::SeenEntry;
 use crate::metadata::turns::Turn;
 use crate::reading::file::FileHandle;
 
@@ -223,9 +224,10 @@ impl Draft {
             changes.insert(0, note.to_change(&target.path));
         }
         changes.extend(self.lock_notes(&target.path));
+        let seen = metadata.seen(&target.path);
         let sending = async {
             let has_edit = edit.is_some();
-            match self.store(&target, edit).await {
+            match self.store(&target, seen, edit).await {
                 Ok(Some(Stored::Object(metadata))) => {
                     let (attr, version) = self.open_stored(&target, metadata)?;
                     self.adopt_version(version).await;
@@ -275,6 +277,7 @@ impl Draft {
     async fn store(
         &self,
         target: &Target,
+        mut seen: Option<SeenEntry<'_>>,
         mut edit: Option<Edit>,
     ) -> Result<Option<Stored>, ClientError> {
         // A patch extends the file to the end of its ranges.
@@ -301,7 +304,10 @@ impl Draft {
                 noted_base = Some(note.base);
             }
             let began = Instant::now();
-            let attributes = self.attributes_to_send(target).await?;
+            // After a refusal, the store is asked.
+            let seen = seen.take();
+            let present = seen.as_ref().and_then(SeenEntry::current);
+            let attributes = self.attributes_to_send(target, present).await?;
             self.note_complete().await;
             self.finish_early_parts(&target.below).await;
             let abilities = failed.abilities(target);
@@ -438,7 +444,11 @@ async fn set_late_attributes(
     attributes: &Attributes,
     metadata: Metadata,
 ) -> Metadata {
-    if !target.abilities.attributes || begun_with.is_none_or(|with| with == *attributes) {
+    let is_same = |mut with: Attributes| {
+        with.headers.clone_from(&attributes.headers);
+        with == *attributes
+    };
+    if !target.abilities.attributes || begun_with.is_none_or(is_same) {
         return metadata;
     }
     let xattrs = attributes.xattrs.iter();
