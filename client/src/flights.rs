@@ -36,7 +36,7 @@ where
     }
 
     /// Joins the call in flight for `key`, or starts `make()` as one. The work runs as a task of its own, and goes on
-    /// when all waiting callers are gone.
+    /// when all waiting callers are gone. It begins on this thread, so the caller must hold no lock.
     ///
     /// The future of `make` must look for a finished answer first: a call may have ended between the caller's look and
     /// this one.
@@ -63,7 +63,7 @@ where
             key,
         };
         let work = make();
-        tasks.start(async move {
+        tasks.start_here(async move {
             let answer = work.await;
             // Later callers find the answer where the work stored it.
             drop(entry);

@@ -65,7 +65,7 @@ impl AttrDefaults {
             uid: attr.uid.unwrap_or(self.uid),
             gid: attr.gid.unwrap_or(self.gid),
             rdev: device_number(attr.kind),
-            blksize: BLOCK_SIZE,
+            blksize: block_size(attr),
             flags: 0,
         };
         self.directory_times.apply(&mut shown, attr);
@@ -199,11 +199,24 @@ const fn device_number(kind: FileKind) -> u32 {
     }
 }
 
+/// Returns `st_blksize`. An empty file is about to be written, and may get any size.
+// Python allocates such a buffer at each open, and glibc returns 128 KiB to the kernel at each close.
+fn block_size(attr: &Attr) -> u32 {
+    match attr.is_file() && (1..=SMALL_FILE).contains(&attr.size) {
+        true => SMALL_BLOCK_SIZE,
+        false => BLOCK_SIZE,
+    }
+}
+
 /// The permission bits of a mode, set-user-ID, set-group-ID and sticky bit included.
 const PERMISSIONS: u32 = 0o7777;
 
 /// `st_blksize` in bytes: the buffer size of programs that use buffered I/O.
 const BLOCK_SIZE: u32 = 128 << 10;
+
+/// The same for files of up to [`SMALL_FILE`] bytes.
+const SMALL_BLOCK_SIZE: u32 = 8 << 10;
+const SMALL_FILE: u64 = 256 << 10;
 
 #[cfg(test)]
 mod tests {

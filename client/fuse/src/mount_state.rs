@@ -237,9 +237,6 @@ impl MountState {
         data: &[u8],
         kind: ReadKind,
     ) {
-        if kind == ReadKind::Pages {
-            file.note_kept(offset, data.len() as u32);
-        }
         self.sum_read(ino, offset, data);
         if !data.is_empty() && offset + data.len() as u64 >= file.attr().size {
             let from = file.attr().size.saturating_sub(VersionEnd::MAX_LEN.into());
@@ -249,6 +246,10 @@ impl MountState {
             let mut inodes = self.inodes.lock();
             inodes.note_end(ino, end);
             inodes.keep_stored_version(ino, file.attr());
+        }
+        // Last, because the end is taken from that copy.
+        if kind == ReadKind::Pages {
+            file.note_kept(offset, data.len() as u32);
         }
     }
 

@@ -131,13 +131,11 @@ impl FileHandle {
     }
 
     /// Says that the caller keeps the `len` bytes that it has read at `offset`, as the kernel's page
-    /// cache does. Pieces of a large file that a node has then leave the memory tier once they are
+    /// cache does. Pieces that a node has then leave the memory tier once they are
     /// read, so that the next ones reuse their buffers: new memory costs more than the copy.
     pub fn note_kept(&self, offset: u64, len: u32) {
-        if self.large.is_some() {
-            for span in self.plan(offset, len) {
-                self.service.data.memory.evict_if_read(&span.piece);
-            }
+        for span in self.plan(offset, len) {
+            self.service.data.memory.evict_if_read(&span.piece);
         }
     }
 

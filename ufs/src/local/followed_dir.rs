@@ -19,6 +19,9 @@ use rustix::io::Errno;
 /// Time after which the path is opened again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The numbers by which statfs(2) names ext4, XFS, Btrfs and tmpfs.
+const HOST_FILE_SYSTEMS: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0x0102_1994];
+
 /// A path, and the directory that it has named last.
 #[derive(Debug)]
 pub(super) struct FollowedDir {
@@ -35,6 +38,8 @@ pub(super) struct OpenDir {
     pub(super) fd: OwnedFd,
     /// The most bytes that a file can have in its file system, once that is known.
     pub(super) longest_file: OnceLock<u64>,
+    /// True if its file system answers `stat` of a cached inode from memory.
+    pub(super) is_on_this_host: bool,
     /// The numbers of its mount, device and inode.
     id: (Option<u64>, u64, u64),
 }
@@ -81,6 +86,12 @@ impl FollowedDir {
         Arc::clone(&self.present.read())
     }
 
+    /// Does the same as [`current`](Self::current) without waiting. Returns `None` if a check is due.
+    pub(super) fn current_now(&self) -> Option<Arc<OpenDir>> {
+        let check = self.check.try_lock()?;
+        (Instant::now() < check.next && !check.is_unmounted).then(|| self.last())
+    }
+
     /// Returns the directory that the path names, or the last one while it names none. Returns
     /// `None` while the file system of that is unmounted. Blocks the thread.
     pub(super) fn current(&self) -> Option<Arc<OpenDir>> {
@@ -109,7 +120,9 @@ impl OpenDir {
             let number = info.lines().find_map(|line| line.strip_prefix("mnt_id:"));
             number?.trim().parse().ok()
         });
+        let kind = rustix::fs::fstatfs(&fd).map(|stat| stat.f_type as u32);
         Ok(Self {
+            is_on_this_host: kind.is_ok_and(|kind| HOST_FILE_SYSTEMS.contains(&kind)),
             fd,
             longest_file: OnceLock::new(),
             id: (mount, stat.st_dev, stat.st_ino),

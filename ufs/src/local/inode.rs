@@ -24,8 +24,13 @@ pub(super) async fn stat_settled(
 ) -> Result<Metadata, UfsError> {
     let mut waits = 0;
     loop {
-        let stat = root.run(op, path, move |root, path| stat_path(root, op, path));
-        let stat = stat.await?;
+        let stat = match root.stat_cached(path) {
+            Some(stat) => stat,
+            None => {
+                root.run(op, path, move |root, path| stat_path(root, op, path))
+                    .await?
+            }
+        };
         let Some(mut metadata) = metadata(&stat) else {
             let (uri, cause) = (root.uri_of(path), "the system does not report its type");
             return Err(UfsError::new(ErrorKind::NotFound, op, uri, cause));

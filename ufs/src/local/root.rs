@@ -123,15 +123,10 @@ impl Root {
         flags: OFlags,
     ) -> Result<OwnedFd, UfsError> {
         let at = if path.is_empty() { "." } else { path };
-        // The kernel checks every step of the path, so no change of the tree can lead out of the
-        // root.
-        // BENEATH excludes magic links only at present, so openat2(2) advises to exclude them
-        // explicitly.
-        let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
         let (root, mut tries) = (self.current(op, path)?, 0);
         loop {
             let flags = flags | OFlags::CLOEXEC;
-            match rustix::fs::openat2(&root.fd, at, flags, Mode::empty(), resolve) {
+            match rustix::fs::openat2(&root.fd, at, flags, Mode::empty(), BELOW_ROOT) {
                 Ok(fd) => return Ok(fd),
                 // A rename raced with the resolution of a `..`, and the kernel could not tell
                 // whether the path stays below the root.
@@ -139,6 +134,17 @@ impl Root {
                 Err(errno) => return Err(failure(errno, op, self.uri_of(path))),
             }
         }
+    }
+
+    /// Returns the inode data of `path` if the kernel has them in memory. Never blocks.
+    // A thread that may block costs several times as much as the call.
+    pub(super) fn stat_cached(&self, path: &str) -> Option<Stat> {
+        let root = self.dir.current_now().filter(|root| root.is_on_this_host)?;
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        // Another file system below the root may have to ask a server.
+        let resolve = BELOW_ROOT | ResolveFlags::NO_XDEV | ResolveFlags::CACHED;
+        let fd = rustix::fs::openat2(&root.fd, path, flags, Mode::empty(), resolve).ok()?;
+        rustix::fs::fstat(&fd).ok()
     }
 
     /// Returns the target of the link at `path`, which may be outside of the root.
@@ -251,6 +257,10 @@ fn max_offset(file: &OwnedFd) -> u64 {
 /// Longest file that is allowed in any local directory, 1 EiB.
 // Some file systems take more, but no disk holds it: such a size is a mistake.
 const MAX_FILE_SIZE: u64 = 1 << 60;
+
+/// Has the kernel check every step of a path, so that no change of the tree can lead out of the root.
+// BENEATH excludes magic links only at present, so openat2(2) advises to exclude them explicitly.
+const BELOW_ROOT: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_MAGICLINKS);
 
 /// Repetitions of a path resolution that raced with a rename.
 const MAX_RACES: usize = 16;

@@ -145,9 +145,14 @@ impl PeerState {
         encryption: Encryption,
         deadline: Instant,
     ) -> Result<Response, NetError> {
-        let opened = self
-            .open_exchange(shared, Lane::of(request), encryption, deadline, AWAITING)
-            .await?;
+        let borrowed = (request.op == NodeOp::Stat).then(|| self.try_tcp_for_look_up(shared));
+        let opened = match borrowed.flatten() {
+            Some(opened) => opened,
+            None => {
+                self.open_exchange(shared, Lane::of(request), encryption, deadline, AWAITING)
+                    .await?
+            }
+        };
         self.exchange(shared, request, opened, deadline).await
     }
 

@@ -223,6 +223,32 @@ impl PeerState {
         lease.into_exchange()
     }
 
+    /// Returns an idle connection for a look-up, if block data take TCP beside QUIC. A look-up never
+    /// waits for a new one: it takes QUIC then, and has one made for later.
+    pub(super) fn try_tcp_for_look_up(
+        self: &Arc<Self>,
+        shared: &Arc<ClientState>,
+    ) -> Option<PeerExchange> {
+        let quic = self.link.lock().usable(&self.metrics)?;
+        if !self.transport(&shared.config)?.takes_tcp() {
+            return None;
+        }
+        let permits = &self.pool.question_permits;
+        match self
+            .pool
+            .lend(Arc::clone(permits).try_acquire_owned().ok()?)
+        {
+            Ok(idle) => idle.into_exchange(),
+            Err(permit) => {
+                // One at a time, so that a burst of look-ups is not also one of handshakes.
+                if permits.available_permits() == MAX_CONNECTIONS - 1 {
+                    drop(self.start_tcp_dial(shared, Encryption::On, permit, Some(quic)));
+                }
+                None
+            }
+        }
+    }
+
     pub(super) const fn pool_for(&self, encryption: Encryption) -> &Arc<TcpPool> {
         match encryption {
             Encryption::On => &self.pool,

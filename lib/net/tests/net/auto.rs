@@ -6,10 +6,13 @@ use std::sync::atomic::Ordering;
 use millpond_net::block_client::{BlockClientConfig, TransportChoice};
 use millpond_net::metrics::{DataTransport, TransportLabels};
 use millpond_net::tcp::Encryption;
+use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use super::support::{Behaviour, NODE, Node, TestClient, UdpForwarder, ca, content, deadline_in};
+use super::support::{
+    Behaviour, NODE, Node, TestClient, UdpForwarder, ca, content, deadline_in, read,
+};
 
 /// Returns the number of bytes that `client` has received over `transport`.
 fn received(client: &TestClient, transport: DataTransport) -> u64 {
@@ -78,4 +81,34 @@ async fn data_stay_with_quic_where_tcp_is_wanted_but_blocked() {
     assert_eq!(received(&client, DataTransport::Quic), 300_000);
     assert_eq!(client.inner.transport_to(NODE).unwrap().name(), "quic");
     assert!(!client.inner.is_down(NODE));
+}
+
+#[tokio::test]
+async fn look_ups_take_tcp_where_data_do_and_quic_where_it_is_blocked() {
+    let ca = ca();
+    let node = Node::start(&ca, Behaviour::Serve);
+    let only_udp = UdpForwarder::to(node.addr).await;
+    let look_up = NodeRequest {
+        op: NodeOp::Stat,
+        ..read(0, 10)
+    };
+    for (peer, expected) in [
+        (node.peer(), DataTransport::Tcp),
+        (only_udp.peer(), DataTransport::Quic),
+    ] {
+        // Data take TCP then, but look-ups stay encrypted.
+        let config = BlockClientConfig {
+            encryption: Encryption::Off,
+            ..BlockClientConfig::default()
+        };
+        let client = TestClient::with_config(&ca, config);
+        let deadline = deadline_in(30_000);
+        while received(&client, expected) < 200 {
+            let answer = client.inner.request(&peer, &look_up, deadline).await;
+            answer.unwrap().read_data().await.unwrap();
+        }
+        assert_eq!(received(&client, DataTransport::TcpClear), 0);
+        assert!(!client.inner.is_down(NODE));
+    }
+    assert!(node.metrics.connections.get() <= 3);
 }
