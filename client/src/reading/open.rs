@@ -171,10 +171,10 @@ impl ReadService {
     ) -> Result<(OpenFile, Arc<Attr>), ClientError> {
         let attr = self.look_up_for_open(path).await?;
         let snapshot = self.cluster.snapshot();
-        let place = MountedPath::of(&snapshot.view().mounts, path);
-        let (mount, below) = place.mount.ok_or_else(|| ClientError::not_a_file(path))?;
-        let ufs = self.cluster.open_store(&snapshot, mount).await?;
-        let file = self.file_at(path, mount, below, ufs, &attr)?;
+        let place = snapshot.view().mounts.resolve(path);
+        let (mount, below) = place.ok_or_else(|| ClientError::not_a_file(path))?;
+        let ufs = self.cluster.open_store(&snapshot, mount.id).await?;
+        let file = self.file_at(path, mount.id, below.to_owned(), ufs, &attr)?;
         Ok((file, attr))
     }
 

@@ -11,13 +11,13 @@
 mod alarm;
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
 use millpond_net::NetError;
 use millpond_net::block_client::health::{LateEvent, NodeHealth};
 use millpond_net::block_client::{FetchedData, PeerAddr};
@@ -106,7 +106,7 @@ pub(super) async fn run(
         sources,
         bypass,
         first_is_replica,
-        running: FuturesUnordered::new(),
+        running: Vec::new(),
         asked: 0,
         latest_node: None,
         owner: OwnerState::Idle,
@@ -173,7 +173,9 @@ struct Race<'a> {
     /// True if the first node is a replica, which does not fill.
     first_is_replica: bool,
     /// The transfers in flight.
-    running: FuturesUnordered<BoxFuture<'a, RaceEvent<'a>>>,
+    // `FuturesUnordered` wakes its own task after each round of polls, which costs a read two wake-ups
+    // of other threads.
+    running: Vec<BoxFuture<'a, RaceEvent<'a>>>,
     /// Number of nodes that were asked.
     asked: u32,
     /// The source that was asked last, unless that is the store.
@@ -205,7 +207,7 @@ impl<'a> Race<'a> {
             tokio::select! {
                 // An answer that has arrived counts before an alarm that is due at the same time.
                 biased;
-                Some(event) = self.running.next() => match event {
+                event = poll_fn(|context| poll_any(&mut self.running, context)) => match event {
                     RaceEvent::Node(end) => {
                         if let Some(fetched) = self.node_answered(end) {
                             return Ok(fetched);
@@ -479,6 +481,17 @@ impl<'a> Race<'a> {
             FirstSource::Bypass { .. } | FirstSource::Sample { .. }
         )
     }
+}
+
+/// Polls all `transfers`. Removes the first that has ended, and returns its outcome.
+fn poll_any<T>(transfers: &mut Vec<BoxFuture<'_, T>>, context: &mut Context<'_>) -> Poll<T> {
+    for index in 0..transfers.len() {
+        if let Poll::Ready(outcome) = transfers[index].as_mut().poll(context) {
+            drop(transfers.remove(index));
+            return Poll::Ready(outcome);
+        }
+    }
+    Poll::Pending
 }
 
 /// Records how fast the cache nodes deliver: one sent `bytes` after `filling` its block, the head of its answer came

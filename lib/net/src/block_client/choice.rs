@@ -86,15 +86,15 @@ impl fmt::Display for TransportChoice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Configured(Transport::Auto) => f.write_str(
-                "UDP buffers are small (net.core.rmem_max), so QUIC carries only metadata",
+                "UDP buffers are small (net.core.rmem_max), so TCP carries data and look-ups",
             ),
             Self::Configured(_) => f.write_str("set by --transport"),
             Self::LargePackets(mtu) => write!(f, "packets are large (MTU {mtu})"),
             Self::SmallPackets(mtu) => write!(
                 f,
-                "packets are small (MTU {mtu}), so QUIC carries only metadata"
+                "packets are small (MTU {mtu}), so TCP carries data and look-ups"
             ),
-            Self::Unencrypted => f.write_str("encryption is off, so QUIC carries only metadata"),
+            Self::Unencrypted => f.write_str("encryption is off, so TCP carries data and look-ups"),
             Self::TcpFails(why) => write!(f, "TCP would be cheaper, but fails: {why}"),
             Self::UdpBlocked => f.write_str("QUIC gets no answer, so UDP seems to be blocked"),
         }

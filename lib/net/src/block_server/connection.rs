@@ -234,6 +234,8 @@ impl<S: BlockService> RequestStream<S> {
         let mut serving = std::pin::pin!(timeout_at(deadline, serving));
         let mut delivered = false;
         let served = tokio::select! {
+            // An answer that is sent at once would otherwise wake this task again, and so another thread.
+            biased;
             served = &mut serving => Some(served),
             end = &mut taken => {
                 delivered = true;
