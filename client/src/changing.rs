@@ -25,6 +25,7 @@ use names::link_by_copy::WrittenFiles;
 use names::markers::MarkedDirectories;
 use names::new_parents::FilledDirectories;
 use names::option_hints::OptionHints;
+use names::placeholders::Placeholders;
 use write::{Drafts, Staging};
 
 /// Changes of one client that are in progress.
@@ -40,6 +41,7 @@ pub(crate) struct ChangeService {
     pub(crate) staging: Arc<Staging>,
     /// Directories that remain when their last entry is removed.
     marked: MarkedDirectories,
+    placeholders: Placeholders,
     emptied: EmptiedDirectories,
     filled: FilledDirectories,
     written: WrittenFiles,
@@ -56,6 +58,7 @@ shareable!(ChangeService {
     drafts,
     staging,
     marked,
+    placeholders,
     emptied,
     filled,
     written,
@@ -79,6 +82,7 @@ impl ChangeService {
                 &data.memory,
             ),
             marked: MarkedDirectories::default(),
+            placeholders: Placeholders::default(),
             emptied: EmptiedDirectories::default(),
             filled: FilledDirectories::default(),
             written: WrittenFiles::default(),

@@ -25,7 +25,6 @@ mod lookup;
 mod network;
 mod notices;
 mod object_calls;
-mod own_writes;
 mod paged_keys;
 mod pager;
 mod parts;
@@ -73,7 +72,6 @@ use crate::name::{self, KeyPrefix, UNFINISHED};
 use crate::object::backslash::TriedBackslash;
 use crate::object::changes::{DirectoryMode, Expected};
 use crate::object::headers::ContentTypes;
-use crate::object::own_writes::OwnWrites;
 use crate::object::pager::EntryPager;
 use crate::object::posix::PosixAttributes;
 use crate::object_call::{ObjectAnswer, ObjectCall};
@@ -114,7 +112,6 @@ struct ObjectTree {
     backslash: TriedBackslash,
     /// The latest objects that were copied onto themselves.
     self_copies: parking_lot::Mutex<VecDeque<attributes::SelfCopy>>,
-    own_writes: OwnWrites,
 }
 
 impl ObjectUfs {
@@ -145,7 +142,6 @@ impl ObjectUfs {
             is_unordered: AtomicBool::new(false),
             backslash: TriedBackslash::default(),
             self_copies: parking_lot::Mutex::default(),
-            own_writes: OwnWrites::default(),
         })))
     }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `validation` | checks before a store is asked |
 //! | `make`, `copy` | directories, links and special files; copies within a store |
+//! | `placeholders` | the empty objects that stand for files of `O_EXCL` until they are closed |
 //! | `link_by_copy` | links in stores that have none, for programs that publish files with them |
 //! | `remove`, `remove_all` | the removal of one entry, and of a directory with everything in it |
 //! | `rename`, `move_tree`, `journal` | renames; those of directories in object stores, and notes of them |
@@ -32,6 +33,7 @@ mod move_tree;
 pub(crate) mod new_parents;
 mod objects;
 pub(crate) mod option_hints;
+pub(crate) mod placeholders;
 mod progress;
 mod remove;
 mod remove_all;

@@ -46,6 +46,11 @@ impl MetadataService {
         })
     }
 
+    /// Reports whether there are nodes that tell this client of the changes of others.
+    pub(crate) fn hears_others(&self) -> bool {
+        self.cluster.peers.is_some() && !self.cluster.snapshot().has_no_nodes()
+    }
+
     /// Reports whether `path` has had a change after the number `seq`, apart from the one that this
     /// client is making. Returns `None` if this client may have missed one.
     pub(crate) fn has_other_change(&self, path: &str, seq: u64) -> Option<bool> {

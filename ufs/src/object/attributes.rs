@@ -214,9 +214,6 @@ impl ObjectTree {
             return Ok(posix::attributes(&metadata, &ExtraHeaders::default()));
         }
         let key = self.key(op, path)?;
-        if let Some(written) = seen.and_then(|seen| self.written_attributes(&key, seen)) {
-            return Ok(written);
-        }
         let (metadata, extra) = match self.describe_entry(op, path, &key, seen).await? {
             Described::File((object, extra)) => (posix::describe_file(object, &extra), extra),
             Described::Marker((_, extra)) => (posix::describe_directory(&extra), extra),
@@ -352,7 +349,7 @@ impl ObjectTree {
                 new,
             });
         }
-        Ok(self.note_written(changed, &extra, false))
+        Ok(posix::describe_file(changed, &extra))
     }
 
     /// Returns the version from which a recent change of attributes has made `version` of `key`.

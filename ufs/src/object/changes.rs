@@ -85,9 +85,7 @@ impl ObjectTree {
             .writer()
             .put_object(UfsOp::Put, &key, data, &extra, condition)
             .await?;
-        let is_placeholder =
-            object.size == 0 && *condition == Condition::Absent && attributes.headers.is_none();
-        Ok(self.note_written(object, &extra, is_placeholder))
+        Ok(self.metadata_of(object, &extra))
     }
 
     /// Begins an upload in parts, which becomes the file at `path` at its end.

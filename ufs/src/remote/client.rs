@@ -194,7 +194,7 @@ impl Ufs for RemoteUfs {
         file_id_in(self.uri(), object_uri, version, size)
     }
 
-    // `RemoteCall` has none of the next six. They do what the trait does by default.
+    // `RemoteCall` has none of the next seven. They do what the trait does by default.
     fn list_without_attributes(&self, dir: &str) -> EntryStream {
         self.list(dir)
     }

@@ -73,6 +73,10 @@ impl ChangeService {
         let metadata = self
             .make_change("making", &target, &entry_changes(&target), call)
             .await?;
+        let is_object = !target.is_file_system() && !self.cluster.writes_back(target.mount);
+        if is_object && target.abilities.attributes && attributes.headers.is_none() {
+            self.placeholders.insert(path, metadata.clone(), attributes);
+        }
         let attr = target.attr(metadata);
         self.metadata
             .cache_written(path, Arc::new(attr.clone()), begun);

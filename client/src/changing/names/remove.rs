@@ -21,7 +21,8 @@ impl ChangeService {
         let path = namespace::normalize(path)?;
         let target = self.existing_target("remove", path).await?;
         let ticket = self.parent_ticket(&target);
-        let seen = self.metadata.seen(path);
+        // Programs claim a file by removing it, so only one of two hosts may succeed.
+        let seen = (self.metadata.seen(path)).filter(|_| self.metadata.hears_others());
         let removal = async {
             let entry = seen.as_ref().and_then(SeenEntry::current);
             if entry.is_none_or(Metadata::is_directory) {
@@ -69,9 +70,8 @@ impl ChangeService {
     /// Returns the ticket by which a removal of `entry` finds other changes in its directory; `None`
     /// if this client hears of none, or the removal goes into a log.
     pub(super) fn parent_ticket(&self, entry: &Target) -> Option<Ticket> {
-        let is_heard = self.cluster.peers.is_some() && !self.cluster.snapshot().has_no_nodes();
         let dir = Scope::Entries(change::parent(&entry.path)?);
-        (is_heard && !self.cluster.writes_back(entry.mount))
+        (self.metadata.hears_others() && !self.cluster.writes_back(entry.mount))
             .then(|| self.metadata.coherence.ticket(dir))
     }
 

@@ -220,7 +220,8 @@ impl ChangeService {
         let Some(before) = old.found.clone().filter(|it| it.kind == EntryKind::File) else {
             return Ok(false);
         };
-        let is_recent = self.metadata.trust_of(&target.path).presence() <= MAX_TARGET_AGE;
+        let is_recent = self.metadata.hears_others()
+            && self.metadata.trust_of(&target.path).presence() <= MAX_TARGET_AGE;
         let new = self.metadata.seen(&target.path).filter(|_| is_recent);
         let there = match &new {
             Some(new) => new.found.clone(),

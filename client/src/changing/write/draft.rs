@@ -304,14 +304,19 @@ impl Draft {
     ) -> Result<Attributes, ClientError> {
         // Stores replace an object together with its attributes. Those of the present version would be lost if they
         // were not sent again.
-        let (mut attributes, change, replaces) = {
+        let (mut attributes, change, mut replaces) = {
             let state = self.state();
             let replaces = state.base.is_some();
             (state.attributes.clone(), state.change.clone(), replaces)
         };
         // A patch leaves the attributes as they are.
         if target.abilities.attributes && self.inode().is_none() {
-            if replaces {
+            let placeholders = &self.service.placeholders;
+            let made = seen.and_then(|seen| placeholders.attributes(&target.path, seen));
+            if let Some(made) = made.filter(|_| replaces) {
+                attributes = made;
+                replaces = false;
+            } else if replaces {
                 attributes = match target.attributes(seen).await {
                     Ok(kept) => kept,
                     // The file was removed meanwhile. The last close wins, so it is created again.

@@ -393,7 +393,10 @@ impl ObjectWriter for AzureWriter {
             request = request.header("x-ms-source-if-match", e_tag);
         }
         // Azure copies headers and metadata, but neither the tier nor the tags.
-        let old = self.headers(op, &from.key).await?.unwrap_or_default();
+        let Some(old) = self.headers(op, &from.key).await? else {
+            let cause = "there is no such blob";
+            return Err(self.client.error(ErrorKind::NotFound, op, &from.key, cause));
+        };
         if self.has_own_scope(op, &old).await {
             let mut new = old;
             if let Some(extra) = extra {

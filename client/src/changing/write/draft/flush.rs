@@ -444,9 +444,9 @@ async fn set_late_attributes(
     attributes: &Attributes,
     metadata: Metadata,
 ) -> Metadata {
-    let is_same = |mut with: Attributes| {
-        with.headers.clone_from(&attributes.headers);
-        with == *attributes
+    let is_same = |with| {
+        let replaces = attributes.replaces;
+        Attributes { replaces, ..with } == *attributes
     };
     if !target.abilities.attributes || begun_with.is_none_or(is_same) {
         return metadata;
