@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use millpond_bench::cluster::{Cluster, ClusterSpec, fuse_or_skip, wait_until};
+use millpond_bench::workload::pages;
 use millpond_s3_fixture::{Need, lacks};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -189,7 +190,12 @@ fn info_tells_the_version_and_where_each_block_belongs_and_is() {
 
     // A client may bypass a node that is slow for a moment, and the node then has no copy.
     lake.json(&["fs", "prefetch", "/data/d/f"]);
-    assert!(fs::read(reader.join("d/f")).unwrap() == content);
+    // The mount keeps what the page cache does not.
+    let mut direct = std::process::Command::new("dd");
+    direct
+        .args(["if=d/f", "iflag=direct", "bs=1M"])
+        .current_dir(reader);
+    assert!(direct.output().unwrap().stdout == content);
     wait_until(WITHIN, || {
         let info = lake.info(&reader.join("d/f"));
         places(&info, "here") == ["memory"; 3]
@@ -253,13 +259,8 @@ fn a_prefetch_ends_with_the_files_in_the_tier() {
         let report = lake.json(&["fs", "prefetch", dir.to_str().unwrap()]);
         assert_eq!(report["files"], 10);
         assert!(hinted.starts_with(report["mount"].as_str().unwrap()));
-        for (path, _) in &files {
-            wait_until(WITHIN, || {
-                let info = lake.info(&hinted.join(path));
-                let blocks = info["blocks"].as_array().unwrap();
-                blocks.iter().all(|block| block["here"] == "memory")
-            })
-            .unwrap_or_else(|_| panic!("{}", lake.info(&hinted.join(path))));
+        for (path, content) in &files {
+            assert!(pages::resident(&hinted.join(path)).unwrap() >= content.len() as u64);
         }
     }
     // Without the store, only cached data is left.

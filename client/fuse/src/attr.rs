@@ -65,7 +65,10 @@ impl AttrDefaults {
             uid: attr.uid.unwrap_or(self.uid),
             gid: attr.gid.unwrap_or(self.gid),
             rdev: device_number(attr.kind),
-            blksize: block_size(attr),
+            blksize: match attr.is_file() {
+                true => block_size(attr.size),
+                false => BLOCK_SIZE,
+            },
             flags: 0,
         };
         self.directory_times.apply(&mut shown, attr);
@@ -149,7 +152,7 @@ impl CompactAttr {
             uid: self.uid,
             gid: self.gid,
             rdev: 0,
-            blksize: BLOCK_SIZE,
+            blksize: block_size(self.size),
             flags: 0,
         }
     }
@@ -199,12 +202,12 @@ const fn device_number(kind: FileKind) -> u32 {
     }
 }
 
-/// Returns `st_blksize`. An empty file is about to be written, and may get any size.
+/// Returns `st_blksize` for a file of `size` bytes. An empty one is about to be written, and may get any size.
 // Python allocates such a buffer at each open, and glibc returns 128 KiB to the kernel at each close.
-fn block_size(attr: &Attr) -> u32 {
-    match attr.is_file() && (1..=SMALL_FILE).contains(&attr.size) {
-        true => SMALL_BLOCK_SIZE,
-        false => BLOCK_SIZE,
+const fn block_size(size: u64) -> u32 {
+    match size {
+        1..=SMALL_FILE => SMALL_BLOCK_SIZE,
+        _ => BLOCK_SIZE,
     }
 }
 
