@@ -32,9 +32,23 @@ impl FileMove<'_> {
     /// The store fails to copy the file, or to remove the original.
     pub async fn run(
         &self,
+        seen: Metadata,
+        condition: Condition,
+    ) -> Result<Option<(Metadata, FileVersion)>, UfsError> {
+        let moved = self.run_described(seen, condition).await?;
+        Ok(moved.and_then(|(original, copy)| Some((original, copy.version?))))
+    }
+
+    /// Does the same, and returns all metadata of the copy.
+    ///
+    /// # Errors
+    /// The errors of [`run`](Self::run).
+    #[doc(hidden)]
+    pub async fn run_described(
+        &self,
         mut seen: Metadata,
         mut condition: Condition,
-    ) -> Result<Option<(Metadata, FileVersion)>, UfsError> {
+    ) -> Result<Option<(Metadata, Metadata)>, UfsError> {
         for attempt in 1..=MAX_COPIES {
             let copy = match self.copy(&seen, &condition).await {
                 Err(error) if error.kind() == ErrorKind::Stale && attempt < MAX_COPIES => {
@@ -48,7 +62,7 @@ impl FileMove<'_> {
                 copy => copy?,
             };
             let error = match self.remove_original(&seen).await {
-                Ok(()) => return Ok(copy.version.map(|new| (seen, new))),
+                Ok(()) => return Ok(copy.version.is_some().then_some((seen, copy))),
                 Err(error) => error,
             };
             let now = match self.ufs.stat(self.from).await {

@@ -334,7 +334,7 @@ impl Ufs for ObjectUfs {
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        self.0.copy(from, to, condition).await
+        self.0.copy(from, None, to, condition).await
     }
 
     async fn copy_seen(
@@ -344,7 +344,7 @@ impl Ufs for ObjectUfs {
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        self.0.copy_seen(from, seen, to, condition).await
+        self.0.copy(from, Some(seen), to, condition).await
     }
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {

@@ -333,8 +333,7 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         Err(read_only(UfsOp::Copy, self.object_uri(from)))
     }
 
-    /// Does the same for a file that the caller has just `seen`, which may spare a look-up. Only the
-    /// size and the version of the result are certain.
+    /// Does the same for a file that the caller has just `seen`, which may spare a look-up.
     ///
     /// # Errors
     /// It may be `Stale` if the file was replaced since; the errors of [`copy`](Self::copy).

@@ -548,7 +548,7 @@ async fn a_file_that_appears_while_its_directory_is_made_is_not_hidden() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rename_within_a_directory_takes_three_lists_and_one_out_of_it_keeps_it() {
+async fn a_rename_within_a_directory_takes_two_lists_and_one_out_of_it_keeps_it() {
     let s3 = millpond_s3_fixture::S3Fixture::start().await;
     s3.create_bucket("lake");
     s3.put("lake", "dir/a", "text");
@@ -560,8 +560,9 @@ async fn a_rename_within_a_directory_takes_three_lists_and_one_out_of_it_keeps_i
     fs.rename("/dir/a", "/dir/b", RenameMode::Replace)
         .await
         .unwrap();
-    // One for each name, and one before the DELETE, whose condition a store may ignore.
-    assert_eq!(s3.counters().lists, 3);
+    // A LIST for each name. A HEAD for the headers, and one before the DELETE, whose condition a
+    // store may ignore.
+    assert_eq!((s3.counters().lists, s3.counters().heads), (2, 2));
     fs.rename("/dir/b", "/c", RenameMode::Replace)
         .await
         .unwrap();

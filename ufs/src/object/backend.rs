@@ -214,6 +214,19 @@ pub(crate) trait ObjectWriter: Debug + Send + Sync + 'static {
         condition: &Condition,
     ) -> Result<ObjectMeta, UfsError>;
 
+    /// Copies `from` to `key` with its own headers. Also returns those, if they had to be read.
+    async fn copy_described(
+        &self,
+        from: &ObjectMeta,
+        key: &str,
+        condition: &Condition,
+    ) -> Result<(ObjectMeta, Option<ExtraHeaders>), UfsError> {
+        Ok((
+            self.copy(UfsOp::Copy, from, key, None, condition).await?,
+            None,
+        ))
+    }
+
     /// Begins an upload, whose paths are keys.
     async fn upload(&self, key: &str, extra: &ExtraHeaders) -> Result<Box<dyn Upload>, UfsError>;
 

@@ -135,53 +135,36 @@ impl ObjectTree {
         .boxed()
     }
 
-    /// Copies the file at `from` to `to` within the store, and returns the metadata of the copy.
+    /// Copies the file at `from` to `to` within the store. The caller may have just `seen` it.
     pub(super) async fn copy(
         &self,
         from: &str,
-        to: &str,
-        condition: &Condition,
-    ) -> Result<Metadata, UfsError> {
-        let source = self.object_at(UfsOp::Copy, from).await?;
-        let object = self.copy_object(&source, to, condition).await?;
-        if self.attributes.are_read() {
-            let there = self.stat(to).await?;
-            // Another writer may have replaced the copy already.
-            if there.version == object.version {
-                return Ok(there);
-            }
-        }
-        Ok(object.into())
-    }
-
-    /// Copies the file that the caller has `seen` at `from`. The result has no attributes.
-    pub(super) async fn copy_seen(
-        &self,
-        from: &str,
-        seen: &Metadata,
+        seen: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
         // Only with an ETag does the store check that it copies the file that was seen.
-        let source = match (seen.kind, &seen.version) {
-            (EntryKind::File, Some(FileVersion::ETag(_))) => {
+        let is_checked = |seen: &&Metadata| {
+            seen.kind == EntryKind::File && matches!(seen.version, Some(FileVersion::ETag(_)))
+        };
+        let source = match seen.filter(is_checked) {
+            Some(seen) => {
                 ObjectMeta::of(&self.writable_key(UfsOp::Copy, from).await?, seen.clone())
             }
-            _ => self.object_at(UfsOp::Copy, from).await?,
+            None => self.object_at(UfsOp::Copy, from).await?,
         };
-        Ok(self.copy_object(&source, to, condition).await?.into())
-    }
-
-    async fn copy_object(
-        &self,
-        source: &ObjectMeta,
-        to: &str,
-        condition: &Condition,
-    ) -> Result<ObjectMeta, UfsError> {
         let key = self.writable_key(UfsOp::Copy, to).await?;
-        self.writer()
-            .copy(UfsOp::Copy, source, &key, None, condition)
-            .await
+        let (object, extra) = self
+            .writer()
+            .copy_described(&source, &key, condition)
+            .await?;
+        let there = match extra {
+            Some(extra) => Some(self.metadata_of(object.clone(), &extra)),
+            None => self.file_metadata(&key, object.clone()).await?,
+        };
+        // Another writer may have replaced the copy already.
+        let copy = there.filter(|there| there.version == object.version);
+        Ok(copy.unwrap_or_else(|| object.into()))
     }
 
     /// Removes the `expected` file at `path`. Its directory stays, depending on `mode`. Returns

@@ -74,7 +74,8 @@ impl ChangeService {
             .make_change("making", &target, &entry_changes(&target), call)
             .await?;
         let is_object = !target.is_file_system() && !self.cluster.writes_back(target.mount);
-        if is_object && target.abilities.attributes && attributes.headers.is_none() {
+        let has_only_attributes = target.abilities.attributes && attributes.headers.is_none();
+        if is_object && has_only_attributes && self.metadata.hears_others() {
             self.placeholders.insert(path, metadata.clone(), attributes);
         }
         let attr = target.attr(metadata);

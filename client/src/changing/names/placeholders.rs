@@ -1,4 +1,4 @@
-//! The empty objects that this client has just stored for `O_EXCL`.
+//! The empty objects that this client has just stored for `O_EXCL` or `mknod`.
 //!
 //! Such a file is stored again when it is closed. That upload keeps the attributes and headers of
 //! the first, and would have to ask the store for them.

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_proto::wire::manage::{Rename, RenamedFile};
-use millpond_proto::{ErrorKind, FileId, FileVersion, PathChange, Refusal, change};
+use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, change};
 use millpond_ufs::move_file::{FileMove, may_have_happened};
 use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode, UfsError};
 
 use super::claim::claim_path;
 use super::validation::check_name;
+use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::changing::write::Draft;
 use crate::cluster::namespace;
@@ -291,7 +292,7 @@ impl ChangeService {
         Ok(())
     }
 
-    /// Moves the file that was last seen as `before`. Returns its new version, if that is known.
+    /// Moves the file that was last seen as `before`. Returns its new attributes, if they are known.
     async fn move_file(
         &self,
         source: &Target,
@@ -299,7 +300,7 @@ impl ChangeService {
         mode: RenameMode,
         before: Metadata,
         is_new_name: bool,
-    ) -> Result<Option<FileId>, ClientError> {
+    ) -> Result<Option<Attr>, ClientError> {
         let condition = match mode {
             RenameMode::NoReplace => Condition::Absent,
             RenameMode::Replace | RenameMode::Exchange => Condition::Any,
@@ -310,27 +311,26 @@ impl ChangeService {
             to: &target.below,
             is_new_name,
         };
-        let moved = Box::pin(file_move.run(before, condition)).await?;
-        let successor = moved.clone().and_then(|(old, new)| {
-            let version = Some(new);
-            target.attr(Metadata { version, ..old }).file_id
-        });
-        let file = moved.and_then(|(old, new)| renamed_file(&old, Some(new)));
+        let moved = Box::pin(file_move.run_described(before, condition)).await?;
+        let Some((old, new)) = moved.filter(|(old, _)| old.kind == EntryKind::File) else {
+            return Ok(None);
+        };
+        let file = renamed_file(&old, new.version.clone());
         if file.is_some() {
             self.report_rename(source, target, file).await;
         }
-        Ok(successor)
+        Ok(Some(target.attr(new)))
     }
 
     /// Runs `moving`, which renames `source` to `target` by `changes`, and tells all clients that the
-    /// files of both lose their names. `moving` returns the file's new version, if it knows that.
+    /// files of both lose their names. `moving` returns the file's new attributes, if it knows them.
     async fn make_rename(
         self: &Arc<Self>,
         source: &Target,
         target: &Target,
         mode: RenameMode,
         mut changes: Vec<PathChange>,
-        moving: impl Future<Output = Result<Option<FileId>, ClientError>>,
+        moving: impl Future<Output = Result<Option<Attr>, ClientError>>,
     ) -> Result<(), ClientError> {
         let replaces = match mode {
             RenameMode::NoReplace => false,
@@ -341,7 +341,13 @@ impl ChangeService {
         let replaced = self.metadata.unlink_note(target).filter(|_| replaces);
         changes.extend(self.metadata.unlink_note(source));
         changes.extend(replaced.clone());
-        let successor = self.make_long_change(&changes, moving).await?;
+        let begun = self.metadata.coherence.seq();
+        let moved = self.make_long_change(&changes, moving).await?;
+        let successor = moved.as_ref().and_then(|attr| attr.file_id);
+        if let Some(attr) = moved {
+            self.metadata
+                .cache_written(&target.path, Arc::new(attr), begun);
+        }
         if let Some(note) = replaced {
             Box::pin(self.metadata.announce_successor(&note, successor)).await;
         }

@@ -2,11 +2,13 @@
 //! and some do not match an ETag in quotes.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use reqwest::Method;
 use tokio::sync::OnceCell;
+use tokio::time::timeout;
 
 use super::missing_features::MissingFeature;
 use super::writer::S3Writer;
@@ -19,6 +21,9 @@ use crate::write::{Condition, Upload};
 
 /// Number of copies with a condition after which a trial of the store pays.
 const COPIES_BEFORE_TRIAL: u32 = 4;
+
+/// Longest time for which other copies wait for that trial.
+const TRIAL_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The knowledge of whether a store checks the condition of a copy. Few besides AWS and Google do.
 #[derive(Debug, Default)]
@@ -35,10 +40,15 @@ impl S3Writer {
         if self.is_known_to_check_conditions() {
             return true;
         }
-        if !outcome.initialized() && copies.fetch_add(1, Relaxed) < COPIES_BEFORE_TRIAL {
-            return false;
+        if let Some(is_checked) = outcome.get() {
+            return *is_checked;
         }
-        *outcome.get_or_init(|| Box::pin(self.try_copy(key))).await
+        let trial = outcome.get_or_init(|| Box::pin(self.try_copy(key)));
+        match copies.fetch_add(1, Relaxed) {
+            ..COPIES_BEFORE_TRIAL => false,
+            COPIES_BEFORE_TRIAL => *trial.await,
+            _ => timeout(TRIAL_PATIENCE, trial).await.is_ok_and(|it| *it),
+        }
     }
 
     /// Reports whether the store refuses to copy a new object beside `key` onto itself, if the

@@ -17,7 +17,7 @@ use crate::trial::is_of_trial;
 use crate::write::{Condition, PartRules, Upload};
 
 impl S3Writer {
-    /// Copies `from` to `key`, with its own headers or with `extra`.
+    /// Copies `from` to `key`, with its own headers or with `extra`. Returns the copy and its headers.
     pub(super) async fn copy_object(
         &self,
         op: UfsOp,
@@ -25,7 +25,7 @@ impl S3Writer {
         key: &str,
         extra: Option<&ExtraHeaders>,
         condition: &Condition,
-    ) -> Result<ObjectMeta, UfsError> {
+    ) -> Result<(ObjectMeta, ExtraHeaders), UfsError> {
         let in_parts = self.dialect == Dialect::Amazon && from.size > PartRules::S3.max;
         let (extra, is_new) = match extra {
             Some(extra) if !in_parts => (extra.clone(), true),
@@ -48,9 +48,25 @@ impl S3Writer {
                 (extra, is_new)
             }
         };
-        if in_parts {
-            return self.copy_in_parts(op, from, key, &extra, condition).await;
-        }
+        let copy = match in_parts {
+            true => self.copy_in_parts(op, from, key, &extra, condition).await,
+            false => {
+                self.copy_at_once(op, from, key, (&extra, is_new), condition)
+                    .await
+            }
+        };
+        Ok((copy?, extra))
+    }
+
+    /// Copies an object with one request. `extra` are its headers, which replace the old ones if `is_new`.
+    async fn copy_at_once(
+        &self,
+        op: UfsOp,
+        from: &ObjectMeta,
+        key: &str,
+        (extra, is_new): (&ExtraHeaders, bool),
+        condition: &Condition,
+    ) -> Result<ObjectMeta, UfsError> {
         // Without an ETag the copy may be of a newer version than the one that was looked up.
         let e_tag = match &from.version {
             Some(FileVersion::ETag(e_tag)) => Some(&**e_tag),
@@ -61,7 +77,7 @@ impl S3Writer {
         if is_new {
             let directive = self.dialect.header("metadata-directive");
             request = self
-                .with_extra(request, &extra)
+                .with_extra(request, extra)
                 .header(&directive, "REPLACE");
         } else {
             // Without these headers the copy gets the store's default class and encryption.
@@ -70,7 +86,7 @@ impl S3Writer {
                     request = request.header(name, value);
                 }
             }
-            request = self.encryption.add_to(request, &extra);
+            request = self.encryption.add_to(request, extra);
         }
         let lacks = |what| self.missing.lacks(what);
         let takes_condition =

@@ -186,7 +186,7 @@ impl Upload for HiddenUpload {
         if let Err(error) = self.remove_whole().await {
             tracing::warn!(%error, "the hidden object of an upload is left; `millpond gc` removes it");
         }
-        Ok(writer.as_stored(OP, copied?).await)
+        Ok(writer.as_stored(OP, copied?.0).await)
     }
 
     async fn abort(&self) -> Result<(), UfsError> {

@@ -566,7 +566,19 @@ impl ObjectWriter for S3Writer {
         extra: Option<&ExtraHeaders>,
         condition: &Condition,
     ) -> Result<ObjectMeta, UfsError> {
-        self.copy_object(op, from, key, extra, condition).await
+        Ok(self.copy_object(op, from, key, extra, condition).await?.0)
+    }
+
+    async fn copy_described(
+        &self,
+        from: &ObjectMeta,
+        key: &str,
+        condition: &Condition,
+    ) -> Result<(ObjectMeta, Option<ExtraHeaders>), UfsError> {
+        let (copy, extra) = self
+            .copy_object(UfsOp::Copy, from, key, None, condition)
+            .await?;
+        Ok((copy, Some(extra)))
     }
 
     async fn upload(&self, key: &str, extra: &ExtraHeaders) -> Result<Box<dyn Upload>, UfsError> {
