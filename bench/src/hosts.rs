@@ -71,6 +71,7 @@ const MOUNTS: [(&str, &[&str]); 4] = [
 ///
 /// In the cases `loaders`, four workers read files of 112 KiB in random order, or random rows of 8 KiB of mapped files,
 /// or a loader reads a model of 384 MiB as the safetensors library does. These have MTU 1500 and a new mount for each run.
+/// `loaders/data-set` reads the small files with cache_profile=dataset and --read-only.
 ///
 /// In the cases `cold`, nothing is cached anywhere, and the store is as slow as S3. Millpond reads
 /// through an empty node, and is compared with plain GETs, which download a model before it is

@@ -14,6 +14,7 @@ use super::peers::{PeerResult, Peers, Setting};
 use super::tier::WarmNode;
 use super::web_server::WebServer;
 use super::{FILES, SCENARIO, look_up, on_whole_machine, repeated};
+use crate::field::products::Product;
 use crate::measure::{Sample, interleave};
 use crate::record::{Figure, Row};
 use crate::scenario::Context;
@@ -21,8 +22,10 @@ use crate::workload::pages::Mapping;
 use crate::workload::{DataSource, FileInfo, FileOrder, FileTask, FileWork, SeededFiles, verify};
 
 const SHUFFLED_FILES: &str = "loaders/shuffled-files";
+/// The same as training should read them: with `cache_profile=dataset` and `--read-only`.
+const DATA_SET: &str = "loaders/data-set";
 const MAPPED_ROWS: &str = "loaders/mapped-rows";
-pub(super) const SAMPLE_CASES: [&str; 2] = [SHUFFLED_FILES, MAPPED_ROWS];
+pub(super) const SAMPLE_CASES: [&str; 3] = [SHUFFLED_FILES, DATA_SET, MAPPED_ROWS];
 pub(super) const MODEL_CASE: &str = "loaders/model";
 
 /// The memory limit of Millpond's mounts, and the size of the peers' caches.
@@ -47,10 +50,13 @@ pub(super) fn measure_samples(context: &Context, hosts: &TwoHosts, size: u64) ->
     let (large, small) = data.files().split_at(FILES);
     with_products(context, hosts, dir.path(), &data, |products| {
         let mut rows = Vec::new();
+        let shuffled = |root: &Path, seed| on_whole_machine(|| read_shuffled(root, small, seed));
         if context.wanted.wants_any(SHUFFLED_FILES) {
-            rows.extend(products.compare(SHUFFLED_FILES, |root, seed| {
-                on_whole_machine(|| read_shuffled(root, small, seed))
-            })?);
+            rows.extend(products.compare(SHUFFLED_FILES, shuffled)?);
+        }
+        if context.wanted.wants_any(DATA_SET) {
+            products.node.add_data_set(&data)?;
+            rows.extend(products.compare(DATA_SET, shuffled)?);
         }
         if context.wanted.wants_any(MAPPED_ROWS) {
             rows.extend(products.compare(MAPPED_ROWS, |root, seed| {
@@ -126,9 +132,14 @@ impl Products<'_> {
         let read = &|root: &Path, round: usize| read(root, context.seed.wrapping_add(round as u64));
         let mut arms = vec![repeated(context, "millpond", |round| {
             // A mount that is used again would answer from its memory.
-            let flags = ["--memory-limit", &CACHE.to_string()];
+            let memory = CACHE.to_string();
+            let mut flags = vec!["--memory-limit", &memory];
+            flags.extend((case == DATA_SET).then_some("--read-only"));
             let mount = self.node.mount_with_default_memory(&flags)?;
-            let root = WarmNode::files_in(&mount);
+            let root = match case {
+                DATA_SET => WarmNode::data_set_in(&mount),
+                _ => WarmNode::files_in(&mount),
+            };
             look_up(&root, self.data)?;
             read(&root, round)
         })];
@@ -138,6 +149,11 @@ impl Products<'_> {
             _ => Setting::WITH_AND_WITHOUT_CACHE,
         };
         arms.extend(self.peers.arms(context, settings, CACHE, read));
+        // The other arms of the peers trust names for minutes.
+        let is_fresh = |(peer, _): &_| case == SHUFFLED_FILES && matches!(peer, Product::Rclone);
+        let fresh = self.peers.roots().find(is_fresh);
+        let setting = Setting::FreshNames;
+        arms.extend(fresh.map(|peer| self.peers.arm(context, peer, (setting, CACHE), read)));
         let samples = interleave(context.runs, &mut arms)?;
         let figure = Figure::Throughput;
         let results = PeerResult::of_each(figure, settings, &samples[1..]);
@@ -145,6 +161,10 @@ impl Products<'_> {
         let ours = Row::measured(SCENARIO, case, figure, &samples[0]);
         let mut rows = vec![ours.with_limit(best.peer.title(), figure, best.samples)];
         rows.extend(results.map(|result| peer_row(case, result)));
+        if let Some(samples) = samples.last().filter(|_| fresh.is_some()) {
+            let row = Row::measured(SCENARIO, format!("{case}/rclone-1s"), figure, samples);
+            rows.push(row.with_note(setting.description()));
+        }
         Ok(rows)
     }
 }

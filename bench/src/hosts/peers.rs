@@ -32,6 +32,8 @@ pub(super) enum Setting {
     /// More parallel requests, as the peers' manuals advise for large files in a slow store.
     Parallel,
     ParallelWithCache,
+    /// Names are trusted for a second, as by Millpond's default. Only for rclone.
+    FreshNames,
 }
 
 impl Setting {
@@ -45,12 +47,13 @@ impl Setting {
         matches!(self, Self::Parallel | Self::ParallelWithCache)
     }
 
-    const fn description(self) -> &'static str {
+    pub(super) const fn description(self) -> &'static str {
         match self {
             Self::NoCache => "without a cache",
             Self::Cache => "with an empty cache",
             Self::Parallel => "with more parallel requests",
             Self::ParallelWithCache => "with an empty cache and more parallel requests",
+            Self::FreshNames => "with --dir-cache-time 1s",
         }
     }
 }
@@ -179,18 +182,28 @@ impl<'a> Peers<'a> {
         read: &'b dyn Fn(&Path, usize) -> Result<Sample>,
     ) -> impl Iterator<Item = Arm<'b>> {
         self.roots().flat_map(move |(peer, root)| {
-            settings.iter().map(move |&setting| {
-                let name = format!("{} {}", peer.name(), setting.description());
-                super::repeated(context, &name, move |round| {
-                    if setting == Setting::NoCache {
-                        pages::drop_pages(root, self.data.files())?;
-                        return read(root, round);
-                    }
-                    let new = self.mount(peer, setting, cache)?;
-                    super::look_up(new.mount.path(), self.data)?;
-                    read(new.mount.path(), round)
-                })
-            })
+            let arm = move |&setting| self.arm(context, (peer, root), (setting, cache), read);
+            settings.iter().map(arm)
+        })
+    }
+
+    /// Returns one of these arms. `root` is the mount of `peer` without a cache.
+    pub(super) fn arm<'b>(
+        &'b self,
+        context: &'b Context,
+        (peer, root): (Product, &'b Path),
+        (setting, cache): (Setting, Size),
+        read: &'b dyn Fn(&Path, usize) -> Result<Sample>,
+    ) -> Arm<'b> {
+        let name = format!("{} {}", peer.name(), setting.description());
+        super::repeated(context, &name, move |round| {
+            if setting == Setting::NoCache {
+                pages::drop_pages(root, self.data.files())?;
+                return read(root, round);
+            }
+            let new = self.mount(peer, setting, cache)?;
+            super::look_up(new.mount.path(), self.data)?;
+            read(new.mount.path(), round)
         })
     }
 
@@ -217,6 +230,9 @@ impl<'a> Peers<'a> {
             }
             if setting.is_parallel() {
                 command.args(["--vfs-read-chunk-streams=16", "--vfs-read-chunk-size=4M"]);
+            }
+            if setting == Setting::FreshNames {
+                command.arg("--dir-cache-time=1s");
             }
             command
         };

@@ -14,6 +14,9 @@ use crate::workload::{SeededFiles, total_bytes};
 /// Name of the data in the root of the namespace.
 const DATA: &str = "data";
 
+/// Name of the same data as a data set that does not change.
+const DATA_SET: &str = "data-set";
+
 /// The running cluster.
 #[derive(Debug)]
 pub(super) struct WarmNode<'a> {
@@ -61,6 +64,23 @@ impl<'a> WarmNode<'a> {
             cluster,
             memory,
         })
+    }
+
+    /// Adds `data` to the namespace once more, with `cache_profile=dataset`.
+    pub(super) fn add_data_set(&self, data: &SeededFiles) -> Result<()> {
+        let path = format!("/{DATA_SET}");
+        let options = BTreeMap::from([("cache_profile".to_owned(), "dataset".to_owned())]);
+        self.hosts.server.enter(|| {
+            self.cluster.add_ufs(&path, &data.uri(), &options)?;
+            self.cluster
+                .command_output(&["load", &path, "--wait"])
+                .map(drop)
+        })
+    }
+
+    /// Returns the directory of that data set on `mount`.
+    pub(super) fn data_set_in(mount: &MountProcess) -> PathBuf {
+        mount.path().join(DATA_SET)
     }
 
     /// Mounts the cluster on the reading host, with `flags`.
