@@ -45,6 +45,8 @@ mod cli {
     mod retention;
     mod s3_server;
     mod shared_option;
+    mod small_changes;
+    mod small_reads;
     mod sqlite_wal;
     mod stopped;
     mod takeover;

@@ -6,7 +6,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use millpond_proto::{ErrorKind, Refusal};
-use millpond_s3_fixture::{FixtureConfig, S3Fixture};
+use millpond_s3_fixture::{FixtureConfig, ListRequest, S3Fixture};
 use millpond_ufs::{Attributes, Condition, Ufs, UfsContext, open};
 
 use super::loopback::Loopback;
@@ -46,6 +46,31 @@ async fn a_store_is_tested_before_a_name_with_a_backslash_is_written() {
         assert_eq!(s3.object("lake", "dir/f").unwrap().content.len(), 8);
         let entries = ufs.list("").try_concat().await.unwrap();
         assert_eq!(entries.len(), if is_slash { 1 } else { 2 }, "{entries:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_target_of_a_copy_is_asked_for_unless_the_store_checks_it() {
+    for is_blind in [false, true] {
+        let (s3, ufs) = mount().await;
+        s3.put("lake", "dir/f", "new");
+        s3.put("lake", "dir/taken", "precious");
+        s3.faults().set_ignore_preconditions(is_blind);
+        let seen = ufs.stat("dir/f").await.unwrap();
+        let copy = async |to: &str| ufs.copy_seen("dir/f", &seen, to, &Condition::Absent).await;
+        for _ in 0..10 {
+            let refused = copy("dir/taken").await.unwrap_err();
+            assert_eq!(refused.refusal(), Some(Refusal::Exists));
+        }
+        s3.reset_counters();
+        copy("dir/free").await.unwrap();
+        assert_eq!(s3.counters().heads, 1 + u64::from(is_blind));
+        assert_eq!(s3.object("lake", "dir/taken").unwrap().content.len(), 8);
+        let all = ListRequest {
+            max_keys: 10,
+            ..ListRequest::default()
+        };
+        assert_eq!(s3.backend().list("lake", &all).unwrap().objects.len(), 3);
     }
 }
 

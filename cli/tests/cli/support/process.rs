@@ -39,3 +39,19 @@ pub(crate) fn isolated_millpond() -> Command {
     }
     command
 }
+
+/// Returns a command for `millpond` that preloads the C file `source` of this directory. Compiles it
+/// to `library` unless that exists.
+pub(crate) fn with_preloaded(source: &str, library: &std::path::Path) -> Command {
+    if !library.exists() {
+        let source = format!("{}/tests/cli/support/{source}", env!("CARGO_MANIFEST_DIR"));
+        let mut compiler = Command::new("cc");
+        compiler
+            .args(["-shared", "-fPIC", &source, "-o"])
+            .arg(library);
+        super::mount_fixture::succeeds(&compiler.output().unwrap());
+    }
+    let mut command = Command::new(MILLPOND);
+    command.env("LD_PRELOAD", library);
+    command
+}

@@ -13,25 +13,12 @@ use std::time::Duration;
 
 use millpond_test_cluster::ManagedProcess;
 
-use super::mount_fixture::{MILLPOND, succeeds};
+use super::process::with_preloaded;
 
 /// Returns a command for `millpond` whose disk is slow while the file `switch` exists.
 pub(crate) fn with_slow_disk(switch: &Path) -> Command {
-    let library = switch.with_extension("so");
-    if !library.exists() {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/support/slow_disk.c");
-        succeeds(
-            &Command::new("cc")
-                .args(["-shared", "-fPIC", source, "-o"])
-                .arg(&library)
-                .output()
-                .unwrap(),
-        );
-    }
-    let mut command = Command::new(MILLPOND);
-    command
-        .env("LD_PRELOAD", library)
-        .env("SLOW_DISK_SWITCH", switch);
+    let mut command = with_preloaded("slow_disk.c", &switch.with_extension("so"));
+    command.env("SLOW_DISK_SWITCH", switch);
     command
 }
 
