@@ -251,7 +251,8 @@ impl MetadataService {
                 }
                 NoticeStep::Skip => return None,
             };
-            match count_stalls(self.send_notice(&peer, notice, deadline), &mut stalled).await {
+            let sending = pin!(self.send_notice(&peer, notice, deadline));
+            match count_stalls(keep_dialling(peers, node, sending), &mut stalled).await {
                 Ok(waiting) => return Some(waiting),
                 // The node is of an earlier release, or this client may not name the path.
                 Err(error)
@@ -312,8 +313,7 @@ impl MetadataService {
         })
     }
 
-    /// Sends the silent `node` an empty notice, and reports whether it answers. Meanwhile it is
-    /// dialled anew each [`WRITER_RETRY`], because one attempt repeats its packets ever more rarely.
+    /// Sends the silent `node` an empty notice, and reports whether it answers.
     async fn call_silent_node(&self, peers: &Peers, node: NodeProcess, peer: &PeerAddr) -> bool {
         let notice = forget_notice(self.origin, &[], false);
         let calling = async {
@@ -324,14 +324,9 @@ impl MetadataService {
             }
             has_answered
         };
-        let mut calling = pin!(calling);
-        loop {
-            peers.audience.lock().record_call(node, BootTime::now());
-            peers.client.repeat_dial(peer.id);
-            if let Ok(has_answered) = timeout(WRITER_RETRY, &mut calling).await {
-                return has_answered;
-            }
-        }
+        peers.audience.lock().record_call(node, BootTime::now());
+        peers.client.repeat_dial(peer.id);
+        keep_dialling(peers, node, calling).await
     }
 
     /// Waits for `longest` at most, and lets the next request try `node` although it has failed.
@@ -390,6 +385,20 @@ impl MetadataService {
             .ask_node_with_epoch(peer, NodeOp::Forget, query, deadline)
             .await?;
         Ok((Vec::new(), epoch))
+    }
+}
+
+/// Awaits `calling`, a request to `node`. Until there is a connection, the node is dialled anew each
+/// [`WRITER_RETRY`]: one attempt repeats its packets ever more rarely, and would find a node that
+/// has come back only after its quarantine.
+async fn keep_dialling<T>(peers: &Peers, node: NodeProcess, calling: impl Future<Output = T>) -> T {
+    let mut calling = pin!(calling);
+    loop {
+        if let Ok(outcome) = timeout(WRITER_RETRY, &mut calling).await {
+            return outcome;
+        }
+        peers.audience.lock().record_call(node, BootTime::now());
+        peers.client.repeat_dial(node.0);
     }
 }
 

@@ -19,6 +19,8 @@ pub(super) struct History {
     pub(super) answers: Vec<Answer>,
     /// The faults, for the report.
     pub(super) events: Vec<(Duration, String)>,
+    /// The calls that have changed a key, or tried to: the key, their time, and a description.
+    pub(super) changes: Vec<(&'static str, Range<Duration>, String)>,
     /// Calls that failed, and reads with wrong bytes.
     pub(super) failures: Vec<String>,
     /// The last time in which the store failed requests. Calls may fail with them.
@@ -62,6 +64,19 @@ impl History {
         }
     }
 
+    /// Describes the last changes of `key` that have begun by the time `at`, each in a line.
+    fn last_changes(&self, key: &str, at: Duration) -> String {
+        let earlier = self
+            .changes
+            .iter()
+            .rev()
+            .filter(|(of, time, _)| *of == key && time.start <= at);
+        let lines = earlier
+            .take(4)
+            .map(|(_, time, what)| format!("\n    {time:?}: {what}"));
+        lines.collect()
+    }
+
     /// Describes the first failures, and the first answers that were true at no moment of their call.
     pub(super) fn violations(&self) -> Vec<String> {
         let describe = |answer: &Answer| {
@@ -80,7 +95,8 @@ impl History {
                 ended,
             } = answer;
             is_wrong.then(|| {
-                format!("{began:?} to {ended:?}: {call} of host {host} found {key} as {state:?}, but the store had {during:?}")
+                let changes = self.last_changes(key, *ended);
+                format!("{began:?} to {ended:?}: {call} of host {host} found {key} as {state:?}, but the store had {during:?}{changes}")
             })
         };
         let wrong = self.answers.iter().filter_map(describe).take(3);

@@ -185,6 +185,28 @@ fn a_writer_finds_a_node_that_was_cut_off_within_its_quarantine() {
 }
 
 #[test]
+fn a_writer_that_still_waits_for_a_node_finds_it_within_its_quarantine() {
+    for cut_off_ms in (0..3000).step_by(300) {
+        let mut cluster = SimulatedCluster::start(5);
+        let owner = cluster.owner_of_directory("a");
+        time_write(&mut cluster);
+        let isolation = Fault::IsolatedNode.begin_at(&mut cluster, owner);
+        // A look-up has the writer dial the node, and that attempt repeats its packets ever more rarely.
+        let fs = cluster.programs[0].fs.clone();
+        let looking = async move { fs.look_up("/data/a/y").await };
+        cluster.hosts[&CLIENTS[0]].spawn(looking);
+        cluster.run_ms(cut_off_ms);
+        let fs = cluster.programs[0].fs.clone();
+        let changing = async move { fs.refresh("/data/a/x", false).await.unwrap() };
+        let changing = cluster.hosts[&CLIENTS[0]].spawn(changing);
+        cluster.run_ms(1000);
+        isolation.end(&mut cluster);
+        let took = cluster.time_call(CLIENTS[0], async { drop(changing.await) });
+        assert!(took < QUARANTINE, "{took:?} after {cut_off_ms} ms");
+    }
+}
+
+#[test]
 fn a_writer_that_has_slept_asks_a_silent_node_again_before_it_passes_over_it() {
     let (mut cluster, isolation) = pass_over_a_node(Fault::IsolatedNode);
     cluster.host(CLIENTS[0]).state = HostState::Asleep;

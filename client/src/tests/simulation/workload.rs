@@ -55,15 +55,19 @@ impl Program {
             let [key, other] = [(); 2].map(|()| *KEYS.choose(&mut rng).unwrap());
             let path = path_of(key);
             let began = self.host.uptime();
-            let changed = match rng.random_range(0..6) {
-                0 => self.fs.unlink(&path).await,
+            let (call, keys, changed) = match rng.random_range(0..6) {
+                0 => ("unlink", vec![key], self.fs.unlink(&path).await),
                 1 => {
-                    self.fs
-                        .rename(&path, &path_of(other), RenameMode::Replace)
-                        .await
+                    let to = path_of(other);
+                    let renaming = self.fs.rename(&path, &to, RenameMode::Replace);
+                    ("rename", vec![key, other], renaming.await)
                 }
-                _ => self.write(key).await,
+                _ => ("write", vec![key], self.write(key).await),
             };
+            let what = format!("host {}: {call} {keys:?}: {changed:?}", self.host.id);
+            let describe = |key| (key, began..self.host.uptime(), what.clone());
+            let changes: Vec<_> = keys.into_iter().map(describe).collect();
+            self.history.lock().changes.extend(changes);
             self.check(changed, began);
         }
     }
