@@ -201,6 +201,26 @@ impl Quotas {
 }
 
 impl Allowance {
+    /// Reports whether a block of `len` bytes fits without removing another one.
+    pub(crate) fn has_free_room(&self, len: u32) -> bool {
+        let used = self
+            .quotas
+            .accounts
+            .lock()
+            .get(&self.mount)
+            .map_or(0, Quota::bytes);
+        used + u64::from(len) <= self.bytes
+    }
+
+    /// Counts a miss of `block`, and reports whether the quota would hold it.
+    pub(crate) fn would_hold(&self, block: BlockId, len: u32) -> bool {
+        let mut accounts = self.quotas.accounts.lock();
+        accounts
+            .entry(self.mount)
+            .or_default()
+            .would_hold(&block, len, self.bytes)
+    }
+
     /// Adds a new block to the mount's account and removes others from `store` to make room for it. Returns `false` if
     /// the quota does not admit the block, which must then not be stored.
     pub async fn admit(

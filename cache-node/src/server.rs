@@ -9,6 +9,7 @@ mod heat;
 mod local_clients;
 mod manage;
 mod paths;
+mod peek;
 mod peek_misses;
 mod put;
 mod stalls;
@@ -32,13 +33,12 @@ use millpond_net::tls::PeerIdentity;
 use millpond_proto::checksum::page_checksums;
 use millpond_proto::error::error_chain;
 use millpond_proto::profile::cache_ttl;
-use millpond_proto::ring::MAX_OWNERS;
 use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::local::LocalRequest;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::query::MAX_ANSWER_LEN;
-use millpond_proto::{BlockId, Epoch, ErrorKind, Mount, MountId, NodeId};
-use millpond_store::{BlockStore, Demand, Policy, Quota};
+use millpond_proto::{Epoch, ErrorKind, Mount, MountId, NodeId};
+use millpond_store::{BlockStore, Demand, Policy};
 use millpond_ufs::Ufs;
 use millpond_ufs::remote::CallServer;
 
@@ -251,45 +251,6 @@ impl NodeService {
         Some(self.heat.record_read(block, len, range.block_len(), now))
     }
 
-    /// Answers a peek: a read of a block that this node already has or is just reading from the UFS. Otherwise the
-    /// answer is `NotFound`. Only a block that is worth it is filled after all.
-    async fn peek(&self, request: NodeRequest, mut reply: Reply) -> Result<(), NetError> {
-        let range = match BlockRange::from_request(&request, self.view.load().view().block_size) {
-            Ok(range) => range,
-            Err(refusal) => return send_answer(reply, Err(refusal)).await,
-        };
-        match self.find_cached(&request, &mut reply).await {
-            Ok(Some(cached)) => {
-                self.quotas.update(&[request.block], Quota::touch);
-                return self.send_hit(&request, cached, reply).await;
-            }
-            Ok(None) => {}
-            Err(_) => return send_answer(reply, Err(RequestRefusal::out_of_memory())).await,
-        }
-        // Bytes that are arriving from the UFS count as present. The caller would only read them from there a second
-        // time.
-        match self.fills.join_ufs_read(&request.block) {
-            Some(reader) => Box::pin(self.stream(&request, &range, reader, reply, false)).await,
-            None if may_fill(&request) && Box::pin(self.is_worth_filling(request.block)).await => {
-                Box::pin(self.read(request, reply)).await
-            }
-            None => reply.fail(ErrorKind::NotFound, "not held here").await,
-        }
-    }
-
-    /// Counts a client's failed peek. Reports whether there were many, or the client would read from
-    /// the store what this node, as the owner in its zone, can get from another one. A replica only
-    /// copies what another node has, since the owner is about to read the store for the same clients.
-    async fn is_worth_filling(&self, block: BlockId) -> bool {
-        let placement = self.view.load();
-        let owners = placement.ring().owners(&block, MAX_OWNERS);
-        let is_in_demand = self.peek_misses.record_miss(block);
-        match placement.leads_zone(owners.as_slice(), self.me) {
-            true => is_in_demand || self.fills.is_at_peer(block).await,
-            false => is_in_demand && self.fills.is_at_peer(block).await,
-        }
-    }
-
     /// Answers which tier has the block. Fills it first if the request asks for that.
     async fn probe(&self, request: &NodeRequest, mut reply: Reply) -> Result<(), NetError> {
         self.discover_for_probe(request).await;
@@ -495,11 +456,6 @@ async fn send_answer(reply: Reply, answer: Result<Bytes, RequestRefusal>) -> Res
             reply.fail(kind, message).await
         }
     }
-}
-
-/// Reports whether a peek may become a fill. Only requests of clients name the source of the block.
-const fn may_fill(request: &NodeRequest) -> bool {
-    request.source.is_some() && !request.cached_only
 }
 
 /// The source of a block.

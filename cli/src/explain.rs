@@ -5,10 +5,12 @@
 //! | `through_mount` | measures a mount of this host: its programs' reads, or a sample |
 //! | `through_client` | measures a sample that a client in this process reads |
 //! | `observation` | divides the measured time among the hops |
+//! | `read_ahead` | how much of the read-ahead was used |
 //! | `advice` | the sentence for the slowest hop |
 
 mod advice;
 mod observation;
+mod read_ahead;
 mod through_client;
 mod through_mount;
 
@@ -25,6 +27,7 @@ use serde::Serialize;
 
 use self::advice::LookUps;
 use self::observation::{Hop, Observation};
+use self::read_ahead::ReadAheadUse;
 use crate::connect::ClusterArgs;
 use crate::local_mount::LocalMount;
 use crate::namespace_paths::PathResolver;
@@ -74,6 +77,8 @@ struct Explanation {
     slowest: Hop,
     /// The node that takes most of the time at that hop, if the hop is at nodes or on the way to them.
     node: Option<NodeId>,
+    /// The use of read-ahead on a mount, if it has fetched or used any.
+    read_ahead: Option<ReadAheadUse>,
     /// The transports to the nodes, with their reasons.
     transports: Vec<NodeTransport>,
     /// The nodes that this host cannot reach.
@@ -114,6 +119,7 @@ pub(crate) async fn run(args: ExplainArgs) -> anyhow::Result<()> {
         slowest,
         node: observed.slowest_node(slowest),
         advice: advice::text(&observed, slowest, &look_ups),
+        read_ahead: observed.read_ahead,
         transports: observed.transports,
         unreachable: observed.unreachable,
     };
@@ -192,6 +198,9 @@ fn print(explanation: &Explanation) -> std::io::Result<()> {
             "█".repeat((40.0 * share).round() as usize)
         );
         output::line(line.trim_end())?;
+    }
+    if let Some(read_ahead) = explanation.read_ahead {
+        output::line(format!("\n{:<12}{read_ahead}", "read-ahead"))?;
     }
     for (number, transport) in explanation.transports.iter().enumerate() {
         let (gap, text) = (if number == 0 { "\n" } else { "" }, transport.to_string());

@@ -135,6 +135,11 @@ impl LocalMount {
         self.read("stats")
     }
 
+    /// Reads the metrics of the mount, in the text format of Prometheus.
+    pub(crate) fn metrics(&self) -> io::Result<String> {
+        std::fs::read_to_string(self.dir.join(DIRECTORY).join("metrics"))
+    }
+
     /// Reads what the mount has noticed about its stores.
     pub(crate) fn store_findings(&self) -> anyhow::Result<StoreFindings> {
         self.read("stats")

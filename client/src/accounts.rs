@@ -150,7 +150,7 @@ impl ReadAccount {
     /// Counts a read that returned `bytes`.
     pub(crate) fn count_read(&self, bytes: OriginBytes) {
         self.reads.fetch_add(1, Relaxed);
-        for (counter, bytes) in self.bytes.iter().zip(bytes.0) {
+        for (counter, bytes) in self.bytes.iter().zip(bytes.by_origin) {
             if bytes > 0 {
                 counter.fetch_add(bytes, Relaxed);
             }
@@ -174,7 +174,10 @@ impl ReadAccount {
 
     /// Returns the counters.
     fn usage(&self) -> Usage {
-        let bytes = OriginBytes(self.bytes.each_ref().map(|counter| counter.load(Relaxed)));
+        let bytes = OriginBytes {
+            by_origin: self.bytes.each_ref().map(|counter| counter.load(Relaxed)),
+            ..OriginBytes::default()
+        };
         let mut usage = Usage {
             reads: self.reads.load(Relaxed),
             read_bytes: bytes.total(),

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `fetch` | fetches in flight, and the race of the sources: owner, next replica, store |
 //! | `budget`, `memory`, `disk` | the memory limit; the two local tiers |
-//! | `readahead` | patterns in the reads of a file, and what to fetch ahead: pure |
+//! | `readahead` | what to fetch ahead, and the account that pays for it: pure |
 //! | `block_names` | the names under which cache nodes keep the blocks of a file |
 //! | `load`, `location` | filling the cache nodes; where the blocks of a file are |
 

@@ -36,6 +36,8 @@ millpond_proto::metrics! {
         pub(crate) peer_read_bytes: Counter,
         /// Bytes fetched before they were asked for
         pub(crate) readahead_bytes: Counter = "readahead_bytes",
+        /// Those of the bytes fetched ahead that a program has then read
+        readahead_used_bytes: Counter = "readahead_used_bytes",
         /// Read-ahead that was cancelled because its readers had gone
         pub(crate) recalled_bytes: Counter = "readahead_recalled_bytes",
         /// Bytes of file data in the local memory tier
@@ -201,6 +203,9 @@ impl ClientMetrics {
 
     /// Counts bytes handed to a reader.
     pub(crate) fn count_read(&self, bytes: OriginBytes) {
+        if bytes.ahead > 0 {
+            self.readahead_used_bytes.inc_by(bytes.ahead);
+        }
         for origin in [
             Origin::Memory,
             Origin::Disk,

@@ -3,31 +3,31 @@
 //! | module | holds |
 //! |---|---|
 //! | `open`, `file` | from a path to the version that is read; a handle on it |
-//! | `large_file`, `plan_run` | read-ahead for all readers of a large file, or of a model |
+//! | `shared_plans`, `plan_run` | the read-ahead that all handles of a file or a model share; its fetches and fills |
 //! | `next_opens` | look-ups ahead of the opens of a model's shards |
 //! | `cached_object` | short objects in memory, read without a handle |
 //! | `prefetch` | hint lists, and the next files of a directory that is read in order |
 
 pub(crate) mod cached_object;
 pub(crate) mod file;
-mod large_file;
 mod next_opens;
 pub(crate) mod open;
 mod plan_run;
 pub(crate) mod prefetch;
 pub(crate) mod saved_version;
+mod shared_plans;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use crate::cluster::ClusterService;
 use crate::data::DataService;
+use crate::data::readahead::record::DirectoryRecords;
 use crate::metadata::MetadataService;
 use crate::shareable::shareable;
 use file::HashChecks;
-use large_file::LargeFiles;
 use next_opens::NextOpens;
 use prefetch::Prefetch;
+use shared_plans::SharedPlans;
 
 /// The open files of one client, and its prefetching.
 #[derive(Debug)]
@@ -35,10 +35,9 @@ pub(crate) struct ReadService {
     pub(crate) cluster: Arc<ClusterService>,
     pub(crate) metadata: Arc<MetadataService>,
     pub(crate) data: Arc<DataService>,
-    /// Number of the next handle's first stream.
-    handles: AtomicU64,
+    records: DirectoryRecords,
     hash_checks: HashChecks,
-    large_files: LargeFiles,
+    plans: SharedPlans,
     next_opens: Arc<NextOpens>,
     pub(crate) prefetch: Arc<Prefetch>,
 }
@@ -47,9 +46,9 @@ shareable!(ReadService {
     cluster,
     metadata,
     data,
-    handles,
+    records,
     hash_checks,
-    large_files,
+    plans,
     next_opens,
     prefetch
 });
@@ -66,9 +65,9 @@ impl ReadService {
             cluster,
             metadata,
             data,
-            handles: AtomicU64::new(0),
+            records: DirectoryRecords::default(),
             hash_checks: HashChecks::new(),
-            large_files: LargeFiles::default(),
+            plans: SharedPlans::default(),
             next_opens: Arc::default(),
             prefetch,
         })

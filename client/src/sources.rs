@@ -54,7 +54,13 @@ pub(crate) enum Origin {
 
 /// The bytes of one read, by their [`Origin`].
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct OriginBytes(pub(crate) [u64; 5]);
+pub(crate) struct OriginBytes {
+    pub(crate) by_origin: [u64; 5],
+    /// Those that were fetched ahead, and are read for the first time.
+    pub(crate) ahead: u64,
+    /// Those of `ahead` that the record of their directory has paid for.
+    pub(crate) guessed: u64,
+}
 
 impl Origin {
     /// Returns the origin of bytes that a node took from `tier`.
@@ -70,16 +76,16 @@ impl Origin {
 impl OriginBytes {
     /// Counts `bytes` that came from `origin`.
     pub(crate) const fn add(&mut self, origin: Origin, bytes: u64) {
-        self.0[origin as usize] += bytes;
+        self.by_origin[origin as usize] += bytes;
     }
 
     /// Returns the bytes that came from `origin`.
     pub(crate) const fn of(&self, origin: Origin) -> u64 {
-        self.0[origin as usize]
+        self.by_origin[origin as usize]
     }
 
     /// Returns all bytes.
     pub(crate) fn total(&self) -> u64 {
-        self.0.iter().sum()
+        self.by_origin.iter().sum()
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
 use millpond_proto::MountId;
-use millpond_proto::wire::frame::{NodeRequest, Tier};
+use millpond_proto::wire::frame::{NodeRequest, SPARSE_FILL_LEN, Tier};
 use millpond_store::Policy;
 
 use super::validation::BlockRange;
@@ -33,7 +33,11 @@ impl NodeService {
     ) -> Result<Tier, RequestRefusal> {
         let range = BlockRange::from_request(request, self.view.load().view().block_size)?;
         let job = self.fill_job(request, &range).await?;
-        if !self.fills.admit_ahead(&job, self.room_for(&job)) {
+        let is_admitted = match request.len {
+            SPARSE_FILL_LEN => self.has_free_room(&job),
+            _ => self.fills.admit_ahead(&job, self.room_for(&job)),
+        };
+        if !is_admitted {
             return Ok(Tier::None);
         }
         let mount = request.source.as_ref().map_or(MountId(0), |it| it.mount);

@@ -1,6 +1,10 @@
-//! Counts the blocks that clients peek at and that this node does not have.
+//! Counts the blocks that clients peek at and that this node does not have, and what their
+//! fills may cost.
 
 use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use millpond_proto::BlockId;
 use parking_lot::Mutex;
@@ -11,14 +15,26 @@ use parking_lot::Mutex;
 #[derive(Debug, Default)]
 pub struct PeekMisses {
     generations: Mutex<Generations>,
+    /// Bytes that a full node has filled for peeks, and that peeks have not yet paid for.
+    debt: AtomicU64,
 }
 
 /// Two tables. When the newer one is full, it replaces the older one.
 #[derive(Debug, Default)]
 struct Generations {
-    newer: HashMap<BlockId, u8>,
-    older: HashMap<BlockId, u8>,
+    newer: HashMap<BlockId, BlockMisses>,
+    older: HashMap<BlockId, BlockMisses>,
 }
+
+#[derive(Debug, Default)]
+struct BlockMisses {
+    count: u8,
+    /// The bytes of the latest peeks, as long as each lay next to those before it.
+    run: Range<u32>,
+}
+
+/// Most bytes that a full node fills before peeks have paid for them.
+const MAX_DEBT: u64 = 8 << 20;
 
 /// Largest number of blocks in each table.
 const TABLE_SIZE: usize = 16 << 10;
@@ -27,8 +43,9 @@ const TABLE_SIZE: usize = 16 << 10;
 const FILL_AFTER: u8 = 3;
 
 impl PeekMisses {
-    /// Counts a failed peek of `block`. Returns `true` if the block should be filled now; the count then starts again.
-    pub(crate) fn record_miss(&self, block: BlockId) -> bool {
+    /// Counts a failed peek of `range` in `block`. Returns `true` if the block is worth filling now; the count then
+    /// starts again. Adjacent ranges count once, because a long read arrives in several requests.
+    pub(crate) fn record_miss(&self, block: BlockId, range: Range<u32>) -> bool {
         let mut tables = self.generations.lock();
         // Removed from either table and inserted into the newer one, so that a block that is asked for again keeps its
         // count for longer.
@@ -36,15 +53,39 @@ impl PeekMisses {
             .newer
             .remove(&block)
             .or_else(|| tables.older.remove(&block));
-        let count = before.unwrap_or_default() + 1;
-        if count >= FILL_AFTER {
+        let BlockMisses { count, run } = before.unwrap_or_default();
+        let misses = match count > 0 && (range.start == run.end || range.end == run.start) {
+            true => BlockMisses {
+                count,
+                run: run.start.min(range.start)..run.end.max(range.end),
+            },
+            false => BlockMisses {
+                count: count + 1,
+                run: range,
+            },
+        };
+        if misses.count >= FILL_AFTER {
             return true;
         }
         if tables.newer.len() >= TABLE_SIZE {
             tables.older = std::mem::take(&mut tables.newer);
         }
-        tables.newer.insert(block, count);
+        tables.newer.insert(block, misses);
         false
+    }
+
+    /// Counts a peek of `len` bytes. Half of them pay for fills, so a full node costs the store at most
+    /// one and a half times what its small reads would without it.
+    pub(crate) fn earn(&self, len: u32) {
+        let less = |debt: u64| (debt > 0).then(|| debt.saturating_sub(u64::from(len / 2)));
+        let _ = self.debt.fetch_update(Relaxed, Relaxed, less);
+    }
+
+    /// Pays for the fill of a block of `len` bytes that evicts others. Returns `false` if peeks have
+    /// not earned that.
+    pub(crate) fn try_pay(&self, len: u32) -> bool {
+        let more = |debt: u64| (debt < MAX_DEBT).then(|| debt + u64::from(len));
+        self.debt.fetch_update(Relaxed, Relaxed, more).is_ok()
     }
 }
 
@@ -58,14 +99,37 @@ mod tests {
     fn a_block_is_filled_after_three_peeks_and_the_tables_are_bounded() {
         let misses = PeekMisses::default();
         let block = |n| BlockId::new(FileId([1; 16]), n);
-        assert!(!misses.record_miss(block(0)));
-        assert!(!misses.record_miss(block(0)));
-        assert!(misses.record_miss(block(0)));
-        assert!(!misses.record_miss(block(0)), "the count starts again");
+        assert!(!misses.record_miss(block(0), 0..10));
+        assert!(!misses.record_miss(block(0), 0..10));
+        assert!(misses.record_miss(block(0), 0..10));
+        assert!(
+            !misses.record_miss(block(0), 0..10),
+            "the count starts again"
+        );
         for n in 1..100_000 {
-            assert!(!misses.record_miss(block(n)));
+            assert!(!misses.record_miss(block(n), 0..10));
         }
         let tables = misses.generations.lock();
         assert!(tables.newer.len() <= TABLE_SIZE && tables.older.len() <= TABLE_SIZE);
+    }
+
+    #[test]
+    fn the_requests_of_one_long_read_are_one_miss() {
+        let misses = PeekMisses::default();
+        let miss = |range| misses.record_miss(BlockId::new(FileId([1; 16]), 0), range);
+        let requests = [10..20, 20..30, 0..10, 30..40, 70..80, 80..90];
+        assert!(!requests.into_iter().any(miss));
+        assert!(miss(50..60));
+    }
+
+    #[test]
+    fn a_full_node_fills_half_as_much_as_is_peeked_at() {
+        let misses = PeekMisses::default();
+        let peek_and_fill = |_: &u32| {
+            misses.earn(64 << 10);
+            misses.try_pay(4 << 20)
+        };
+        let fills = (0..12_800).filter(peek_and_fill).count();
+        assert_eq!(fills, 100 + 2);
     }
 }

@@ -374,6 +374,11 @@ impl DiskTier {
         self.inner.blocks.begin_load();
     }
 
+    /// Counts a miss of a block of `len` bytes, and reports whether it would be held. Never waits.
+    pub(crate) fn would_hold(&self, id: &BlockId, len: u32) -> bool {
+        self.inner.blocks.index().would_hold(id, len)
+    }
+
     /// Reports whether a write of `bytes` may evict a block. Never waits.
     pub(crate) fn lacks_room(&self, bytes: u64) -> bool {
         self.inner.blocks.index().lacks_room(bytes)

@@ -134,6 +134,12 @@ impl Disks {
         None
     }
 
+    /// Counts a miss of a block of `len` bytes, and reports whether its preferred directory would hold it.
+    pub(crate) fn would_hold(&self, id: &BlockId, len: u32) -> bool {
+        let first = self.preference_order(id).into_iter().next();
+        first.is_some_and(|tier| tier.would_hold(id, len))
+    }
+
     /// Reports whether any disk admits writes.
     pub(crate) fn admits_writes(&self) -> bool {
         self.tiers.iter().any(|tier| tier.admits(DiskAccess::Write))

@@ -222,6 +222,12 @@ impl MemoryTier {
         self.inner.lacks_room(bytes)
     }
 
+    /// Counts a miss of a block of `len` bytes, and reports whether it would be held.
+    pub(crate) fn would_hold(&self, id: &BlockId, len: u32) -> bool {
+        let mut held = self.inner.held_shard(id).lock();
+        held.would_hold(id, len.into(), self.inner.held_room())
+    }
+
     /// Lets loaded blocks take the room of held ones that are not used from now on.
     pub(crate) fn begin_load(&self) {
         self.inner

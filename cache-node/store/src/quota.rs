@@ -64,6 +64,12 @@ impl Quota {
         Some(gone.into_iter().map(|(id, ())| id).collect())
     }
 
+    /// Counts a miss of a block of `len` bytes, and reports whether a quota of `room` bytes would hold it.
+    #[doc(hidden)]
+    pub fn would_hold(&mut self, block: &BlockId, len: u32, room: u64) -> bool {
+        self.blocks.would_hold(block, len.into(), room)
+    }
+
     /// Records whether a block is pinned. Only other pinned blocks, or a smaller quota, displace a pinned one.
     pub fn set_pinned(&mut self, block: &BlockId, pin: bool) {
         self.blocks.set_pinned(block, pin);

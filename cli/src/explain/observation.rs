@@ -11,6 +11,7 @@ use millpond_proto::NodeId;
 use millpond_proto::reachability::UnreachableNode;
 use serde::Serialize;
 
+use super::read_ahead::ReadAheadUse;
 use crate::node_transport::NodeTransport;
 
 millpond_proto::named_enum! {
@@ -49,6 +50,7 @@ pub(super) struct Observation {
     pub(super) mount_memory: f64,
     /// True if the reads have no cache node to ask.
     pub(super) is_standalone: bool,
+    pub(super) read_ahead: Option<ReadAheadUse>,
     /// The transports to the nodes at the end of the period.
     pub(super) transports: Vec<NodeTransport>,
     /// The nodes that the reader could not reach at that time.

@@ -17,6 +17,7 @@ use millpond_fuse::control::{DIRECTORY, Stats};
 use rand::seq::SliceRandom as _;
 
 use super::observation::Observation;
+use super::read_ahead::ReadAheadUse;
 use super::{SAMPLE_BYTES, SAMPLE_FILE_BYTES, SAMPLE_FILES, SAMPLE_READ};
 use crate::local_mount::LocalMount;
 use crate::node_transport::NodeTransport;
@@ -80,6 +81,7 @@ fn measure(
         File::open(mount.dir().join(DIRECTORY))?,
         AtomicBool::new(false),
     );
+    let ahead_before = ReadAheadUse::of_mount(mount);
     let started = Instant::now();
     let (sampled, elapsed, probes) = std::thread::scope(|scope| {
         let prober = scope.spawn(|| probe(&control, &is_done));
@@ -109,6 +111,7 @@ fn measure(
         .fold((0, Duration::ZERO), |sum, op| (sum.0 + op.0, sum.1 + op.1));
     let mut observed = Observation::of_client(&before.client, &after.client, busy);
     (observed.elapsed, observed.reads) = (elapsed, growth("read").0);
+    observed.read_ahead = ahead_before.and_then(|it| ReadAheadUse::of_mount(mount)?.since(it));
     let config = mount.config()?;
     observed.is_standalone = config.cluster.is_none();
     observed.transports = NodeTransport::of_mount(&config);

@@ -46,8 +46,9 @@ use crate::accounts::ReadAccount;
 use crate::cluster::pace::Pace;
 use crate::data::DataService;
 use crate::data::block_names::BlockNames;
-use crate::data::memory::{Extent, PieceData, StreamId};
+use crate::data::memory::{Extent, FetchReason, PieceData, StreamId};
 use crate::data::readahead::PAGE;
+use crate::data::readahead::record::DirectoryRecord;
 use crate::error::ClientError;
 use crate::metadata::change_of;
 use crate::pieces::Piece;
@@ -75,6 +76,8 @@ pub(crate) struct OpenFile {
     pub(crate) id: FileId,
     /// The account in which its reads count.
     pub(crate) account: Arc<ReadAccount>,
+    /// The outcome of read-ahead in its directory.
+    pub(crate) record: Arc<DirectoryRecord>,
     /// The measured speed of the store.
     pub(crate) pace: Arc<Mutex<Pace>>,
     pub(crate) ahead_gate: Arc<AheadGate>,
@@ -105,9 +108,18 @@ pub(crate) struct FetchMode {
     pub(crate) isolated: bool,
     /// The stream for which the data is to stay in memory.
     pub(crate) holder: Option<StreamId>,
+    /// If that of a read is a guess, the whole piece is fetched for it.
+    pub(crate) reason: FetchReason,
 }
 
 impl FetchMode {
+    /// For bytes that a program has said it will read, or that complete a file on the local disk.
+    pub(crate) const HINT: Self = Self {
+        isolated: false,
+        holder: None,
+        reason: FetchReason::Plan,
+    };
+
     /// Reports whether the range belongs to a stream that reads all bytes.
     pub(crate) const fn is_streaming(self) -> bool {
         self.holder.is_some() && !self.isolated
@@ -213,26 +225,38 @@ impl DataService {
         mode: FetchMode,
     ) -> FetchPlan {
         let piece = &part.piece;
-        let fetch_range = self.fetch_range(file, part);
-        let whole =
-            fetch_range.end - fetch_range.start == piece.len && u64::from(piece.len) == file.size;
-        // If the whole file is fetched, its only block has no other bytes. So a node may fill it in any case.
-        let mode = FetchMode {
-            isolated: mode.isolated && !whole,
-            ..mode
+        let pages = self.pages_of(part);
+        let wanted = match mode.reason {
+            FetchReason::Guess => 0..piece.len,
+            FetchReason::Read | FetchReason::Plan => pages.clone(),
         };
+        let is_whole_file = u64::from(wanted.end - wanted.start) == file.size;
+        // If the whole file is fetched, its only block has no other bytes. So a node may fill it in any case.
+        let isolated = mode.isolated && !is_whole_file;
         let by = FetchPurpose {
             holder: mode.holder,
             ahead: false,
         };
         let mut plan = self.fetches.plan(piece.id, by, || {
-            if mode.isolated {
-                self.memory.find_gaps(piece, fetch_range)
+            if isolated {
+                self.memory
+                    .find_gaps(piece, wanted, file.record.pays_for_rest_of_piece())
             } else {
-                self.memory.find_exact_gaps(&piece.id, fetch_range)
+                self.memory.find_exact_gaps(&piece.id, wanted)
             }
         });
         for ticket in plan.tickets.drain(..) {
+            let range = ticket.range();
+            let reason = match pages.start <= range.start && range.end <= pages.end {
+                true => FetchReason::Read,
+                false => FetchReason::Guess,
+            };
+            let mode = FetchMode {
+                isolated,
+                reason,
+                ..mode
+            };
+            self.count_ahead(file, mode, u64::from(range.end - range.start));
             self.start(file, *piece, ticket, mode);
         }
         plan
@@ -276,6 +300,31 @@ impl DataService {
         self.cluster.tasks.start_here(fetching);
     }
 
+    /// Counts `bytes` of `file` whose fetch begins, if they are fetched ahead, and pays for a guess.
+    fn count_ahead(&self, file: &OpenFile, mode: FetchMode, bytes: u64) {
+        if mode.reason != FetchReason::Read {
+            self.cluster.metrics.readahead_bytes.inc_by(bytes);
+        }
+        if mode.reason == FetchReason::Guess {
+            file.record.spend(bytes);
+        }
+    }
+
+    /// Reports whether the byte of `file` at `offset` is neither in a tier nor on its way.
+    pub(crate) fn lacks(&self, file: &OpenFile, offset: u64) -> bool {
+        let byte = offset..offset + 1;
+        // In this order: a fetch puts its bytes into memory before it ends.
+        self.parts_of(file, &byte)
+            .all(|PieceRange { piece, range }| {
+                self.fetches.find(&piece.id, &range).is_empty()
+                    && self.memory.peek(&piece.id, range).is_none()
+                    && !self
+                        .disk
+                        .as_ref()
+                        .is_some_and(|it| it.holds(file.id, &byte))
+            })
+    }
+
     /// Reports whether `part` of `file` may be read from the store in place of a slow node, and counts it if so.
     fn try_spend_hedge(&self, file: &OpenFile, part: &PieceRange) -> bool {
         let limit = self.cluster.snapshot().hedge_limit(file.mount);
@@ -317,15 +366,10 @@ impl DataService {
         Some(copy.into())
     }
 
-    /// Returns the range that is fetched for a read of `part`. It is widened to whole pages, or to the whole file if
-    /// that is short or is read from its start and has a single piece.
-    fn fetch_range(&self, file: &OpenFile, part: &PieceRange) -> Range<u32> {
+    /// Returns `part`, widened to whole pages.
+    fn pages_of(&self, part: &PieceRange) -> Range<u32> {
         // A page is the least that the kernel asks for, and the disk tier stores nothing smaller than its own pages.
         let PieceRange { piece, range } = part;
-        let only = u64::from(piece.len) == file.size;
-        if only && (range.start == 0 || file.size <= SMALL_FILE) {
-            return 0..piece.len;
-        }
         let page = if self.disk.is_some() {
             DISK_PAGE
         } else {
@@ -343,10 +387,6 @@ const CORRUPT_RETRIES: u32 = 3;
 
 /// Most times that one fetch goes on under another name of its file.
 const MAX_RENAMES: u32 = 16;
-
-/// Files of at most this size are always fetched whole.
-// A second request would cost more than the bytes.
-const SMALL_FILE: u64 = 256 << 10;
 
 /// Smallest range that the disk tier stores.
 const DISK_PAGE: u32 = 64 << 10;
@@ -450,7 +490,9 @@ fn cache(
     {
         disk.offer(service, file, part.in_file().start, &data);
     }
-    let extent = service.memory.insert(id, start, data, origin, mode.holder);
+    let extent = service
+        .memory
+        .insert(id, start, data, (origin, mode.reason), mode.holder);
     let live = service.memory.live_bytes() as i64;
     service.cluster.metrics.cached_bytes.set(live);
     extent

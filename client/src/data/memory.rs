@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use crate::pieces::{Piece, PieceId};
 use crate::sources::Origin;
 
-pub(crate) use extent::{Extent, PieceData};
+pub(crate) use extent::{Extent, FetchReason, PieceData};
 use room_queue::RoomQueue;
 use tier::PieceCache;
 pub(crate) use tier::StreamId;
@@ -82,16 +82,20 @@ impl LocalMemory {
     }
 
     /// Returns all extents of the piece that are in memory, and the gaps in `range`, which have to be fetched. If there
-    /// are gaps and much of the piece is in use, returns in their place one range from the piece's first gap to its
-    /// last. Does not mark the piece as used.
-    pub(crate) fn find_gaps(&self, piece: &Piece, range: Range<u32>) -> MemoryLookup {
+    /// are gaps, much of the piece is in use, and the caller `pays` for its rest, returns in their place one range from
+    /// the piece's first gap to its last. Does not mark the piece as used.
+    pub(crate) fn find_gaps(&self, piece: &Piece, range: Range<u32>, pays: bool) -> MemoryLookup {
         let mut tier = self.tier.lock();
         let here = tier.extents(&piece.id).to_vec();
         let mut gaps = tier.gaps(&piece.id, range);
         let more = gaps.iter().map(|gap| gap.end - gap.start).sum();
         // A record that arrives in several requests is one use of the piece, however long it is.
         let continues = |gap: &Range<u32>| here.iter().any(|e| e.range().end == gap.start);
-        if more > 0 && !gaps.iter().any(continues) && tier.completes(&piece.id, more, piece.len) {
+        if pays
+            && more > 0
+            && !gaps.iter().any(continues)
+            && tier.completes(&piece.id, more, piece.len)
+        {
             let all = tier.gaps(&piece.id, 0..piece.len);
             if let (Some(first), Some(last)) = (all.first(), all.last()) {
                 // One range, even if part of it is in memory: another request would cost more than these bytes.
@@ -124,10 +128,10 @@ impl LocalMemory {
         id: PieceId,
         start: u32,
         data: Bytes,
-        origin: Origin,
+        source: (Origin, FetchReason),
         holder: Option<StreamId>,
     ) -> Arc<Extent> {
-        let extent = Arc::new(Extent::new(start, data, origin, &self.live));
+        let extent = Arc::new(Extent::new(start, data, source, &self.live));
         let gone = self.tier.lock().insert(id, Arc::clone(&extent), holder);
         // Large buffers are freed without the lock, since they are given back to the system page by page.
         drop(gone);
@@ -140,13 +144,28 @@ impl LocalMemory {
         tier.reserved + tier.held_bytes() + bytes <= self.most_held()
     }
 
+    /// Holds what is cached of the piece `id` for `holder`, if there is room among the held ones.
+    pub(crate) fn hold(&self, id: &PieceId, holder: StreamId) {
+        let mut tier = self.tier.lock();
+        let room = self
+            .most_held()
+            .saturating_sub(tier.reserved + tier.held_bytes());
+        tier.hold(id, holder, room);
+    }
+
     /// Reserves `bytes` for read-ahead until the result is dropped, and evicts other data to make room. Returns `None`
-    /// if reserved memory and data held for streams would exceed [`most_held`](Self::most_held).
+    /// if reserved memory and data held for streams would exceed [`most_held`](Self::most_held), even after each
+    /// stream has given up what lies beyond its share.
     pub(crate) fn reserve(self: &Arc<Self>, bytes: u64) -> Option<TierReservation> {
         let mut gone = Vec::new();
         {
             let mut tier = self.tier.lock();
-            if tier.reserved + tier.held_bytes() + bytes > self.most_held() {
+            let fits =
+                |tier: &PieceCache| tier.reserved + tier.held_bytes() + bytes <= self.most_held();
+            if !fits(&tier) {
+                tier.trim_to_shares();
+            }
+            if !fits(&tier) {
                 return None;
             }
             tier.make_room(bytes, &mut gone);
@@ -189,16 +208,18 @@ impl LocalMemory {
     /// Registers a read of the stream `holder`, whose data is held from now on. Returns how many bytes may be held for
     /// it.
     pub(crate) fn join(&self, holder: StreamId) -> u64 {
-        let holders = self.tier.lock().join(holder, clock::now());
-        // The piece that is being read is held besides the data ahead of it.
-        self.capacity() / 2 / holders as u64
+        self.tier.lock().join(holder, clock::now())
     }
 
-    /// Does the same as [`join`](Self::join) for the read-ahead of a whole file. It shares the memory
-    /// only with other files, because it fetches for the many streams of its own.
-    pub(crate) fn join_as_file(&self, holder: StreamId) -> u64 {
-        let files = self.tier.lock().join_as_file(holder, clock::now());
-        self.capacity() / 2 / files as u64
+    /// Returns the bytes that a stream may fetch ahead without having joined.
+    pub(crate) fn share_of_newcomer(&self) -> u64 {
+        self.tier.lock().share_of_newcomer()
+    }
+
+    /// Does the same as [`join`](Self::join) for the load of a model. It shares the memory only with
+    /// other loads, because it fetches for many readers.
+    pub(crate) fn join_as_load(&self, holder: StreamId) -> u64 {
+        self.tier.lock().join_as_load(holder, clock::now())
     }
 
     /// Ends the claim of any stream to the piece `id`.

@@ -34,7 +34,7 @@ pub(crate) use keys_ahead::Walks;
 pub(crate) use names::FileNames;
 pub(crate) use next_directories::NextDirectories;
 pub(crate) use shared_listing::{ListingObserver, Listings};
-pub(crate) use siblings::{Advice, SiblingPredictor};
+pub(crate) use siblings::{Advice, SiblingLimits, SiblingPredictor};
 pub(crate) use walk::LARGE_PAGE;
 
 use store_listing::ListedDirectory;

@@ -50,7 +50,9 @@ impl ReadService {
         self.cluster.count_read(&account, counted);
         // Bytes that are read for the first time were fetched ahead, and the next files must follow.
         if counted.of(Origin::Memory) < attr.size {
-            self.note_open(path, attr.size);
+            let record = self.records.of_file(path);
+            record.earn(attr.size + counted.guessed);
+            self.note_open(path, attr.size, &record);
         }
         Some(CachedObject { attr, info, data })
     }

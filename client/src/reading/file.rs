@@ -2,10 +2,11 @@
 
 mod hash_check;
 mod own_buffers;
+mod read_ahead;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
@@ -18,18 +19,15 @@ use tokio::time::Instant;
 
 use self::hash_check::HandleCheck;
 pub(crate) use self::hash_check::HashChecks;
+use self::read_ahead::{HandleReadAhead, ReadState};
 use crate::attr::Attr;
 use crate::data::disk::{Backing, DiskReader};
 use crate::data::fetch::{FetchMode, OpenFile, PieceRange};
-use crate::data::memory::{PieceData, StreamId};
-use crate::data::readahead::allowance::MAX_HEAD_START;
-use crate::data::readahead::{PAGE, Streams, WindowLimits};
+use crate::data::memory::PieceData;
 use crate::error::ClientError;
 use crate::pieces::{PieceSpan, TRANSFER};
 use crate::read_times::Hop;
 use crate::reading::ReadService;
-use crate::reading::large_file::LargeFile;
-use crate::reading::prefetch::usual_reads::{DirectorySlot, UsualRead};
 use crate::sources::{Origin, OriginBytes};
 
 /// Pieces that one read fetches at a time.
@@ -39,10 +37,6 @@ const PARALLEL_PIECES: usize = 8;
 // Copying more would occupy a thread that also serves other readers.
 const LONGEST_TRY: u32 = 2 * TRANSFER as u32;
 
-/// Stream numbers that are reserved for each handle.
-// The memory tier tells streams apart by these numbers alone, so no two handles may share any.
-const SERIALS: u64 = 1 << 24;
-
 /// One version of one file, open for reading. Reads may run concurrently. All of them return bytes of the version that
 /// was opened, or fail.
 pub struct FileHandle {
@@ -51,13 +45,9 @@ pub struct FileHandle {
     attr: Arc<Attr>,
     /// Removals and renames of its path after this time concern its file.
     pub(super) opened_at: std::time::Instant,
-    streams: Mutex<Streams>,
-    /// The read-ahead that all handles of a large file share.
-    large: Option<LargeFile>,
+    ahead: Mutex<HandleReadAhead>,
     /// End of the last [`read_into`](Self::read_into) that had to fetch bytes; `u64::MAX` before the first.
     fetched_to: AtomicU64,
-    /// The file's directory, if a program has opened the handle. Its next readers will do as this one.
-    directory: Option<DirectorySlot>,
     /// The comparison with the hash that the version names, if it needs one.
     check: Option<HandleCheck>,
     /// Keeps this version in the local disk tier although a newer one is known.
@@ -77,34 +67,17 @@ impl FileHandle {
             .map(|disk| disk.join(&service.data, &file));
         let hold = |(number, generation)| Some(file.ufs.inodes()?.hold(number, generation));
         let hold = file.version.inode().and_then(hold);
-        let serial = service.handles.fetch_add(SERIALS, Ordering::Relaxed);
         Self {
-            large: service.large_files.open(&service, &file, StreamId(serial)),
+            ahead: Mutex::new(HandleReadAhead::new(&service, &file)),
             check: service.hash_checks.open(&service.data, &file),
             service,
             file,
             attr,
             opened_at: millpond_net::clock::now(),
-            streams: Mutex::new(Streams::new(serial + 1)),
             fetched_to: AtomicU64::new(u64::MAX),
-            directory: None,
             _reader: reader,
             _hold: hold,
         }
-    }
-
-    /// Makes this the handle of a program: it is expected to read as much as the last one in its directory.
-    pub(crate) fn for_program(mut self) -> Self {
-        let directory = DirectorySlot::of(&self.file.path);
-        match self.service.prefetch.usual_reads.get(directory) {
-            UsualRead::Part(bytes) => self.streams.get_mut().expect(bytes),
-            UsualRead::Whole { head_start } if self.file.size > TRANSFER => {
-                self.streams.get_mut().give_head_start(head_start)
-            }
-            UsualRead::Whole { .. } => {}
-        }
-        self.directory = Some(directory);
-        self
     }
 
     /// Reports whether a client of the cluster has removed, renamed or replaced the file, whose name is
@@ -127,7 +100,7 @@ impl FileHandle {
     /// Announces that the caller will read `range` in order. Read-ahead then begins with the first read, and ends with the
     /// range.
     pub fn will_read(&self, range: Range<u64>) {
-        self.streams.lock().announce(range);
+        self.ahead.lock().announce(&self.service, range);
     }
 
     /// Says that the caller keeps the `len` bytes that it has read at `offset`, as the kernel's page
@@ -203,9 +176,9 @@ impl FileHandle {
                 data
             }
         };
-        self.service.cluster.count_read(&self.file.account, counted);
+        self.count_read(counted);
         self.service.note_read(&self.file, offset);
-        self.advance_stream(offset, len, |_| {});
+        self.read_ahead(offset, len, ReadState::Answered);
         Some(data)
     }
 
@@ -244,7 +217,7 @@ impl FileHandle {
         }
         self.refuse_if_wrong()?;
         self.service.note_read(&self.file, offset);
-        let mode = self.advance_stream(offset, len, |mode| self.request_first(offset, len, mode));
+        let mode = self.read_ahead(offset, len, ReadState::Urgent);
         let data = self.read_in_mode(offset, len, mode).await?;
         self.check_bytes(offset, &data).await?;
         Ok(data)
@@ -262,8 +235,7 @@ impl FileHandle {
             };
             self.refuse_if_wrong()?;
             self.service.note_read(&self.file, offset);
-            let mode =
-                self.advance_stream(offset, len, |mode| self.request_first(offset, len, mode));
+            let mode = self.read_ahead(offset, len, ReadState::Urgent);
             let beginning = self.service.data.beginning(&self.file, part(first), mode);
             let data = tokio::select! {
                 biased;
@@ -309,7 +281,7 @@ impl FileHandle {
                 .hops
                 .add(Hop::ClientDisk, started.elapsed());
             counted.add(Origin::Disk, data.len() as u64);
-            self.service.cluster.count_read(&self.file.account, counted);
+            self.count_read(counted);
             return Ok(data);
         }
         let second = spans.next();
@@ -332,7 +304,7 @@ impl FileHandle {
                 whole.freeze()
             }
         };
-        self.service.cluster.count_read(&self.file.account, counted);
+        self.count_read(counted);
         Ok(data)
     }
 
@@ -390,82 +362,12 @@ impl FileHandle {
             .plan(id, size, offset, u64::from(len))
     }
 
-    /// Records a read, and starts to fetch ahead of its stream. Returns how the read itself is to be fetched.
-    /// If read-ahead begins right behind the read, `before_read_ahead` is called first.
-    fn advance_stream(
-        &self,
-        offset: u64,
-        len: u32,
-        before_read_ahead: impl FnOnce(FetchMode),
-    ) -> FetchMode {
-        let mut streams = self.streams.lock();
-        let bounds = |stream| self.bounds(StreamId(stream), offset);
-        let mut noted = streams.note(offset, u64::from(len), self.file.size, bounds);
-        if let Some(large) = self
-            .large
-            .as_ref()
-            .filter(|_| !streams.ends_before(self.file.size))
-        {
-            large.note_read(
-                &self.service,
-                &self.file,
-                self.range(offset, len),
-                &mut noted.ahead,
-            );
+    /// Counts the bytes of a read, and gives the directory back what it has paid for them.
+    fn count_read(&self, counted: OriginBytes) {
+        self.service.cluster.count_read(&self.file.account, counted);
+        if counted.guessed > 0 {
+            self.file.record.earn(counted.guessed);
         }
-        if let Some(directory) = self.directory
-            && streams.seems_to_read_all(self.file.size)
-        {
-            self.service.prefetch.usual_reads.record_going_on(directory);
-        }
-        if let Some(ended) = noted.ended {
-            self.service.data.memory.release(StreamId(ended));
-        }
-        let Some(stream) = noted.stream else {
-            return FetchMode {
-                isolated: offset > 0 || u64::from(len) < self.file.size,
-                holder: None,
-            };
-        };
-        let mode = FetchMode {
-            isolated: noted.sparse,
-            holder: Some(StreamId(stream)),
-        };
-        let read_end = (offset + u64::from(len)).next_multiple_of(PAGE);
-        if noted.ahead.first().is_some_and(|it| it.start == read_end) {
-            before_read_ahead(mode);
-        }
-        for range in noted.ahead {
-            let end = range.end;
-            let reached = self.service.data.fetch_ahead(&self.file, range, mode);
-            if reached < end {
-                streams.decline(stream, reached);
-                break;
-            }
-        }
-        mode
-    }
-
-    /// Requests the first piece of a read now, because a far node answers in the order of the requests.
-    fn request_first(&self, offset: u64, len: u32, mode: FetchMode) {
-        let data = &self.service.data;
-        if !data.reads_directly()
-            && data.disk.is_none()
-            && let Some(first) = self.plan(offset, len).next()
-        {
-            data.start_fetches(&self.file, &part(first), mode);
-        }
-    }
-
-    /// Returns the limits for the read-ahead of a stream. They follow from the speed of the source, and from the memory
-    /// that all readers share.
-    fn bounds(&self, stream: StreamId, offset: u64) -> WindowLimits {
-        let mut limits = self.service.data.window_limits(&self.file);
-        limits.window = limits.window.min(self.service.data.memory.join(stream));
-        if let Some(widest) = self.large.as_ref().and_then(|it| it.widest_window(offset)) {
-            limits.window = limits.window.min(widest);
-        }
-        limits
     }
 }
 
@@ -479,30 +381,7 @@ const fn part(span: PieceSpan) -> PieceRange {
 
 impl Drop for FileHandle {
     fn drop(&mut self) {
-        let read = self.streams.get_mut().bytes_read();
-        if let Some(directory) = self.directory {
-            let usual = &self.service.prefetch.usual_reads;
-            let size = self.file.size;
-            // A file of one piece is fetched whole, and readers of others skip headers and padding.
-            if size <= TRANSFER && (read > 0 || size == 0) {
-                usual.record_going_on(directory);
-            } else if size > TRANSFER && read >= size / 8 * 7 {
-                let head_start = size.min(MAX_HEAD_START);
-                usual.record(directory, UsualRead::Whole { head_start });
-            } else {
-                usual.record(directory, UsualRead::Part(read));
-            }
-        }
-        if let Some(large) = &self.large {
-            large.close(&self.service);
-        }
-        let streams: Vec<StreamId> = self.streams.get_mut().serials().map(StreamId).collect();
-        for stream in &streams {
-            self.service.data.memory.release(*stream);
-        }
-        if !streams.is_empty() {
-            self.service.data.cancel_read_ahead(&streams);
-        }
+        self.ahead.get_mut().leave_plan(&self.service);
     }
 }
 

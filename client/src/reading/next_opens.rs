@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::ReadService;
 use crate::LookupAnswer;
 use crate::data::fetch::FetchMode;
+use crate::data::memory::FetchReason;
 use crate::data::readahead::model_names::ShardNames;
 use crate::metadata::MetadataService;
 
@@ -83,12 +84,15 @@ pub(super) fn fetch_headers(service: &Arc<ReadService>, names: &ShardNames, shar
     let mode = FetchMode {
         isolated: true,
         holder: None,
+        reason: FetchReason::Guess,
     };
     for next in shard + 1..=names.last.min(shard + NEXT_SHARDS) {
         let path = names.path(next);
         let reading = Arc::clone(service);
         service.cluster.tasks.start(async move {
-            if let Ok((file, _)) = reading.open_file(&path).await {
+            if let Ok((file, _)) = reading.open_file(&path).await
+                && file.record.credit() >= len
+            {
                 let header = 0..len.min(file.size);
                 reading.data.fetch_ahead(&Arc::new(file), header, mode);
             }

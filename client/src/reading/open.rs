@@ -66,8 +66,8 @@ impl ReadService {
         let opened = self.open_file(namespace::normalize(path)?).await;
         self.cluster.accounts.count_look_up(began, &opened);
         let (file, attr) = opened?;
-        self.note_open(&file.path, file.size);
-        Ok(Arc::new(self.handle(file, attr).for_program()))
+        self.note_open(&file.path, file.size, &file.record);
+        Ok(Arc::new(self.handle(file, attr)))
     }
 
     /// Opens the version `id` of the file `path`, and returns its description too.
@@ -248,6 +248,7 @@ impl ReadService {
         let pace = store.map(|store| Arc::clone(&store.pace));
         Ok(OpenFile {
             account: self.cluster.accounts.of_file(mount, path, &below),
+            record: self.records.of_file(path),
             path: path.to_owned(),
             pace: pace.unwrap_or_default(),
             ahead_gate: ahead_gate.unwrap_or_default(),

@@ -1,7 +1,6 @@
-//! Carries out the [plan](crate::data::readahead::file_plan) of a large file or a model.
+//! Carries out the [plan](crate::data::readahead::file_plan) of a file or a model.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,14 +13,13 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 use super::ReadService;
-use super::prefetch::usual_reads::{DirectorySlot, UsualRead};
 use crate::data::DataService;
 use crate::data::fetch::fill_ahead::FillOutcome;
 use crate::data::fetch::{FetchMode, OpenFile};
-use crate::data::memory::StreamId;
-use crate::data::readahead::allowance::MAX_UNREAD;
-use crate::data::readahead::file_plan::{FilePlan, SHARD_SPAN, ShardRange};
+use crate::data::memory::{FetchReason, StreamId};
+use crate::data::readahead::file_plan::{FilePlan, PlanReader, PlanSettings};
 use crate::data::readahead::model_names::ShardNames;
+use crate::data::readahead::{MAX_UNREAD, PlanHost, SHARD_SPAN, ShardRange};
 
 /// Time for which a plan outlasts its last handle. Loaders close a shard before they open the next
 /// one, and some open it again for each tensor.
@@ -33,15 +31,13 @@ const MAX_SHARDS_AHEAD: u64 = 32;
 /// A plan with its fetches and fills.
 #[derive(Debug)]
 pub(super) struct PlanRun {
-    /// The stream for which its pieces are held.
-    holder: StreamId,
     names: Option<ShardNames>,
     /// Number of shards into which the plan may reach.
     shards_ahead: u64,
     state: Mutex<RunState>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct RunState {
     plan: FilePlan,
     /// The version of each shard in the plan.
@@ -90,30 +86,35 @@ impl PlanRun {
     /// Returns a new plan with one handle, that of `file`.
     pub(super) fn start(
         service: &ReadService,
-        holder: StreamId,
         names: Option<ShardNames>,
         shard: u64,
         file: &Arc<OpenFile>,
+        may_have_tensors: bool,
     ) -> Arc<Self> {
-        let usual_bytes = match service
-            .prefetch
-            .usual_reads
-            .get(DirectorySlot::of(&file.path))
-        {
-            UsualRead::Part(bytes) => bytes,
-            UsualRead::Whole { .. } => 0,
-        };
-        let prefetches_models = service.cluster.snapshot().prefetches_models(file.mount);
+        let prefetches_models =
+            may_have_tensors && service.cluster.snapshot().prefetches_models(file.mount);
         let names = names.filter(|_| prefetches_models);
+        let settings = PlanSettings {
+            memory: service.data.memory.capacity(),
+            block_len: service.data.layout.block_size().bytes(),
+            may_have_tensors,
+            prefetches_models,
+        };
         let mut state = RunState {
-            plan: FilePlan::new(file.size, usual_bytes, prefetches_models),
+            plan: FilePlan::new(Arc::clone(&file.record), settings),
+            versions: BTreeMap::new(),
+            files: BTreeMap::new(),
             handles: 1,
+            closed_at: None,
+            fetching: 0,
+            filling: 0,
+            fill_width: None,
             unmeasured: service.cluster.config.readahead,
-            ..RunState::default()
+            is_filling_paused: false,
+            has_failed: false,
         };
         state.add_file(shard, file);
         Arc::new(Self {
-            holder,
             names,
             shards_ahead: MAX_UNREAD.div_ceil(file.size).min(MAX_SHARDS_AHEAD),
             state: Mutex::new(state),
@@ -139,23 +140,31 @@ impl PlanRun {
         }
         state.plan.note_open(shard);
         state.handles += 1;
-        state.closed_at = None;
+        if state.closed_at.take().is_some() {
+            state.plan.reopen();
+        }
         true
     }
 
-    /// Takes a handle off the count. After the last one, nothing more is requested. What is in
-    /// flight is cancelled, for a model only when the plan ends.
-    pub(super) fn leave(self: &Arc<Self>, data: &Arc<DataService>) {
+    /// Takes the handle of `reader` off the count, and cancels what its streams have in flight. After
+    /// the last one, nothing more is requested. The load of a model is cancelled when the plan ends.
+    pub(super) fn leave(self: &Arc<Self>, data: &Arc<DataService>, reader: &PlanReader) {
         let state = &mut *self.state.lock();
+        cancel(data, &state.plan.close_reader(reader));
         state.handles -= 1;
         if state.handles > 0 {
             return;
         }
+        state.plan.close();
         state.closed_at = Some(Instant::now());
         state.has_failed = false;
         if !state.plan.is_loading() {
             state.files.clear();
-            return self.cancel(data, state);
+            // A load may have ended with a new pass.
+            if state.fetching > 0 {
+                cancel(data, &[state.plan.load_id()]);
+            }
+            return;
         }
         let run = Arc::clone(self);
         let in_task = Arc::clone(data);
@@ -164,40 +173,24 @@ impl PlanRun {
             let state = &mut *run.state.lock();
             if state.has_ended() {
                 state.files.clear();
-                run.cancel(&in_task, state);
+                cancel(&in_task, &[state.plan.load_id()]);
             }
         });
     }
 
-    fn cancel(&self, data: &DataService, state: &mut RunState) {
-        state.plan.drop_held();
-        data.memory.release(self.holder);
-        data.cancel_read_ahead(&[self.holder]);
-    }
-
-    /// Records a `read` of `file`, and fetches what the plan then wants.
+    /// Records a `read` of `reader` in its file of `size` bytes, and fetches what the plan then wants.
+    /// Returns how the read itself is to be fetched.
     pub(super) fn note_read(
         self: &Arc<Self>,
         service: &Arc<ReadService>,
-        file: &Arc<OpenFile>,
+        reader: &mut PlanReader,
         read: &ShardRange,
-        ahead: &mut Vec<Range<u64>>,
-    ) {
+        size: u64,
+        host: &mut dyn PlanHost,
+    ) -> FetchMode {
         let state = &mut *self.state.lock();
         let was_loading = state.plan.is_loading();
-        let noted = state
-            .plan
-            .on_read(read, ahead, |range| service.data.peek(file, range));
-        if noted.begins_anew {
-            service.data.memory.release(self.holder);
-        }
-        for range in noted.next_visits {
-            let mode = FetchMode {
-                isolated: true,
-                holder: None,
-            };
-            service.data.fetch_ahead(file, range, mode);
-        }
+        let noted = state.plan.on_read(reader, read, size, host);
         if state.plan.is_loading() && !was_loading {
             // This read's own request must not queue behind the hundreds that follow.
             self.advance_after(service, yield_now(), |_, ()| {});
@@ -206,25 +199,24 @@ impl PlanRun {
             state.has_failed = false;
             self.advance(service, state);
         }
+        noted.mode
     }
 
-    /// Starts all look-ups, fetches and fills that the plan allows now.
+    /// Starts the fills that the plan allows now, and the look-ups and fetches of a load.
     fn advance(self: &Arc<Self>, service: &Arc<ReadService>, state: &mut RunState) {
-        let is_running = !state.has_failed && state.handles > 0;
-        let Some(shard) = state.plan.present_shard().filter(|_| is_running) else {
+        if state.has_failed || state.handles == 0 {
             return;
-        };
-        if state.plan.is_loading() {
+        }
+        let loading = state.plan.loading_shard();
+        if let Some(shard) = loading {
             self.look_up_shards(service, state, shard);
         }
         // A model may be cached in part, so its first blocks say nothing about the others.
-        let may_be_cold = state.plan.is_loading() || service.data.ahead_queue.is_cold();
+        let may_be_cold = loading.is_some() || service.data.ahead_queue.is_cold();
         if may_be_cold && !state.is_filling_paused && !service.data.reads_directly() {
             self.fill_nodes(service, state);
         }
-        if state.plan.wants_memory()
-            && let Some(file) = state.file(shard)
-        {
+        if let Some(file) = loading.and_then(|shard| state.file(shard)) {
             self.fetch_into_memory(service, state, &file);
         }
     }
@@ -262,7 +254,8 @@ impl PlanRun {
         present: &OpenFile,
     ) {
         let data = &service.data;
-        let memory = data.memory.join_as_file(self.holder);
+        let holder = state.plan.load_id();
+        let memory = data.memory.join_as_load(holder);
         while let Some(overdue) = state.plan.take_overdue(memory)
             && let Some(file) = state.file(overdue.shard)
         {
@@ -270,10 +263,11 @@ impl PlanRun {
                 data.memory.release_piece(&part.piece.id);
             }
         }
-        let limits = data.plan_limits(present, state.unmeasured > 0, state.plan.is_loading());
+        let limits = data.plan_limits(present, state.unmeasured > 0);
         let mode = FetchMode {
             isolated: false,
-            holder: Some(self.holder),
+            holder: Some(holder),
+            reason: FetchReason::Plan,
         };
         while state.fetching < limits.fetching
             && let Some(range) =
@@ -298,12 +292,11 @@ impl PlanRun {
     }
 
     fn fill_nodes(self: &Arc<Self>, service: &Arc<ReadService>, state: &mut RunState) {
-        let block_len = service.data.layout.block_size().bytes();
         let limits = service.data.fill_limits();
         // In one task, so that the nearest blocks are asked for first. Tasks begin in any order.
         let fills = FuturesUnordered::new();
         while state.filling < limits.filling.min(state.fill_width.unwrap_or(u64::MAX))
-            && let Some(range) = state.plan.next_for_nodes(block_len, limits.room)
+            && let Some(range) = state.plan.next_for_nodes(limits.room)
             && let Some(file) = state.file(range.shard)
         {
             state.plan.request(&range);
@@ -360,5 +353,15 @@ impl PlanRun {
             record(state, outcome);
             run.advance(&reading, state);
         })
+    }
+}
+
+/// Ends the claim of `holders` to memory, and cancels the read-ahead that only they need.
+fn cancel(data: &DataService, holders: &[StreamId]) {
+    for holder in holders {
+        data.memory.release(*holder);
+    }
+    if !holders.is_empty() {
+        data.cancel_read_ahead(holders);
     }
 }

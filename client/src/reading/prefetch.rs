@@ -4,7 +4,6 @@
 //! |---|---|
 //! | `list` | the format of hint lists |
 //! | `schedule` | how far ahead of its readers a list is fetched: pure |
-//! | `usual_reads` | how much of each file is read |
 //! | `list_run` | the task that fetches a list |
 //! | `fetch_ahead` | the fetch of the next files of a directory |
 //! | `record` | records of the files that were opened |
@@ -17,7 +16,6 @@ mod list;
 mod list_run;
 mod record;
 mod schedule;
-pub(crate) mod usual_reads;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -27,8 +25,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::data::fetch::OpenFile;
+use crate::data::readahead::lengths::{Forecast, StreamStart};
+use crate::data::readahead::record::DirectoryRecord;
 use crate::metadata::listing::{
-    Advice, FileNames, ListingCause, PAGES_AHEAD, SiblingPredictor, list_ahead,
+    Advice, FileNames, ListingCause, PAGES_AHEAD, SiblingLimits, SiblingPredictor, list_ahead,
 };
 use crate::reading::ReadService;
 
@@ -36,7 +36,6 @@ pub use list::HintList;
 use list_run::ListRun;
 pub use record::Trace;
 pub(crate) use record::TraceRecorder;
-use usual_reads::{DirectorySlot, UsualRead, UsualReads};
 
 /// The state of prefetching.
 #[derive(Debug)]
@@ -45,7 +44,6 @@ pub(crate) struct Prefetch {
     /// The accesses that have to be reported to `run`: [`NONE`], [`OPENS`] or [`READS`].
     pub(crate) watch: AtomicU8,
     siblings: Mutex<SiblingPredictor>,
-    pub(crate) usual_reads: UsualReads,
     /// Records which files are opened, for a later hint list.
     pub(crate) recorder: TraceRecorder,
     /// Limits how many files are looked up or fetched at a time.
@@ -116,7 +114,6 @@ impl Default for Prefetch {
             run: Mutex::default(),
             watch: AtomicU8::new(NONE),
             siblings: Mutex::default(),
-            usual_reads: UsualReads::default(),
             recorder: TraceRecorder::default(),
             gate: Arc::new(Semaphore::new(PARALLEL_FILES)),
             sibling_slots: Arc::new(Semaphore::new(4 * MOST_SIBLINGS as usize)),
@@ -182,12 +179,18 @@ impl ReadService {
     }
 
     /// Records that a reader opened the file `path` of `size` bytes, and fetches the files that come next.
-    pub(crate) fn note_open(self: &Arc<Self>, path: &str, size: u64) {
+    /// `record` is that of its directory.
+    pub(crate) fn note_open(
+        self: &Arc<Self>,
+        path: &str,
+        size: u64,
+        record: &Arc<DirectoryRecord>,
+    ) {
         self.prefetch.recorder.opened(path);
         if self.prefetch.watch.load(Ordering::Relaxed) != NONE {
             self.prefetch.report_access(path, None);
         } else {
-            self.fetch_siblings(path, size);
+            self.fetch_siblings(path, size, record);
         }
     }
 
@@ -200,25 +203,26 @@ impl ReadService {
     }
 
     /// Fetches the files that follow the one at `path`, which has `size` bytes, if their directory is read in order.
-    fn fetch_siblings(self: &Arc<Self>, path: &str, size: u64) {
+    fn fetch_siblings(self: &Arc<Self>, path: &str, size: u64, record: &Arc<DirectoryRecord>) {
         let Some((dir, name)) = path.rsplit_once('/') else {
             return;
         };
-        let len = match self.prefetch.usual_reads.get(DirectorySlot::of(path)) {
-            UsualRead::Part(bytes) => bytes.min(fetch_ahead::MOST_OF_A_SIBLING),
-            UsualRead::Whole { .. } => fetch_ahead::MOST_OF_A_SIBLING,
+        let piece_len = self.data.layout.piece_len();
+        // A file of one piece is fetched whole.
+        let usual = (size > piece_len).then(|| record.forecast(StreamStart::FileStart, 0));
+        let len = match usual {
+            Some(Forecast::Reaches(bytes)) => bytes.min(fetch_ahead::MOST_OF_A_SIBLING),
+            Some(Forecast::Exceeds(_)) | None => fetch_ahead::MOST_OF_A_SIBLING,
         };
         // They may take an eighth of the tier, assuming that they are as large as this file.
-        let room = self.data.memory.capacity() / 8 / size.min(len).max(1);
-        // Nothing is read of files whose pages the kernel has.
-        let limit = if len == 0 {
-            0
-        } else {
-            room.clamp(1, MOST_SIBLINGS) as u32
+        let each = size.min(len).max(1);
+        let limits = SiblingLimits {
+            window: (self.data.memory.capacity() / 8 / each).clamp(1, MOST_SIBLINGS) as u32,
+            more: (record.credit() / each).min(MOST_SIBLINGS) as u32,
         };
         let mut siblings = self.prefetch.siblings.lock();
         let was_entered = siblings.was_entered(dir);
-        let advice = siblings.opened(dir, name, limit);
+        let advice = siblings.opened(dir, name, limits);
         drop(siblings);
         if !was_entered {
             self.metadata.note_first_open(dir);
@@ -240,9 +244,15 @@ impl ReadService {
                     return;
                 };
                 let paths = names[..count].iter().map(|name| format!("{dir}/{name}"));
-                let (service, paths) = (Arc::clone(self), paths.collect());
+                let paths = paths.collect();
+                // Set aside until their sizes are known, or further opens would spend the same credit.
+                record.spend(count as u64 * each);
+                let record = Arc::clone(record);
+                let service = Arc::clone(self);
                 self.cluster.tasks.start(async move {
-                    let fetched = Box::pin(fetch_ahead::fetch_siblings(&service, paths, len)).await;
+                    let on_found = |count: usize| record.earn(count as u64 * each);
+                    let fetching = fetch_ahead::fetch_siblings(&service, paths, len, on_found);
+                    let fetched = Box::pin(fetching).await;
                     let counts = &service.prefetch.counts;
                     counts.siblings.fetch_add(fetched, Ordering::Relaxed);
                     drop(taken);

@@ -3,57 +3,91 @@
 //! Decision 67 names the rules of read-ahead, and the rows that get dearer without them. A test
 //! fails if a figure is exceeded by a tenth, and prints its row with `--nocapture`.
 
+mod bound;
 pub(super) mod files;
+mod host;
+mod loaders;
 mod readers;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use millpond_proto::ErrorKind;
-use millpond_ufs::UfsOp;
-use millpond_ufs::memory::{MemoryStore, RequestGate};
 use tokio::time::{Instant, sleep};
 
-use super::{MIB, fresh_store, standalone_with};
-use crate::{ClientConfig, FileSystem};
+use super::MIB;
+use host::Host;
 
-/// Declares a test for each row.
+/// Declares a test for each row. Its reader is in `$module`, and runs on what `$host` starts.
 macro_rules! costs {
-    ($($reader:ident: $gets:literal GETs, $mib:literal MiB, $millis:literal ms;)*) => {$(
+    ($module:ident on $host:expr;
+     $($reader:ident: $gets:literal GETs, $mib:literal MiB, $millis:literal ms;)*) => {$(
         #[tokio::test(start_paused = true)]
         async fn $reader() {
-            let host = Host::start(&[]).await;
-            let began = Instant::now();
-            readers::$reader(&host).await;
-            host.check(stringify!($reader), began, [$gets, $mib, $millis]).await;
+            let host = $host.await;
+            $module::$reader(&host).await;
+            host.check(stringify!($reader), [$gets, $mib, $millis]).await;
         }
     )*};
 }
 
 costs! {
-    dd: 129 GETs, 512 MiB, 369 ms;
-    first_two_mib: 32 GETs, 124 MiB, 98 ms;
-    safetensors: 140 GETs, 514 MiB, 463 ms;
-    from_pretrained: 130 GETs, 390 MiB, 340 ms;
-    from_pretrained_beyond_memory: 183 GETs, 393 MiB, 1115 ms;
-    shuffled_tensors: 199 GETs, 458 MiB, 3942 ms;
-    torch_load: 100 GETs, 385 MiB, 384 ms;
-    torch_load_mapped: 184 GETs, 393 MiB, 399 ms;
-    one_pipeline_stage: 98 GETs, 358 MiB, 235 ms;
-    model_headers: 14 GETs, 7 MiB, 220 ms;
+    readers on Host::start(&[]);
+    dd: 129 GETs, 512 MiB, 382 ms;
+    first_two_mib: 30 GETs, 116 MiB, 98 ms;
+    safetensors: 142 GETs, 518 MiB, 399 ms;
+    from_pretrained: 130 GETs, 390 MiB, 384 ms;
+    from_pretrained_beyond_memory: 172 GETs, 393 MiB, 1164 ms;
+    shuffled_tensors: 178 GETs, 441 MiB, 3526 ms;
+    torch_load: 102 GETs, 393 MiB, 412 ms;
+    torch_load_mapped: 182 GETs, 389 MiB, 418 ms;
+    one_pipeline_stage: 99 GETs, 362 MiB, 229 ms;
+    model_headers: 9 GETs, 2 MiB, 156 ms;
     video_headers: 30 GETs, 59 MiB, 305 ms;
-    rows_of_a_table: 356 GETs, 77 MiB, 9577 ms;
-    batches_of_a_table: 104 GETs, 82 MiB, 1841 ms;
+    rows_of_a_table: 375 GETs, 78 MiB, 9573 ms;
+    batches_of_a_table: 45 GETs, 46 MiB, 794 ms;
     tar_shards: 52 GETs, 192 MiB, 1086 ms;
     shuffled_tar_shards: 37 GETs, 96 MiB, 1094 ms;
     every_fourth_shard: 42 GETs, 145 MiB, 363 ms;
-    parquet_columns: 97 GETs, 81 MiB, 2101 ms;
-    records_of_one_field: 256 GETs, 16 MiB, 371 ms;
-    array_in_threads: 222 GETs, 408 MiB, 1426 ms;
-    images_in_order: 201 GETs, 22 MiB, 378 ms;
-    dense_small_reads: 757 GETs, 11 MiB, 23595 ms;
+    parquet_columns: 72 GETs, 52 MiB, 859 ms;
+    records_of_one_field: 257 GETs, 17 MiB, 402 ms;
+    array_in_threads: 122 GETs, 384 MiB, 333 ms;
+    images_in_order: 200 GETs, 22 MiB, 346 ms;
+    dense_small_reads: 725 GETs, 11 MiB, 21385 ms;
+}
+
+costs! {
+    loaders on Host::with_memory(&[], 256 * MIB);
+    forty_arrays_in_step: 538 GETs, 241 MiB, 2862 ms;
+    checkpoint_beside_slow_readers: 35 GETs, 128 MiB, 1384 ms;
+    shards_after_a_pause: 40 GETs, 144 MiB, 83 ms;
+    zip_members: 123 GETs, 36 MiB, 1889 ms;
+    headers_of_small_files: 200 GETs, 31 MiB, 11800 ms;
+}
+
+costs! {
+    loaders on Host::start(&[]);
+    shards_after_a_scan: 136 GETs, 512 MiB, 856 ms;
+    model_after_a_scan_and_beside_samples: 141 GETs, 513 MiB, 415 ms;
+}
+
+costs! {
+    loaders on Host::with_node(512 * MIB, "dataset");
+    first_column: 29 GETs, 69 MiB, 841 ms;
+    samples_as_tensors: 51 GETs, 24 MiB, 936 ms;
+    mapped_records: 282 GETs, 27 MiB, 6869 ms;
+    header_walk: 55 GETs, 193 MiB, 1422 ms;
+    small_reads_warm_a_node: 0 GETs, 0 MiB, 405 ms;
+}
+
+costs! {
+    loaders on Host::with_node(64 * MIB, "dataset");
+    records_beyond_a_full_node: 605 GETs, 36 MiB, 20119 ms;
+}
+
+costs! {
+    loaders on Host::with_node(64 * MIB, "default");
+    records_that_evict_blocks: 640 GETs, 46 MiB, 21251 ms;
+    header_walk_beyond_a_full_node: 480 GETs, 14 MiB, 16066 ms;
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,85 +157,6 @@ async fn a_model_on_a_narrow_link_leaves_other_readers_half_of_their_deadline() 
         "{:?}",
         began.elapsed()
     );
-}
-
-/// A store that answers after 30 ms, and then sends 85 MB/s for each request.
-#[derive(Debug, Default)]
-struct SlowStore {
-    requests: AtomicU64,
-    gets: AtomicU64,
-    /// The bytes that were asked for, also by requests that were cancelled.
-    bytes: AtomicU64,
-    /// The link that all answers cross in turn, with its bytes per microsecond if it is narrow.
-    link: tokio::sync::Mutex<Option<u64>>,
-}
-
-#[async_trait]
-impl RequestGate for SlowStore {
-    async fn before(&self, op: UfsOp, len: u64) -> Result<(), ErrorKind> {
-        self.gets
-            .fetch_add((op == UfsOp::Read).into(), Ordering::Relaxed);
-        self.requests.fetch_add(1, Ordering::Relaxed);
-        self.bytes.fetch_add(len, Ordering::Relaxed);
-        sleep(Duration::from_micros(30_000 + len / 85)).await;
-        let link = self.link.lock().await;
-        if let Some(rate) = *link {
-            sleep(Duration::from_micros(len / rate)).await;
-        }
-        Ok(())
-    }
-
-    async fn after(&self, _: UfsOp) -> Result<(), ErrorKind> {
-        Ok(())
-    }
-}
-
-/// A client without nodes that usually has 1 GiB of memory, and its store.
-struct Host {
-    fs: FileSystem,
-    objects: Arc<MemoryStore>,
-    store: Arc<SlowStore>,
-}
-
-impl Host {
-    async fn start(options: &[(&str, &str)]) -> Self {
-        Self::with_memory(options, 1024 * MIB).await
-    }
-
-    async fn with_memory(options: &[(&str, &str)], memory: u64) -> Self {
-        let (objects, uri) = fresh_store();
-        let store = Arc::new(SlowStore::default());
-        objects.set_gate(Arc::<SlowStore>::clone(&store));
-        let config = ClientConfig {
-            memory,
-            readahead: memory / 4,
-            ..ClientConfig::default()
-        };
-        let options = options
-            .iter()
-            .map(|&(key, value)| (key.into(), value.into()));
-        let fs = standalone_with(&uri, options.collect(), config).await;
-        Self { fs, objects, store }
-    }
-
-    /// Returns the MiB that the store was asked for, once all read-ahead has ended.
-    async fn fetched_mib(&self) -> u64 {
-        sleep(Duration::from_secs(10)).await;
-        self.store.bytes.load(Ordering::Relaxed).div_ceil(MIB)
-    }
-
-    /// Compares the costs of `reader`, which `began` then, with its `row`.
-    async fn check(&self, reader: &str, began: Instant, row: [u64; 3]) {
-        let millis = began.elapsed().as_millis() as u64;
-        let mib = self.fetched_mib().await;
-        let gets = self.store.gets.load(Ordering::Relaxed);
-        println!("{reader}: {gets} GETs, {mib} MiB, {millis} ms;");
-        let mut costs = [gets, mib, millis].into_iter().zip(row);
-        assert!(
-            costs.all(|(cost, usual)| cost <= usual + usual / 10),
-            "the table has {row:?}"
-        );
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,6 +15,8 @@ use tokio::sync::watch;
 
 use super::*;
 
+pub(super) const SMALL_TIER: u64 = 8 * MIB;
+
 /// The coordinators, as one host sees them.
 #[derive(Clone)]
 pub(super) struct ViewFeed {
@@ -55,19 +57,20 @@ pub(super) async fn start_node(
     endpoint: quinn::Endpoint,
     feed: &ViewFeed,
 ) -> (ServingNode, BlockClient) {
-    start_limited_node(me, endpoint, feed, ServerLimits::default()).await
+    start_limited_node(me, endpoint, feed, ServerLimits::default(), SMALL_TIER).await
 }
 
-/// Does the same as [`start_node`] with these `limits`.
+/// Does the same as [`start_node`] with these `limits`, and a memory tier of `tier` bytes.
 pub(super) async fn start_limited_node(
     me: &Member,
     endpoint: quinn::Endpoint,
     feed: &ViewFeed,
     limits: ServerLimits,
+    tier: u64,
 ) -> (ServingNode, BlockClient) {
     let plan = MemoryPlan {
-        tier: 8 * MIB,
-        fills: 8 * MIB,
+        tier,
+        fills: tier,
         writes: 0,
         replies: 0,
         metadata: 4 * MIB,

@@ -134,6 +134,11 @@ crate::named_enum! {
     }
 }
 
+/// The length by which a `Probe` that asks for a fill says that its reader wants only a few bytes of the block. The node
+/// then fills it only into free room.
+#[doc(hidden)]
+pub const SPARSE_FILL_LEN: u32 = 1;
+
 /// A request to a cache node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRequest {

@@ -151,6 +151,11 @@ impl BlockIndex {
         self.held.begin_load();
     }
 
+    /// Counts a miss of a block of `len` bytes, and reports whether it would be held.
+    pub(super) fn would_hold(&mut self, id: &BlockId, len: u32) -> bool {
+        self.held.would_hold(id, len.into(), self.room())
+    }
+
     /// Adds a block that has no entry yet, and appends those that give way to `evicted`. Returns
     /// `false` if held blocks leave no room for it.
     pub(super) fn insert(

@@ -32,6 +32,14 @@ impl BlockStore {
         self.inner.disks.iter().for_each(|disk| disk.renew(id));
     }
 
+    /// Counts a reader's miss of a block of `len` bytes, and reports whether a tier would keep it with
+    /// [`Policy::Hold`].
+    #[doc(hidden)]
+    pub fn would_hold(&self, id: &BlockId, len: u32) -> bool {
+        let in_memory = self.inner.memory.would_hold(id, len);
+        self.inner.disks.would_hold(id, len) || in_memory
+    }
+
     /// Lets loaded blocks take the room of held ones that are not used from now on.
     pub fn begin_load(&self) {
         self.inner.memory.begin_load();
@@ -45,19 +53,35 @@ impl BlockStore {
         self.inner.released.lock().extend(blocks.iter().copied());
     }
 
-    /// Removes released blocks until the last tier has room for `bytes`, or none is left.
-    pub(super) async fn evict_released(&self, bytes: u64) {
+    /// Reports whether the last tier takes a block of `len` bytes without evicting another one.
+    #[doc(hidden)]
+    pub fn has_free_room(&self, len: u32) -> bool {
+        // The shards of the memory tier do not fill up evenly.
+        let uneven = match self.inner.disks.is_empty() {
+            true => self.inner.memory.capacity() / 16,
+            false => 0,
+        };
+        !self.lacks_room(u64::from(len) + uneven)
+    }
+
+    /// Reports whether an insert of `bytes` may evict a block from the last tier.
+    fn lacks_room(&self, bytes: u64) -> bool {
         let inner = &self.inner;
-        let lacks_room = || match inner.disks.is_empty() {
+        match inner.disks.is_empty() {
             true => inner.memory.lacks_room(bytes),
             false => inner
                 .disks
                 .iter()
                 .any(|disk| disk.lacks_room(bytes + inner.writes.bytes())),
-        };
+        }
+    }
+
+    /// Removes released blocks until the last tier has room for `bytes`, or none is left.
+    pub(super) async fn evict_released(&self, bytes: u64) {
+        let inner = &self.inner;
         let first = || inner.released.lock().front().copied();
         while let Some(id) = first()
-            && lacks_room()
+            && self.lacks_room(bytes)
         {
             self.remove(&id).await;
         }

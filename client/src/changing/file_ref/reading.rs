@@ -20,6 +20,7 @@ use super::FileRef;
 use crate::attr::{Attr, DirEntry};
 use crate::changing::write::{Draft, Purpose, Writer};
 use crate::cluster::namespace;
+use crate::data::fetch::OpenFile;
 use crate::error::ClientError;
 use crate::metadata::listing::ListingPage;
 use crate::metadata::lookup::LookupAnswer;
@@ -212,8 +213,9 @@ impl FileRef {
     pub fn open(&self, attr: Arc<Attr>) -> BoxFuture<'_, Result<Arc<FileHandle>, ClientError>> {
         Box::pin(async move {
             let file = self.open_version(attr).await?;
-            self.service.reading.note_open(&self.path, file.attr().size);
-            Ok(Arc::new(file.for_program()))
+            let OpenFile { size, record, .. } = &**file.source();
+            self.service.reading.note_open(&self.path, *size, record);
+            Ok(Arc::new(file))
         })
     }
 

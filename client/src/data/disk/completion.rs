@@ -136,7 +136,7 @@ impl LocalDisk {
             }
             let piece = service.layout.piece_at(file.id, file.size, missing.start);
             let ahead = missing.start..missing.end.min(missing.start + AHEAD);
-            service.fetch_ahead(file, ahead, FetchMode::default());
+            service.fetch_ahead(file, ahead, FetchMode::HINT);
             let deadline = Instant::now() + service.cluster.config.deadline;
             match service.piece(file, piece, deadline).await {
                 Ok(fetched) => {

@@ -95,7 +95,11 @@ impl DataService {
                 continue;
             }
             let look = || self.memory.find_exact_gaps(&piece.id, wanted.clone());
-            for ticket in self.fetches.plan(piece.id, by, look).tickets {
+            let plan = self.fetches.plan(piece.id, by, look);
+            if let Some(holder) = mode.holder.filter(|_| !plan.here.is_empty()) {
+                self.memory.hold(&piece.id, holder);
+            }
+            for ticket in plan.tickets {
                 let range = ticket.range();
                 let part = PieceRange { piece, range };
                 if !direct {
@@ -105,10 +109,7 @@ impl DataService {
                             .err()
                             .unwrap_or(reached);
                     };
-                    self.cluster
-                        .metrics
-                        .readahead_bytes
-                        .inc_by(u64::from(part.len()));
+                    self.count_ahead(file, mode, part.len().into());
                     self.start_ahead(file, part, ticket, mode, room);
                     continue;
                 }
@@ -151,7 +152,7 @@ impl DataService {
         let Some(room) = self.memory.reserve(bytes) else {
             return Err(first.in_file().start);
         };
-        self.cluster.metrics.readahead_bytes.inc_by(bytes);
+        self.count_ahead(file, mode, bytes);
         // Streams shorten their requests on a narrow link, where more connections starve each other.
         let counted = if mode.is_streaming() {
             bytes.max(LONGEST_REQUEST)

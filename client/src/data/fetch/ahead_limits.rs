@@ -16,7 +16,7 @@ const COLD_FETCHING: u64 = 64 << 20;
 /// The unread blocks of one plan take at most one part in this many of the nodes' capacity.
 const CAPACITY_DIVISOR: u64 = 4;
 
-/// Limits for the pieces that a plan fetches into memory, in bytes.
+/// Limits for the pieces that the load of a model fetches into memory, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PlanLimits {
     pub(crate) request_len: u64,
@@ -60,14 +60,9 @@ impl DataService {
         }
     }
 
-    /// Returns the limits of a plan for `file`. One that `is_starting` ignores the store's measured
+    /// Returns the limits for the load of `file`. One that `is_starting` ignores the store's measured
     /// rate, which is low as long as little was asked of it.
-    pub(crate) fn plan_limits(
-        &self,
-        file: &OpenFile,
-        is_starting: bool,
-        is_model: bool,
-    ) -> PlanLimits {
+    pub(crate) fn plan_limits(&self, file: &OpenFile, is_starting: bool) -> PlanLimits {
         let most = self.cluster.config.readahead;
         if !self.reads_directly() {
             let is_cold = self.ahead_queue.is_cold();
@@ -86,12 +81,7 @@ impl DataService {
             pace.window(most)
         };
         PlanLimits {
-            // Short requests answer sooner, which counts while little may be fetched.
-            request_len: pace.request_len(if is_model {
-                fetching
-            } else {
-                pace.window(most)
-            }),
+            request_len: pace.request_len(fetching),
             fetching,
             lead: fetching.saturating_mul(2),
         }

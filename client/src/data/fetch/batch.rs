@@ -14,9 +14,16 @@ use super::in_flight::{FetchPurpose, FetchTicket};
 use super::{FetchMode, OpenFile, PieceRange, cache};
 use crate::cluster::peers::Peers;
 use crate::data::DataService;
-use crate::data::memory::TierReservation;
+use crate::data::memory::{FetchReason, TierReservation};
 use crate::pieces::Piece;
 use crate::sources::Origin;
+
+/// The files of a batch are fetched whole, because those before them were opened.
+const BATCH: FetchMode = FetchMode {
+    isolated: false,
+    holder: None,
+    reason: FetchReason::Guess,
+};
 
 /// A file of a batch.
 struct BatchEntry {
@@ -84,7 +91,7 @@ impl DataService {
         // For the file, and for its part of the answer.
         let mut room = self.memory.reserve(2 * file.size)?;
         room.prepare(room.bytes());
-        self.cluster.metrics.readahead_bytes.inc_by(file.size);
+        self.count_ahead(file, BATCH, file.size);
         Some(BatchEntry {
             file: Arc::clone(file),
             piece,
@@ -101,7 +108,7 @@ impl DataService {
         self.cluster
             .hops
             .blame(peer.id, Tier::None, started.elapsed());
-        let (metrics, mode) = (&self.cluster.metrics, FetchMode::default());
+        let metrics = &self.cluster.metrics;
         for BatchEntry {
             file,
             piece,
@@ -112,7 +119,7 @@ impl DataService {
             let Some(HeldFile { tier, data, .. }) = held.next().flatten() else {
                 room.give_back(file.size);
                 let range = ticket.range();
-                self.start_ahead(&file, PieceRange { piece, range }, ticket, mode, room);
+                self.start_ahead(&file, PieceRange { piece, range }, ticket, BATCH, room);
                 continue;
             };
             let (range, origin) = (0..piece.len, Origin::of_node(tier));
@@ -120,7 +127,7 @@ impl DataService {
             metrics.observe_fetch(origin, started.elapsed());
             drop(room);
             let part = PieceRange { piece, range };
-            ticket.finish(Ok(cache(&self, &file, &part, data, origin, mode)));
+            ticket.finish(Ok(cache(&self, &file, &part, data, origin, BATCH)));
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
+use millpond_proto::wire::frame::{NodeOp, NodeRequest, SPARSE_FILL_LEN, Tier};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -38,6 +38,16 @@ impl DataService {
         parts.dedup_by_key(|part| part.block());
         let filled = join_all(parts.iter().map(|part| self.fill_ahead(file, part))).await;
         filled.into_iter().max().unwrap_or(FillOutcome::Cached)
+    }
+
+    /// Has the blocks with these `bytes` of `file` filled, for a reader of a few bytes of each. A
+    /// node does so only if it has free room.
+    pub(crate) fn fill_free_room(self: &Arc<Self>, file: &Arc<OpenFile>, bytes: &Range<u64>) {
+        let first_pieces = self.parts_of(file, bytes).filter(|it| it.in_block() == 0);
+        for PieceRange { piece, .. } in first_pieces {
+            let range = 0..SPARSE_FILL_LEN;
+            self.start_fill(file, PieceRange { piece, range });
+        }
     }
 
     /// Asks the owner of `part` to fill its block, and waits until it has the part.

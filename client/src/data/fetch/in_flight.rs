@@ -264,7 +264,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::data::memory::LocalMemory;
+    use crate::data::memory::{FetchReason, LocalMemory};
     use crate::sources::Origin;
 
     const PIECE: PieceId = PieceId {
@@ -366,7 +366,7 @@ mod tests {
                     let ticket = tickets.swap_remove(next.index(tickets.len()));
                     let range = ticket.range();
                     let data = Bytes::from(vec![0; range.len()]);
-                    ticket.finish(Ok(memory.insert(PIECE, range.start, data, Origin::Ufs, None)));
+                    ticket.finish(Ok(memory.insert(PIECE, range.start, data, (Origin::Ufs, FetchReason::Read), None)));
                 }
                 prop_assert_eq!(fetches.count(), tickets.len());
             }

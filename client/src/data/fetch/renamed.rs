@@ -43,6 +43,7 @@ impl OpenFile {
             ufs: Arc::clone(&self.ufs),
             size: self.size,
             account: Arc::clone(&self.account),
+            record: Arc::clone(&self.record),
             pace: Arc::clone(&self.pace),
             ahead_gate: Arc::clone(&self.ahead_gate),
             retained: OnceLock::new(),

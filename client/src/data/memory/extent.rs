@@ -8,6 +8,18 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::sources::{Origin, OriginBytes};
 
+/// The reason for which bytes are fetched.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FetchReason {
+    /// A reader has asked for them.
+    #[default]
+    Read,
+    /// A program has said that it will read them, or a plan has paid for them.
+    Plan,
+    /// They are a guess that the record of their directory pays for.
+    Guess,
+}
+
 /// A contiguous part of a piece in memory, with its origin. Never empty.
 ///
 /// Invariant: over its life, at most its length is counted under its origin. Further reads count as reads from memory.
@@ -15,6 +27,7 @@ pub(crate) struct Extent {
     start: u32,
     data: Bytes,
     origin: Origin,
+    reason: FetchReason,
     /// Bytes that were not yet counted under `origin`.
     fresh: AtomicU32,
     live: Arc<AtomicU64>,
@@ -22,13 +35,19 @@ pub(crate) struct Extent {
 
 impl Extent {
     /// Returns the extent of `data`, which starts `start` bytes into its piece. `live` counts the bytes of all extents.
-    pub(super) fn new(start: u32, data: Bytes, origin: Origin, live: &Arc<AtomicU64>) -> Self {
+    pub(super) fn new(
+        start: u32,
+        data: Bytes,
+        (origin, reason): (Origin, FetchReason),
+        live: &Arc<AtomicU64>,
+    ) -> Self {
         live.fetch_add(data.len() as u64, Ordering::Relaxed);
         Self {
             start,
             fresh: AtomicU32::new(u32::try_from(data.len()).unwrap_or(u32::MAX)),
             data,
             origin,
+            reason,
             live: Arc::clone(live),
         }
     }
@@ -96,6 +115,12 @@ impl Extent {
         }
         counted.add(self.origin, u64::from(first));
         counted.add(Origin::Memory, u64::from(len - first));
+        if self.reason != FetchReason::Read {
+            counted.ahead += u64::from(first);
+        }
+        if self.reason == FetchReason::Guess {
+            counted.guessed += u64::from(first);
+        }
     }
 }
 
@@ -135,6 +160,11 @@ impl PieceData {
             more.push(next);
         }
         Some(Self { range, first, more })
+    }
+
+    /// Reports whether a plan has fetched the first of the bytes, and not all of that was read yet.
+    pub(super) fn is_planned(&self) -> bool {
+        self.first.reason == FetchReason::Plan && self.first.fresh.load(Ordering::Relaxed) > 0
     }
 
     /// Returns the bytes, contiguous, and counts them as read. They are shared if they lie in one extent.

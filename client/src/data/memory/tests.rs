@@ -10,6 +10,8 @@ use crate::sources::OriginBytes;
 
 const MIB: u32 = 1 << 20;
 
+const FROM_STORE: (Origin, FetchReason) = (Origin::Ufs, FetchReason::Read);
+
 fn id(n: u64) -> PieceId {
     PieceId {
         block: BlockId::new(FileId([1; 16]), n),
@@ -25,7 +27,7 @@ fn zeros(len: u32) -> Bytes {
 fn bytes_never_exceed_the_capacity_and_the_least_recently_used_piece_goes_first() {
     let memory = LocalMemory::new(8 << 20);
     for n in 0..100 {
-        memory.insert(id(n), 0, zeros(MIB), Origin::Ufs, None);
+        memory.insert(id(n), 0, zeros(MIB), FROM_STORE, None);
         assert!(memory.live_bytes() <= 8 << 20, "at piece {n}");
         // The first piece is read again and again.
         assert!(memory.read(&id(0), 0..10).is_some());
@@ -36,11 +38,37 @@ fn bytes_never_exceed_the_capacity_and_the_least_recently_used_piece_goes_first(
 }
 
 #[test]
+fn a_stream_gives_up_the_far_end_of_what_it_holds_beyond_its_share() {
+    let memory = LocalMemory::new(32 << 20);
+    let first = StreamId(1);
+    memory.join(first);
+    for n in 0..23 {
+        memory.insert(id(n), 0, zeros(MIB), FROM_STORE, Some(first));
+    }
+    assert_eq!(memory.join(StreamId(2)), 8 << 20);
+    let _room = memory.reserve(14 << 20).unwrap();
+    assert!(memory.reserve(8 << 20).is_none());
+    assert!((0..9).all(|n| memory.holds_any(&id(n))));
+}
+
+#[test]
+fn a_stream_holds_what_it_finds_in_memory() {
+    let memory = LocalMemory::new(8 << 20);
+    memory.insert(id(0), 0, zeros(MIB), FROM_STORE, None);
+    memory.join(StreamId(1));
+    memory.hold(&id(0), StreamId(1));
+    for n in 1..20 {
+        memory.insert(id(n), 0, zeros(MIB), FROM_STORE, None);
+    }
+    assert!(memory.holds_any(&id(0)));
+}
+
+#[test]
 fn lent_memory_and_a_lower_capacity_evict_cached_bytes() {
     let memory = LocalMemory::new(8 << 20);
     let fill = |from: u64| {
         for n in from..from + 10 {
-            memory.insert(id(n), 0, zeros(MIB), Origin::Ufs, None);
+            memory.insert(id(n), 0, zeros(MIB), FROM_STORE, None);
         }
     };
     fill(0);
@@ -67,12 +95,12 @@ fn pieces_held_for_a_stream_are_not_evicted_until_they_are_read_or_released() {
     let (one, two) = (StreamId(1), StreamId(2));
     assert_eq!(memory.join(one), 4 << 20);
     assert_eq!(memory.join(two), 2 << 20);
-    memory.insert(id(1), 0, zeros(MIB), Origin::Ufs, Some(one));
-    memory.insert(id(2), 0, zeros(MIB), Origin::Ufs, Some(two));
-    memory.insert(id(3), 0, zeros(MIB), Origin::Ufs, Some(two));
+    memory.insert(id(1), 0, zeros(MIB), FROM_STORE, Some(one));
+    memory.insert(id(2), 0, zeros(MIB), FROM_STORE, Some(two));
+    memory.insert(id(3), 0, zeros(MIB), FROM_STORE, Some(two));
     let flood = |from: u64| {
         for n in from..from + 20 {
-            memory.insert(id(n), 0, zeros(MIB), Origin::Ufs, None);
+            memory.insert(id(n), 0, zeros(MIB), FROM_STORE, None);
         }
     };
     flood(100);
@@ -97,12 +125,16 @@ fn pieces_held_for_an_idle_stream_are_released() {
     let mut tier = PieceCache::new(8 << 20);
     let start = Instant::now();
     let at = |secs| start + std::time::Duration::from_secs(secs);
-    assert_eq!(tier.join(StreamId(1), at(0)), 1);
-    let extent = Extent::new(0, zeros(MIB), Origin::Ufs, &Arc::default());
+    assert_eq!(tier.join(StreamId(1), at(0)), 4 << 20);
+    let extent = Extent::new(0, zeros(MIB), FROM_STORE, &Arc::default());
     tier.insert(id(1), Arc::new(extent), Some(StreamId(1)));
-    assert_eq!(tier.join(StreamId(2), at(3)), 2);
+    assert_eq!(tier.join(StreamId(2), at(3)), 2 << 20);
     assert!(tier.held_bytes() > 0);
-    assert_eq!(tier.join(StreamId(2), at(6)), 1, "the other stream is idle");
+    assert_eq!(
+        tier.join(StreamId(2), at(6)),
+        4 << 20,
+        "the other stream is idle"
+    );
     assert_eq!(tier.held_bytes(), 0);
     assert!(tier.bytes() > 0);
 }
@@ -111,7 +143,7 @@ fn pieces_held_for_an_idle_stream_are_released() {
 fn reserved_memory_is_free_and_limited() {
     let memory = LocalMemory::new(8 << 20);
     for n in 0..8 {
-        memory.insert(id(n), 0, zeros(MIB - 1024), Origin::Ufs, None);
+        memory.insert(id(n), 0, zeros(MIB - 1024), FROM_STORE, None);
     }
     let mut room = memory.reserve(4 << 20).unwrap();
     assert!(memory.live_bytes() <= 4 << 20);
@@ -129,7 +161,7 @@ fn reserved_memory_is_free_and_limited() {
 #[test]
 fn a_piece_larger_than_the_tier_is_returned_and_not_cached() {
     let memory = LocalMemory::new(1 << 10);
-    let extent = memory.insert(id(0), 0, zeros(MIB), Origin::Ufs, None);
+    let extent = memory.insert(id(0), 0, zeros(MIB), FROM_STORE, None);
     let mut counted = OriginBytes::default();
     assert_eq!(extent.hand_out(10..14, &mut counted).len(), 4);
     drop(extent);
@@ -147,13 +179,13 @@ fn a_piece_that_is_read_in_many_places_is_fetched_whole() {
         start: 0,
     };
     let read = |at: u32, len: u32| {
-        let look = memory.find_gaps(&piece, at..at + len);
+        let look = memory.find_gaps(&piece, at..at + len, true);
         for gap in &look.gaps {
             memory.insert(
                 id(0),
                 gap.start,
                 zeros(gap.end - gap.start),
-                Origin::Ufs,
+                FROM_STORE,
                 None,
             );
         }
@@ -184,9 +216,9 @@ fn a_record_that_is_read_in_several_steps_does_not_fetch_its_piece() {
         start: 0,
     };
     for step in (1..12).map(|n| n << 16..(n + 1) << 16) {
-        let gaps = memory.find_gaps(&piece, step.clone()).gaps;
+        let gaps = memory.find_gaps(&piece, step.clone(), true).gaps;
         assert!(gaps.iter().eq([&step]), "{gaps:?}");
-        memory.insert(id(0), step.start, zeros(1 << 16), Origin::Ufs, None);
+        memory.insert(id(0), step.start, zeros(1 << 16), FROM_STORE, None);
         assert!(memory.read(&id(0), step).is_some());
     }
 }
@@ -216,9 +248,9 @@ fn read_random_pages(pieces: u64) -> (u32, u32) {
             start: 0,
             len: MIB,
         };
-        for gap in memory.find_gaps(&piece, at..at + 4096).gaps {
+        for gap in memory.find_gaps(&piece, at..at + 4096, true).gaps {
             fetched += (gap.end - gap.start) >> 12;
-            memory.insert(id, gap.start, zeros(gap.end - gap.start), Origin::Ufs, None);
+            memory.insert(id, gap.start, zeros(gap.end - gap.start), FROM_STORE, None);
         }
         memory.read(&id, at..at + 4096).unwrap();
     }
@@ -243,12 +275,12 @@ fn a_piece_that_is_read_again_is_fetched_whole() {
         len: MIB,
         start: 0,
     };
-    memory.insert(id(0), 0, zeros(4096), Origin::Ufs, None);
+    memory.insert(id(0), 0, zeros(4096), FROM_STORE, None);
     assert!(memory.read(&id(0), 0..4096).is_some());
-    let gaps = memory.find_gaps(&piece, 8192..12288).gaps;
+    let gaps = memory.find_gaps(&piece, 8192..12288, true).gaps;
     assert!(gaps.iter().eq([&(8192..12288)]));
     assert!(memory.read(&id(0), 0..4096).is_some());
-    let gaps = memory.find_gaps(&piece, 8192..12288).gaps;
+    let gaps = memory.find_gaps(&piece, 8192..12288, true).gaps;
     assert!(gaps.iter().eq([&(4096..MIB)]));
 }
 
@@ -257,7 +289,7 @@ proptest! {
     #[test]
     fn each_byte_is_credited_to_its_origin_once(reads in proptest::collection::vec(1u32..=1000, 0..20)) {
         let memory = LocalMemory::new(1 << 20);
-        let extent = memory.insert(id(0), 0, zeros(1000), Origin::NodeMemory, None);
+        let extent = memory.insert(id(0), 0, zeros(1000), (Origin::NodeMemory, FetchReason::Read), None);
         let mut counted = OriginBytes::default();
         for len in &reads {
             extent.hand_out(1000 - len..1000, &mut counted);
@@ -280,7 +312,7 @@ proptest! {
         for (n, start, len, held) in puts {
             let data: Vec<u8> = (start..start + len).map(|at| byte(n, at)).collect();
             let holder = held.then_some(StreamId(n));
-            memory.insert(id(n), start, data.into(), Origin::Ufs, holder);
+            memory.insert(id(n), start, data.into(), FROM_STORE, holder);
             for at in start..start + len {
                 model[n as usize][at as usize] = true;
             }
@@ -318,7 +350,7 @@ fn evicted_buffers_are_freed_as_their_reservation_is_used() {
     let memory = LocalMemory::new(8 << 20);
     let buffers: Vec<_> = (0..7).map(|_| zeros(MIB)).collect();
     for (n, buffer) in (0..).zip(&buffers) {
-        memory.insert(id(n), 0, buffer.clone(), Origin::Ufs, None);
+        memory.insert(id(n), 0, buffer.clone(), FROM_STORE, None);
     }
     let freed = || buffers.iter().filter(|buffer| buffer.is_unique()).count();
     let mut room = memory.reserve(4 << 20).unwrap();

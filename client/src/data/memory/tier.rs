@@ -6,14 +6,23 @@
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::extent::{Extent, PieceData, gaps};
-use crate::pieces::PieceId;
+use crate::pieces::{PieceId, TRANSFER};
 
 /// Identifies a stream of reads, for which data is held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct StreamId(pub(crate) u64);
+
+impl StreamId {
+    /// Returns an id that no other stream has.
+    pub(crate) fn next() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
 
 /// The cached extents, by piece.
 #[derive(Debug)]
@@ -28,8 +37,10 @@ pub(super) struct PieceCache {
     pub(super) reserved: u64,
     /// The streams for which entries may be held, and when each was last read.
     holders: HashMap<StreamId, Instant>,
-    /// The holders that read ahead for a whole file.
-    files: HashSet<StreamId>,
+    /// The holders that load a model.
+    loads: HashSet<StreamId>,
+    /// False if a holder may have come to hold more than its share.
+    is_trimmed: bool,
     /// Time of the last search for idle streams.
     swept: Option<Instant>,
     /// Bytes that may still be fetched to complete pieces of which little was read.
@@ -111,7 +122,8 @@ impl PieceCache {
             held: empty,
             reserved: 0,
             holders: HashMap::new(),
-            files: HashSet::new(),
+            loads: HashSet::new(),
+            is_trimmed: true,
             swept: None,
             credit: FIRST_CREDIT,
         }
@@ -132,8 +144,10 @@ impl PieceCache {
         let place = *self.places.get(id)?;
         let parts = PieceData::pick(range.clone(), &self.entries[place as usize].extents)?;
         let entry = &mut self.entries[place as usize];
-        entry.touches = entry.touches.saturating_add(1);
-        if !std::mem::take(&mut entry.is_awaited) && !entry.in_held {
+        // A read that was foreseen does not show that its piece is popular.
+        let is_planned = parts.is_planned();
+        entry.touches = entry.touches.saturating_add(u8::from(!is_planned));
+        if !std::mem::take(&mut entry.is_awaited) && !is_planned {
             let earned = CREDIT_PER_HIT * u64::from(range.end - range.start);
             self.credit = (self.credit + earned).min(MAX_CREDIT);
         }
@@ -207,6 +221,7 @@ impl PieceCache {
         entry.weight = ENTRY_OVERHEAD + EXTENT_OVERHEAD * entry.extents.len() as u64 + bytes;
         let known = holder.filter(|holder| self.holders.contains_key(holder));
         entry.holder = known.or(entry.holder);
+        self.is_trimmed &= known.is_none();
         self.link(place);
         self.make_room(0, &mut gone);
         gone
@@ -230,9 +245,9 @@ impl PieceCache {
         }
     }
 
-    /// Registers a read of the stream `holder`. Returns the number of streams for which data is held.
-    pub(super) fn join(&mut self, holder: StreamId, now: Instant) -> usize {
-        self.holders.insert(holder, now);
+    /// Registers a read of the stream `holder`. Returns its share of the memory in bytes.
+    pub(super) fn join(&mut self, holder: StreamId, now: Instant) -> u64 {
+        self.is_trimmed &= self.holders.insert(holder, now).is_some();
         let due = self.swept.is_none_or(|swept| now >= swept + SWEEP);
         if due {
             self.swept = Some(now);
@@ -243,14 +258,58 @@ impl PieceCache {
                 self.release(holder);
             }
         }
-        self.holders.len()
+        self.share_of(holder)
     }
 
-    /// Does the same for the read-ahead of a whole file. Returns the number of such files.
-    pub(super) fn join_as_file(&mut self, holder: StreamId, now: Instant) -> usize {
-        self.join(holder, now);
-        self.files.insert(holder);
-        self.files.len()
+    /// Does the same for the load of a model.
+    pub(super) fn join_as_load(&mut self, holder: StreamId, now: Instant) -> u64 {
+        self.loads.insert(holder);
+        self.join(holder, now)
+    }
+
+    /// Returns the share that a further stream would have.
+    pub(super) fn share_of_newcomer(&self) -> u64 {
+        self.share_among(self.holders.len() + 1)
+    }
+
+    /// Holds a cached piece for `holder`, unless it takes more than `room` bytes or is held already.
+    pub(super) fn hold(&mut self, id: &PieceId, holder: StreamId, room: u64) {
+        let Some(&place) = self.places.get(id) else {
+            return;
+        };
+        let entry = &mut self.entries[place as usize];
+        if entry.holder.is_none() && entry.weight <= room && self.holders.contains_key(&holder) {
+            entry.holder = Some(holder);
+            self.unlink(place);
+            self.link(place);
+        }
+    }
+
+    /// Ends the claim of each stream to what it holds beyond its share. Those entries have arrived
+    /// last, and so lie furthest from its reader.
+    pub(super) fn trim_to_shares(&mut self) {
+        if std::mem::replace(&mut self.is_trimmed, true) {
+            return;
+        }
+        let mut held: HashMap<StreamId, u64> = HashMap::new();
+        self.release_entries(|tier, holder, weight| {
+            let bytes = held.entry(holder).or_default();
+            *bytes += weight;
+            // The piece that is being read is held besides the window.
+            *bytes > tier.share_of(holder) + 2 * TRANSFER
+        });
+    }
+
+    fn share_of(&self, holder: StreamId) -> u64 {
+        self.share_among(match self.loads.contains(&holder) {
+            true => self.loads.len(),
+            false => self.holders.len(),
+        })
+    }
+
+    /// Returns the window in bytes that each of `count` holders may have.
+    fn share_among(&self, count: usize) -> u64 {
+        self.capacity / 2 / count.max(1) as u64
     }
 
     /// Moves a piece to the queue of kept ones.
@@ -284,14 +343,20 @@ impl PieceCache {
         if self.holders.remove(&holder).is_none() {
             return;
         }
-        self.files.remove(&holder);
+        self.loads.remove(&holder);
+        self.release_entries(|_, of_entry, _| of_entry == holder);
+    }
+
+    /// Moves the held entries that pass `test` to the queue of kept ones. It gets the holder and the
+    /// weight of each, the oldest first.
+    fn release_entries(&mut self, mut test: impl FnMut(&Self, StreamId, u64) -> bool) {
         let mut place = self.held.oldest;
         while place != NONE {
-            let entry = &mut self.entries[place as usize];
+            let entry = &self.entries[place as usize];
             // This is read first, since the entry gets another successor when it moves to the other queue.
             let next = entry.after;
-            if entry.holder == Some(holder) {
-                entry.holder = None;
+            if entry.holder.is_some_and(|it| test(self, it, entry.weight)) {
+                self.entries[place as usize].holder = None;
                 self.unlink(place);
                 self.link(place);
             }

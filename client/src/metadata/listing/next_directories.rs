@@ -10,7 +10,9 @@ use millpond_proto::MetadataMode;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::{Advice, FileNames, ListingCause, PAGES_AHEAD, SiblingPredictor, list_ahead};
+use super::{
+    Advice, FileNames, ListingCause, PAGES_AHEAD, SiblingLimits, SiblingPredictor, list_ahead,
+};
 use crate::metadata::MetadataService;
 
 /// Most directories that are listed ahead of a program.
@@ -75,7 +77,8 @@ impl MetadataService {
                 predictor.lock().expect_order(MOST_AHEAD);
             }
         }
-        let advice = predictor.lock().opened(parent, name, MOST_AHEAD);
+        let limits = SiblingLimits::at_most(MOST_AHEAD);
+        let advice = predictor.lock().opened(parent, name, limits);
         let paths = match advice {
             Advice::Nothing => return,
             Advice::List if parent.is_empty() => vec!["/".to_owned()],

@@ -55,6 +55,24 @@ pub(crate) enum Advice {
     List,
 }
 
+/// Limits for the files that are fetched ahead of a reader.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SiblingLimits {
+    /// The most that are fetched and not opened.
+    pub(crate) window: u32,
+    /// The most that are added now.
+    pub(crate) more: u32,
+}
+
+impl SiblingLimits {
+    pub(crate) const fn at_most(window: u32) -> Self {
+        Self {
+            window,
+            more: window,
+        }
+    }
+}
+
 /// The directories in which files are opened.
 #[derive(Debug, Default)]
 pub(crate) struct SiblingPredictor {
@@ -149,9 +167,8 @@ impl SiblingPredictor {
         self.walk = TreeWalk { trusted, window };
     }
 
-    /// Records that `name` in `dir` was opened, and returns what to fetch or list next. At most `limit` files are
-    /// fetched ahead of a reader.
-    pub(crate) fn opened(&mut self, dir: &str, name: &str, limit: u32) -> Advice {
+    /// Records that `name` in `dir` was opened, and returns what to fetch or list next.
+    pub(crate) fn opened(&mut self, dir: &str, name: &str, limits: SiblingLimits) -> Advice {
         self.clock += 1;
         let before = self.weight;
         let walks_in = self.walk.trusted > 0 && !self.was_entered(dir);
@@ -188,7 +205,7 @@ impl SiblingPredictor {
             }
             Some(_) | None => {}
         }
-        let ahead = directory.advance(name, limit);
+        let ahead = directory.advance(name, limits);
         let advice = match (ahead, &directory.names) {
             (Some(ahead), Some(names)) => {
                 Advice::Fetch(ahead.map(|number| names.name(number).to_owned()).collect())
@@ -248,7 +265,7 @@ impl FollowedDirectory {
     }
 
     /// Records that `name` was opened, and returns the indexes of the names to fetch; `None` if it follows no order.
-    fn advance(&mut self, name: &str, limit: u32) -> Option<Range<u32>> {
+    fn advance(&mut self, name: &str, limits: SiblingLimits) -> Option<Range<u32>> {
         let names = self.names.as_ref()?;
         let (at, count) = (names.index_of(name)?, names.len());
         let continues = |s: &OpenSequence| {
@@ -276,10 +293,11 @@ impl FollowedDirectory {
         if stream.run < BELIEVED {
             return None;
         }
-        stream.window = (stream.window * 2).max(FIRST_WINDOW).min(limit);
+        stream.window = (stream.window * 2).max(FIRST_WINDOW).min(limits.window);
         let from = stream.ahead.max(stream.next);
         let to = (stream.next + stream.window).min(count);
         let is_worth = stream.window < WIDE_WINDOW || to == count || to >= from + stream.window / 4;
+        let to = to.min(from + limits.more);
         if from >= to || !is_worth {
             return None;
         }
@@ -320,7 +338,7 @@ mod tests {
         siblings.learn("/d", names(&files));
         let mut ahead = 0;
         for (at, name) in files.iter().enumerate() {
-            let more = fetched(siblings.opened("/d", name, 64));
+            let more = fetched(siblings.opened("/d", name, SiblingLimits::at_most(64)));
             if at < 2 {
                 assert_eq!(more, [] as [&str; 0]);
             }
@@ -345,7 +363,7 @@ mod tests {
         for step in 0..100 {
             for (reader, count) in count.iter_mut().enumerate() {
                 let name = &files[reader * 100 + step];
-                *count += fetched(siblings.opened("/d", name, 16)).len();
+                *count += fetched(siblings.opened("/d", name, SiblingLimits::at_most(16))).len();
             }
         }
         assert!(count.iter().all(|count| *count >= 90), "{count:?}");
@@ -365,7 +383,7 @@ mod tests {
         siblings.learn("/d", names(&listed));
         let mut count = 0;
         for name in &files {
-            count += fetched(siblings.opened("/d", name, 64)).len();
+            count += fetched(siblings.opened("/d", name, SiblingLimits::at_most(64))).len();
         }
         assert!(count >= 35, "{count}");
     }
@@ -375,7 +393,9 @@ mod tests {
         let files = numbered(50);
         for (step, expected) in [(1, vec![2]), (27, vec![])] {
             let mut siblings = SiblingPredictor::default();
-            let mut open = |at: usize| siblings.opened("/d", &files[at * step % 50], 64);
+            let mut open = |at: usize| {
+                siblings.opened("/d", &files[at * step % 50], SiblingLimits::at_most(64))
+            };
             let asked: Vec<_> = (0..50).filter(|at| open(*at) == Advice::List).collect();
             assert_eq!(asked, expected);
         }
@@ -389,13 +409,25 @@ mod tests {
             siblings.learn(dir, names(&files));
         }
         for name in &files {
-            siblings.opened("/a", name, 64);
+            siblings.opened("/a", name, SiblingLimits::at_most(64));
         }
-        assert_eq!(fetched(siblings.opened("/b", &files[0], 64)), files[1..]);
-        assert_eq!(siblings.opened("/c", &files[6], 64), Advice::Nothing);
-        assert_eq!(siblings.opened("/d", &files[0], 64), Advice::List);
+        assert_eq!(
+            fetched(siblings.opened("/b", &files[0], SiblingLimits::at_most(64))),
+            files[1..]
+        );
+        assert_eq!(
+            siblings.opened("/c", &files[6], SiblingLimits::at_most(64)),
+            Advice::Nothing
+        );
+        assert_eq!(
+            siblings.opened("/d", &files[0], SiblingLimits::at_most(64)),
+            Advice::List
+        );
         // It has finished none of the last three.
-        assert_eq!(siblings.opened("/e", &files[0], 64), Advice::Nothing);
+        assert_eq!(
+            siblings.opened("/e", &files[0], SiblingLimits::at_most(64)),
+            Advice::Nothing
+        );
     }
 
     #[test]
@@ -403,10 +435,13 @@ mod tests {
         let files = numbered(10);
         let mut siblings = SiblingPredictor::default();
         for name in &files[..3] {
-            siblings.opened("/d", name, 64);
+            siblings.opened("/d", name, SiblingLimits::at_most(64));
         }
         siblings.learn("/d", names(&files));
-        assert_eq!(fetched(siblings.opened("/d", &files[3], 64)), files[4..8]);
+        assert_eq!(
+            fetched(siblings.opened("/d", &files[3], SiblingLimits::at_most(64))),
+            files[4..8]
+        );
     }
 
     #[test]
@@ -425,7 +460,7 @@ mod tests {
             assert!(weight <= MAX_ALL);
         }
         for dir in 0..1000 {
-            siblings.opened(&format!("/many/{dir}"), "x", 64);
+            siblings.opened(&format!("/many/{dir}"), "x", SiblingLimits::at_most(64));
             assert!(siblings.directories.len() <= MAX_DIRECTORIES);
         }
     }
@@ -438,7 +473,7 @@ mod tests {
             siblings.learn("/d", names(&files));
             let mut count = 0;
             for at in &order {
-                count += fetched(siblings.opened("/d", &files[*at as usize], 64)).len();
+                count += fetched(siblings.opened("/d", &files[*at as usize], SiblingLimits::at_most(64))).len();
             }
             // Three files in a row may come about by chance, and cost a first window. In 100,000 random orders, at most
             // 41 files were fetched.
@@ -452,7 +487,7 @@ mod tests {
             let mut siblings = SiblingPredictor::default();
             siblings.learn("/d", names(&files));
             for at in opens {
-                let more = fetched(siblings.opened("/d", &files[at as usize], limit));
+                let more = fetched(siblings.opened("/d", &files[at as usize], SiblingLimits::at_most(limit)));
                 prop_assert!(more.len() <= limit as usize);
                 for name in &more {
                     let number = files.iter().position(|f| f == name);

@@ -327,8 +327,8 @@ impl FileHandle {
             return Ok(None);
         }
         let mode = FetchMode {
-            isolated: false,
-            holder: None,
+            isolated: true,
+            ..FetchMode::default()
         };
         let deadline = Instant::now() + self.service.cluster.config.deadline;
         let piece = data.read_part(&self.file, part(span), mode, deadline);

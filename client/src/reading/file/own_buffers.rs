@@ -12,6 +12,7 @@ use millpond_proto::BlockId;
 use millpond_proto::wire::frame::Tier;
 use tokio::time::Instant;
 
+use super::read_ahead::ReadState;
 use super::{FileHandle, PARALLEL_PIECES};
 use crate::error::ClientError;
 use crate::pieces::TRANSFER;
@@ -78,7 +79,7 @@ impl FileHandle {
             self.check_read(start..end, &[]).await.ok()?;
             let mut counted = OriginBytes::default();
             counted.add(Origin::NodeDisk, end - start);
-            cluster.count_read(&self.file.account, counted);
+            self.count_read(counted);
             Some(mapped)
         })
     }
@@ -115,7 +116,11 @@ impl FileHandle {
                 // Bytes from a socket come faster with several requests in flight.
                 is_worth_going_on = copy.from_file;
             }
-            cluster.count_read(&file.account, counted);
+            self.count_read(counted);
+            // Otherwise the guess that has fetched these bytes would not hear that it was right.
+            if counted.ahead > 0 {
+                self.read_ahead(offset + copied as u64, span.len, ReadState::Answered);
+            }
             copied += span.len as usize;
             if !is_worth_going_on {
                 break;
@@ -128,12 +133,12 @@ impl FileHandle {
     /// Fills `out`, which lies within the file, through the memory tier.
     async fn fetch_into(&self, offset: u64, mut out: &mut [u8]) -> Result<(), ClientError> {
         let (cluster, len, started) = (&self.service.cluster, out.len() as u32, Instant::now());
-        let mode = self.advance_stream(offset, len, |_| {});
+        let mode = self.read_ahead(offset, len, ReadState::Open);
         let (spans, deadline) = (self.plan(offset, len), started + cluster.config.deadline);
         let mut counted = OriginBytes::default();
         let gathered = self.gather(spans, &mut out, mode, deadline, &mut counted);
         let gathered = gathered.await;
-        cluster.count_read(&self.file.account, counted);
+        self.count_read(counted);
         self.file.account.count_wait(started.elapsed());
         gathered.inspect_err(|error| cluster.accounts.count_failed_read(error))
     }

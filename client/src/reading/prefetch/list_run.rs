@@ -214,7 +214,7 @@ async fn fetch(service: Arc<ReadService>, file: Arc<OpenFile>, range: Range<u64>
     RunEvent::Fetched(
         service
             .data
-            .fetch_ahead_in_turn(&file, range, FetchMode::default())
+            .fetch_ahead_in_turn(&file, range, FetchMode::HINT)
             .await,
     )
 }

@@ -32,7 +32,7 @@ impl Weights {
 }
 
 /// Stores a file of `size` bytes with zeros between `head` and `tail`.
-fn put(store: &MemoryStore, path: &str, size: u64, head: &[u8], tail: &[u8]) {
+pub(super) fn put(store: &MemoryStore, path: &str, size: u64, head: &[u8], tail: &[u8]) {
     let mut bytes = vec![0; size as usize];
     bytes[..head.len()].copy_from_slice(head);
     bytes[size as usize - tail.len()..].copy_from_slice(tail);
@@ -75,7 +75,14 @@ pub(super) fn model(store: &MemoryStore, count: u32, layers: usize) -> Vec<Weigh
 
 /// Stores a ZIP archive of 384 MiB, as `torch.save` writes it.
 pub(super) fn checkpoint(store: &MemoryStore) -> Weights {
-    let weights = Weights::new("/run/last.pt".to_owned(), &LAYER.repeat(6));
+    zip(
+        store,
+        Weights::new("/run/last.pt".to_owned(), &LAYER.repeat(6)),
+    )
+}
+
+/// Stores a ZIP archive whose members are the tensors of `weights`.
+pub(super) fn zip(store: &MemoryStore, weights: Weights) -> Weights {
     let number = |value: u64| (value as u32).to_le_bytes();
     let entry = |it: &Range<u64>| [&b"PK\x01\x02"[..], &[0; 38], &number(it.start)].concat();
     let directory: Vec<u8> = weights.tensors.iter().flat_map(entry).collect();

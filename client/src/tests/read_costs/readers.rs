@@ -18,19 +18,19 @@ use super::files::{self, Weights};
 use crate::FileHandle;
 use crate::tests::{KIB, MIB};
 
-const PAGE: u64 = 4 * KIB;
+pub(super) const PAGE: u64 = 4 * KIB;
 
 /// Length of the kernel's reads for a mapping.
-const FAULT: u64 = 256 * KIB;
+pub(super) const FAULT: u64 = 256 * KIB;
 
 /// An open file behind the kernel's page cache, which asks for no page twice.
-struct CachedFile {
+pub(super) struct CachedFile {
     handle: Arc<FileHandle>,
     pages: Mutex<RangeSet<u64>>,
 }
 
 impl CachedFile {
-    async fn open(host: &Host, path: &str) -> Self {
+    pub(super) async fn open(host: &Host, path: &str) -> Self {
         Self {
             handle: host.fs.open(path).await.unwrap(),
             pages: Mutex::default(),
@@ -38,7 +38,7 @@ impl CachedFile {
     }
 
     /// Reads the header through one handle and keeps another, as `safe_open` does.
-    async fn safe_open(host: &Host, path: &str) -> Self {
+    pub(super) async fn safe_open(host: &Host, path: &str) -> Self {
         let mut file = Self::open(host, path).await;
         file.touch(0).await;
         file.handle = host.fs.open(path).await.unwrap();
@@ -46,7 +46,7 @@ impl CachedFile {
     }
 
     /// Reads the first and the last bytes, as `torch.load` does.
-    async fn open_zip(host: &Host, weights: &Weights) -> Self {
+    pub(super) async fn open_zip(host: &Host, weights: &Weights) -> Self {
         let file = Self::open(host, &weights.path).await;
         file.read(0..FAULT, FAULT / 2).await;
         file.read(weights.end()..file.handle.attr().size, FAULT)
@@ -55,7 +55,7 @@ impl CachedFile {
     }
 
     /// Reads `bytes` in requests of `step`. Using them takes a millisecond for each 4 MiB.
-    async fn read(&self, bytes: Range<u64>, step: u64) {
+    pub(super) async fn read(&self, bytes: Range<u64>, step: u64) {
         let pages = bytes.start / PAGE * PAGE..bytes.end.next_multiple_of(PAGE);
         let gaps: Vec<_> = self.pages.lock().gaps(&pages).collect();
         self.pages.lock().insert(pages);
@@ -70,7 +70,7 @@ impl CachedFile {
         }
     }
 
-    async fn read_all(&self) {
+    pub(super) async fn read_all(&self) {
         self.read(0..self.handle.attr().size, MIB).await;
     }
 
@@ -90,7 +90,7 @@ impl CachedFile {
     }
 
     /// Has `threads` copy equal parts of each of the mapped `tensors`.
-    async fn copy(&self, tensors: &[Range<u64>], threads: u64) {
+    pub(super) async fn copy(&self, tensors: &[Range<u64>], threads: u64) {
         for tensor in tensors {
             let len = (tensor.end - tensor.start) / threads;
             let starts = tensor.clone().step_by(len as usize);
@@ -99,17 +99,17 @@ impl CachedFile {
     }
 }
 
-fn shuffled<T>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+pub(super) fn shuffled<T>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut items = Vec::from_iter(items);
     items.shuffle(&mut StdRng::seed_from_u64(1));
     items
 }
 
-async fn one_file(host: &Host, extension: &str, size: u64) -> CachedFile {
+pub(super) async fn one_file(host: &Host, extension: &str, size: u64) -> CachedFile {
     CachedFile::open(host, &files::data_set(&host.objects, extension, 1, size)[0]).await
 }
 
-async fn read_files(host: &Host, paths: impl IntoIterator<Item = String>) {
+pub(super) async fn read_files(host: &Host, paths: impl IntoIterator<Item = String>) {
     for path in paths {
         CachedFile::open(host, &path).await.read_all().await;
     }

@@ -26,6 +26,7 @@ use super::start_client;
 use super::store::SimulatedStore;
 use super::workload::{DIRECTORIES, Program};
 use crate::tests::node::{CLUSTER, member, mounts_with, view_of};
+use crate::tests::real_node::SMALL_TIER;
 use crate::tests::real_node::start_limited_node;
 use crate::tests::small;
 use crate::{ClientConfig, FileSystem};
@@ -127,7 +128,14 @@ impl SimulatedCluster {
         let mut host = self.new_host(id);
         let identity = self.ca.issue(PeerRole::Node(me.id)).unwrap();
         let (node, peers) = host.block_on(async {
-            start_limited_node(&me, host.socket.endpoint(&identity), &host.views, limits).await
+            start_limited_node(
+                &me,
+                host.socket.endpoint(&identity),
+                &host.views,
+                limits,
+                SMALL_TIER,
+            )
+            .await
         });
         let service = Arc::clone(&node.service);
         host.node = Some((Arc::clone(&service), peers.clone()));

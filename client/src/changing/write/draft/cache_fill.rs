@@ -22,6 +22,7 @@ use crate::changing::write::content::{ByteSource, Stretch};
 use crate::cluster::peers::Peers;
 use crate::cluster::snapshot::OWNERS;
 use crate::data::fetch::OpenFile;
+use crate::data::memory::FetchReason;
 use crate::metrics::CacheFillOutcome;
 use crate::sources::Origin;
 
@@ -117,7 +118,7 @@ async fn cache_last_piece(draft: &Draft, file: &OpenFile) {
         service
             .data
             .memory
-            .insert(piece.id, 0, data, Origin::Memory, None);
+            .insert(piece.id, 0, data, (Origin::Memory, FetchReason::Read), None);
         service
             .cluster
             .metrics

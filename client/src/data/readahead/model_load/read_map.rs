@@ -73,11 +73,6 @@ impl ReadMap {
         is_half(self.cells(piece))
     }
 
-    /// Returns those of `pieces` that were not read whole.
-    pub(super) fn unread(&self, pieces: &Range<u64>) -> Vec<Range<u64>> {
-        self.whole.gaps(pieces).collect()
-    }
-
     pub(super) const fn in_long_runs(&self) -> u64 {
         self.in_long_runs
     }

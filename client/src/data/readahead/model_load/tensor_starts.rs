@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::PAGE;
+use crate::data::readahead::PAGE;
 
 /// Longest table in bytes: about 15,000 tensors.
 const MAX_TABLE_LEN: u64 = 2 << 20;
@@ -34,12 +34,16 @@ const MAX_AHEAD: usize = 128;
 
 /// The starts of a file's tensors, and a walk over them.
 #[derive(Debug, Default)]
-pub(crate) struct TensorStarts {
+pub(super) struct TensorStarts {
     /// Sorted.
     starts: Vec<u64>,
     /// Index of the start that was visited last.
     last: usize,
     steps: usize,
+    /// True once there was a walk.
+    pub(super) was_walked: bool,
+    /// The end of the last read.
+    read_end: u64,
     /// True once more than the first bytes of the file were read.
     has_reads: bool,
     /// Index of the first start that was not fetched ahead.
@@ -50,7 +54,7 @@ pub(crate) struct TensorStarts {
 
 impl TensorStarts {
     /// Parses the table of a file of `size` bytes. `peek` returns bytes of it if they are at hand.
-    pub(crate) fn parse(size: u64, peek: impl Fn(Range<u64>) -> Option<Bytes>) -> Option<Self> {
+    pub(super) fn parse(size: u64, peek: impl Fn(Range<u64>) -> Option<Bytes>) -> Option<Self> {
         let read = |start: u64, len: u64| {
             let end = start
                 .checked_add(len)
@@ -71,14 +75,20 @@ impl TensorStarts {
     }
 
     /// Records a read of `bytes`, and returns the ranges to fetch ahead. They may exceed the file.
-    pub(crate) fn note(&mut self, bytes: &Range<u64>) -> Vec<Range<u64>> {
+    pub(super) fn note(&mut self, bytes: &Range<u64>) -> Vec<Range<u64>> {
         let is_first_read = !self.has_reads;
         self.has_reads |= bytes.end > MAX_VISIT_LEN || self.visited_by(bytes).is_some();
         let len = bytes.end - bytes.start;
+        let is_continued = std::mem::replace(&mut self.read_end, bytes.end) == bytes.start;
         let Some(index) = self.visited_by(bytes) else {
             self.steps = 0;
             return Vec::new();
         };
+        // One long read covers several starts, too, and arrives in several requests.
+        if is_continued && !is_first_read {
+            self.last = index;
+            return Vec::new();
+        }
         let start = self.starts[index];
         if (self.last + 1..=self.last + 1 + MAX_SKIPPED).contains(&index) {
             // Straight from the table to the first tensors, a library hardly goes for another reason.
@@ -91,6 +101,7 @@ impl TensorStarts {
         if self.steps < MIN_STEPS {
             return Vec::new();
         }
+        self.was_walked = true;
         let end = self
             .starts
             .len()
@@ -106,7 +117,7 @@ impl TensorStarts {
     }
 
     /// Returns the bytes of the tensor at `offset`, in a file of `size` bytes.
-    pub(crate) fn tensor_at(&self, offset: u64, size: u64) -> Option<Range<u64>> {
+    pub(super) fn tensor_at(&self, offset: u64, size: u64) -> Option<Range<u64>> {
         let (before, after) = self
             .starts
             .split_at(self.starts.partition_point(|it| *it <= offset));
@@ -114,7 +125,7 @@ impl TensorStarts {
     }
 
     /// Reports whether the last read was a step of a walk.
-    pub(crate) const fn is_walking(&self) -> bool {
+    pub(super) const fn is_walking(&self) -> bool {
         self.steps >= MIN_STEPS
     }
 

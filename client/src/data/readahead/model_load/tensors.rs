@@ -5,9 +5,9 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::read_map::ReadMap;
-use crate::data::readahead::allowance::MODEL_HEAD;
+use super::tensor_starts::TensorStarts;
 use crate::data::readahead::model_names::{ShardNames, has_tensors, has_weights};
-use crate::data::readahead::tensor_starts::TensorStarts;
+use crate::data::readahead::record::LoanKind;
 use crate::pieces::TRANSFER;
 
 /// Fewest reads, and fewest bytes, at either end of a tensor that show that it is being copied. The
@@ -19,7 +19,7 @@ const COPY_BYTES: u64 = 768 << 10;
 const NEXT_COPY_BYTES: u64 = 256 << 10;
 
 /// Pieces in long runs that show a load, wherever they lie. The header of a GGUF file is shorter.
-const LOADED_PIECES: u64 = MODEL_HEAD / TRANSFER;
+const LOADED_PIECES: u64 = 16;
 
 /// Bytes at the end of a file that a scan may read for a footer.
 const FOOTER_LEN: u64 = 2 << 20;
@@ -32,7 +32,8 @@ const MAX_TABLE_SEARCHES: u32 = 64;
 pub(super) struct TensorReads {
     /// The file's place among the bytes of the plan.
     pub(super) place: Range<u64>,
-    is_named_so: bool,
+    /// True if files with its name have tensors.
+    pub(super) is_named_so: bool,
     is_shard: bool,
     is_weights: bool,
     has_long_header: bool,
@@ -75,6 +76,18 @@ impl TensorReads {
             reads: 0,
             longest_read: 0,
             run: 0..0,
+        }
+    }
+
+    /// Reports whether it is named like weights, or its table was or may still be found.
+    pub(super) const fn may_have_tensors(&self) -> bool {
+        self.is_weights || self.table.is_some() || self.reads < MAX_TABLE_SEARCHES
+    }
+
+    pub(super) const fn loan_kind(&self) -> LoanKind {
+        match self.is_weights {
+            true => LoanKind::Weights,
+            false => LoanKind::Tensors,
         }
     }
 
@@ -177,11 +190,13 @@ impl TensorReads {
         });
         // A single file is also mapped whole by those who want a few rows of it.
         let maps_model = self.is_shard && table.is_walking();
+        // In a data set, one tensor is one sample.
+        let begins_copies = is_copied && (self.is_weights || table.was_walked);
         TensorRead {
             is_visit: !is_copied && table.visited_by(bytes).is_some(),
             next_visits,
             copied: is_copied.then_some(tensor),
-            shows_load: is_copied || maps_model || (has_tensors && is_beyond_one_tensor),
+            shows_load: begins_copies || maps_model || (has_tensors && is_beyond_one_tensor),
         }
     }
 }

@@ -1,0 +1,107 @@
+//! Answers peeks, which are the small reads of clients, and decides which of their blocks are filled.
+//!
+//! While the node has free room, each block that is asked for again and again is filled. A full node
+//! fills only blocks that it will keep, and only as fast as peeks pay for that.
+
+use millpond_net::NetError;
+use millpond_net::block_server::Reply;
+use millpond_proto::ErrorKind;
+use millpond_proto::ring::MAX_OWNERS;
+use millpond_proto::wire::frame::NodeRequest;
+use millpond_store::{Policy, Quota};
+
+use super::validation::BlockRange;
+use super::{NodeService, RequestRefusal, send_answer};
+use crate::fill::FillJob;
+
+impl NodeService {
+    /// Answers a peek: a read of a block that this node already has or is just reading from the UFS. Otherwise the
+    /// answer is `NotFound`. Only a block that is worth it is filled after all.
+    pub(super) async fn peek(
+        &self,
+        request: NodeRequest,
+        mut reply: Reply,
+    ) -> Result<(), NetError> {
+        let range = match BlockRange::from_request(&request, self.view.load().view().block_size) {
+            Ok(range) => range,
+            Err(refusal) => return send_answer(reply, Err(refusal)).await,
+        };
+        self.peek_misses.earn(request.len);
+        match self.find_cached(&request, &mut reply).await {
+            Ok(Some(cached)) => {
+                self.quotas.update(&[request.block], Quota::touch);
+                return self.send_hit(&request, cached, reply).await;
+            }
+            Ok(None) => {}
+            Err(_) => return send_answer(reply, Err(RequestRefusal::out_of_memory())).await,
+        }
+        // Bytes that are arriving from the UFS count as present. The caller would only read them from there a second
+        // time.
+        match self.fills.join_ufs_read(&request.block) {
+            Some(reader) => Box::pin(self.stream(&request, &range, reader, reply, false)).await,
+            None if may_fill(&request)
+                && Box::pin(self.is_worth_filling(&request, &range)).await =>
+            {
+                Box::pin(self.read(request, reply)).await
+            }
+            None => reply.fail(ErrorKind::NotFound, "not held here").await,
+        }
+    }
+
+    /// Reports whether the block of `job` fits without evicting another one.
+    pub(super) fn has_free_room(&self, job: &FillJob) -> bool {
+        let len = job.block_len();
+        self.store.has_free_room(len)
+            && job
+                .allowance
+                .as_ref()
+                .is_none_or(|it| it.has_free_room(len))
+    }
+
+    /// Counts a client's failed peek. Reports whether there were many, or the client would read from
+    /// the store what this node, as the owner in its zone, can get from another one. A replica only
+    /// copies what another node has, since the owner is about to read the store for the same clients.
+    async fn is_worth_filling(&self, request: &NodeRequest, range: &BlockRange) -> bool {
+        let block = request.block;
+        let placement = self.view.load();
+        let owners = placement.ring().owners(&block, MAX_OWNERS);
+        if !placement.leads_zone(owners.as_slice(), self.me) {
+            // Streams peek at replicas too, and each of their requests counts.
+            let is_in_demand = self.peek_misses.record_miss(block, 0..range.block_len());
+            return is_in_demand && self.fills.is_at_peer(block).await;
+        }
+        if self
+            .peek_misses
+            .record_miss(block, range.start()..range.end())
+        {
+            match self.fill_job(request, range).await {
+                Ok(job) if !self.admits_for_peeks(&job) => {}
+                // The read reports why there is no job.
+                Ok(_) | Err(_) => return true,
+            }
+        }
+        self.fills.is_at_peer(block).await
+    }
+
+    /// Reports whether small reads may have the block of `job` filled, and pays for it if so.
+    fn admits_for_peeks(&self, job: &FillJob) -> bool {
+        if self.has_free_room(job) {
+            return true;
+        }
+        let len = job.block_len();
+        let would_stay = job.policy != Policy::Hold || {
+            let in_quota = job
+                .allowance
+                .as_ref()
+                .is_none_or(|it| it.would_hold(job.block, len));
+            // Both count the miss, by which they find the blocks that nobody reads any more.
+            self.store.would_hold(&job.block, len) && in_quota
+        };
+        would_stay && self.peek_misses.try_pay(len)
+    }
+}
+
+/// Reports whether a peek allows the node to fill its block.
+const fn may_fill(request: &NodeRequest) -> bool {
+    request.source.is_some() && !request.cached_only
+}

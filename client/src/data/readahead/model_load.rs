@@ -1,0 +1,448 @@
+//! Recognises that a model is being loaded, and then says which of its pieces are next.
+//!
+//! A loader copies hundreds of tensors, each in several threads. All these streams are too short to
+//! earn a window, but together they read everything. So a load requests all pieces, those nearest to
+//! the readers first. As many as fit come into memory, and nodes fill those beyond.
+//!
+//! Positions and amounts count pieces of [`TRANSFER`] bytes, unless they are called bytes.
+
+mod piece_set;
+mod read_map;
+mod tensor_starts;
+mod tensors;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use hashlink::LinkedHashMap;
+
+use super::file_plan::PlanStep;
+use super::record::LoanKind;
+use super::{MAX_UNREAD, SHARD_SPAN, ShardRange};
+use crate::data::fetch::FetchMode;
+use crate::data::memory::{FetchReason, StreamId};
+use crate::pieces::TRANSFER;
+use piece_set::PieceSet;
+use read_map::ReadMap;
+use tensors::TensorReads;
+
+const SHARD_PIECES: u64 = SHARD_SPAN / TRANSFER;
+
+/// Most readers whose positions are followed, and the reads of others after which one is forgotten.
+const MAX_CURSORS: usize = 32;
+const CURSOR_LIFE: u64 = 64;
+
+/// Distance up to which a piece counts as needed next. Farther ones leave some room for those.
+const NEAR: u64 = 8;
+
+/// Smallest growth of the window when a reader jumps to a piece that was not fetched.
+const WINDOW_STEP: u64 = 16;
+
+/// Bytes that are read again in a row before that counts as a new pass over the file.
+const NEW_PASS: u64 = 2 * TRANSFER;
+
+/// Most records of what was read. Beyond them a new pass begins.
+const MAX_RECORDS: usize = 1 << 16;
+
+/// The files of a plan that may be a model, and their load.
+#[derive(Debug)]
+pub(super) struct ModelLoad {
+    /// The holder of the pieces that it fetches.
+    pub(super) id: StreamId,
+    files: BTreeMap<u64, TensorReads>,
+    /// True once the tensors of a model are read.
+    is_loading: bool,
+    read: ReadMap,
+    reread_bytes: u64,
+    /// The pieces that were neither read whole nor requested for memory.
+    unfetched: PieceSet,
+    /// The unfetched pieces that no node was asked for.
+    unrequested: PieceSet,
+    /// For each shard, the number of pieces that were requested and not read.
+    unread: BTreeMap<u64, u64>,
+    /// The unread pieces in memory, the oldest first, with the long runs at their request.
+    held: LinkedHashMap<u64, u64>,
+    cursors: Vec<Cursor>,
+    reads: u64,
+    /// The tensor of a model that is being copied. It is fetched first.
+    tensor: Range<u64>,
+    /// The unread pieces in memory that the jumps of the readers call for.
+    window: u64,
+}
+
+/// The position of one reader.
+#[derive(Debug, Clone, Copy)]
+struct Cursor {
+    piece: u64,
+    /// The value of `reads` at its last read.
+    used: u64,
+}
+
+/// The meaning of a read for the load.
+#[derive(Debug, Default)]
+pub(super) struct LoadRead {
+    /// True if the load has fetched its bytes for it. A reader that comes behind another one, or
+    /// for which the load has no memory, needs a stream.
+    pub(super) is_part_of_load: bool,
+    /// True if the read may only look at the header or the start of a tensor.
+    pub(super) is_visit: bool,
+    /// True if the load may want more than before.
+    pub(super) has_moved: bool,
+}
+
+impl ShardRange {
+    fn pieces(&self) -> Range<u64> {
+        let first = self.shard * SHARD_PIECES;
+        first + self.bytes.start / TRANSFER..first + self.bytes.end.div_ceil(TRANSFER)
+    }
+}
+
+impl ModelLoad {
+    pub(super) fn new(id: StreamId) -> Self {
+        Self {
+            id,
+            files: BTreeMap::new(),
+            is_loading: false,
+            read: ReadMap::default(),
+            reread_bytes: 0,
+            unfetched: PieceSet::default(),
+            unrequested: PieceSet::default(),
+            unread: BTreeMap::new(),
+            held: LinkedHashMap::new(),
+            cursors: Vec::new(),
+            reads: 0,
+            tensor: 0..0,
+            window: 0,
+        }
+    }
+
+    /// Adds the file `path` of `size` bytes, which is not empty, as a new `shard`.
+    pub(super) fn add_file(&mut self, shard: u64, path: &str, size: u64) {
+        let place = shard * SHARD_SPAN..shard * SHARD_SPAN + size;
+        self.unfetched.insert(pieces_of(&place));
+        self.unrequested.insert(pieces_of(&place));
+        self.files.insert(shard, TensorReads::new(path, place));
+    }
+
+    /// Records that `shard` has got a further handle.
+    pub(super) fn note_open(&mut self, shard: u64) {
+        if let Some(file) = self.files.get_mut(&shard) {
+            file.note_open();
+        }
+    }
+
+    pub(super) const fn is_loading(&self) -> bool {
+        self.is_loading
+    }
+
+    /// Records a `read` that lies in its file and is not empty, and fetches the visits that follow
+    /// it. A load begins only if it `may_load`, and the directory lends the bytes.
+    pub(super) fn on_read(
+        &mut self,
+        read: &ShardRange,
+        may_load: bool,
+        step: &mut PlanStep<'_>,
+    ) -> LoadRead {
+        if !self
+            .files
+            .get(&read.shard)
+            .is_some_and(TensorReads::may_have_tensors)
+        {
+            return LoadRead::default();
+        }
+        let bytes = read.in_plan();
+        let is_repeated = self.read.covers(&bytes);
+        self.reread_bytes = match is_repeated {
+            true => self.reread_bytes + (bytes.end - bytes.start),
+            false => 0,
+        };
+        if self.reread_bytes > NEW_PASS || self.read.records() > MAX_RECORDS {
+            self.begin_anew(step);
+        }
+        let piece = bytes.start / TRANSFER;
+        let was_evicted = !is_repeated && self.held.contains_key(&piece) && step.host.is_miss();
+        if was_evicted {
+            self.forget_held(step);
+        }
+        let is_miss = self.unfetched.contains(piece);
+        let long_runs = self.read.in_long_runs();
+        let mut has_moved = self.mark(read.shard, bytes.clone()) || was_evicted;
+        let file = self.files.get_mut(&read.shard).expect("it was found above");
+        file.note_long_run(read.bytes.start, self.read.in_long_runs() - long_runs);
+        let peek = |range| step.host.peek(range);
+        let seen = file.note(&read.bytes, &self.read, self.is_loading, peek);
+        if seen.shows_load
+            && may_load
+            && !self.is_loading
+            && step.ledger.borrow_for(file.loan_kind())
+        {
+            self.is_loading = true;
+            // After the visits, the copies begin at the first tensor.
+            let first = step.base..step.base + 1;
+            move_cursor(
+                &mut self.cursors,
+                self.reads,
+                if seen.is_visit { &first } else { &bytes },
+            );
+            has_moved = true;
+        }
+        fetch_visits(seen.next_visits, file.is_named_so, step);
+        if !self.is_loading {
+            return LoadRead::default();
+        }
+        if let Some(tensor) = seen.copied {
+            has_moved |= std::mem::replace(&mut self.tensor, pieces_of(&tensor)) != self.tensor;
+        }
+        if !seen.is_visit {
+            self.reads += 1;
+            if move_cursor(&mut self.cursors, self.reads, &bytes) {
+                has_moved = true;
+                if is_miss {
+                    self.window = self.window.saturating_add(self.window.max(WINDOW_STEP));
+                }
+            }
+        }
+        LoadRead {
+            is_part_of_load: !is_repeated && !is_miss,
+            is_visit: seen.is_visit,
+            has_moved,
+        }
+    }
+
+    /// See [`FilePlan::next_for_memory`](super::file_plan::FilePlan::next_for_memory).
+    pub(super) fn next_for_memory(
+        &self,
+        memory: u64,
+        lead: u64,
+        request_len: u64,
+    ) -> Option<ShardRange> {
+        let (distance, pieces) = self.nearest(&self.unfetched, request_len)?;
+        // Memory that is used again and again is faster than new memory, so no more is taken than helps.
+        let window = self.window.max(lead / TRANSFER);
+        let held = self.held.len() as u64 + (pieces.end - pieces.start);
+        let fits = held <= usable(window.min(memory / TRANSFER), distance);
+        (fits && self.stays_within(&pieces, usable(MAX_UNREAD / TRANSFER, distance)))
+            .then(|| self.bytes_of(&pieces))
+    }
+
+    /// Records that `range` is on its way into memory.
+    pub(super) fn hold(&mut self, range: &ShardRange) {
+        self.charge(range.pieces());
+        for piece in range.pieces().filter(|piece| !self.read.is_used(*piece)) {
+            self.held.insert(piece, self.read.in_long_runs());
+        }
+        self.unfetched.remove(range.pieces());
+    }
+
+    /// See [`FilePlan::next_for_nodes`](super::file_plan::FilePlan::next_for_nodes).
+    pub(super) fn next_for_nodes(&self, block_len: u64, room: u64) -> Option<ShardRange> {
+        let (distance, pieces) = self.nearest(&self.unrequested, block_len)?;
+        let limit = usable(room.min(MAX_UNREAD) / TRANSFER, distance);
+        self.stays_within(&pieces, limit)
+            .then(|| self.bytes_of(&pieces))
+    }
+
+    /// Records that a node was asked to fill `range`.
+    pub(super) fn request(&mut self, range: &ShardRange) {
+        self.charge(range.pieces());
+    }
+
+    /// See [`FilePlan::decline`](super::file_plan::FilePlan::decline).
+    pub(super) fn decline(&mut self, range: &ShardRange) -> bool {
+        let mut asks_again = false;
+        for piece in range.pieces() {
+            if self.unfetched.contains(piece) && !self.unrequested.contains(piece) {
+                *self.unread_at(piece) -= u64::from(!self.read.is_used(piece));
+                self.unrequested.insert(piece..piece + 1);
+                asks_again = true;
+            }
+        }
+        asks_again
+    }
+
+    /// Gives up a held piece, and returns its bytes: the oldest if twice `memory` bytes were read
+    /// while it was not, or else the latest if the tensor that is being copied needs its room.
+    pub(super) fn take_overdue(&mut self, memory: u64) -> Option<ShardRange> {
+        let (&oldest, requested_at) = self.held.front()?;
+        let lacking = self
+            .unfetched
+            .within(&self.tensor)
+            .map(|it| it.end - it.start)
+            .sum::<u64>();
+        let piece = if self.read.in_long_runs() - requested_at > 2 * memory / TRANSFER {
+            oldest
+        } else if lacking > 0 && self.held.len() as u64 + lacking > memory / TRANSFER {
+            *self.held.keys().rfind(|it| !self.tensor.contains(it))?
+        } else {
+            return None;
+        };
+        self.held.remove(&piece);
+        self.unfetched.insert(piece..piece + 1);
+        Some(self.bytes_of(&(piece..piece + 1)))
+    }
+
+    /// Forgets the held pieces, because they were evicted. They are fetched again.
+    fn forget_held(&mut self, step: &mut PlanStep<'_>) {
+        for (piece, _) in self.held.drain() {
+            self.unfetched.insert(piece..piece + 1);
+            step.ledger
+                .write_off(&(piece * TRANSFER..(piece + 1) * TRANSFER));
+        }
+    }
+
+    /// Returns the shard of the latest reader.
+    pub(super) fn present_shard(&self) -> Option<u64> {
+        Some(self.cursors.last()?.piece / SHARD_PIECES)
+    }
+
+    /// Ends the load, and forgets what was read.
+    fn begin_anew(&mut self, step: &mut PlanStep<'_>) {
+        if self.is_loading {
+            step.host.release(self.id);
+            step.ledger.borrow_for(LoanKind::Stream);
+        }
+        let mut all = PieceSet::default();
+        for file in self.files.values_mut() {
+            file.forget_runs();
+            all.insert(pieces_of(&file.place));
+        }
+        *self = Self {
+            files: std::mem::take(&mut self.files),
+            unfetched: all.clone(),
+            unrequested: all,
+            ..Self::new(self.id)
+        };
+    }
+
+    /// Reports whether at most `limit` pieces are unread once `pieces` are requested.
+    fn stays_within(&self, pieces: &Range<u64>, limit: u64) -> bool {
+        let cost = self.cost(pieces);
+        limit > 0 && (cost == 0 || self.unread_ahead() + cost <= limit)
+    }
+
+    /// Returns the number of unread pieces, without those of the shards that all loaders have left.
+    fn unread_ahead(&self) -> u64 {
+        let hindmost = self.cursors.iter().map(|it| it.piece / SHARD_PIECES).min();
+        self.unread
+            .range(hindmost.unwrap_or(0)..)
+            .map(|(_, pieces)| pieces)
+            .sum()
+    }
+
+    /// Returns the account of the shard that has `piece`.
+    fn unread_at(&mut self, piece: u64) -> &mut u64 {
+        self.unread.entry(piece / SHARD_PIECES).or_default()
+    }
+
+    fn cost(&self, pieces: &Range<u64>) -> u64 {
+        let new = self.unrequested.within(pieces).flatten();
+        new.filter(|piece| !self.read.is_used(*piece)).count() as u64
+    }
+
+    fn charge(&mut self, pieces: Range<u64>) {
+        if !pieces.is_empty() {
+            *self.unread_at(pieces.start) += self.cost(&pieces);
+            self.unrequested.remove(pieces);
+        }
+    }
+
+    /// Returns the pieces of `wanted` that are nearest to a reader, within one aligned request of
+    /// `request_len` bytes, and their distance. Pieces behind a reader count as farther, those
+    /// before the first long run come last in their file, and earlier shards never.
+    fn nearest(&self, wanted: &PieceSet, request_len: u64) -> Option<(u64, Range<u64>)> {
+        let candidates = self.cursors.iter().flat_map(|&Cursor { piece, .. }| {
+            let first = piece - piece % SHARD_PIECES;
+            let after = wanted.first_from(piece);
+            let before = wanted.last_before(piece).filter(|it| *it >= first);
+            let distance_back = |it| match self.read.span().is_none_or(|runs| it < runs.start) {
+                true => SHARD_PIECES / 2 + piece - it,
+                false => NEAR + 2 * (piece - it),
+            };
+            [
+                after.map(|it| (it - piece, it)),
+                before.map(|it| (distance_back(it), it)),
+            ]
+        });
+        let (is_later, distance, nearest) = candidates
+            .flatten()
+            .map(|(distance, piece)| (!self.tensor.contains(&piece), distance, piece))
+            .min()?;
+        let count = 1 << (request_len / TRANSFER).max(1).ilog2();
+        let first = nearest - nearest % count;
+        let pieces = wanted
+            .within(&(first..first + count))
+            .find(|it| it.contains(&nearest))?;
+        Some((if is_later { distance } else { 0 }, pieces))
+    }
+
+    /// Records that these `bytes` of the plan were read. Returns true if they complete a piece.
+    fn mark(&mut self, shard: u64, mut bytes: Range<u64>) -> bool {
+        if bytes.end == self.files[&shard].place.end {
+            bytes.end = bytes.end.next_multiple_of(TRANSFER);
+        }
+        let mut ends_piece = false;
+        for piece in pieces_of(&bytes) {
+            let marked = self.read.mark(piece, &bytes);
+            if marked.became_used {
+                *self.unread_at(piece) -= u64::from(!self.unrequested.contains(piece));
+                self.held.remove(&piece);
+            }
+            if marked.became_whole {
+                self.unfetched.remove(piece..piece + 1);
+                self.unrequested.remove(piece..piece + 1);
+                ends_piece = true;
+            }
+        }
+        ends_piece
+    }
+
+    fn bytes_of(&self, pieces: &Range<u64>) -> ShardRange {
+        let shard = pieces.start / SHARD_PIECES;
+        let place = &self.files[&shard].place;
+        let bytes = pieces.start * TRANSFER - place.start
+            ..place.end.min(pieces.end * TRANSFER) - place.start;
+        ShardRange { shard, bytes }
+    }
+}
+
+/// Moves the cursor that the read of `bytes` continues, which is read number `used`. Returns true if
+/// it needs a new one.
+fn move_cursor(cursors: &mut Vec<Cursor>, used: u64, bytes: &Range<u64>) -> bool {
+    let before = cursors.len();
+    cursors.retain(|it| it.piece.abs_diff(bytes.start / TRANSFER) > 1);
+    let is_jump = cursors.len() == before;
+    cursors.retain(|it| it.used + CURSOR_LIFE > used);
+    if cursors.len() == MAX_CURSORS {
+        cursors.remove(0);
+    }
+    let piece = (bytes.end - 1) / TRANSFER;
+    cursors.push(Cursor { piece, used });
+    is_jump
+}
+
+/// Fetches these `visits`, which are bytes of the file, as far as they can be paid for.
+fn fetch_visits(visits: Vec<Range<u64>>, may_borrow: bool, step: &mut PlanStep<'_>) {
+    let mode = FetchMode {
+        isolated: true,
+        holder: None,
+        reason: FetchReason::Plan,
+    };
+    for visit in visits {
+        let range = step.base + visit.start..step.base + visit.end;
+        if step.affordable_end(&range, may_borrow) == range.end {
+            step.fetch(range, mode, may_borrow);
+        }
+    }
+}
+
+const fn pieces_of(bytes: &Range<u64>) -> Range<u64> {
+    bytes.start / TRANSFER..bytes.end.div_ceil(TRANSFER)
+}
+
+/// Returns the part of `limit` that a piece at this `distance` from its reader may use.
+fn usable(limit: u64, distance: u64) -> u64 {
+    match distance <= NEAR {
+        true => limit,
+        false => limit - (limit / 4).min(2 * NEAR),
+    }
+}

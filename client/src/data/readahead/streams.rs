@@ -1,0 +1,306 @@
+//! The streams of a plan: runs of reads in which each continues the last one.
+//!
+//! Every read that continues no stream begins one. A stream that reaches the start of another one
+//! joins it. So reads that overtake each other, and threads that each copy a part, become one stream.
+//! Positions are bytes of the plan.
+
+mod window;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::PAGE;
+use super::file_plan::PlanStep;
+use super::lengths::{StreamStart, WHOLE_FILE};
+use super::read_rate::ReadRate;
+use super::record::DirectoryRecord;
+use crate::data::fetch::FetchMode;
+use crate::data::memory::StreamId;
+use window::Outlook;
+
+/// Most streams of one plan. Then the idler half is forgotten.
+pub(super) const MAX_STREAMS: usize = 2048;
+
+/// Most bytes before the end of a stream at which a read still continues it.
+const BACK: u64 = 1 << 20;
+
+/// A single read of this length may be the first part of a longer one.
+const PROMISING: u64 = 64 << 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Streams {
+    by_end: BTreeMap<u64, Box<Stream>>,
+    reads: u64,
+}
+
+/// Invariant: `start < end <= requested`.
+#[derive(Debug)]
+struct Stream {
+    id: StreamId,
+    /// The handle and the value of [`Streams::reads`] at its last read.
+    handle: StreamId,
+    used: u64,
+    begun_at: StreamStart,
+    /// The bytes that were read.
+    start: u64,
+    end: u64,
+    /// True from its second read on.
+    was_continued: bool,
+    /// The end of its file.
+    file_end: u64,
+    /// True while its length is in the directory's record.
+    seems_ended: bool,
+    outlook: Outlook,
+    /// End of the bytes that were read or requested for memory.
+    requested: u64,
+    /// The value of `end` from which on its window is considered again.
+    due: u64,
+    /// The blocks that it needs whole, as a range of bytes.
+    whole_blocks: Range<u64>,
+    /// The bytes beyond its window that the nodes are still to fill.
+    to_fill: Range<u64>,
+    /// `None` until it has taken a share of the memory.
+    rate: Option<ReadRate>,
+}
+
+/// The place of a read among the streams.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct StreamRead {
+    /// The end of its stream, by which that is found.
+    pub(super) end: u64,
+    pub(super) len: u64,
+    pub(super) mode: FetchMode,
+    /// True if its stream has blocks for the nodes to fill.
+    pub(super) wants_fills: bool,
+}
+
+impl Streams {
+    /// Reports whether `read` would begin a new stream.
+    pub(super) fn is_jump(&self, read: &Range<u64>) -> bool {
+        self.continued_by(read).is_none()
+    }
+
+    /// Records a `read` through `handle`, and fetches ahead of its stream.
+    pub(super) fn note(
+        &mut self,
+        read: &Range<u64>,
+        handle: StreamId,
+        step: &mut PlanStep<'_>,
+    ) -> StreamRead {
+        self.reads += 1;
+        let continued = self.continued_by(read);
+        let mut stream = continued
+            .and_then(|end| self.by_end.remove(&end))
+            .unwrap_or_else(|| Box::new(Stream::new(read, step)));
+        stream.handle = handle;
+        stream.used = self.reads;
+        if read.end > stream.end {
+            stream.extend(read, step);
+        }
+        self.join_followers(&mut stream, step);
+        if stream.end >= stream.due {
+            stream.fetch_window(&self.by_end, step);
+        }
+        let noted = StreamRead {
+            end: stream.end,
+            len: stream.len(),
+            mode: stream.mode_at(read.start),
+            wants_fills: !stream.to_fill.is_empty(),
+        };
+        if stream.end >= step.end {
+            stream.release(step);
+        }
+        // Of two readers that have come to the same place, the later one goes on.
+        if let Some(mut other) = self.by_end.insert(stream.end, stream) {
+            other.release(step);
+        }
+        if self.by_end.len() > MAX_STREAMS {
+            self.forget_idler_half(step);
+        }
+        noted
+    }
+
+    /// Records that the reader has left the stream that has reached `end`, perhaps for good.
+    pub(super) fn note_left(&mut self, end: u64, record: &DirectoryRecord) {
+        if let Some(stream) = self.by_end.get_mut(&end) {
+            stream.note_end(record);
+        }
+    }
+
+    /// Ends the streams whose last read came through `handle`, and tells `record` how much of the
+    /// file's start was read. Returns those with read-ahead.
+    pub(super) fn close(
+        &mut self,
+        handle: StreamId,
+        record: Option<&DirectoryRecord>,
+    ) -> Vec<StreamId> {
+        let mut closed = Vec::new();
+        self.by_end.retain(|_, stream| {
+            if stream.handle != handle {
+                return true;
+            }
+            if let Some(record) = record.filter(|_| stream.begun_at == StreamStart::FileStart) {
+                stream.note_end(record);
+            }
+            if stream.rate.is_some() || stream.has_window() {
+                closed.push(stream.id);
+            }
+            false
+        });
+        closed
+    }
+
+    /// Returns the next block that the nodes are to fill for the stream that has reached `end`. They
+    /// have `room` for so many unread bytes.
+    pub(super) fn next_fill(&self, end: u64, block_len: u64, room: u64) -> Option<Range<u64>> {
+        let stream = self.by_end.get(&end)?;
+        let start = stream.to_fill.start;
+        let block = start..start.saturating_add(block_len).min(stream.file_end);
+        let is_wanted = !block.is_empty() && block.end <= stream.to_fill.end;
+        (is_wanted && block.end - end <= room).then_some(block)
+    }
+
+    /// Makes `start` the next byte to fill for the stream that has reached `end`.
+    pub(super) fn fill_from(&mut self, end: u64, start: u64) {
+        if let Some(stream) = self.by_end.get_mut(&end) {
+            stream.to_fill.start = start;
+        }
+    }
+
+    /// Records that no node has filled `block`. Returns true if its stream will ask again.
+    pub(super) fn decline_fill(&mut self, block: &Range<u64>) -> bool {
+        let mut before = self.by_end.range_mut(..=block.start).rev();
+        let has_asked = |it: &Stream| it.requested <= block.start && block.end <= it.to_fill.end;
+        let Some((_, stream)) = before.find(|(_, it)| has_asked(it)) else {
+            return false;
+        };
+        stream.to_fill.start = stream.to_fill.start.min(block.start);
+        true
+    }
+
+    #[cfg(test)]
+    pub(super) fn count(&self) -> usize {
+        self.by_end.len()
+    }
+
+    /// Returns the end of the stream that `read` continues, or whose last bytes it repeats.
+    fn continued_by(&self, read: &Range<u64>) -> Option<u64> {
+        let (end, stream) = self.by_end.range(read.start..).next()?;
+        (stream.start <= read.start && end - read.start <= BACK).then_some(*end)
+    }
+
+    /// Adds the streams to `stream` whose start it has reached.
+    fn join_followers(&mut self, stream: &mut Stream, step: &mut PlanStep<'_>) {
+        while let Some((&end, follower)) = self.by_end.range(stream.end..).next()
+            && (stream.start + 1..=stream.end).contains(&follower.start)
+            && let Some(mut follower) = self.by_end.remove(&end)
+        {
+            follower.resume(&step.ledger.record);
+            follower.release(step);
+            stream.end = end;
+            stream.requested = stream.requested.max(follower.requested);
+            stream.was_continued = true;
+        }
+    }
+
+    fn forget_idler_half(&mut self, step: &mut PlanStep<'_>) {
+        let mut uses: Vec<u64> = self.by_end.values().map(|it| it.used).collect();
+        let (_, &mut median, _) = uses.select_nth_unstable(MAX_STREAMS / 2);
+        self.by_end.retain(|_, stream| {
+            if stream.used < median {
+                stream.release(step);
+            }
+            stream.used >= median
+        });
+    }
+}
+
+impl Stream {
+    fn new(first: &Range<u64>, step: &PlanStep<'_>) -> Self {
+        let id = StreamId::next();
+        Self {
+            id,
+            handle: id,
+            used: 0,
+            begun_at: match first.start == step.base {
+                true => StreamStart::FileStart,
+                false => StreamStart::Elsewhere,
+            },
+            start: first.start,
+            end: first.end,
+            was_continued: false,
+            file_end: step.end,
+            seems_ended: false,
+            outlook: Outlook::UNKNOWN,
+            requested: page_end(first.end),
+            due: first.start,
+            whole_blocks: 0..0,
+            to_fill: 0..0,
+            rate: None,
+        }
+    }
+
+    const fn len(&self) -> u64 {
+        self.end - self.start
+    }
+
+    const fn has_window(&self) -> bool {
+        self.requested - self.end >= PAGE
+    }
+
+    /// Reports whether it is more than one short read.
+    const fn has_begun(&self) -> bool {
+        self.was_continued || self.len() >= PROMISING
+    }
+
+    /// Records a `read` that ends behind the stream.
+    fn extend(&mut self, read: &Range<u64>, step: &mut PlanStep<'_>) {
+        self.resume(&step.ledger.record);
+        if self.has_window() && step.host.is_miss() {
+            // Its read-ahead was evicted or cancelled, or it has left out what others had read.
+            if step.is_foreseen {
+                step.ledger
+                    .write_off(&(read.end..self.requested.max(read.end)));
+            }
+            self.requested = self.end;
+            self.due = self.end;
+        }
+        self.end = read.end;
+        self.was_continued = true;
+        self.requested = self.requested.max(page_end(self.end));
+    }
+
+    /// Enters its length in `record`. A single short read in the middle of a file teaches nothing.
+    fn note_end(&mut self, record: &DirectoryRecord) {
+        let len = match self.begun_at {
+            _ if self.seems_ended => return,
+            // Readers of whole files skip their padding.
+            StreamStart::FileStart if self.len() >= (self.file_end - self.start) / 8 * 7 => {
+                WHOLE_FILE
+            }
+            StreamStart::Elsewhere if !self.has_begun() => return,
+            _ => self.len(),
+        };
+        record.note_end(self.begun_at, self.id, len);
+        self.seems_ended = true;
+    }
+
+    /// Takes its length out of `record`, because it has not ended.
+    fn resume(&mut self, record: &DirectoryRecord) {
+        if std::mem::take(&mut self.seems_ended) {
+            record.forget_end(self.begun_at, self.id);
+        }
+    }
+
+    /// Gives up its share of the memory.
+    fn release(&mut self, step: &mut PlanStep<'_>) {
+        if self.rate.take().is_some() {
+            step.host.release(self.id);
+        }
+    }
+}
+
+/// Returns the end of the page with the byte before `position`. A read fetches whole pages.
+const fn page_end(position: u64) -> u64 {
+    position.saturating_add(position.wrapping_neg() % PAGE)
+}

@@ -1,0 +1,251 @@
+//! The window of a stream: how far it is expected to go, and what is fetched of that.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use tokio::time::Instant;
+
+use super::Stream;
+use crate::data::fetch::FetchMode;
+use crate::data::memory::FetchReason;
+use crate::data::readahead::file_plan::PlanStep;
+use crate::data::readahead::lengths::{Forecast, StreamStart, WHOLE_FILE};
+use crate::data::readahead::read_rate::ReadRate;
+use crate::data::readahead::{MAX_UNREAD, PAGE};
+use crate::pieces::TRANSFER;
+
+/// Bytes ahead for each byte that a stream with a quick start has read. The first factor holds up to
+/// [`MAX_QUICK_START`], since each small window costs a reader the latency of the store.
+const QUICK_RAMP: u64 = 64;
+const RAMP: u64 = 8;
+const MAX_QUICK_START: u64 = 256 << 20;
+
+/// One read of this length says as much as two reads do.
+const CONVINCING: u64 = 1 << 20;
+
+/// Bytes that a stream may have ahead from its first read on, if those before it went so far.
+const HEAD_START: u64 = 8 << 20;
+
+/// Most bytes before its expected end that a stream has without a share of the memory. It reads
+/// them at once.
+const MAX_UNHELD: u64 = 16 << 20;
+
+/// Most bytes that are read before the window is considered again.
+const OFTEN: u64 = 256 << 10;
+
+/// The expected length of a stream.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Outlook {
+    /// As other streams suggest. It is renewed when the stream has come so far.
+    Reaches(u64),
+    /// It has exceeded the `longest` of the others.
+    Exceeds { longest: u64 },
+}
+
+impl Outlook {
+    pub(super) const UNKNOWN: Self = Self::Reaches(0);
+}
+
+/// The read-ahead that a stream proposes.
+struct Proposal {
+    /// Bytes ahead of the reader.
+    window: u64,
+    /// The position at which the stream is expected to end, if it is.
+    until: Option<u64>,
+    may_borrow: bool,
+}
+
+impl Stream {
+    /// Fetches what the window has grown by, except what the `others` have read.
+    pub(super) fn fetch_window(
+        &mut self,
+        others: &BTreeMap<u64, Box<Self>>,
+        step: &mut PlanStep<'_>,
+    ) {
+        let Some(proposal) = self.propose(step).filter(|it| it.window > 0) else {
+            return self.expect_bytes(0, step);
+        };
+        let last = proposal.until.unwrap_or(step.end).min(step.end);
+        let is_long = proposal.until.is_none() || last.saturating_sub(self.end) > MAX_UNHELD;
+        let takes_share = is_long && self.end < last;
+        let limits = step.host.limits(takes_share.then_some(self.id));
+        let mut window = proposal.window.min(limits.window);
+        if takes_share {
+            let now = Instant::now();
+            let len = self.len();
+            let rate = self.rate.get_or_insert_with(|| ReadRate::new(now, len));
+            window = window.min(rate.widest_window(now, len));
+        }
+        let wanted = self.requested..self.end.saturating_add(window).min(last);
+        let affordable = step.affordable_end(&wanted, proposal.may_borrow);
+        let is_paid = affordable >= wanted.end;
+        if !is_paid {
+            window = affordable - self.end;
+        }
+        // With a wide window, it would be too much work to consider this at every read.
+        self.due = self.end + (window / 64).min(OFTEN);
+        let expected = match is_paid {
+            true if proposal.may_borrow && proposal.until.is_none() => u64::MAX,
+            true => proposal.window,
+            false => window,
+        };
+        self.expect_bytes(expected, step);
+
+        let mut to = self.end.saturating_add(window).min(last);
+        if to < last {
+            let is_wide = window >= 2 * limits.request_len;
+            to -= to % if is_wide { limits.request_len } else { PAGE };
+        }
+        // Read-ahead grows by a good part of the window at a time, and not with every read.
+        let worth = limits.request_len.min(window / 2);
+        if to > self.requested && (to == last || to - self.requested >= worth) {
+            self.fetch_up_to(to, others, proposal.may_borrow, step);
+        }
+        if takes_share {
+            // The nodes double their lead, too, where the memory or the link hold the window back.
+            let lead = self.len().min(MAX_UNREAD);
+            let start = self.requested.next_multiple_of(step.block_len);
+            self.to_fill = self.to_fill.start.max(start)..self.end.saturating_add(lead).min(last);
+        }
+    }
+
+    /// Returns the manner in which its bytes at `position` are fetched for a reader.
+    pub(super) fn mode_at(&self, position: u64) -> FetchMode {
+        let needs_block = self.whole_blocks.contains(&position);
+        FetchMode {
+            isolated: !needs_block,
+            holder: (needs_block || self.has_window()).then_some(self.id),
+            reason: FetchReason::Read,
+        }
+    }
+
+    fn propose(&mut self, step: &mut PlanStep<'_>) -> Option<Proposal> {
+        let len = self.len();
+        let is_from_start = self.begun_at == StreamStart::FileStart;
+        step.ledger.save_for(len);
+        if step.is_announced {
+            return Some(self.quick_start());
+        }
+        if !is_from_start && !self.has_begun() {
+            return None;
+        }
+        if matches!(self.outlook, Outlook::Reaches(expected) if expected <= len) {
+            self.outlook = match step.ledger.record.forecast(self.begun_at, len) {
+                Forecast::Reaches(expected) => Outlook::Reaches(expected),
+                Forecast::Exceeds(longest) => Outlook::Exceeds { longest },
+            };
+        }
+        let doubling = |window, until| Proposal {
+            window,
+            until,
+            may_borrow: false,
+        };
+        match self.outlook {
+            Outlook::Reaches(expected) => Some(Proposal {
+                window: (expected - len).min(quick_window(len).max(HEAD_START)),
+                until: (expected != WHOLE_FILE).then(|| self.start + expected),
+                may_borrow: is_from_start,
+            }),
+            // It may be only a little longer than the others.
+            Outlook::Exceeds { longest } if len <= 2 * longest => {
+                let window = len.min(2 * (len - longest));
+                Some(doubling(window, Some(self.end + window)))
+            }
+            Outlook::Exceeds { .. } if is_from_start => {
+                self.has_begun().then(|| self.quick_start())
+            }
+            Outlook::Exceeds { .. } => self.was_continued.then(|| doubling(len, None)),
+        }
+    }
+
+    fn quick_start(&self) -> Proposal {
+        let is_convincing = self.was_continued || self.len() >= CONVINCING;
+        Proposal {
+            window: match is_convincing {
+                true => quick_window(self.len()),
+                false => self.len() * RAMP,
+            },
+            until: None,
+            may_borrow: true,
+        }
+    }
+
+    /// Works out the blocks that nodes are to fill whole if `bytes` more are read: those of which the
+    /// stream has half. For less, the store sends only the bytes themselves.
+    fn expect_bytes(&mut self, bytes: u64, step: &PlanStep<'_>) {
+        let expected = self.start..self.end.saturating_add(bytes).min(self.file_end);
+        let block_at = |position: u64| {
+            let start = position - position % step.block_len;
+            start..start.saturating_add(step.block_len).min(self.file_end)
+        };
+        let has_half = |block: &Range<u64>| {
+            let part = block.end.min(expected.end) - block.start.max(expected.start);
+            step.is_announced || 2 * part >= block.end - block.start
+        };
+        let first = block_at(expected.start);
+        let last = block_at(expected.end - 1);
+        let start = if has_half(&first) {
+            first.start
+        } else {
+            first.end
+        };
+        let end = if has_half(&last) {
+            last.end
+        } else {
+            last.start
+        };
+        self.whole_blocks = start..end.max(self.whole_blocks.end);
+    }
+
+    /// Fetches from `requested` on. The kernel has the pages that `others` have read further ahead,
+    /// and will not ask for them again. A short run is not worth a further request.
+    fn fetch_up_to(
+        &mut self,
+        to: u64,
+        others: &BTreeMap<u64, Box<Self>>,
+        may_borrow: bool,
+        step: &mut PlanStep<'_>,
+    ) {
+        let end = self.end;
+        let further = others
+            .range(self.requested + 1..)
+            .map(|(_, it)| it.start..it.end);
+        let read = further
+            .take_while(|it| it.start < to)
+            .filter(|it| it.start > end && it.end - it.start >= TRANSFER);
+        for skipped in read.chain(std::iter::once(to..to)) {
+            if !self.fetch(self.requested..skipped.start, may_borrow, step) {
+                // There is no memory. The rest is proposed again at the next read.
+                self.due = self.end;
+                return;
+            }
+            self.requested = self.requested.max(skipped.end);
+        }
+    }
+
+    /// Fetches `range`, which begins at `requested`. Returns false if it has stopped early.
+    fn fetch(&mut self, range: Range<u64>, may_borrow: bool, step: &mut PlanStep<'_>) -> bool {
+        for cut in [self.whole_blocks.start, self.whole_blocks.end, range.end] {
+            let part = self.requested..cut.min(range.end);
+            if part.is_empty() {
+                continue;
+            }
+            let mode = FetchMode {
+                isolated: !self.whole_blocks.contains(&part.start),
+                holder: Some(self.id),
+                reason: FetchReason::Plan,
+            };
+            self.requested = step.fetch(part.clone(), mode, may_borrow);
+            if self.requested < part.end {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+/// Returns the window of a quick start after `len` bytes.
+fn quick_window(len: u64) -> u64 {
+    let times = |factor: u64| len.saturating_mul(factor);
+    times(QUICK_RAMP).min(MAX_QUICK_START).max(times(RAMP))
+}

@@ -1,0 +1,108 @@
+//! What a directory learns from the readers of its files.
+
+use super::super::record::{FADES_AFTER, MAX_CREDIT};
+use super::*;
+
+const SIZE: u64 = 256 * MIB;
+
+/// Reads the first `len` bytes of the file `path`, and closes it. Returns the bytes that were wasted.
+fn read_start(records: &DirectoryRecords, path: &str, len: u64) -> u64 {
+    let mut reader = Reader::open(records, path, SIZE);
+    reader.read_in_steps(0, len, MIB);
+    reader.close();
+    reader.sent() - len
+}
+
+/// Returns the window after the first 8 MiB of the file `path`.
+fn early_window(records: &DirectoryRecords, path: &str) -> u64 {
+    let mut reader = Reader::open(records, path, SIZE);
+    reader.read_in_steps(0, 8 * MIB, MIB);
+    let window = reader.ahead_of(8 * MIB);
+    reader.read_in_steps(8 * MIB, SIZE - 8 * MIB, MIB);
+    reader.close();
+    window
+}
+
+#[test]
+fn readers_are_expected_to_stop_where_those_before_them_have() {
+    let records = DirectoryRecords::default();
+    let wasted = [(); 4].map(|()| read_start(&records, "/set/a", 2 * MIB));
+    assert_eq!(wasted, [WINDOW, 0, 0, 0]);
+}
+
+#[test]
+fn after_a_wrong_start_windows_double_until_a_reader_has_used_its_own() {
+    let records = DirectoryRecords::default();
+    read_start(&records, "/set/a", 2 * MIB);
+    assert!((8 * MIB..=8 * MIB + MAX_CREDIT).contains(&early_window(&records, "/set/b")));
+    assert_eq!(early_window(&records, "/set/c"), WINDOW);
+}
+
+#[test]
+fn a_new_directory_begins_with_the_record_of_its_parent() {
+    let records = DirectoryRecords::default();
+    read_start(&records, "/table/day=1/a", MIB);
+    assert_eq!(read_start(&records, "/table/day=2/a", MIB), 0);
+    assert!(early_window(&records, "/table/day=3/a") < WINDOW / 2);
+}
+
+#[test]
+fn good_readers_elsewhere_do_not_pay_for_the_next_wrong_start_of_a_directory() {
+    let records = DirectoryRecords::default();
+    read_start(&records, "/table/a", MIB);
+    early_window(&records, "/shards/a");
+    assert_eq!(early_window(&records, "/shards/b"), WINDOW);
+    assert!(early_window(&records, "/table/b") < WINDOW / 2);
+}
+
+#[test]
+fn a_scan_of_short_headers_wastes_nothing_and_costs_no_quick_start() {
+    let records = DirectoryRecords::default();
+    for _ in 0..100 {
+        assert_eq!(read_start(&records, "/set/a", 16 * KIB), 0);
+    }
+    assert_eq!(early_window(&records, "/set/a"), WINDOW);
+}
+
+#[test]
+fn files_that_stay_open_share_one_loan() {
+    let records = DirectoryRecords::default();
+    let open = |_| {
+        let mut reader = Reader::open(&records, "/set/a", SIZE);
+        reader.read(0, MIB);
+        reader
+    };
+    let readers: Vec<_> = (0..100).map(open).collect();
+    let sent: u64 = readers.iter().map(Reader::sent).sum();
+    assert!(sent <= (200 + 1024) * MIB + MAX_CREDIT, "{sent}");
+}
+
+#[test]
+fn an_announced_range_needs_no_record_and_leaves_none() {
+    let records = DirectoryRecords::default();
+    read_start(&records, "/set/a", MIB);
+    let mut reader = Reader::open(&records, "/set/b", SIZE);
+    reader.handle = PlanReader::new(Some(10 * MIB..60 * MIB));
+    reader.read(10 * MIB, MIB);
+    assert_eq!(reader.sent(), 50 * MIB);
+    reader.close();
+    assert!(records.of_file("/set/c").credit() == MAX_CREDIT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_fades() {
+    let records = DirectoryRecords::default();
+    read_start(&records, "/set/a", MIB);
+    tokio::time::sleep(FADES_AFTER).await;
+    assert_eq!(early_window(&records, "/set/b"), WINDOW);
+}
+
+#[test]
+fn the_records_of_many_directories_are_forgotten_but_not_what_they_have_taught() {
+    let records = DirectoryRecords::default();
+    read_start(&records, "/set/first/a", MIB);
+    let first = Arc::downgrade(&records.of_file("/set/first/a"));
+    (0..10_000).for_each(|n| drop(records.of_file(&format!("/set/{n}/a"))));
+    assert!(first.upgrade().is_none());
+    assert_eq!(read_start(&records, "/set/first/b", MIB), 0);
+}

@@ -1,0 +1,196 @@
+//! Loaders of data sets that read a part of what they open, or many things at once.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use tokio::time::sleep;
+
+use super::Host;
+use super::files::{self, Weights};
+use super::readers::{self, CachedFile, FAULT, PAGE, one_file, read_files, shuffled};
+use crate::tests::{KIB, MIB};
+
+/// Length of the kernel's reads for a buffered file.
+const BUFFERED: u64 = 128 * KIB;
+
+async fn open_all(host: &Host, paths: &[String]) -> Vec<CachedFile> {
+    join_all(paths.iter().map(|path| CachedFile::open(host, path))).await
+}
+
+/// Stores a file of `size` bytes, and reads all of it.
+async fn read_new_file(host: &Host, path: &str, size: u64) {
+    files::put(&host.objects, path, size, &[], &[]);
+    read_files(host, [path.to_owned()]).await;
+}
+
+/// Reads a little of each array of one file in turn, as with HDF5.
+pub(super) async fn forty_arrays_in_step(host: &Host) {
+    let file = one_file(host, "h5", 400 * MIB).await;
+    for at in (0..4 * MIB).step_by(BUFFERED as usize) {
+        for array in 0..40 {
+            let start = array * 10 * MIB + (array * array + 1) % 97 * PAGE + at;
+            file.read(start..start + BUFFERED, BUFFERED).await;
+        }
+    }
+}
+
+/// Counts a checkpoint of 128 MiB, while eight workers have filled their buffers and read little.
+pub(super) async fn checkpoint_beside_slow_readers(host: &Host) {
+    let shards = open_all(host, &files::data_set(&host.objects, "tar", 8, 96 * MIB)).await;
+    for shard in &shards {
+        shard.read(0..2 * MIB, BUFFERED).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+    host.begin_count();
+    read_new_file(host, "/last.distcp", 128 * MIB).await;
+}
+
+/// Counts the next 16 MiB of four workers, whose read-ahead a validation set has evicted.
+pub(super) async fn shards_after_a_pause(host: &Host) {
+    let shards = open_all(host, &files::data_set(&host.objects, "tar", 4, 96 * MIB)).await;
+    join_all(shards.iter().map(|it| it.read(0..8 * MIB, BUFFERED))).await;
+    sleep(Duration::from_secs(6)).await;
+    read_new_file(host, "/val/0.tar", 256 * MIB).await;
+    host.begin_count();
+    join_all(shards.iter().map(|it| it.read(8 * MIB..24 * MIB, BUFFERED))).await;
+}
+
+/// Reads 60 images from an archive. The kernel's requests for one reach into the next ones.
+pub(super) async fn zip_members(host: &Host) {
+    let images = Weights {
+        path: "/set/train.zip".to_owned(),
+        tensors: (0..1000)
+            .map(|n| n * 100 * KIB..(n + 1) * 100 * KIB)
+            .collect(),
+    };
+    let images = files::zip(&host.objects, images);
+    let file = CachedFile::open_zip(host, &images).await;
+    for image in &shuffled(&images.tensors[10..990])[..60] {
+        file.read(image.start..image.start + 3 * BUFFERED, BUFFERED)
+            .await;
+    }
+}
+
+pub(super) async fn headers_of_small_files(host: &Host) {
+    for path in shuffled(files::data_set(&host.objects, "png", 200, 900 * KIB)) {
+        CachedFile::open(host, &path)
+            .await
+            .read(0..4 * PAGE, MIB)
+            .await;
+    }
+}
+
+/// Counts an epoch over shards whose first MiB was scanned.
+pub(super) async fn shards_after_a_scan(host: &Host) {
+    let paths = files::data_set(&host.objects, "tar", 4, 128 * MIB);
+    for path in &paths {
+        CachedFile::open(host, path).await.read(0..MIB, MIB).await;
+    }
+    host.fs.services.data.memory.clear();
+    host.begin_count();
+    read_files(host, paths).await;
+}
+
+/// Counts the row `safetensors` after readers that have each made a wrong start.
+pub(super) async fn model_after_a_scan_and_beside_samples(host: &Host) {
+    let samples = files::safetensors(
+        &host.objects,
+        "/llm/latents.safetensors".to_owned(),
+        &[8; 32],
+    );
+    let file = CachedFile::safe_open(host, &samples.path).await;
+    file.copy(&samples.tensors[4..7], 1).await;
+    drop(file);
+    for shard in files::model(&host.objects, 4, 2) {
+        CachedFile::open(host, &shard.path)
+            .await
+            .read(0..MIB, FAULT)
+            .await;
+    }
+    sleep(Duration::from_secs(5)).await;
+    host.fs.services.data.memory.clear();
+    host.begin_count();
+    readers::safetensors(host).await;
+}
+
+/// Opens each file for its footer, and again for a column of 2 MiB, as pyarrow does.
+pub(super) async fn first_column(host: &Host) {
+    for path in files::data_set(&host.objects, "parquet", 12, 24 * MIB) {
+        let footer = 24 * MIB - 64 * KIB..24 * MIB;
+        CachedFile::open(host, &path).await.read(footer, MIB).await;
+        CachedFile::open(host, &path)
+            .await
+            .read(0..2 * MIB, MIB)
+            .await;
+    }
+}
+
+/// Opens a file for each of 16 shuffled samples of 1 MiB.
+pub(super) async fn samples_as_tensors(host: &Host) {
+    let store = |n| files::safetensors(&host.objects, format!("/set/{n}.safetensors"), &[1; 64]);
+    let shards: Vec<_> = (0..4).map(store).collect();
+    for sample in &shuffled(0..4 * 64)[..16] {
+        let shard = &shards[sample / 64];
+        let file = CachedFile::safe_open(host, &shard.path).await;
+        file.copy(&shard.tensors[sample % 64..][..1], 1).await;
+    }
+}
+
+/// Reads 60 images of 60 to 160 KiB page by page, as LMDB does without the kernel's read-ahead.
+pub(super) async fn mapped_records(host: &Host) {
+    let file = one_file(host, "mdb", 256 * MIB).await;
+    for n in &shuffled(1..1600)[..60] {
+        let start = n * 160 * KIB;
+        file.read(start..start + (60 + n % 100) * KIB, PAGE).await;
+    }
+}
+
+/// Reads each header of an archive, and skips 200 to 600 KiB to the next.
+pub(super) async fn header_walk(host: &Host) {
+    let file = one_file(host, "tar", 192 * MIB).await;
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut at = 0;
+    while at < 192 * MIB {
+        file.read(at..at + 512, PAGE).await;
+        at += rng.random_range(200..600) * KIB;
+    }
+}
+
+/// Counts a second epoch of 200 random pages, none of which the first one has read.
+pub(super) async fn small_reads_warm_a_node(host: &Host) {
+    let file = one_file(host, "bin", 64 * MIB).await;
+    for epoch in shuffled(0..64 * MIB / PAGE)[..400].chunks(200) {
+        host.begin_count();
+        for page in epoch {
+            file.read(page * PAGE..(page + 1) * PAGE, PAGE).await;
+        }
+    }
+}
+
+/// Fills the node with the start of a file of 256 MiB, and begins to count.
+async fn file_in_full_node(host: &Host, path: &str) -> CachedFile {
+    files::put(&host.objects, path, 256 * MIB, &[], &[]);
+    // The load fails for what does not fit.
+    let _ = host.fs.services.reading.load(path, &|_| {}).await;
+    host.begin_count();
+    CachedFile::open(host, path).await
+}
+
+/// Reads 400 shuffled records of 64 KiB, which are 25 MiB, in two requests each.
+pub(super) async fn records_beyond_a_full_node(host: &Host) {
+    let file = file_in_full_node(host, "/set/train.rec").await;
+    for n in &shuffled(0..4096)[..400] {
+        file.read(n * 64 * KIB..(n + 1) * 64 * KIB, 32 * KIB).await;
+    }
+}
+
+pub(super) async fn records_that_evict_blocks(host: &Host) {
+    records_beyond_a_full_node(host).await;
+}
+
+pub(super) async fn header_walk_beyond_a_full_node(host: &Host) {
+    file_in_full_node(host, "/set/other").await;
+    header_walk(host).await;
+}
