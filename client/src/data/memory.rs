@@ -82,7 +82,7 @@ impl LocalMemory {
     }
 
     /// Returns all extents of the piece that are in memory, and the gaps in `range`, which have to be fetched. If there
-    /// are gaps, much of the piece is in use, and the caller `pays` for its rest, returns in their place one range from
+    /// are gaps, the piece is used often, and the caller `pays` for its rest, returns in their place one range from
     /// the piece's first gap to its last. Does not mark the piece as used.
     pub(crate) fn find_gaps(&self, piece: &Piece, range: Range<u32>, pays: bool) -> MemoryLookup {
         let mut tier = self.tier.lock();

@@ -36,14 +36,15 @@ costs! {
     first_two_mib: 30 GETs, 116 MiB, 98 ms;
     safetensors: 142 GETs, 518 MiB, 399 ms;
     from_pretrained: 130 GETs, 390 MiB, 384 ms;
-    from_pretrained_beyond_memory: 172 GETs, 393 MiB, 1164 ms;
-    shuffled_tensors: 178 GETs, 441 MiB, 3526 ms;
+    from_pretrained_beyond_memory: 172 GETs, 393 MiB, 732 ms;
+    shuffled_tensors: 190 GETs, 456 MiB, 3476 ms;
+    weights_under_another_name: 123 GETs, 386 MiB, 793 ms;
     torch_load: 102 GETs, 393 MiB, 412 ms;
     torch_load_mapped: 182 GETs, 389 MiB, 418 ms;
     one_pipeline_stage: 99 GETs, 362 MiB, 229 ms;
     model_headers: 9 GETs, 2 MiB, 156 ms;
     video_headers: 30 GETs, 59 MiB, 305 ms;
-    rows_of_a_table: 375 GETs, 78 MiB, 9573 ms;
+    rows_of_a_table: 375 GETs, 73 MiB, 9514 ms;
     batches_of_a_table: 45 GETs, 46 MiB, 794 ms;
     tar_shards: 52 GETs, 192 MiB, 1086 ms;
     shuffled_tar_shards: 37 GETs, 96 MiB, 1094 ms;
@@ -60,7 +61,7 @@ costs! {
     forty_arrays_in_step: 538 GETs, 241 MiB, 2862 ms;
     checkpoint_beside_slow_readers: 35 GETs, 128 MiB, 1384 ms;
     shards_after_a_pause: 40 GETs, 144 MiB, 83 ms;
-    zip_members: 123 GETs, 36 MiB, 1889 ms;
+    zip_members: 122 GETs, 35 MiB, 1884 ms;
     headers_of_small_files: 200 GETs, 31 MiB, 11800 ms;
 }
 
@@ -72,8 +73,8 @@ costs! {
 
 costs! {
     loaders on Host::with_node(512 * MIB, "dataset");
-    first_column: 29 GETs, 69 MiB, 841 ms;
-    samples_as_tensors: 51 GETs, 24 MiB, 936 ms;
+    first_column: 29 GETs, 69 MiB, 848 ms;
+    samples_as_tensors: 51 GETs, 24 MiB, 939 ms;
     mapped_records: 282 GETs, 27 MiB, 6869 ms;
     header_walk: 55 GETs, 193 MiB, 1422 ms;
     small_reads_warm_a_node: 0 GETs, 0 MiB, 405 ms;

@@ -171,8 +171,8 @@ impl PieceCache {
         gaps(range, self.extents(id))
     }
 
-    /// Decides whether the rest of the piece is fetched together with `more` bytes: if half of it is in use, or if it
-    /// is used often and there is credit, which this then spends. `len` is the length of the piece.
+    /// Decides whether the rest of the piece is fetched together with `more` bytes: if it is used
+    /// often and there is credit, which this then spends. `len` is the length of the piece.
     pub(super) fn completes(&mut self, id: &PieceId, more: u32, len: u32) -> bool {
         let Some(place) = self.places.get(id) else {
             return false;
@@ -180,9 +180,6 @@ impl PieceCache {
         let entry = &self.entries[*place as usize];
         let here: u64 = entry.extents.iter().map(|e| u64::from(e.len())).sum();
         let rest = u64::from(len).saturating_sub(here + u64::from(more));
-        if entry.touches >= 2 && rest * 2 <= u64::from(len) {
-            return true;
-        }
         // Each extent is read once when it arrives. Further reads mean that the data is reused.
         let is_popular = entry.touches > entry.inserts || entry.touches >= DENSE_TOUCHES;
         let left = self.credit.checked_sub(rest).filter(|_| is_popular);

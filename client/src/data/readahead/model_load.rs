@@ -32,8 +32,8 @@ const SHARD_PIECES: u64 = SHARD_SPAN / TRANSFER;
 const MAX_CURSORS: usize = 32;
 const CURSOR_LIFE: u64 = 64;
 
-/// Distance up to which a piece counts as needed next. Farther ones leave some room for those.
-const NEAR: u64 = 8;
+/// Distance that is added for a piece behind a reader.
+const BEHIND: u64 = 8;
 
 /// Smallest growth of the window when a reader jumps to a piece that was not fetched.
 const WINDOW_STEP: u64 = 16;
@@ -216,13 +216,12 @@ impl ModelLoad {
         lead: u64,
         request_len: u64,
     ) -> Option<ShardRange> {
-        let (distance, pieces) = self.nearest(&self.unfetched, request_len)?;
+        let pieces = self.nearest(&self.unfetched, request_len)?;
         // Memory that is used again and again is faster than new memory, so no more is taken than helps.
         let window = self.window.max(lead / TRANSFER);
         let held = self.held.len() as u64 + (pieces.end - pieces.start);
-        let fits = held <= usable(window.min(memory / TRANSFER), distance);
-        (fits && self.stays_within(&pieces, usable(MAX_UNREAD / TRANSFER, distance)))
-            .then(|| self.bytes_of(&pieces))
+        let fits = held <= window.min(memory / TRANSFER);
+        (fits && self.stays_within(&pieces, MAX_UNREAD / TRANSFER)).then(|| self.bytes_of(&pieces))
     }
 
     /// Records that `range` is on its way into memory.
@@ -236,8 +235,8 @@ impl ModelLoad {
 
     /// See [`FilePlan::next_for_nodes`](super::file_plan::FilePlan::next_for_nodes).
     pub(super) fn next_for_nodes(&self, block_len: u64, room: u64) -> Option<ShardRange> {
-        let (distance, pieces) = self.nearest(&self.unrequested, block_len)?;
-        let limit = usable(room.min(MAX_UNREAD) / TRANSFER, distance);
+        let pieces = self.nearest(&self.unrequested, block_len)?;
+        let limit = room.min(MAX_UNREAD) / TRANSFER;
         self.stays_within(&pieces, limit)
             .then(|| self.bytes_of(&pieces))
     }
@@ -347,32 +346,26 @@ impl ModelLoad {
     }
 
     /// Returns the pieces of `wanted` that are nearest to a reader, within one aligned request of
-    /// `request_len` bytes, and their distance. Pieces behind a reader count as farther, those
-    /// before the first long run come last in their file, and earlier shards never.
-    fn nearest(&self, wanted: &PieceSet, request_len: u64) -> Option<(u64, Range<u64>)> {
+    /// `request_len` bytes. Those of the tensor that is being copied come first. Pieces behind a
+    /// reader count as farther, and those of earlier shards never come.
+    fn nearest(&self, wanted: &PieceSet, request_len: u64) -> Option<Range<u64>> {
         let candidates = self.cursors.iter().flat_map(|&Cursor { piece, .. }| {
             let first = piece - piece % SHARD_PIECES;
             let after = wanted.first_from(piece);
             let before = wanted.last_before(piece).filter(|it| *it >= first);
-            let distance_back = |it| match self.read.span().is_none_or(|runs| it < runs.start) {
-                true => SHARD_PIECES / 2 + piece - it,
-                false => NEAR + 2 * (piece - it),
-            };
             [
                 after.map(|it| (it - piece, it)),
-                before.map(|it| (distance_back(it), it)),
+                before.map(|it| (BEHIND + 2 * (piece - it), it)),
             ]
         });
-        let (is_later, distance, nearest) = candidates
+        let (_, _, nearest) = candidates
             .flatten()
             .map(|(distance, piece)| (!self.tensor.contains(&piece), distance, piece))
             .min()?;
         let count = 1 << (request_len / TRANSFER).max(1).ilog2();
         let first = nearest - nearest % count;
-        let pieces = wanted
-            .within(&(first..first + count))
-            .find(|it| it.contains(&nearest))?;
-        Some((if is_later { distance } else { 0 }, pieces))
+        let request = first..first + count;
+        wanted.within(&request).find(|it| it.contains(&nearest))
     }
 
     /// Records that these `bytes` of the plan were read. Returns true if they complete a piece.
@@ -437,12 +430,4 @@ fn fetch_visits(visits: Vec<Range<u64>>, may_borrow: bool, step: &mut PlanStep<'
 
 const fn pieces_of(bytes: &Range<u64>) -> Range<u64> {
     bytes.start / TRANSFER..bytes.end.div_ceil(TRANSFER)
-}
-
-/// Returns the part of `limit` that a piece at this `distance` from its reader may use.
-fn usable(limit: u64, distance: u64) -> u64 {
-    match distance <= NEAR {
-        true => limit,
-        false => limit - (limit / 4).min(2 * NEAR),
-    }
 }

@@ -170,6 +170,16 @@ pub(super) async fn shuffled_tensors(host: &Host) {
         .await;
 }
 
+/// Copies the tensors of each layer in an order of its own, from a file that is not named like weights.
+pub(super) async fn weights_under_another_name(host: &Host) {
+    let path = "/flux.safetensors".to_owned();
+    let weights = files::safetensors(&host.objects, path, &[4; 96]);
+    let file = CachedFile::safe_open(host, &weights.path).await;
+    for layer in weights.tensors.chunks(12) {
+        file.copy(&shuffled(layer.to_vec()), 1).await;
+    }
+}
+
 pub(super) async fn torch_load(host: &Host) {
     CachedFile::open_zip(host, &files::checkpoint(&host.objects))
         .await

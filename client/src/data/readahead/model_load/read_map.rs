@@ -17,8 +17,6 @@ pub(super) struct ReadMap {
     whole: RangeSet<u64>,
     /// Number of pieces that were read whole, as was a neighbour.
     in_long_runs: u64,
-    /// From the first of these to the last.
-    span: Option<Range<u64>>,
 }
 
 /// The effect of a read on one piece.
@@ -54,8 +52,6 @@ impl ReadMap {
         if runs != [0, 0] {
             // A neighbour that was alone so far counts now, too.
             self.in_long_runs += 1 + runs.iter().filter(|len| **len == 1).count() as u64;
-            let span = self.span.get_or_insert(piece..piece);
-            *span = span.start.min(piece - runs[0])..span.end.max(piece + 1 + runs[1]);
         }
         self.partial.remove(&piece);
         self.whole.insert(piece..piece + 1);
@@ -75,11 +71,6 @@ impl ReadMap {
 
     pub(super) const fn in_long_runs(&self) -> u64 {
         self.in_long_runs
-    }
-
-    /// Returns the pieces from the first long run to the last.
-    pub(super) const fn span(&self) -> Option<&Range<u64>> {
-        self.span.as_ref()
     }
 
     /// Returns the number of records that take memory.

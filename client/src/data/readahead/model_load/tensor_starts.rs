@@ -40,8 +40,6 @@ pub(super) struct TensorStarts {
     /// Index of the start that was visited last.
     last: usize,
     steps: usize,
-    /// True once there was a walk.
-    pub(super) was_walked: bool,
     /// The end of the last read.
     read_end: u64,
     /// True once more than the first bytes of the file were read.
@@ -101,7 +99,6 @@ impl TensorStarts {
         if self.steps < MIN_STEPS {
             return Vec::new();
         }
-        self.was_walked = true;
         let end = self
             .starts
             .len()

@@ -21,9 +21,6 @@ const NEXT_COPY_BYTES: u64 = 256 << 10;
 /// Pieces in long runs that show a load, wherever they lie. The header of a GGUF file is shorter.
 const LOADED_PIECES: u64 = 16;
 
-/// Bytes at the end of a file that a scan may read for a footer.
-const FOOTER_LEN: u64 = 2 << 20;
-
 /// The last read at which the table of a file's tensors is looked for.
 const MAX_TABLE_SEARCHES: u32 = 64;
 
@@ -146,7 +143,6 @@ impl TensorReads {
                 .min(LOADED_PIECES * TRANSFER);
             let is_copy = self.is_weights
                 && (!self.has_long_header || before == LOADED_PIECES * TRANSFER)
-                && self.run.start + FOOTER_LEN < size
                 && self.run.end - self.run.start >= copy_len
                 && !map.covers(&(base..base + before));
             return TensorRead {
@@ -172,15 +168,13 @@ impl TensorReads {
             tensor.start,
             tensor.end.saturating_sub(copy_len).max(tensor.start),
         ];
-        // Scans read beyond a header or footer, and a tensor that fills most of its file is a table.
+        // Scans read beyond a header.
         let header_len = if self.is_reopened {
             0
         } else {
             LOADED_PIECES * TRANSFER
         };
-        let body = base + header_len..base + size.saturating_sub(FOOTER_LEN);
-        let is_table = !self.is_shard && tensor.end - tensor.start > size / 2;
-        let counts = |at: &u64| is_loading || (body.contains(at) && !is_table);
+        let counts = |at: &u64| is_loading || *at >= base + header_len;
         let is_copied = has_tensors
             && ends
                 .iter()
@@ -191,7 +185,7 @@ impl TensorReads {
         // A single file is also mapped whole by those who want a few rows of it.
         let maps_model = self.is_shard && table.is_walking();
         // In a data set, one tensor is one sample.
-        let begins_copies = is_copied && (self.is_weights || table.was_walked);
+        let begins_copies = is_copied && self.is_weights;
         TensorRead {
             is_visit: !is_copied && table.visited_by(bytes).is_some(),
             next_visits,

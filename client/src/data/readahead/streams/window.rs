@@ -23,9 +23,6 @@ const MAX_QUICK_START: u64 = 256 << 20;
 /// One read of this length says as much as two reads do.
 const CONVINCING: u64 = 1 << 20;
 
-/// Bytes that a stream may have ahead from its first read on, if those before it went so far.
-const HEAD_START: u64 = 8 << 20;
-
 /// Most bytes before its expected end that a stream has without a share of the memory. It reads
 /// them at once.
 const MAX_UNHELD: u64 = 16 << 20;
@@ -142,7 +139,7 @@ impl Stream {
         };
         match self.outlook {
             Outlook::Reaches(expected) => Some(Proposal {
-                window: (expected - len).min(quick_window(len).max(HEAD_START)),
+                window: (expected - len).min(quick_window(len)),
                 until: (expected != WHOLE_FILE).then(|| self.start + expected),
                 may_borrow: is_from_start,
             }),

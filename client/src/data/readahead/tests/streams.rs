@@ -148,6 +148,16 @@ fn threads_that_each_copy_a_part_become_one_stream() {
 }
 
 #[test]
+fn a_window_leaves_out_what_the_next_thread_has_read() {
+    let mut reader = Reader::new(1 << 30);
+    reader.read_in_steps(132 * MIB, 30 * MIB, MIB);
+    reader.host.fetches.clear();
+    reader.read_in_steps(100 * MIB, 31 * MIB, MIB);
+    let is_outside = |it: &Range<u64>| it.end <= 132 * MIB || it.start >= 162 * MIB;
+    assert!(reader.host.fetches.iter().all(is_outside));
+}
+
+#[test]
 fn nodes_fill_beyond_the_window_as_much_as_was_read() {
     let mut reader = Reader::new(1 << 30);
     reader.has_nodes = true;
