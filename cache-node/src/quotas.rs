@@ -113,6 +113,13 @@ impl Quotas {
             .for_each(Quota::begin_load);
     }
 
+    /// Counts a reader's miss of a block that is not fetched.
+    pub(crate) fn count_miss(&self, mount: MountId, block: &BlockId) {
+        if let Some(quota) = self.accounts.lock().get_mut(&mount) {
+            quota.count_miss(block);
+        }
+    }
+
     /// Counts the use of a cached block of `len` bytes.
     pub fn record_use(&self, mount: MountId, block: BlockId, len: u32) {
         if let Some(quota) = self.accounts.lock().get_mut(&mount) {
@@ -212,13 +219,12 @@ impl Allowance {
         used + u64::from(len) <= self.bytes
     }
 
-    /// Counts a miss of `block`, and reports whether the quota would hold it.
-    pub(crate) fn would_hold(&self, block: BlockId, len: u32) -> bool {
-        let mut accounts = self.quotas.accounts.lock();
+    /// Reports whether the quota would hold a block of `len` bytes.
+    pub(crate) fn would_hold(&self, len: u32) -> bool {
+        let accounts = self.quotas.accounts.lock();
         accounts
-            .entry(self.mount)
-            .or_default()
-            .would_hold(&block, len, self.bytes)
+            .get(&self.mount)
+            .is_none_or(|it| it.would_hold(len, self.bytes))
     }
 
     /// Adds a new block to the mount's account and removes others from `store` to make room for it. Returns `false` if

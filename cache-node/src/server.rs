@@ -350,7 +350,7 @@ impl NodeService {
             path: source.path.clone(),
             version: source.version.clone(),
             policy: self.policy_of(request.block.file, &mount, &source.path),
-            demand: match request.offset == 0 || request.op == NodeOp::Peek {
+            demand: match request.offset == 0 {
                 true => Demand::Read,
                 false => Demand::Continuation,
             },

@@ -26,13 +26,13 @@ impl NodeService {
             Ok(range) => range,
             Err(refusal) => return send_answer(reply, Err(refusal)).await,
         };
-        self.peek_misses.earn(request.len);
         match self.find_cached(&request, &mut reply).await {
             Ok(Some(cached)) => {
+                self.peek_misses.earn(request.len, true);
                 self.quotas.update(&[request.block], Quota::touch);
                 return self.send_hit(&request, cached, reply).await;
             }
-            Ok(None) => {}
+            Ok(None) => self.peek_misses.earn(request.len, false),
             Err(_) => return send_answer(reply, Err(RequestRefusal::out_of_memory())).await,
         }
         // Bytes that are arriving from the UFS count as present. The caller would only read them from there a second
@@ -44,7 +44,23 @@ impl NodeService {
             {
                 Box::pin(self.read(request, reply)).await
             }
-            None => reply.fail(ErrorKind::NotFound, "not held here").await,
+            None => {
+                self.count_for_epochs(&request);
+                reply.fail(ErrorKind::NotFound, "not held here").await
+            }
+        }
+    }
+
+    /// Tells the tiers of a failed peek if it has the first byte of its block, which is read once in
+    /// each epoch. So the next data set takes the place of an idle one, although nothing is filled.
+    fn count_for_epochs(&self, request: &NodeRequest) {
+        if let Some(source) = request
+            .source
+            .as_ref()
+            .filter(|_| may_fill(request) && request.offset == 0)
+        {
+            self.store.count_miss(&request.block);
+            self.quotas.count_miss(source.mount, &request.block);
         }
     }
 
@@ -67,12 +83,14 @@ impl NodeService {
         let owners = placement.ring().owners(&block, MAX_OWNERS);
         if !placement.leads_zone(owners.as_slice(), self.me) {
             // Streams peek at replicas too, and each of their requests counts.
-            let is_in_demand = self.peek_misses.record_miss(block, 0..range.block_len());
+            let is_in_demand = self
+                .peek_misses
+                .record_miss(block, 0..range.block_len(), u32::MAX);
             return is_in_demand && self.fills.is_at_peer(block).await;
         }
         if self
             .peek_misses
-            .record_miss(block, range.start()..range.end())
+            .record_miss(block, range.start()..range.end(), range.block_len() / 2)
         {
             match self.fill_job(request, range).await {
                 Ok(job) if !self.admits_for_peeks(&job) => {}
@@ -89,14 +107,9 @@ impl NodeService {
             return true;
         }
         let len = job.block_len();
-        let would_stay = job.policy != Policy::Hold || {
-            let in_quota = job
-                .allowance
-                .as_ref()
-                .is_none_or(|it| it.would_hold(job.block, len));
-            // Both count the miss, by which they find the blocks that nobody reads any more.
-            self.store.would_hold(&job.block, len) && in_quota
-        };
+        let is_in_quota = || job.allowance.as_ref().is_none_or(|it| it.would_hold(len));
+        let would_stay =
+            job.policy != Policy::Hold || (self.store.would_hold(&job.block, len) && is_in_quota());
         would_stay && self.peek_misses.try_pay(len)
     }
 }

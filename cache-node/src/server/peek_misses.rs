@@ -33,9 +33,6 @@ struct BlockMisses {
     run: Range<u32>,
 }
 
-/// Most bytes that a full node fills before peeks have paid for them.
-const MAX_DEBT: u64 = 8 << 20;
-
 /// Largest number of blocks in each table.
 const TABLE_SIZE: usize = 16 << 10;
 
@@ -45,7 +42,8 @@ const FILL_AFTER: u8 = 3;
 impl PeekMisses {
     /// Counts a failed peek of `range` in `block`. Returns `true` if the block is worth filling now; the count then
     /// starts again. Adjacent ranges count once, because a long read arrives in several requests.
-    pub(crate) fn record_miss(&self, block: BlockId, range: Range<u32>) -> bool {
+    /// But it is enough that they add up to `enough` bytes.
+    pub(crate) fn record_miss(&self, block: BlockId, range: Range<u32>, enough: u32) -> bool {
         let mut tables = self.generations.lock();
         // Removed from either table and inserted into the newer one, so that a block that is asked for again keeps its
         // count for longer.
@@ -64,7 +62,8 @@ impl PeekMisses {
                 run: range,
             },
         };
-        if misses.count >= FILL_AFTER {
+        let is_long_run = misses.count == count && misses.run.end - misses.run.start >= enough;
+        if misses.count >= FILL_AFTER || is_long_run {
             return true;
         }
         if tables.newer.len() >= TABLE_SIZE {
@@ -74,17 +73,18 @@ impl PeekMisses {
         false
     }
 
-    /// Counts a peek of `len` bytes. Half of them pay for fills, so a full node costs the store at most
-    /// one and a half times what its small reads would without it.
-    pub(crate) fn earn(&self, len: u32) {
-        let less = |debt: u64| (debt > 0).then(|| debt.saturating_sub(u64::from(len / 2)));
+    /// Counts a peek of `len` bytes. A full node may cost the store one and a half times what is peeked
+    /// at. A miss takes two thirds of that itself, and the rest pays for fills.
+    pub(crate) fn earn(&self, len: u32, is_hit: bool) {
+        let earned = u64::from(len) * if is_hit { 3 } else { 1 } / 2;
+        let less = |debt: u64| (debt > 0).then(|| debt.saturating_sub(earned));
         let _ = self.debt.fetch_update(Relaxed, Relaxed, less);
     }
 
-    /// Pays for the fill of a block of `len` bytes that evicts others. Returns `false` if peeks have
-    /// not earned that.
+    /// Pays for the fill of a block of `len` bytes that evicts others. Returns `false` while half
+    /// as many bytes of earlier fills are unpaid.
     pub(crate) fn try_pay(&self, len: u32) -> bool {
-        let more = |debt: u64| (debt < MAX_DEBT).then(|| debt + u64::from(len));
+        let more = |debt: u64| (debt <= u64::from(len / 2)).then(|| debt + u64::from(len));
         self.debt.fetch_update(Relaxed, Relaxed, more).is_ok()
     }
 }
@@ -99,15 +99,15 @@ mod tests {
     fn a_block_is_filled_after_three_peeks_and_the_tables_are_bounded() {
         let misses = PeekMisses::default();
         let block = |n| BlockId::new(FileId([1; 16]), n);
-        assert!(!misses.record_miss(block(0), 0..10));
-        assert!(!misses.record_miss(block(0), 0..10));
-        assert!(misses.record_miss(block(0), 0..10));
+        assert!(!misses.record_miss(block(0), 0..10, 100));
+        assert!(!misses.record_miss(block(0), 0..10, 100));
+        assert!(misses.record_miss(block(0), 0..10, 100));
         assert!(
-            !misses.record_miss(block(0), 0..10),
+            !misses.record_miss(block(0), 0..10, 100),
             "the count starts again"
         );
         for n in 1..100_000 {
-            assert!(!misses.record_miss(block(n), 0..10));
+            assert!(!misses.record_miss(block(n), 0..10, 100));
         }
         let tables = misses.generations.lock();
         assert!(tables.newer.len() <= TABLE_SIZE && tables.older.len() <= TABLE_SIZE);
@@ -116,20 +116,27 @@ mod tests {
     #[test]
     fn the_requests_of_one_long_read_are_one_miss() {
         let misses = PeekMisses::default();
-        let miss = |range| misses.record_miss(BlockId::new(FileId([1; 16]), 0), range);
+        let miss = |range| misses.record_miss(BlockId::new(FileId([1; 16]), 0), range, 100);
         let requests = [10..20, 20..30, 0..10, 30..40, 70..80, 80..90];
         assert!(!requests.into_iter().any(miss));
         assert!(miss(50..60));
     }
 
     #[test]
-    fn a_full_node_fills_half_as_much_as_is_peeked_at() {
+    fn adjacent_reads_that_add_up_to_enough_have_their_block_filled() {
+        let misses = PeekMisses::default();
+        let miss = |range| misses.record_miss(BlockId::new(FileId([1; 16]), 0), range, 100);
+        assert_eq!([0..40, 40..80, 80..120].map(miss), [false, false, true]);
+    }
+
+    #[test]
+    fn a_full_node_fills_half_as_much_as_peeks_miss() {
         let misses = PeekMisses::default();
         let peek_and_fill = |_: &u32| {
-            misses.earn(64 << 10);
+            misses.earn(64 << 10, false);
             misses.try_pay(4 << 20)
         };
         let fills = (0..12_800).filter(peek_and_fill).count();
-        assert_eq!(fills, 100 + 2);
+        assert_eq!(fills, 100 + 1);
     }
 }

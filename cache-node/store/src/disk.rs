@@ -374,9 +374,14 @@ impl DiskTier {
         self.inner.blocks.begin_load();
     }
 
-    /// Counts a miss of a block of `len` bytes, and reports whether it would be held. Never waits.
-    pub(crate) fn would_hold(&self, id: &BlockId, len: u32) -> bool {
-        self.inner.blocks.index().would_hold(id, len)
+    /// Counts a reader's miss of a block that is not fetched. Never waits.
+    pub(crate) fn count_miss(&self, id: &BlockId) {
+        self.inner.blocks.index().count_miss(id);
+    }
+
+    /// Reports whether a block of `len` bytes would be held. Never waits.
+    pub(crate) fn would_hold(&self, len: u32) -> bool {
+        self.inner.blocks.index().would_hold(len)
     }
 
     /// Reports whether a write of `bytes` may evict a block. Never waits.

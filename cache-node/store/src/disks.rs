@@ -134,10 +134,9 @@ impl Disks {
         None
     }
 
-    /// Counts a miss of a block of `len` bytes, and reports whether its preferred directory would hold it.
-    pub(crate) fn would_hold(&self, id: &BlockId, len: u32) -> bool {
-        let first = self.preference_order(id).into_iter().next();
-        first.is_some_and(|tier| tier.would_hold(id, len))
+    /// Returns the directory to which a block is written first.
+    pub(crate) fn preferred(&self, id: &BlockId) -> Option<&DiskTier> {
+        self.preference_order(id).into_iter().next()
     }
 
     /// Reports whether any disk admits writes.
@@ -166,8 +165,8 @@ impl Disks {
 
     /// Counts an insert that was refused before it reached a disk, and returns the refusal.
     pub(crate) fn count_refusal(&self, id: &BlockId, why: RefusalReason) -> Admission {
-        let first = self.preference_order(id).into_iter().next();
-        first.map_or(Admission::Refused(why), |tier| tier.count_refusal(why))
+        self.preferred(id)
+            .map_or(Admission::Refused(why), |tier| tier.count_refusal(why))
     }
 
     /// Counts an insert of a block that is already stored or being written.

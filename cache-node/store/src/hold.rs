@@ -128,12 +128,6 @@ impl<V> HeldBlocks<V> {
         true
     }
 
-    /// Counts a reader's miss of a block that is not fetched yet, and reports whether it would be held.
-    pub(crate) fn would_hold(&mut self, id: &BlockId, weight: u64, room: u64) -> bool {
-        self.record_miss(id, Demand::Read);
-        self.admits(weight, room, Demand::Read)
-    }
-
     /// Holds a block that [`admits`](Self::admits) has admitted. Returns the blocks that were evicted for it.
     pub(crate) fn insert(
         &mut self,

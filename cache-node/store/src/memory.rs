@@ -222,10 +222,18 @@ impl MemoryTier {
         self.inner.lacks_room(bytes)
     }
 
-    /// Counts a miss of a block of `len` bytes, and reports whether it would be held.
+    /// Counts a reader's miss of a block that is not fetched.
+    pub(crate) fn count_miss(&self, id: &BlockId) {
+        self.inner
+            .held_shard(id)
+            .lock()
+            .record_miss(id, Demand::Read);
+    }
+
+    /// Reports whether a block of `len` bytes would be held.
     pub(crate) fn would_hold(&self, id: &BlockId, len: u32) -> bool {
-        let mut held = self.inner.held_shard(id).lock();
-        held.would_hold(id, len.into(), self.inner.held_room())
+        let held = self.inner.held_shard(id).lock();
+        held.admits(len.into(), self.inner.held_room(), Demand::Read)
     }
 
     /// Lets loaded blocks take the room of held ones that are not used from now on.

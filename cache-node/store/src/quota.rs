@@ -64,10 +64,16 @@ impl Quota {
         Some(gone.into_iter().map(|(id, ())| id).collect())
     }
 
-    /// Counts a miss of a block of `len` bytes, and reports whether a quota of `room` bytes would hold it.
+    /// Counts a reader's miss of a block that is not fetched.
     #[doc(hidden)]
-    pub fn would_hold(&mut self, block: &BlockId, len: u32, room: u64) -> bool {
-        self.blocks.would_hold(block, len.into(), room)
+    pub fn count_miss(&mut self, block: &BlockId) {
+        self.blocks.record_miss(block, Demand::Read);
+    }
+
+    /// Reports whether a quota of `room` bytes would hold a block of `len` bytes.
+    #[doc(hidden)]
+    pub fn would_hold(&self, len: u32, room: u64) -> bool {
+        self.blocks.admits(len.into(), room, Demand::Read)
     }
 
     /// Records whether a block is pinned. Only other pinned blocks, or a smaller quota, displace a pinned one.

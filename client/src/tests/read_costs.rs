@@ -1,6 +1,6 @@
 //! The table of what each kind of reader costs, from a store as slow as S3 and in simulated time.
 //!
-//! Decision 67 names the rules of read-ahead, and the rows that get dearer without them. A test
+//! Decision 74 names the rules of read-ahead, and the rows that get dearer without them. A test
 //! fails if a figure is exceeded by a tenth, and prints its row with `--nocapture`.
 
 mod bound;
@@ -58,7 +58,7 @@ costs! {
 
 costs! {
     loaders on Host::with_memory(&[], 256 * MIB);
-    forty_arrays_in_step: 538 GETs, 241 MiB, 2862 ms;
+    forty_arrays_in_step: 551 GETs, 246 MiB, 2854 ms;
     checkpoint_beside_slow_readers: 35 GETs, 128 MiB, 1384 ms;
     shards_after_a_pause: 40 GETs, 144 MiB, 83 ms;
     zip_members: 122 GETs, 35 MiB, 1884 ms;
@@ -73,21 +73,23 @@ costs! {
 
 costs! {
     loaders on Host::with_node(512 * MIB, "dataset");
-    first_column: 29 GETs, 69 MiB, 848 ms;
-    samples_as_tensors: 51 GETs, 24 MiB, 939 ms;
+    first_column: 29 GETs, 69 MiB, 841 ms;
+    samples_as_tensors: 51 GETs, 24 MiB, 936 ms;
     mapped_records: 282 GETs, 27 MiB, 6869 ms;
     header_walk: 55 GETs, 193 MiB, 1422 ms;
+    short_ranges_warm_a_node: 0 GETs, 0 MiB, 128 ms;
     small_reads_warm_a_node: 0 GETs, 0 MiB, 405 ms;
 }
 
 costs! {
     loaders on Host::with_node(64 * MIB, "dataset");
-    records_beyond_a_full_node: 605 GETs, 36 MiB, 20119 ms;
+    records_of_the_next_data_set: 0 GETs, 0 MiB, 61 ms;
+    records_beyond_a_full_node: 601 GETs, 21 MiB, 19776 ms;
 }
 
 costs! {
     loaders on Host::with_node(64 * MIB, "default");
-    records_that_evict_blocks: 640 GETs, 46 MiB, 21251 ms;
+    records_that_evict_blocks: 620 GETs, 51 MiB, 20757 ms;
     header_walk_beyond_a_full_node: 480 GETs, 14 MiB, 16066 ms;
 }
 

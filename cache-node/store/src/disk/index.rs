@@ -151,9 +151,14 @@ impl BlockIndex {
         self.held.begin_load();
     }
 
-    /// Counts a miss of a block of `len` bytes, and reports whether it would be held.
-    pub(super) fn would_hold(&mut self, id: &BlockId, len: u32) -> bool {
-        self.held.would_hold(id, len.into(), self.room())
+    /// Counts a reader's miss of a block that is not fetched.
+    pub(super) fn count_miss(&mut self, id: &BlockId) {
+        self.held.record_miss(id, Demand::Read);
+    }
+
+    /// Reports whether a block of `len` bytes would be held.
+    pub(super) fn would_hold(&self, len: u32) -> bool {
+        self.held.admits(len.into(), self.room(), Demand::Read)
     }
 
     /// Adds a block that has no entry yet, and appends those that give way to `evicted`. Returns

@@ -32,12 +32,20 @@ impl BlockStore {
         self.inner.disks.iter().for_each(|disk| disk.renew(id));
     }
 
-    /// Counts a reader's miss of a block of `len` bytes, and reports whether a tier would keep it with
-    /// [`Policy::Hold`].
+    /// Counts a reader's miss of a block that is not fetched. Misses show which held blocks nobody reads any more.
+    #[doc(hidden)]
+    pub fn count_miss(&self, id: &BlockId) {
+        self.inner.memory.count_miss(id);
+        if let Some(disk) = self.inner.disks.preferred(id) {
+            disk.count_miss(id);
+        }
+    }
+
+    /// Reports whether a tier would keep a block of `len` bytes with [`Policy::Hold`].
     #[doc(hidden)]
     pub fn would_hold(&self, id: &BlockId, len: u32) -> bool {
-        let in_memory = self.inner.memory.would_hold(id, len);
-        self.inner.disks.would_hold(id, len) || in_memory
+        let disk = self.inner.disks.preferred(id);
+        self.inner.memory.would_hold(id, len) || disk.is_some_and(|it| it.would_hold(len))
     }
 
     /// Lets loaded blocks take the room of held ones that are not used from now on.

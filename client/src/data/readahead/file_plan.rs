@@ -63,8 +63,10 @@ pub(crate) struct NotedRead {
 pub(super) struct PlanStep<'a> {
     pub(super) ledger: &'a mut Ledger,
     pub(super) host: &'a mut dyn PlanHost,
-    /// The start of the file, and the position beyond which its reader reads nothing.
+    /// The start and the end of the file.
     pub(super) base: u64,
+    pub(super) file_end: u64,
+    /// The position beyond which the reader reads nothing.
     pub(super) end: u64,
     pub(super) block_len: u64,
     /// True if the reader has announced these bytes. Such a hint costs nothing.
@@ -155,10 +157,14 @@ impl FilePlan {
             ledger: &mut self.ledger,
             host,
             base,
+            file_end: base + size,
             end: base + announced.map_or(size, |it| it.end.clamp(read.bytes.end, size)),
             block_len: self.settings.block_len,
             is_announced: announced.is_some_and(|it| it.contains(&read.bytes.start)),
         };
+        if read.bytes.end == size {
+            step.ledger.pay_out_savings();
+        }
         let may_load = self.settings.prefetches_models;
         let seen = self.model.on_read(read, may_load, step);
         if seen.is_part_of_load {

@@ -107,20 +107,26 @@ impl Ledger {
         self.remove(range);
     }
 
-    /// Makes the present and further loans of this `kind`. Returns false if the directory gives none.
-    pub(super) fn borrow_for(&mut self, kind: LoanKind) -> bool {
-        if self.record.lendable(kind, self.memory) == 0 {
-            return false;
-        }
+    /// Reports whether the directory gives a loan of this `kind`.
+    pub(super) fn can_borrow_for(&self, kind: LoanKind) -> bool {
+        self.record.lendable(kind, self.memory) > 0
+    }
+
+    /// Makes the present and further loans of this `kind`.
+    pub(super) fn borrow_for(&mut self, kind: LoanKind) {
         self.record.take_back(self.loan_kind, self.borrowed);
         self.record.lend(kind, self.borrowed);
         self.loan_kind = kind;
-        true
+    }
+
+    /// Gives up the savings, because a reader has come to the end of its file, which may stay open.
+    pub(super) fn pay_out_savings(&mut self) {
+        self.pay_out(self.savings);
     }
 
     /// Settles with the directory, because the last handle is closed.
     pub(super) fn close(&mut self) {
-        self.pay_out(self.savings);
+        self.pay_out_savings();
         if self.borrowed > 0 {
             self.record.note_wrong_start(self.loan_kind, self.borrowed);
         }
@@ -148,7 +154,9 @@ impl Ledger {
         let repaid = bytes.min(self.borrowed);
         self.savings -= bytes;
         self.borrowed -= repaid;
-        self.record.take_back(self.loan_kind, repaid);
+        if repaid > 0 {
+            self.record.repay(self.loan_kind, repaid);
+        }
         self.record.earn(bytes - repaid);
     }
 

@@ -17,6 +17,7 @@ use std::ops::Range;
 use hashlink::LinkedHashMap;
 
 use super::file_plan::PlanStep;
+use super::ledger::Ledger;
 use super::record::LoanKind;
 use super::{MAX_UNREAD, SHARD_SPAN, ShardRange};
 use crate::data::fetch::FetchMode;
@@ -136,7 +137,7 @@ impl ModelLoad {
     }
 
     /// Records a `read` that lies in its file and is not empty, and fetches the visits that follow
-    /// it. A load begins only if it `may_load`, and the directory lends the bytes.
+    /// it. A load begins only if it `may_load`.
     pub(super) fn on_read(
         &mut self,
         read: &ShardRange,
@@ -174,7 +175,7 @@ impl ModelLoad {
         if seen.shows_load
             && may_load
             && !self.is_loading
-            && step.ledger.borrow_for(file.loan_kind())
+            && open_account(file.loan_kind(), step.ledger)
         {
             self.is_loading = true;
             // After the visits, the copies begin at the first tensor.
@@ -396,6 +397,19 @@ impl ModelLoad {
             ..place.end.min(pieces.end * TRANSFER) - place.start;
         ShardRange { shard, bytes }
     }
+}
+
+/// Prepares `ledger` for a load that borrows for `kind`. Returns false if it is not to begin.
+fn open_account(kind: LoanKind, ledger: &mut Ledger) -> bool {
+    if !ledger.can_borrow_for(kind) {
+        if kind == LoanKind::Tensors {
+            return false;
+        }
+        // Without a loan, the lead of the load doubles.
+        ledger.save_for(MAX_UNREAD);
+    }
+    ledger.borrow_for(kind);
+    true
 }
 
 /// Moves the cursor that the read of `bytes` continues, which is read number `used`. Returns true if

@@ -1,8 +1,8 @@
 //! The outcome of read-ahead, for each directory.
 //!
-//! Each entry is also made in the records of all directories above, and a guess needs the consent
-//! of them all. So a new directory begins with the record of its parent, and the bound on wasted
-//! bytes holds for every tree.
+//! Each entry is also made in the records of all directories above. A directory may always spend what
+//! it has earned itself. Anything more needs the consent of all those records. So a new directory
+//! begins with the record of its parent, and a tree has one wrong start and not one in each directory.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use super::MAX_UNREAD;
 use super::lengths::{Forecast, StreamLengths, StreamStart};
 use crate::data::memory::StreamId;
 
-/// The credit of a new record, and the most that is saved, in bytes.
-pub(crate) const MAX_CREDIT: u64 = 16 << 20;
+/// The credit of a new record in bytes. As much again can be earned.
+pub(crate) const FIRST_CREDIT: u64 = 16 << 20;
 
 /// Most bytes of unpaid loans with which a directory gets a further one.
 pub(super) const TOLERATED_DEBT: u64 = 4 << 20;
@@ -73,6 +73,8 @@ struct Loans {
     open: AtomicU64,
     /// Those of files that were closed: their start was wrong.
     unpaid: AtomicU64,
+    /// Those that were paid back since the last wrong start.
+    repaid: AtomicU64,
 }
 
 impl DirectoryRecords {
@@ -129,7 +131,7 @@ impl DirectoryRecord {
     fn new(parent: Option<Arc<Self>>) -> Self {
         Self {
             parent,
-            credit: AtomicI64::new(signed(MAX_CREDIT)),
+            credit: AtomicI64::new(signed(FIRST_CREDIT)),
             loans: Default::default(),
             created: Instant::now(),
             fades_at: AtomicU64::new(FADES_AFTER.as_secs()),
@@ -139,13 +141,14 @@ impl DirectoryRecord {
 
     /// Returns the bytes that a guess may spend.
     pub(crate) fn credit(&self) -> u64 {
-        self.lowest_credit().try_into().unwrap_or(0)
+        let credit = self.lowest_credit().max(self.own_credit());
+        credit.try_into().unwrap_or(0)
     }
 
     /// Reports whether the rest of a piece may be fetched with a read of it. That may overdraw the
     /// credit, because the guesses that look further ahead often have all of it on its way.
     pub(crate) fn pays_for_rest_of_piece(&self) -> bool {
-        self.lowest_credit() > -signed(MAX_CREDIT / 2)
+        self.own_credit() > 0 || self.lowest_credit() > -signed(FIRST_CREDIT / 2)
     }
 
     /// Pays for `bytes` that are fetched on a guess.
@@ -155,18 +158,14 @@ impl DirectoryRecord {
         }
     }
 
-    /// Adds `bytes` to the credit. What does not fit there pays back wrong starts.
+    /// Adds `bytes` to the credit. Beyond that of a new record, they first pay for wrong starts.
     pub(crate) fn earn(&self, bytes: u64) {
         for record in self.and_above() {
-            // A full record is not written to, which would take its cache line from other threads.
-            let full = signed(MAX_CREDIT);
-            let add = |it: i64| (it < full).then(|| it.saturating_add(signed(bytes)).min(full));
-            let before = record.credit.fetch_update(Relaxed, Relaxed, add);
-            let room = before.map_or(0, |before| full.abs_diff(before));
-            let mut surplus = bytes.saturating_sub(room);
+            let mut surplus = record.add_credit(bytes, FIRST_CREDIT);
             for loans in &record.loans {
                 surplus -= take(&loans.unpaid, surplus);
             }
+            record.add_credit(surplus, 2 * FIRST_CREDIT);
         }
     }
 
@@ -176,11 +175,17 @@ impl DirectoryRecord {
             LoanKind::Stream => memory,
             LoanKind::Weights | LoanKind::Tensors => MAX_UNREAD,
         };
-        let lendable = |loans: &Loans| match loans.unpaid.load(Relaxed) {
-            ..=TOLERATED_DEBT => limit.saturating_sub(loans.open.load(Relaxed)),
-            _ => 0,
-        };
-        self.loans_of(kind).map(lendable).min().unwrap_or(0)
+        let mut by_consent = limit;
+        let mut earned = 0;
+        for loans in self.loans_of(kind) {
+            if loans.unpaid.load(Relaxed) > TOLERATED_DEBT {
+                return earned;
+            }
+            let open = loans.open.load(Relaxed);
+            by_consent = by_consent.min(limit.saturating_sub(open));
+            earned = earned.max(loans.repaid.load(Relaxed).min(limit).saturating_sub(open));
+        }
+        by_consent.max(earned)
     }
 
     pub(super) fn lend(&self, kind: LoanKind, bytes: u64) {
@@ -189,10 +194,18 @@ impl DirectoryRecord {
         }
     }
 
-    /// Takes back `bytes` of an open loan.
+    /// Takes back `bytes` of an open loan, because they are now borrowed for another purpose.
     pub(super) fn take_back(&self, kind: LoanKind, bytes: u64) {
         for loans in self.loans_of(kind) {
             take(&loans.open, bytes);
+        }
+    }
+
+    /// Records that reads have paid back `bytes` of an open loan.
+    pub(super) fn repay(&self, kind: LoanKind, bytes: u64) {
+        self.take_back(kind, bytes);
+        for loans in self.loans_of(kind) {
+            loans.repaid.fetch_add(bytes, Relaxed);
         }
     }
 
@@ -202,7 +215,9 @@ impl DirectoryRecord {
         for record in self.and_above() {
             let loans = &record.loans[kind as usize];
             take(&loans.open, bytes);
-            loans.unpaid.fetch_add(bytes, Relaxed);
+            if loans.unpaid.fetch_add(bytes, Relaxed) + bytes > TOLERATED_DEBT {
+                loans.repaid.store(0, Relaxed);
+            }
             record.postpone_fading(now);
         }
     }
@@ -245,6 +260,21 @@ impl DirectoryRecord {
         self.and_above().map(move |it| &it.loans[kind as usize])
     }
 
+    /// Adds as many of `bytes` to the credit as keep it within `most`. Returns the others.
+    fn add_credit(&self, bytes: u64, most: u64) -> u64 {
+        let most = signed(most);
+        // A full record is not written to, which would take its cache line from other threads.
+        let add =
+            |it: i64| (it < most && bytes > 0).then(|| it.saturating_add(signed(bytes)).min(most));
+        let before = self.credit.fetch_update(Relaxed, Relaxed, add);
+        bytes.saturating_sub(before.map_or(0, |before| most.abs_diff(before)))
+    }
+
+    /// Returns the credit that this directory has earned itself.
+    fn own_credit(&self) -> i64 {
+        self.credit.load(Relaxed) - signed(FIRST_CREDIT)
+    }
+
     fn lowest_credit(&self) -> i64 {
         let credits = self.and_above().map(|it| it.credit.load(Relaxed));
         credits.min().unwrap_or(0)
@@ -256,7 +286,7 @@ impl DirectoryRecord {
             return;
         }
         self.postpone_fading(now);
-        self.credit.store(signed(MAX_CREDIT), Relaxed);
+        self.credit.fetch_max(signed(FIRST_CREDIT), Relaxed);
         for loans in &self.loans {
             loans.open.store(0, Relaxed);
             loans.unpaid.store(0, Relaxed);

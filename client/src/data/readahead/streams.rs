@@ -109,6 +109,9 @@ impl Streams {
         };
         if stream.end >= step.end {
             stream.release(step);
+            if !step.is_announced && stream.begun_at == StreamStart::FileStart {
+                stream.note_end(&step.ledger.record);
+            }
         }
         // Of two readers that have come to the same place, the later one goes on.
         if let Some(mut other) = self.by_end.insert(stream.end, stream) {
@@ -154,7 +157,8 @@ impl Streams {
     /// have `room` for so many unread bytes.
     pub(super) fn next_fill(&self, end: u64, block_len: u64, room: u64) -> Option<Range<u64>> {
         let stream = self.by_end.get(&end)?;
-        let start = stream.to_fill.start;
+        let beyond_window = stream.requested.next_multiple_of(block_len);
+        let start = stream.to_fill.start.max(beyond_window);
         let block = start..start.saturating_add(block_len).min(stream.file_end);
         let is_wanted = !block.is_empty() && block.end <= stream.to_fill.end;
         (is_wanted && block.end - end <= room).then_some(block)
@@ -229,7 +233,7 @@ impl Stream {
             start: first.start,
             end: first.end,
             was_continued: false,
-            file_end: step.end,
+            file_end: step.file_end,
             seems_ended: false,
             outlook: Outlook::UNKNOWN,
             requested: page_end(first.end),

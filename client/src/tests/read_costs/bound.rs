@@ -12,7 +12,7 @@ use super::Host;
 use super::files;
 use super::readers::PAGE;
 use crate::FileHandle;
-use crate::data::readahead::record::MAX_CREDIT;
+use crate::data::readahead::record::FIRST_CREDIT;
 use crate::tests::{KIB, MIB};
 
 /// Small enough that one wrong start is little beside what is read.
@@ -109,7 +109,7 @@ async fn check_seeds(seeds: std::ops::Range<u64>) {
             }
         }
         // The loan for one wrong start, the credit of a new record, and as much again for what is overdrawn.
-        let wrong_start = host.fs.services.data.memory.capacity() + 2 * MAX_CREDIT;
+        let wrong_start = host.fs.services.data.memory.capacity() + 2 * FIRST_CREDIT;
         for round in 0..60 {
             let open = program.follow_habit().await;
             sleep(Duration::from_millis(200)).await;

@@ -169,6 +169,20 @@ pub(super) async fn small_reads_warm_a_node(host: &Host) {
     }
 }
 
+/// Counts the second of two passes in which each 256 KiB have a request of their own, as at a gateway.
+pub(super) async fn short_ranges_warm_a_node(host: &Host) {
+    let path = files::data_set(&host.objects, "bin", 1, 16 * MIB).remove(0);
+    for _ in 0..2 {
+        host.fs.services.data.memory.clear();
+        host.begin_count();
+        for at in (0..16 * MIB).step_by(FAULT as usize) {
+            let file = host.fs.open(&path).await.unwrap();
+            file.will_read(at..at + FAULT);
+            file.read(at, FAULT as u32).await.unwrap();
+        }
+    }
+}
+
 /// Fills the node with the start of a file of 256 MiB, and begins to count.
 async fn file_in_full_node(host: &Host, path: &str) -> CachedFile {
     files::put(&host.objects, path, 256 * MIB, &[], &[]);
@@ -183,6 +197,20 @@ pub(super) async fn records_beyond_a_full_node(host: &Host) {
     let file = file_in_full_node(host, "/set/train.rec").await;
     for n in &shuffled(0..4096)[..400] {
         file.read(n * 64 * KIB..(n + 1) * 64 * KIB, 32 * KIB).await;
+    }
+}
+
+/// Counts the sixth epoch over shuffled records of 16 MiB, after a data set that nobody reads any more.
+pub(super) async fn records_of_the_next_data_set(host: &Host) {
+    file_in_full_node(host, "/set/old.rec").await;
+    let path = files::data_set(&host.objects, "rec", 1, 16 * MIB).remove(0);
+    for _ in 0..6 {
+        host.fs.services.data.memory.clear();
+        host.begin_count();
+        let file = CachedFile::open(host, &path).await;
+        for n in shuffled(0..64) {
+            file.read(n * FAULT..(n + 1) * FAULT, FAULT).await;
+        }
     }
 }
 

@@ -170,14 +170,17 @@ impl Stream {
     /// Works out the blocks that nodes are to fill whole if `bytes` more are read: those of which the
     /// stream has half. For less, the store sends only the bytes themselves.
     fn expect_bytes(&mut self, bytes: u64, step: &PlanStep<'_>) {
-        let expected = self.start..self.end.saturating_add(bytes).min(self.file_end);
+        let bytes = if step.is_announced { u64::MAX } else { bytes };
+        let expected = self.start..self.end.saturating_add(bytes).min(step.end);
+        // The blocks at the ends of a long range are usually shared with the ranges beside it.
+        let takes_ends = step.is_announced && expected.end - expected.start >= step.block_len;
         let block_at = |position: u64| {
             let start = position - position % step.block_len;
-            start..start.saturating_add(step.block_len).min(self.file_end)
+            start..start.saturating_add(step.block_len).min(step.file_end)
         };
         let has_half = |block: &Range<u64>| {
             let part = block.end.min(expected.end) - block.start.max(expected.start);
-            step.is_announced || 2 * part >= block.end - block.start
+            takes_ends || 2 * part >= block.end - block.start
         };
         let first = block_at(expected.start);
         let last = block_at(expected.end - 1);

@@ -1,6 +1,6 @@
 //! What a directory learns from the readers of its files.
 
-use super::super::record::{FADES_AFTER, MAX_CREDIT};
+use super::super::record::{FADES_AFTER, FIRST_CREDIT};
 use super::*;
 
 const SIZE: u64 = 256 * MIB;
@@ -34,7 +34,7 @@ fn readers_are_expected_to_stop_where_those_before_them_have() {
 fn after_a_wrong_start_windows_double_until_a_reader_has_used_its_own() {
     let records = DirectoryRecords::default();
     read_start(&records, "/set/a", 2 * MIB);
-    assert!((8 * MIB..=8 * MIB + MAX_CREDIT).contains(&early_window(&records, "/set/b")));
+    assert!((8 * MIB..=8 * MIB + FIRST_CREDIT).contains(&early_window(&records, "/set/b")));
     assert_eq!(early_window(&records, "/set/c"), WINDOW);
 }
 
@@ -56,6 +56,43 @@ fn good_readers_elsewhere_do_not_pay_for_the_next_wrong_start_of_a_directory() {
 }
 
 #[test]
+fn a_directory_keeps_what_it_has_earned_beside_one_that_wastes() {
+    let records = DirectoryRecords::default();
+    early_window(&records, "/shards/a");
+    early_window(&records, "/shards/b");
+    read_start(&records, "/table/a", MIB);
+    records.of_file("/table/a").spend(4 * FIRST_CREDIT);
+    assert_eq!(records.of_file("/new/a").credit(), 0);
+    assert_eq!(records.of_file("/shards/c").credit(), FIRST_CREDIT);
+    assert_eq!(early_window(&records, "/shards/c"), WINDOW);
+}
+
+#[test]
+fn files_that_were_read_whole_pay_back_their_loans_although_they_stay_open() {
+    let records = DirectoryRecords::default();
+    let read_whole = |_| {
+        let mut reader = Reader::open(&records, "/set/a", 32 * MIB);
+        reader.read_in_steps(0, 32 * MIB, MIB);
+        reader
+    };
+    let open: Vec<_> = (0..100).map(read_whole).collect();
+    assert_eq!(open[99].host.fetches.len(), 1);
+}
+
+#[test]
+fn a_short_announced_range_has_no_block_filled_and_a_long_one_all() {
+    for (range, from_store) in [
+        (3 * MIB..4600 * KIB, 1528 * KIB),
+        (3 * MIB..9 * MIB, 3 * BLOCK),
+    ] {
+        let mut reader = Reader::new(SIZE);
+        reader.handle = PlanReader::new(Some(range.clone()));
+        reader.read_in_steps(range.start, range.end - range.start, MIB);
+        assert_eq!(reader.store_bytes(), from_store);
+    }
+}
+
+#[test]
 fn a_scan_of_short_headers_wastes_nothing_and_costs_no_quick_start() {
     let records = DirectoryRecords::default();
     for _ in 0..100 {
@@ -74,7 +111,7 @@ fn files_that_stay_open_share_one_loan() {
     };
     let readers: Vec<_> = (0..100).map(open).collect();
     let sent: u64 = readers.iter().map(Reader::sent).sum();
-    assert!(sent <= (200 + 1024) * MIB + MAX_CREDIT, "{sent}");
+    assert!(sent <= (200 + 1024) * MIB + FIRST_CREDIT, "{sent}");
 }
 
 #[test]
@@ -86,7 +123,7 @@ fn an_announced_range_needs_no_record_and_leaves_none() {
     reader.read(10 * MIB, MIB);
     assert_eq!(reader.sent(), 50 * MIB);
     reader.close();
-    assert!(records.of_file("/set/c").credit() == MAX_CREDIT);
+    assert_eq!(read_start(&records, "/set/c", MIB), 0);
 }
 
 #[tokio::test(start_paused = true)]

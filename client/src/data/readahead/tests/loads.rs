@@ -77,17 +77,22 @@ fn a_loader_that_skips_most_of_each_shard_costs_one_wrong_start() {
 }
 
 #[test]
-fn a_load_that_was_mostly_wasted_is_the_last_one_until_its_bytes_are_earned() {
+fn after_a_wasted_load_the_next_one_doubles_its_lead_until_the_bytes_are_earned() {
     let records = DirectoryRecords::default();
+    // Returns the lead after 32 MiB, and then reads up to `len`.
     let load = |path: &str, len: u64| {
         let mut loader = open_in(&records, path, 1, 512 * MIB, 128 * MIB);
-        loader.copy(0, len, 1);
+        loader.copy(0, 32 * MIB, 1);
+        let lead = loader.store_bytes() / MIB - 32;
+        loader.copy(32 * MIB, len - 32 * MIB, 1);
         loader.close();
-        loader.plan.is_loading()
+        assert!(loader.plan.is_loading());
+        lead
     };
-    assert!(load("/a/model.gguf", 32 * MIB));
-    assert!(!load("/b/model.gguf", 512 * MIB));
-    assert!(load("/c/model.gguf", 512 * MIB));
+    assert_eq!(load("/a/model.gguf", 64 * MIB), 480);
+    // It has the window of its stream, and what its reads have earned.
+    assert!((32..=128 + 64).contains(&load("/b/model.gguf", 512 * MIB)));
+    assert_eq!(load("/c/model.gguf", 512 * MIB), 480);
 }
 
 #[test]
