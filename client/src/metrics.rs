@@ -37,7 +37,7 @@ millpond_proto::metrics! {
         /// Bytes fetched before they were asked for
         pub(crate) readahead_bytes: Counter = "readahead_bytes",
         /// Those of the bytes fetched ahead that a program has then read
-        readahead_used_bytes: Counter = "readahead_used_bytes",
+        pub(crate) readahead_used_bytes: Counter = "readahead_used_bytes",
         /// Read-ahead that was cancelled because its readers had gone
         pub(crate) recalled_bytes: Counter = "readahead_recalled_bytes",
         /// Bytes of file data in the local memory tier

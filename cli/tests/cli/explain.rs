@@ -111,3 +111,18 @@ fn a_slow_network_node_mount_and_kernel_are_named() {
         assert_names(&lake, "gpu", "kernel", "1 MiB at a time")
     });
 }
+
+#[test]
+fn the_use_of_read_ahead_is_shown_for_a_mount() {
+    if !can_mount() {
+        return;
+    }
+    let mut lake = Lake::start(1, 1, &[]);
+    lake.put_files("shards", 1, 8 << 20);
+    lake.mount_with("gpu", &[]);
+    let shard = lake.path("gpu/shards/00000").display().to_string();
+    let explained = lake.json(&["explain", &shard, "--duration", "60s"]);
+    let read_ahead = &explained["read_ahead"];
+    assert_eq!(read_ahead["fetched_bytes"], 7 << 20, "{explained}");
+    assert_eq!(read_ahead["used_bytes"], 7 << 20, "{explained}");
+}

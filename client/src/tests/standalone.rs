@@ -116,6 +116,10 @@ async fn a_sequential_reader_reads_each_byte_of_the_ufs_once() {
     assert_eq!(fs.ufs_bytes(), 64 * MIB);
     let ahead = fs.services.cluster.metrics.readahead_bytes.get();
     assert!(ahead > 32 * MIB, "only {ahead} bytes were read ahead");
+    assert_eq!(
+        fs.services.cluster.metrics.readahead_used_bytes.get(),
+        ahead
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

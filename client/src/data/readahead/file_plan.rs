@@ -205,13 +205,12 @@ impl FilePlan {
 
     /// Records that `reader` is closed. Returns the holders whose read-ahead nobody needs any more.
     pub(crate) fn close_reader(&mut self, reader: &PlanReader) -> Vec<StreamId> {
-        let record = &self.ledger.record;
-        // Such streams do not show how far programs read.
+        // The streams of a hint or a load do not show how far programs read.
         let teaches = reader.announced.is_none() && !self.is_loading();
         if let Some((end, _)) = reader.last_stream.filter(|_| teaches) {
-            self.streams.note_left(end, record);
+            self.streams.note_left(end, &self.ledger.record);
         }
-        let mut holders = self.streams.close(reader.id, teaches.then_some(record));
+        let mut holders = self.streams.close(reader.id, teaches, &mut self.ledger);
         holders.extend(reader.strides.ids());
         holders
     }

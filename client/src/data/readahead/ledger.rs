@@ -102,7 +102,7 @@ impl Ledger {
         }
     }
 
-    /// Gives up `range`, which has left the memory unread. Fetching it again costs again.
+    /// Gives up `range`, which was evicted or cancelled. Fetching it again costs again.
     pub(super) fn write_off(&mut self, range: &Range<u64>) {
         self.remove(range);
     }

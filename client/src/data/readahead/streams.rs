@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use super::PAGE;
 use super::file_plan::PlanStep;
+use super::ledger::Ledger;
 use super::lengths::{StreamStart, WHOLE_FILE};
 use super::read_rate::ReadRate;
 use super::record::DirectoryRecord;
@@ -130,22 +131,24 @@ impl Streams {
         }
     }
 
-    /// Ends the streams whose last read came through `handle`, and tells `record` how much of the
-    /// file's start was read. Returns those with read-ahead.
+    /// Ends the streams whose last read came through `handle`. If that `teaches`, the directory hears
+    /// how much of the file's start was read. Returns those with read-ahead, which is to be cancelled.
     pub(super) fn close(
         &mut self,
         handle: StreamId,
-        record: Option<&DirectoryRecord>,
+        teaches: bool,
+        ledger: &mut Ledger,
     ) -> Vec<StreamId> {
         let mut closed = Vec::new();
         self.by_end.retain(|_, stream| {
             if stream.handle != handle {
                 return true;
             }
-            if let Some(record) = record.filter(|_| stream.begun_at == StreamStart::FileStart) {
-                stream.note_end(record);
+            if teaches && stream.begun_at == StreamStart::FileStart {
+                stream.note_end(&ledger.record);
             }
             if stream.rate.is_some() || stream.has_window() {
+                ledger.write_off(&(stream.end..stream.requested));
                 closed.push(stream.id);
             }
             false
