@@ -13,6 +13,7 @@ use millpond_store::{Policy, Quota};
 use super::validation::BlockRange;
 use super::{NodeService, RequestRefusal, send_answer};
 use crate::fill::FillJob;
+use crate::quotas::Allowance;
 
 impl NodeService {
     /// Answers a peek: a read of a block that this node already has or is just reading from the UFS. Otherwise the
@@ -64,14 +65,23 @@ impl NodeService {
         }
     }
 
-    /// Reports whether the block of `job` fits without evicting another one.
+    /// Reports whether the block of `job` would be kept, without evicting another one.
     pub(super) fn has_free_room(&self, job: &FillJob) -> bool {
         let len = job.block_len();
+        let is_in_quota = |allowance: &Allowance| allowance.has_free_room(len);
         self.store.has_free_room(len)
-            && job
-                .allowance
-                .as_ref()
-                .is_none_or(|it| it.has_free_room(len))
+            && job.allowance.as_ref().is_none_or(is_in_quota)
+            && self.would_keep(job)
+    }
+
+    /// Reports whether the block of `job` would be kept, if need be in place of another one. Held
+    /// blocks never take all of a tier, so one may be refused although there is room.
+    fn would_keep(&self, job: &FillJob) -> bool {
+        let len = job.block_len();
+        let is_in_quota = |allowance: &Allowance| allowance.would_hold(len);
+        job.policy != Policy::Hold
+            || (self.store.would_hold(&job.block, len)
+                && job.allowance.as_ref().is_none_or(is_in_quota))
     }
 
     /// Counts a client's failed peek. Reports whether there were many, or the client would read from
@@ -103,14 +113,8 @@ impl NodeService {
 
     /// Reports whether small reads may have the block of `job` filled, and pays for it if so.
     fn admits_for_peeks(&self, job: &FillJob) -> bool {
-        if self.has_free_room(job) {
-            return true;
-        }
-        let len = job.block_len();
-        let is_in_quota = || job.allowance.as_ref().is_none_or(|it| it.would_hold(len));
-        let would_stay =
-            job.policy != Policy::Hold || (self.store.would_hold(&job.block, len) && is_in_quota());
-        would_stay && self.peek_misses.try_pay(len)
+        self.has_free_room(job)
+            || (self.would_keep(job) && self.peek_misses.try_pay(job.block_len()))
     }
 }
 

@@ -788,3 +788,27 @@ async fn fills_ahead_evict_no_pinned_or_held_block() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peeks_fill_no_block_that_a_disk_full_of_held_ones_would_refuse() {
+    let world = World::with_options(80, &[("cache_profile", "dataset")]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let tiers = StoreConfig::new(0, Some((dir.path().to_owned(), 32 * BLOCK)), None);
+    let node = Node::start(&world.ca, 1, &world.mounts, tiers).await;
+    world.join_all(2, &[&node]);
+    for index in 0..40 {
+        world.read(&node, index).await.unwrap();
+        node.wait_for_fills().await;
+        node.store.flush().await;
+    }
+    for (index, offset) in (40..80).flat_map(|index| [100, 300, 500].map(|at| (index, at))) {
+        let peek = NodeRequest {
+            offset,
+            len: 10,
+            ..world.request(NodeOp::Peek, index)
+        };
+        assert_eq!(world.error_of(&node, &peek).await, ErrorKind::NotFound);
+    }
+    assert_eq!(node.metrics.ufs_reads.get(), 40);
+    node.server.shutdown().await;
+}

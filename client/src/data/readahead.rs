@@ -55,6 +55,12 @@ impl ShardRange {
     }
 }
 
+/// Reports whether a node is to fill a block of `block_len` bytes for a reader of `part` of them. For
+/// less the node decides by itself, since a block that it does not keep costs the store for each reader.
+pub(crate) const fn needs_whole_block(part: u64, block_len: u64) -> bool {
+    4 * part >= 3 * block_len
+}
+
 /// The limits that the source and the memory set for one stream.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WindowLimits {

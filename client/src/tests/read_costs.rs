@@ -73,8 +73,8 @@ costs! {
 
 costs! {
     loaders on Host::with_node(512 * MIB, "dataset");
-    first_column: 29 GETs, 69 MiB, 841 ms;
-    samples_as_tensors: 51 GETs, 24 MiB, 936 ms;
+    first_column: 40 GETs, 80 MiB, 829 ms;
+    samples_as_tensors: 52 GETs, 25 MiB, 939 ms;
     mapped_records: 282 GETs, 27 MiB, 6869 ms;
     header_walk: 55 GETs, 193 MiB, 1422 ms;
     short_ranges_warm_a_node: 0 GETs, 0 MiB, 128 ms;
@@ -84,13 +84,14 @@ costs! {
 costs! {
     loaders on Host::with_node(64 * MIB, "dataset");
     records_of_the_next_data_set: 0 GETs, 0 MiB, 61 ms;
+    long_records_beyond_a_full_node: 90 GETs, 104 MiB, 1449 ms;
     records_beyond_a_full_node: 601 GETs, 21 MiB, 19776 ms;
 }
 
 costs! {
     loaders on Host::with_node(64 * MIB, "default");
-    records_that_evict_blocks: 620 GETs, 51 MiB, 20757 ms;
-    header_walk_beyond_a_full_node: 480 GETs, 14 MiB, 16066 ms;
+    records_that_evict_blocks: 621 GETs, 45 MiB, 20515 ms;
+    header_walk_beyond_a_full_node: 496 GETs, 6 MiB, 16464 ms;
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,8 +8,7 @@ use futures::stream::FuturesUnordered;
 
 use crate::data::fetch::FetchMode;
 use crate::data::memory::FetchReason;
-use crate::data::readahead::PAGE;
-use crate::pieces::TRANSFER;
+use crate::data::readahead::{PAGE, needs_whole_block};
 use crate::reading::ReadService;
 
 /// Most bytes of a file that are fetched because the files before it were opened.
@@ -42,8 +41,8 @@ pub(super) async fn fetch_siblings(
         });
         service.data.fetch_in_batches(&files);
         let each = files.iter().map(|file| {
-            // For less than a piece, no node is to fill a block.
-            let isolated = len < file.size.min(TRANSFER);
+            let first_block = file.size.min(service.data.layout.block_size().bytes());
+            let isolated = !needs_whole_block(len, first_block);
             let mode = FetchMode {
                 isolated,
                 holder: None,

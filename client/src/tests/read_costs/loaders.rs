@@ -214,6 +214,14 @@ pub(super) async fn records_of_the_next_data_set(host: &Host) {
     }
 }
 
+/// Reads 40 shuffled records of 2.5 MiB, which are 100 MiB.
+pub(super) async fn long_records_beyond_a_full_node(host: &Host) {
+    let file = file_in_full_node(host, "/set/train.rec").await;
+    for n in &shuffled(0..50)[..40] {
+        file.read(n * 5 * MIB..n * 5 * MIB + 2560 * KIB, MIB).await;
+    }
+}
+
 pub(super) async fn records_that_evict_blocks(host: &Host) {
     records_beyond_a_full_node(host).await;
 }

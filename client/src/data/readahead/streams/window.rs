@@ -11,7 +11,7 @@ use crate::data::memory::FetchReason;
 use crate::data::readahead::file_plan::PlanStep;
 use crate::data::readahead::lengths::{Forecast, StreamStart, WHOLE_FILE};
 use crate::data::readahead::read_rate::ReadRate;
-use crate::data::readahead::{MAX_UNREAD, PAGE};
+use crate::data::readahead::{MAX_UNREAD, PAGE, needs_whole_block};
 use crate::pieces::TRANSFER;
 
 /// Bytes ahead for each byte that a stream with a quick start has read. The first factor holds up to
@@ -167,8 +167,7 @@ impl Stream {
         }
     }
 
-    /// Works out the blocks that nodes are to fill whole if `bytes` more are read: those of which the
-    /// stream has half. For less, the store sends only the bytes themselves.
+    /// Works out the blocks that nodes are to fill whole if `bytes` more are read.
     fn expect_bytes(&mut self, bytes: u64, step: &PlanStep<'_>) {
         let bytes = if step.is_announced { u64::MAX } else { bytes };
         let expected = self.start..self.end.saturating_add(bytes).min(step.end);
@@ -178,18 +177,18 @@ impl Stream {
             let start = position - position % step.block_len;
             start..start.saturating_add(step.block_len).min(step.file_end)
         };
-        let has_half = |block: &Range<u64>| {
+        let is_needed = |block: &Range<u64>| {
             let part = block.end.min(expected.end) - block.start.max(expected.start);
-            takes_ends || 2 * part >= block.end - block.start
+            takes_ends || needs_whole_block(part, block.end - block.start)
         };
         let first = block_at(expected.start);
         let last = block_at(expected.end - 1);
-        let start = if has_half(&first) {
+        let start = if is_needed(&first) {
             first.start
         } else {
             first.end
         };
-        let end = if has_half(&last) {
+        let end = if is_needed(&last) {
             last.end
         } else {
             last.start

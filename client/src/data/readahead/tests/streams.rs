@@ -41,7 +41,7 @@ fn records_at_random_places_cost_one_wrong_guess_and_a_stream_among_them_is_read
 }
 
 #[test]
-fn nodes_fill_only_the_blocks_of_which_a_record_has_half() {
+fn nodes_fill_only_the_blocks_of_which_a_record_has_most() {
     let mut reader = Reader::new(1 << 40);
     reader.read_in_steps(100 * MIB, 6 * MIB, MIB);
     reader.host.from_store.clear();
