@@ -36,7 +36,7 @@ millpond_proto::metrics! {
         pub(crate) peer_read_bytes: Counter,
         /// Bytes fetched before they were asked for
         pub(crate) readahead_bytes: Counter = "readahead_bytes",
-        /// Those of the bytes fetched ahead that a program has then read
+        /// Bytes fetched ahead that a program has then read
         pub(crate) readahead_used_bytes: Counter = "readahead_used_bytes",
         /// Read-ahead that was cancelled because its readers had gone
         pub(crate) recalled_bytes: Counter = "readahead_recalled_bytes",

@@ -56,9 +56,9 @@ pub(crate) enum Origin {
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct OriginBytes {
     pub(crate) by_origin: [u64; 5],
-    /// Those that were fetched ahead, and are read for the first time.
+    /// Bytes that were fetched ahead, and are read for the first time.
     pub(crate) ahead: u64,
-    /// Those of `ahead` that the record of their directory has paid for.
+    /// The part of `ahead` that the record of their directory has paid for.
     pub(crate) guessed: u64,
 }
 

@@ -69,11 +69,11 @@ pub(crate) struct DirectoryRecord {
 /// The bytes that plans have borrowed for one purpose.
 #[derive(Debug, Default)]
 struct Loans {
-    /// Those of files that are open, whose readers may still come.
+    /// Bytes for files that are open, whose readers may still come.
     open: AtomicU64,
-    /// Those of files that were closed: their start was wrong.
+    /// Bytes for files that were closed: their start was wrong.
     unpaid: AtomicU64,
-    /// Those that were paid back since the last wrong start.
+    /// Bytes that were paid back since the last wrong start.
     repaid: AtomicU64,
 }
 
