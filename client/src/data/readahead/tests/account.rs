@@ -1,4 +1,4 @@
-//! What a directory learns from the readers of its files.
+//! The readers of a directory's files set the price of its next guesses.
 
 use super::super::record::{FADES_AFTER, FIRST_CREDIT};
 use super::*;
