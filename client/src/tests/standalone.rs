@@ -136,16 +136,20 @@ async fn many_sequential_readers_do_not_evict_one_another() {
         store.put(&format!("s{i}/data"), data.clone());
     }
     let fs = standalone(&uri, config).await;
-    let readers = (0..12).map(|i| {
-        let (fs, data) = (fs.clone(), data.clone());
-        async move {
-            let file = fs.open(&format!("/s{i}/data")).await.unwrap();
-            for offset in (0..6 * MIB).step_by(128 << 10) {
-                let got = read(&file, offset, 128 << 10).await.unwrap();
-                assert!(got == data[offset as usize..offset as usize + (128 << 10)]);
-            }
+    let read_on = async |file: &FileHandle, bytes: std::ops::Range<u64>| {
+        for offset in bytes.step_by(128 << 10) {
+            let got = read(file, offset, 128 << 10).await.unwrap();
+            assert!(got == data[offset as usize..offset as usize + (128 << 10)]);
         }
-    });
+    };
+    // The first readers get wider windows than the share that remains for them.
+    let mut files = Vec::new();
+    for i in 0..12 {
+        let file = fs.open(&format!("/s{i}/data")).await.unwrap();
+        read_on(&file, 0..256 * KIB).await;
+        files.push(file);
+    }
+    let readers = files.iter().map(|file| read_on(file, 256 * KIB..6 * MIB));
     futures::future::join_all(readers).await;
     assert_eq!(fs.ufs_bytes(), 12 * 6 * MIB);
     assert_eq!(fs.services.data.memory.holders(), 0);

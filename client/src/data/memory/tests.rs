@@ -38,7 +38,7 @@ fn bytes_never_exceed_the_capacity_and_the_least_recently_used_piece_goes_first(
 }
 
 #[test]
-fn a_stream_gives_up_the_far_end_of_what_it_holds_beyond_its_share() {
+fn a_stream_gives_up_the_far_end_of_what_it_holds_beyond_twice_its_share() {
     let memory = LocalMemory::new(32 << 20);
     let first = StreamId(1);
     memory.join(first);
@@ -46,6 +46,9 @@ fn a_stream_gives_up_the_far_end_of_what_it_holds_beyond_its_share() {
         memory.insert(id(n), 0, zeros(MIB), FROM_STORE, Some(first));
     }
     assert_eq!(memory.join(StreamId(2)), 8 << 20);
+    assert!(memory.reserve(14 << 20).is_none());
+    memory.join(StreamId(3));
+    assert_eq!(memory.join(StreamId(4)), 4 << 20);
     let _room = memory.reserve(14 << 20).unwrap();
     assert!(memory.reserve(8 << 20).is_none());
     assert!((0..9).all(|n| memory.holds_any(&id(n))));

@@ -282,8 +282,9 @@ impl PieceCache {
         }
     }
 
-    /// Ends the claim of each stream to what it holds beyond its share. Those entries have arrived
-    /// last, and so lie furthest from its reader.
+    /// Ends the claim of each stream to what it holds beyond twice its share. Those entries have
+    /// arrived last, and so lie furthest from its reader. A smaller excess is read soon, and would
+    /// be fetched twice.
     pub(super) fn trim_to_shares(&mut self) {
         if std::mem::replace(&mut self.is_trimmed, true) {
             return;
@@ -293,7 +294,7 @@ impl PieceCache {
             let bytes = held.entry(holder).or_default();
             *bytes += weight;
             // The piece that is being read is held besides the window.
-            *bytes > tier.share_of(holder) + 2 * TRANSFER
+            *bytes > 2 * tier.share_of(holder) + 2 * TRANSFER
         });
     }
 
