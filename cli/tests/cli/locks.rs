@@ -181,6 +181,25 @@ fn the_next_owner_of_a_lock_sees_earlier_writes() {
     check_cluster(&mut cluster);
 }
 
+/// One program's lock drops the page that the other is writing, and its read fills the page again.
+#[test]
+fn programs_that_lock_records_of_one_page_read_their_own_writes() {
+    let Some(cluster) = Cluster::with_mounts(1, 10) else {
+        return;
+    };
+    const TIMES: usize = 60;
+    let on = ["one", "one", "one", "two", "two", "two"];
+    let mut all: Vec<_> = on.map(|mount| cluster.locker(mount, "records")).into();
+    for (number, locker) in all.iter_mut().enumerate() {
+        locker.tell(&format!("record {number} {TIMES}"));
+    }
+    for locker in &mut all {
+        assert_eq!(locker.answer(), "ok");
+    }
+    let records = fs::read_to_string(cluster.path("store").join("records")).unwrap();
+    assert_eq!(records, format!("{TIMES:10}").repeat(on.len()));
+}
+
 #[test]
 #[ignore = "long"]
 fn locks_survive_the_death_of_the_leading_coordinator() {

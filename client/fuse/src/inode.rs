@@ -18,6 +18,7 @@ mod map;
 mod names;
 mod numbered;
 mod opens;
+mod page_fills;
 mod read_bytes;
 mod readers;
 mod saved;

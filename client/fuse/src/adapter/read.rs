@@ -38,7 +38,8 @@ pub(super) fn read(
         Ok(open) => open,
         Err(errno) => return timer.fail(reply, errno),
     };
-    files::report_read(mount, &open, kind);
+    let bytes = offset..offset.saturating_add(size.into());
+    files::report_read(mount, &open, bytes, kind);
     let reply = ReadReply {
         reply,
         size,

@@ -77,7 +77,7 @@ pub(super) fn write(
     {
         mount.metrics.add_written_bytes(data.len());
         timer.finish(FuseOutcome::Hit);
-        return acknowledge(mount, &open, (offset, written), how, reply);
+        return acknowledge(mount, &open, (offset, written), how, pid, reply);
     }
     // The writes above wait for no more than a disk. The others may have to wait for the store.
     let data = Bytes::copy_from_slice(data);
@@ -114,7 +114,7 @@ pub(super) fn write(
                 }
                 task.metrics.add_written_bytes(written as usize);
                 timer.finish(FuseOutcome::Miss);
-                acknowledge(&task, &open, (offset, written), how, reply);
+                acknowledge(&task, &open, (offset, written), how, pid, reply);
             }
             Some(Err(error)) => timer.fail(reply, log_failure("write", &error)),
             None => reply.error(Errno::EINTR),
@@ -124,21 +124,25 @@ pub(super) fn write(
     mount.spawn_to_end(request.instrument(tracing::debug_span!("write", offset, bytes = written)));
 }
 
-/// Answers a write of `len` bytes at `offset` that is in the draft. For a direct write, first does
-/// what the kernel does only for cached ones: keeps its pages current, and honours `O_SYNC`.
+/// Answers the write of the thread `writer`, whose `len` bytes at `offset` are in the draft. First
+/// keeps the kernel's pages current, and honours `O_SYNC`, which the kernel does only for cached writes.
 fn acknowledge(
     mount: &Arc<MountState>,
     open: &Arc<FuseFile>,
     (offset, len): (u64, u32),
     (write_flags, flags): (WriteFlags, OpenFlags),
+    writer: u32,
     reply: ReplyWrite,
 ) {
     let is_direct = write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER);
     let reported = is_direct
         .then(|| files::report_direct_write(mount, open, offset, len))
         .flatten();
+    let missed = (!is_direct && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE))
+        .then(|| files::report_cached_write(mount, open, (offset, len), writer))
+        .flatten();
     let syncs = is_direct && flags.0 & libc::O_DSYNC != 0;
-    if reported.is_none() && !syncs {
+    if reported.is_none() && missed.is_none() && !syncs {
         return reply.written(len);
     }
     let (task, open, tid) = (Arc::clone(mount), Arc::clone(open), caller::current());
@@ -146,6 +150,9 @@ fn acknowledge(
         let work = Box::pin(async {
             if let Some(reported) = reported {
                 reported.done().await;
+            }
+            if let Some(missed) = missed {
+                missed.await;
             }
             match syncs {
                 true => fsync::make_durable(&task, open.ino, Some(&open)).await,

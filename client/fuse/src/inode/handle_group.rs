@@ -7,6 +7,8 @@ use millpond_client::{Draft, FileHandle};
 use millpond_proto::FileId;
 use parking_lot::Mutex;
 
+use super::page_fills::PageFills;
+
 /// State shared by all open handles of one inode. Through it, handles that only read see at once
 /// what another handle writes.
 #[derive(Debug, Default)]
@@ -23,6 +25,7 @@ pub(crate) struct HandleGroup {
     pub(crate) is_direct: AtomicBool,
     /// True if the kernel has filled pages since the first of the handles was opened.
     pub(crate) has_filled_pages: AtomicBool,
+    pub(crate) page_fills: PageFills,
     /// True if the kernel may have pages that do not match the file's hash. All reads fail then.
     pub(crate) is_condemned: AtomicBool,
     /// True while the kernel may lack the size that a `setattr` has set. Only the table sets it.

@@ -61,6 +61,8 @@ pub(crate) enum Event {
     MappingNeeded,
     /// A write has bypassed the pages.
     WrittenDirectly { offset: u64, len: u32 },
+    /// A write has gone through pages that were [filled again](super::page_fills) meanwhile.
+    WriteMissed { offset: u64, len: u32 },
     /// A write has arrived.
     Written,
     /// A lock was granted, and reads return this version.
@@ -141,6 +143,8 @@ pub(super) struct CachedPages {
     are_confirmed: bool,
     /// The version that the pages belonged to when the file was last locked or unlocked.
     locked_version: Option<FileId>,
+    /// True if pages may have missed a write since the file was last locked.
+    has_missed_write: bool,
     handles: u32,
     /// Number of [`Event::PagesRenewed`] that are due.
     renewals: u32,
@@ -259,13 +263,18 @@ impl KernelFile<'_> {
             Event::WrittenDirectly { offset, len } => {
                 actions.steps.push(Step::DropPages { offset, len });
             }
+            Event::WriteMissed { offset, len } => {
+                self.pages.has_missed_write = true;
+                actions.steps.push(Step::DropPages { offset, len });
+            }
             // The kernel sends no write until it has the size.
             Event::Written => {
                 self.pages.truncation = self.pages.truncation.filter(|it| !it.is_done)
             }
             Event::Locked(version) => {
                 let before = std::mem::replace(&mut self.pages.locked_version, version);
-                if version.is_none() || before != version {
+                let has_missed_write = std::mem::take(&mut self.pages.has_missed_write);
+                if version.is_none() || before != version || has_missed_write {
                     actions.steps = vec![DROP_ALL_PAGES, self.begin_renewal()];
                 }
             }

@@ -64,6 +64,9 @@ impl Inode {
             sizing,
         }
         .on(event);
+        if !actions.steps.is_empty() && !opens.is_closed() {
+            opens.group.page_fills.watch();
+        }
         if opens.pages.is_truncating() != was_truncating {
             opens
                 .group
@@ -131,6 +134,7 @@ impl Inode {
         opens.previous = None;
         opens.group.is_direct.store(false, Ordering::Relaxed);
         opens.group.has_filled_pages.store(false, Ordering::Relaxed);
+        opens.group.page_fills.forget();
         opens.group.set_successor(None);
         if let Some(draft) = opens.group.draft() {
             opens.attr = None;

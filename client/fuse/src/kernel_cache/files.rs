@@ -3,6 +3,7 @@
 //! The rules are in `inode/kernel_file.rs`. Reads and writes report an event only if a flag of their
 //! handle says that it can have an effect, so most of them lock nothing for it.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -13,6 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::invalidation::{NAME_PATIENCE, expire_names, notify};
 use super::page_cache::ReadKind;
+use crate::callers::caller;
 use crate::inode::{Actions, Event, InodeTable, NewContent, Step};
 use crate::mount_state::MountState;
 use crate::open_files::FuseFile;
@@ -20,6 +22,9 @@ use crate::open_files::FuseFile;
 /// The longest wait for the kernel to drop pages. A read that has one locked may wait long for its
 /// store.
 const PAGES_WAIT: Duration = Duration::from_secs(5);
+
+/// The longest wait for the pages that have missed a write. The write itself may have one locked.
+const MISSED_WRITE_WAIT: Duration = Duration::from_millis(20);
 
 /// Interval at which a read that is held asks again.
 const HOLD_INTERVAL: Duration = Duration::from_millis(5);
@@ -138,9 +143,12 @@ pub(crate) async fn report_foreign_changes(mount: &Arc<MountState>, ino: u64, dr
     }
 }
 
-/// Reports that a read has arrived through `open`.
-pub(crate) fn report_read(mount: &MountState, open: &FuseFile, kind: ReadKind) {
+/// Reports that a read of `bytes` has arrived through `open`.
+pub(crate) fn report_read(mount: &MountState, open: &FuseFile, bytes: Range<u64>, kind: ReadKind) {
     report_request(mount, open);
+    if kind == ReadKind::Pages {
+        open.group.page_fills.note(bytes, caller::current());
+    }
     // Before the data are read, so that a direct write which comes too late for them finds it set.
     let has_filled = &open.group.has_filled_pages;
     if kind == ReadKind::Pages && !has_filled.load(Ordering::SeqCst) {
@@ -165,6 +173,21 @@ pub(crate) fn report_direct_write(
 ) -> Option<Underway> {
     let has_pages = open.group.has_filled_pages.load(Ordering::SeqCst);
     has_pages.then(|| report(mount, open.ino, Event::WrittenDirectly { offset, len }))
+}
+
+/// Reports that the thread `tid` has written `len` bytes at `offset` through the pages. Returns what
+/// its answer has to wait for.
+pub(crate) fn report_cached_write(
+    mount: &Arc<MountState>,
+    open: &FuseFile,
+    (offset, len): (u64, u32),
+    tid: u32,
+) -> Option<impl Future<Output = ()> + use<>> {
+    let bytes = offset..offset.saturating_add(len.into());
+    open.group.page_fills.may_have_missed(&bytes, tid).then(|| {
+        let dropping = report(mount, open.ino, Event::WriteMissed { offset, len });
+        async move { drop(tokio::time::timeout(MISSED_WRITE_WAIT, dropping.done()).await) }
+    })
 }
 
 /// Reports that a read of the thread `tid` ends within the kernel's pages. Returns what its answer
