@@ -250,6 +250,11 @@ impl Fills {
         self.inner.unread.admit(job.block, job.block_len(), room)
     }
 
+    /// Returns the bytes of unread blocks that need no disk: while they are filled, and afterwards.
+    pub(crate) fn room_in_memory(&self) -> u64 {
+        self.inner.limits.bytes + self.inner.store.unheld_memory() / 4
+    }
+
     /// Reports whether `block` was filled ahead, and its reader has yet to read some of it.
     pub(crate) fn is_unread(&self, block: &BlockId) -> bool {
         self.count_read(block, 0).is_some()
@@ -389,7 +394,7 @@ async fn fill_block(
             (block, Tier::Ufs)
         }
     };
-    inner.unread.note_source(&job.block, tier);
+    let unread = inner.unread.note_source(&job.block, tier);
     if is_here() {
         return Ok(tier);
     }
@@ -412,7 +417,7 @@ async fn fill_block(
         .with_policy(*policy)
         .with_ttl(job.ttl)
         .with_demand(job.demand);
-    inner.store.insert(job.block, block).await;
+    inner.store.insert_ahead(job.block, block, unread).await;
     Ok(tier)
 }
 

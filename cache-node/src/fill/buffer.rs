@@ -8,6 +8,7 @@
     reason = "readers share the written front of an allocation whose back is still written"
 )]
 
+use std::mem::MaybeUninit;
 use std::ops::Range;
 use std::ptr::NonNull;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use millpond_store::Block;
 
 /// The buffer of a block whose first [`published`](Self::published) bytes are final.
 ///
-/// - Bytes below `published` never change again. Only the one [`BlockWriter`] accesses the bytes above it.
+/// - Bytes below `published` never change again. Only the one [`BlockWriter`] accesses the bytes above it,
+///   which are not initialised.
 /// - Every page that ends at or below `published` has its checksum.
 pub(crate) struct BlockBuffer {
     memory: NonNull<u8>,
@@ -86,7 +88,8 @@ impl BlockBuffer {
 
 impl Drop for BlockBuffer {
     fn drop(&mut self) {
-        let slice = std::ptr::slice_from_raw_parts_mut(self.memory.as_ptr(), self.len as usize);
+        let start = self.memory.cast::<MaybeUninit<u8>>().as_ptr();
+        let slice = std::ptr::slice_from_raw_parts_mut(start, self.len as usize);
         // SAFETY: `memory` and `len` are those of the box that `BlockWriter::new` leaked, and
         // no slice of it outlives the buffer, because each holds an `Arc` of it.
         drop(unsafe { Box::from_raw(slice) });
@@ -118,7 +121,7 @@ pub(crate) struct BlockWriter {
 impl BlockWriter {
     /// Creates the buffer for a block of `len` bytes.
     pub(crate) fn new(len: u32) -> Self {
-        let memory = Box::into_raw(vec![0u8; len as usize].into_boxed_slice());
+        let memory = Box::into_raw(Box::<[u8]>::new_uninit_slice(len as usize));
         let memory = NonNull::new(memory.cast::<u8>()).expect("a box is never null");
         let checksums = (0..page_count(len)).map(|_| AtomicU32::new(0)).collect();
         Self {

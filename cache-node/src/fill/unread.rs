@@ -53,11 +53,14 @@ impl UnreadBlocks {
         true
     }
 
-    /// Records that `block` comes from `source`.
-    pub(crate) fn note_source(&self, block: &BlockId, source: Tier) {
-        if let Some(entry) = self.blocks.lock().get_mut(block) {
-            entry.source = Some(source);
-        }
+    /// Records that `block` comes from `source`. Returns all unread bytes if it is among them, else 0.
+    pub(crate) fn note_source(&self, block: &BlockId, source: Tier) -> u64 {
+        let mut blocks = self.blocks.lock();
+        let Some(entry) = blocks.get_mut(block) else {
+            return 0;
+        };
+        entry.source = Some(source);
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// Counts `len` bytes of `block` as read. Returns its source if they were unread.

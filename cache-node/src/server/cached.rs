@@ -43,11 +43,18 @@ impl NodeService {
             hit.tier = counted_for(hit.tier);
             CachedRange::Bytes(hit)
         };
-        if reply.takes_files()
+        let takes_files = reply.takes_files();
+        if (takes_files || reply.takes_unverified() && len <= FILE_PIECE)
             && (reply.is_clear() || self.store.locate(block) == Tier::Disk)
             && let Some(range) = self.store.open_range(block, offset, len).await
         {
-            return Ok(Some(CachedRange::File(range, counted_for(Tier::Disk))));
+            if takes_files {
+                return Ok(Some(CachedRange::File(range, counted_for(Tier::Disk))));
+            }
+            reply.reserve(len).await?;
+            if let Some(hit) = range.read_cached() {
+                return Ok(Some(bytes(hit)));
+            }
         }
         if let Some(hit) = self.store.read_memory(block, offset, len) {
             return Ok(Some(bytes(hit)));

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
 use millpond_proto::MountId;
-use millpond_proto::wire::frame::{NodeRequest, SPARSE_FILL_LEN, Tier};
+use millpond_proto::wire::frame::{NodeRequest, SPARSE_FILL_LEN, STREAM_FILL_LEN, Tier};
 use millpond_store::Policy;
 
 use super::validation::BlockRange;
@@ -35,6 +35,10 @@ impl NodeService {
         let job = self.fill_job(request, &range).await?;
         let is_admitted = match request.len {
             SPARSE_FILL_LEN => self.has_free_room(&job),
+            STREAM_FILL_LEN => {
+                let room = self.room_for(&job).min(self.fills.room_in_memory());
+                self.fills.admit_ahead(&job, room)
+            }
             _ => self.fills.admit_ahead(&job, self.room_for(&job)),
         };
         if !is_admitted {

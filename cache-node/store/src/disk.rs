@@ -12,6 +12,7 @@
 //! `encrypted.rs`, and are not passed on.
 //!
 //! - A file is written under `tmp/` and then renamed, so it is complete or absent.
+//! - Long blocks are written past the page cache, as `write_route.rs` decides.
 //! - Every page is verified when it is read. A damaged page drops the block.
 //! - The permission bits of a file say whether the block is held ([`Policy::Hold`]), pinned, or
 //!   due to expire. A restart need not open the files to know.
@@ -38,6 +39,7 @@ mod probe;
 mod scrub;
 mod shared_file;
 mod upkeep;
+mod write_route;
 
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -60,6 +62,7 @@ pub use files::{DiskFaults, FileOp};
 pub use monitor::DiskAccess;
 pub use scrub::ScrubConfig;
 pub use shared_file::{FileRange, SharedFile};
+pub(crate) use write_route::WriteRoute;
 
 use block_dir::{BlockDir, FoundEntry};
 use files::ReadFrom;
@@ -292,6 +295,23 @@ impl DiskTier {
     /// # Cancel safety
     /// A write that has started continues in the background.
     pub async fn write(&self, id: BlockId, block: Block) -> Admission {
+        self.write_directly_until(id, block, async {}).await
+    }
+
+    /// Does the same past the page cache, unless `hurry` ends before the disk is free for that.
+    pub(crate) async fn write_directly_until(
+        &self,
+        id: BlockId,
+        block: Block,
+        hurry: impl Future<Output = ()>,
+    ) -> Admission {
+        let turn = self
+            .inner
+            .blocks
+            .files
+            .direct
+            .wait(block.len(), hurry)
+            .await;
         let free_thread = Arc::clone(&self.inner.writes).acquire_owned();
         let monitor = &self.inner.blocks.monitor;
         let waited = monitor.unless_bypassed(DiskAccess::Write, free_thread);
@@ -302,8 +322,12 @@ impl DiskTier {
         // Not limited in time like a read: the write buffer waits in the background, and `watch_operations` finds a
         // write that hangs.
         let write = tokio::task::spawn_blocking(move || {
-            let admission = this.write_blocking(id, &block);
-            drop(permit);
+            let route = match turn {
+                Some(_) => WriteRoute::Direct,
+                None => WriteRoute::PageCache,
+            };
+            let admission = this.inner.blocks.write(id, &block, route);
+            drop((permit, turn));
             admission
         });
         match write.await {
@@ -314,7 +338,7 @@ impl DiskTier {
 
     /// Does the same as [`write`](Self::write) on the calling thread, without a time limit.
     pub fn write_blocking(&self, id: BlockId, block: &Block) -> Admission {
-        self.inner.blocks.write(id, block)
+        self.inner.blocks.write(id, block, WriteRoute::PageCache)
     }
 
     /// Counts an insert that was refused before it reached the disk, and returns the refusal.

@@ -145,11 +145,16 @@ impl Disks {
     }
 
     /// Writes a block to its preferred directory, or to the next one while the disk fails or is full. Returns the last
-    /// outcome.
-    pub(crate) async fn write(&self, id: BlockId, block: Block) -> Admission {
+    /// outcome. Once `hurry` has ended, the block goes through the page cache.
+    pub(crate) async fn write<F: Future<Output = ()>>(
+        &self,
+        id: BlockId,
+        block: Block,
+        hurry: impl Fn() -> F,
+    ) -> Admission {
         let mut outcome = Admission::Refused(RefusalReason::Bypassed);
         for tier in self.preference_order(&id) {
-            outcome = tier.write(id, block.clone()).await;
+            outcome = tier.write_directly_until(id, block.clone(), hurry()).await;
             let disk_fails = matches!(
                 outcome,
                 Admission::Refused(

@@ -247,6 +247,11 @@ impl MemoryTier {
     /// Counts a block as loaded just now.
     pub(crate) fn renew(&self, id: &BlockId) {
         self.inner.held_shard(id).lock().renew(id);
+        self.favour(id);
+    }
+
+    /// Makes a block that is not held stay as long as the most used ones.
+    pub(crate) fn favour(&self, id: &BlockId) {
         (0..MAX_COUNTED_USES).for_each(|_| drop(self.inner.cache.get(id)));
     }
 

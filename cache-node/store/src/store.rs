@@ -8,7 +8,7 @@ mod write_buffer;
 use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hashlink::LinkedHashSet;
 use millpond_disk::DiskError;
@@ -22,7 +22,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::admission::{Admission, DiskOutcome, InsertOutcome, RefusalReason};
 use crate::block::{Block, Hit};
-use crate::disk::{DiskConfig, DiskTier, FileRange, ScrubConfig, SharedFile};
+use crate::disk::{DiskConfig, DiskTier, FileRange, ScrubConfig, SharedFile, WriteRoute};
 use crate::disks::Disks;
 use crate::memory::MemoryTier;
 use crate::policy::Policy;
@@ -37,6 +37,10 @@ const SHUTDOWN_LIMIT: Duration = Duration::from_secs(20);
 /// Smallest range in bytes that is sent from its file although memory has the block, too.
 // Opening the file takes a thread and several system calls, which pays only if it saves a large copy.
 const MIN_RANGE_BESIDE_MEMORY: u32 = 512 << 10;
+
+/// Time after a request for a file during which new blocks go through the page cache. Readers on
+/// this host take them from there, and not from the memory tier.
+const SHARED_FOR: Duration = Duration::from_secs(600);
 
 /// Limits of a [`BlockStore`].
 #[derive(Debug, Clone)]
@@ -82,6 +86,8 @@ struct BlockStoreInner {
     memory: MemoryTier,
     disks: Arc<Disks>,
     writes: WriteBuffer,
+    /// The time at which a reader outside of this store has last asked for a file.
+    shared_at: Mutex<Option<Instant>>,
     /// The blocks with an expiry time.
     expiries: Expiries,
     /// The blocks that go first when room is needed, in this order.
@@ -160,6 +166,7 @@ impl BlockStore {
                 memory,
                 expiries,
                 released: Mutex::default(),
+                shared_at: Mutex::default(),
                 changers: Semaphore::new(change::MAX_THREADS),
                 writes: WriteBuffer::new(
                     Arc::clone(&disks),
@@ -274,6 +281,7 @@ impl BlockStore {
     /// Opens the file of a block for a reader outside of this store, and counts that as a hit. Returns `None` if the
     /// block is not on disk.
     pub async fn open_file(&self, id: &BlockId) -> Option<SharedFile> {
+        *self.inner.shared_at.lock() = Some(Instant::now());
         let shared = self.inner.disks.open_file(id).await?;
         self.inner.disk_hits.inc();
         Some(shared)
@@ -306,6 +314,13 @@ impl BlockStore {
     /// # Cancel safety
     /// After a cancelled insert the block may be in memory only.
     pub async fn insert(&self, id: BlockId, block: Block) -> InsertOutcome {
+        self.insert_ahead(id, block, 0).await
+    }
+
+    /// Does the same for a block that is among `unread` bytes whose readers are still to come. It
+    /// stays in memory for them: in the memory tier if all of them fit, and else in the page cache.
+    #[doc(hidden)]
+    pub async fn insert_ahead(&self, id: BlockId, block: Block, unread: u64) -> InsertOutcome {
         self.evict_released(block.len() as u64).await;
         if let Some(expires_at) = block.expires_at {
             self.inner.expiries.add(expires_at, id);
@@ -318,12 +333,29 @@ impl BlockStore {
         if memory == Admission::Refused(RefusalReason::TooLarge) {
             self.inner.memory_refused.inc();
         }
-        let disk = if self.inner.disks.is_empty() {
-            DiskOutcome::Known(None)
-        } else {
-            self.inner.writes.insert(id, block).await
+        if self.inner.disks.is_empty() {
+            let disk = DiskOutcome::Known(None);
+            return InsertOutcome { memory, disk };
+        }
+        let shared_at = *self.inner.shared_at.lock();
+        let is_shared = shared_at.is_some_and(|at| at.elapsed() < SHARED_FOR);
+        let route = match is_shared || unread > self.unheld_memory() {
+            true => WriteRoute::PageCache,
+            false => WriteRoute::Direct,
         };
+        if route == WriteRoute::Direct && unread > 0 {
+            // The memory tier would evict it before the blocks that were read already.
+            self.inner.memory.favour(&id);
+        }
+        let disk = self.inner.writes.insert(id, block, route).await;
         InsertOutcome { memory, disk }
+    }
+
+    /// Returns the bytes of the memory tier that held and pinned blocks leave to others.
+    #[doc(hidden)]
+    pub fn unheld_memory(&self) -> u64 {
+        let memory = &self.inner.memory;
+        memory.capacity().saturating_sub(memory.held_bytes())
     }
 
     /// Returns the fastest tier that has the block, or `Tier::None`. Does not count as a use.

@@ -304,7 +304,8 @@ impl PlanRun {
             state.filling += len;
             let data = Arc::clone(&service.data);
             let bytes = range.bytes.clone();
-            let filling = async move { data.fill_blocks(&file, &bytes).await };
+            let is_for_load = state.plan.is_loading();
+            let filling = async move { data.fill_blocks(&file, &bytes, is_for_load).await };
             fills.push(self.then_advance(service, filling, move |state, outcome| {
                 state.filling -= len;
                 match outcome {

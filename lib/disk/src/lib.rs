@@ -11,6 +11,7 @@
 //! |---|---|
 //! | [`breaker`] | [`DiskBreaker`]: makes requests bypass a failing disk |
 //! | [`dir`] | [`CacheDir`]: claims and scans a directory |
+//! | [`direct`] | [`DirectWrites`]: long writes past the page cache |
 //! | [`error`] | [`DiskError`]: the reasons for which a directory cannot be used |
 //! | [`file`](mod@file) | makes private directories, and reads into memory that is not zeroed |
 //! | [`headroom`] | [`CacheLimit`]: makes a cache leave room for data that exist nowhere else |
@@ -19,6 +20,7 @@
 
 pub mod breaker;
 pub mod dir;
+pub mod direct;
 pub mod error;
 pub mod file;
 pub mod headroom;
@@ -27,6 +29,7 @@ pub mod lock;
 
 pub use breaker::{BreakerState, DiskBreaker, IoFailure};
 pub use dir::{CacheDir, ClaimState, DirKind, DirLock};
+pub use direct::DirectWrites;
 pub use error::DiskError;
 pub use file::{make_private_dir, read_up_to};
 pub use headroom::{CacheLimit, Room, is_full, wait_for_room};

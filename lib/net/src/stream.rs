@@ -145,7 +145,10 @@ impl ReceiveHalf {
 
     /// Reports whether a node may send an answer of `len` bytes without verifying them.
     pub(crate) const fn may_be_unverified(&self, len: u32) -> bool {
-        matches!(self, Self::Tcp(receiving) if receiving.mode().takes_file(len))
+        match self {
+            Self::Quic(_) => TcpMode::Unverified.takes_file(len),
+            Self::Tcp(receiving) => receiving.mode().takes_file(len),
+        }
     }
 
     /// Sets the number of bytes that [`chunk`](Self::chunk) has to return. Over QUIC the end of the stream tells it.

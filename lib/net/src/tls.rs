@@ -37,6 +37,10 @@ use pinned::PinnedVerifier;
 const LISTENING: &str = "set up TLS for listening";
 const CONNECTING: &str = "set up TLS for connecting";
 
+/// The protocol that says over QUIC what [`UNVERIFIED_ALPN`] says over TCP. Clients of earlier
+/// releases offer that one over QUIC too, without meaning it.
+const QUIC_UNVERIFIED_ALPN: &[u8] = b"millpond/1-quic-unverified";
+
 /// The role of a process, as its certificate states it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PeerRole {
@@ -226,8 +230,17 @@ millpond_proto::debug_fields!(KeyRequest {});
 /// # Errors
 /// `Invalid` if key, certificate and authority do not belong together.
 pub fn server_config(identity: &TlsIdentity) -> Result<QuicServerConfig, NetError> {
-    let tls = tcp_server_config(identity)?;
+    let mut tls = tcp_server_config(identity)?;
+    tls.alpn_protocols.insert(0, QUIC_UNVERIFIED_ALPN.to_vec());
     QuicServerConfig::try_from(tls).map_err(|e| tls_error(LISTENING, e))
+}
+
+/// Reports whether the caller on `connection` tells the node about damaged pages.
+pub(crate) fn reports_damage(connection: &quinn::Connection) -> bool {
+    let handshake = connection.handshake_data();
+    let agreed =
+        handshake.and_then(|it| it.downcast::<quinn::crypto::rustls::HandshakeData>().ok());
+    agreed.is_some_and(|it| it.protocol.as_deref() == Some(QUIC_UNVERIFIED_ALPN))
 }
 
 /// Returns the TLS settings for accepting TCP connections, with the same rules as [`server_config`].
@@ -268,7 +281,8 @@ fn server_tls(
 /// # Errors
 /// `Invalid` if key, certificate and authority do not belong together.
 pub fn client_config(identity: &TlsIdentity) -> Result<QuicClientConfig, NetError> {
-    let tls = tcp_client_config(identity)?;
+    let mut tls = tcp_client_config(identity)?;
+    tls.alpn_protocols.push(QUIC_UNVERIFIED_ALPN.to_vec());
     QuicClientConfig::try_from(tls).map_err(|e| tls_error(CONNECTING, e))
 }
 

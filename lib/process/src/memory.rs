@@ -7,7 +7,7 @@
 //! | `recycler` | the global allocator: the C library's, with a few large buffers kept for reuse |
 //! | `c_heap` | its calls of `malloc` and `free` |
 //! | `huge_pages`, `slot_map` | its buffers for pieces, blocks and parts, in huge pages |
-//! | `holes` | decides when the heap is trimmed for such buffers |
+//! | `holes` | decides when the heap and such buffers give memory to each other |
 //! | `metrics` | metrics of the process's memory |
 //! | [`relief`] | decides how much a cache may hold while memory is short; pure |
 //! | [`watch()`] | the task that shrinks a cache when memory is short |

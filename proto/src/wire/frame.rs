@@ -139,6 +139,11 @@ crate::named_enum! {
 #[doc(hidden)]
 pub const SPARSE_FILL_LEN: u32 = 1;
 
+/// The length by which such a `Probe` says that it only keeps the store busy for a stream. The node then fills the block
+/// only if its memory can keep it until it is read.
+#[doc(hidden)]
+pub const STREAM_FILL_LEN: u32 = 2;
+
 /// A request to a cache node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRequest {

@@ -27,6 +27,7 @@ use super::layout::BlockPaths;
 use super::monitor::{DiskAccess, DiskMonitor, DiskOperation};
 use super::open_files::OpenFiles;
 use super::shared_file::SharedFile;
+use super::write_route::WriteRoute;
 
 /// The blocks of one directory: their files, the index of them, and the space that they take.
 ///
@@ -243,14 +244,14 @@ impl BlockDir {
     }
 
     /// Writes a block and evicts others if there is no room. Counts the outcome.
-    pub(super) fn write(&self, id: BlockId, block: &Block) -> Admission {
+    pub(super) fn write(&self, id: BlockId, block: &Block, route: WriteRoute) -> Admission {
         self.counters
-            .count_insert(self.write_making_room(id, block))
+            .count_insert(self.write_making_room(id, block, route))
     }
 
     /// Reserves the space of the block's file, writes the file under `tmp/`, and renames it. Returns the outcome
     /// without counting it.
-    fn try_write(&self, id: BlockId, block: &Block) -> Admission {
+    fn try_write(&self, id: BlockId, block: &Block, route: WriteRoute) -> Admission {
         let size = self.codec.footprint(block.data.len());
         // The footer stores the length of a block in 32 bits.
         if size > self.capacity || u32::try_from(block.data.len()).is_err() {
@@ -280,7 +281,7 @@ impl BlockDir {
         let tmp = self.layout.tmp_path(entry.number.into());
         let written = self
             .codec
-            .write(&self.files, &tmp, &id, block)
+            .write(&self.files, &tmp, &id, block, route)
             .and_then(|()| {
                 self.layout.ensure_parent(&self.files, &id)?;
                 self.publish(&id, &entry, &tmp)
@@ -524,7 +525,7 @@ mod tests {
         let blocks = BlockDir::open(DiskConfig::new(dir.path().into(), 1 << 20, None)).unwrap();
         blocks.scan(u64::MAX, &Default::default()).unwrap();
         let id = BlockId::new(FileId([1; 16]), 0);
-        let written = blocks.write(id, &Block::new(vec![7; 1000].into()));
+        let written = blocks.write(id, &Block::new(vec![7; 1000].into()), WriteRoute::PageCache);
         assert_eq!(written, Admission::Accepted);
         let used = blocks.used();
         blocks.scan(u64::MAX, &Default::default()).unwrap();
@@ -542,7 +543,7 @@ mod tests {
                 policy,
                 ..Block::new(vec![7; 10_000].into())
             };
-            blocks.write(id(index), &block)
+            blocks.write(id(index), &block, WriteRoute::PageCache)
         };
         write(0, Policy::Pin);
         for index in 1..60 {

@@ -9,6 +9,7 @@ use millpond_proto::BlockId;
 use super::encrypted::{self, DiskKey};
 use super::files::{DiskFiles, OpenBlockFile};
 use super::format::{self, ALLOCATION_UNIT, BlockReadError};
+use super::write_route::WriteRoute;
 use crate::block::{Block, Hit};
 
 /// Name of the file with the fingerprint of the directory's key. Plain directories have none.
@@ -70,10 +71,11 @@ impl BlockCodec {
         path: &Path,
         id: &BlockId,
         block: &Block,
+        route: WriteRoute,
     ) -> io::Result<()> {
         match &self.0 {
-            Some(key) => key.write(files, path, id, block),
-            None => format::write(files, path, id, block),
+            Some(key) => key.write(files, path, id, block, route),
+            None => format::write(files, path, id, block, route),
         }
     }
 

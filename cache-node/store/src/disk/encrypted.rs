@@ -21,6 +21,7 @@ use millpond_proto::wire::frame::Tier;
 
 use super::files::{DiskFiles, OpenBlockFile};
 use super::format::{self, BlockReadError, read_exact};
+use super::write_route::{LONG_BLOCK, WriteRoute};
 use crate::block::{Block, Hit, piece_checksums};
 
 const PAGE: usize = PAGE_SIZE as usize;
@@ -60,16 +61,21 @@ impl DiskKey {
         path: &Path,
         id: &BlockId,
         block: &Block,
+        route: WriteRoute,
     ) -> io::Result<()> {
         let salt: [u8; SALT] = rand::random();
         let key = self.file_key(id, block.data.len() as u32, &salt);
         format::create(files, path, block, |file| {
-            let (mut page, mut footer) = (Vec::new(), Vec::new());
-            for (number, plain) in (0..).zip(block.data.chunks(PAGE)) {
-                plain.clone_into(&mut page);
-                let tag = key.seal_in_place_separate_tag(nonce(number), Aad::empty(), &mut page);
-                footer.extend_from_slice(tag.expect("a page is shorter than 64 GiB").as_ref());
-                file.write(&page)?;
+            let mut sealed = Vec::with_capacity(block.len().min(LONG_BLOCK));
+            let mut footer = Vec::new();
+            let mut numbers = 0..;
+            for plain in block.data.chunks(LONG_BLOCK) {
+                plain.clone_into(&mut sealed);
+                for (page, number) in sealed.chunks_mut(PAGE).zip(&mut numbers) {
+                    let tag = key.seal_in_place_separate_tag(nonce(number), Aad::empty(), page);
+                    footer.extend_from_slice(tag.expect("a page is shorter than 64 GiB").as_ref());
+                }
+                file.write_by(route, &sealed)?;
             }
             footer.extend_from_slice(&salt);
             file.write(&footer)

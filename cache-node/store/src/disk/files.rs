@@ -2,10 +2,10 @@
 
 use std::fmt;
 use std::fs::{self, File, FileTimes, OpenOptions};
-use std::io::{self, Write as _};
+use std::io;
 use std::num::NonZeroU64;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
@@ -13,6 +13,8 @@ use std::time::SystemTime;
 use millpond_disk::read_up_to;
 use rustix::fs::{Advice, CWD, Mode, OFlags, ResolveFlags};
 use rustix::io::{Errno, ReadWriteFlags};
+
+use super::write_route::{DirectTurns, WriteRoute};
 
 /// A file operation, as named to [`DiskFaults`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -57,6 +59,7 @@ pub(super) struct DiskFiles {
     faults: Option<Arc<dyn DiskFaults>>,
     /// True if opening a file whose name is cached never waits.
     opens_from_cache: bool,
+    pub(super) direct: DirectTurns,
 }
 
 /// The sources that a read may use.
@@ -77,6 +80,8 @@ pub(super) struct OpenBlockFile<'a> {
     path: &'a Path,
     file: File,
     from: ReadFrom,
+    /// Number of bytes that were written.
+    written: u64,
 }
 
 impl DiskFiles {
@@ -88,6 +93,7 @@ impl DiskFiles {
             // Injected faults stand for a disk that has to be asked.
             opens_from_cache: is_local && faults.is_none(),
             faults,
+            direct: DirectTurns::default(),
         }
     }
 
@@ -165,6 +171,7 @@ impl DiskFiles {
             path,
             file,
             from: ReadFrom::Disk,
+            written: 0,
         }
     }
 
@@ -203,10 +210,24 @@ impl OpenBlockFile<'_> {
         Ok(self.file.metadata()?.len())
     }
 
-    /// Writes `bytes` behind those of the previous calls.
+    /// Writes `bytes` behind those of the previous calls, through the page cache.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.write_by(WriteRoute::PageCache, bytes)
+    }
+
+    /// Does the same by `route`.
+    pub(super) fn write_by(&mut self, route: WriteRoute, bytes: &[u8]) -> io::Result<()> {
         self.files.before(FileOp::Write, self.path)?;
-        self.file.write_all(bytes)
+        let offset = self.written;
+        let done = match route {
+            WriteRoute::Direct => (self.files.direct.writes).write_to(&self.file, offset, bytes)?,
+            WriteRoute::PageCache => 0..0,
+        };
+        self.file.write_all_at(&bytes[..done.start], offset)?;
+        self.file
+            .write_all_at(&bytes[done.end..], offset + done.end as u64)?;
+        self.written += bytes.len() as u64;
+        Ok(())
     }
 
     /// Sets the access time of the file.
@@ -276,7 +297,7 @@ fn lacks_pages(file: &File, offset: u64, len: u64) -> bool {
     unsafe_code,
     reason = "rustix reads with flags only into zeroed memory"
 )]
-fn read_cached(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+pub(super) fn read_cached(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     if lacks_pages(file, offset, len as u64) {
         return Err(io::ErrorKind::WouldBlock.into());
     }

@@ -26,6 +26,7 @@ use crate::block::{Block, Hit, piece_checksums};
 use crate::policy::Policy;
 
 use super::files::{DiskFiles, OpenBlockFile};
+use super::write_route::WriteRoute;
 
 /// Identifies the format. It changes with every incompatible change.
 const MAGIC: &[u8; 8] = b"MPBLOCK1";
@@ -73,10 +74,16 @@ pub(super) fn block_len(file: u64) -> Option<u32> {
 }
 
 /// Writes a block to a new file at `path`, with its policy and expiry time.
-pub(super) fn write(files: &DiskFiles, path: &Path, id: &BlockId, block: &Block) -> io::Result<()> {
+pub(super) fn write(
+    files: &DiskFiles,
+    path: &Path,
+    id: &BlockId,
+    block: &Block,
+    route: WriteRoute,
+) -> io::Result<()> {
     create(files, path, block, |file| {
         // Two writes, so that a large block need not be copied to put the footer behind it.
-        file.write(&block.data)?;
+        file.write_by(route, &block.data)?;
         file.write(&footer(id, block))
     })
 }
@@ -279,7 +286,14 @@ mod tests {
 
     /// Writes a block to a new file.
     fn store(path: &Path, id: &BlockId, block: &Block) {
-        write(&DiskFiles::default(), path, id, block).unwrap();
+        write(
+            &DiskFiles::default(),
+            path,
+            id,
+            block,
+            WriteRoute::PageCache,
+        )
+        .unwrap();
     }
 
     /// Reads `range`, an offset and a length, of a block of `len` bytes.
@@ -313,7 +327,7 @@ mod tests {
             let path = dir.path().join("block");
             let id = BlockId::new(FileId([3; 16]), 9);
             let content: Vec<u8> = (0..len).map(|i| (i * 7 % 251) as u8).collect();
-            write(&files, &path, &id, &Block::new(content.clone().into())).unwrap();
+            write(&files, &path, &id, &Block::new(content.clone().into()), WriteRoute::PageCache).unwrap();
             let mut bytes = std::fs::read(&path).unwrap();
             for (at, with) in &damage {
                 let at = at.index(bytes.len());

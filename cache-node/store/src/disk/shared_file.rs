@@ -8,14 +8,15 @@ use std::time::{Duration, Instant};
 
 use millpond_proto::BlockId;
 use millpond_proto::checksum::{PAGE_SIZE, page_count};
+use millpond_proto::wire::frame::Tier;
 
 use super::DiskTier;
 use super::block_dir::{BlockDir, FoundEntry};
-use super::files::{is_cached, read_ahead};
+use super::files::{is_cached, read_ahead, read_cached};
 use super::format::{self, BlockReadError};
 use super::index::BlockEntry;
 use super::open_files::OpenedBlock;
-use crate::block::has_expired;
+use crate::block::{Hit, has_expired};
 
 /// Time for which bytes that were just read are taken to be in the kernel's page cache.
 const CACHED_FOR: Duration = Duration::from_secs(1);
@@ -170,6 +171,17 @@ impl FileRange {
     pub fn checksums(&self) -> &[u32] {
         let first = self.start as usize / PAGE_SIZE as usize;
         &self.opened.checksums[first..][..page_count(self.len) as usize]
+    }
+
+    /// Returns a copy of the bytes, which were not verified. `None` if the page cache has lost them. Never waits.
+    #[doc(hidden)]
+    pub fn read_cached(&self) -> Option<Hit> {
+        let bytes = read_cached(self.file(), self.start, self.len as usize).ok()?;
+        Some(Hit {
+            data: bytes.into(),
+            checksums: self.checksums().to_vec(),
+            tier: Tier::Disk,
+        })
     }
 
     /// Makes sure that `len` bytes from `offset` of the range are in the kernel's page cache, so that nobody who sends

@@ -7,6 +7,7 @@ use millpond_proto::BlockId;
 use tokio::time::sleep;
 
 use super::{BlockStore, BlockStoreInner};
+use crate::disk::WriteRoute;
 use crate::disks::Disks;
 use crate::name_pages::is_name_page;
 use crate::policy::Policy;
@@ -48,7 +49,7 @@ pub(super) async fn write_afterwards(store: Weak<BlockStoreInner>, disks: Arc<Di
         if !disks.contains(&id)
             && let Some(block) = store.memory.get(&id)
         {
-            store.writes.insert(id, block).await;
+            store.writes.insert(id, block, WriteRoute::Direct).await;
             // One at a time, so that the buffer stays free for new blocks.
             store.writes.wait_until_written(&id).await;
         }

@@ -1,24 +1,32 @@
 //! The write buffer in front of the disk tier.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_proto::BlockId;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use crate::admission::{Admission, DiskOutcome, RefusalReason};
 use crate::block::{Block, has_expired};
+use crate::disk::WriteRoute;
 use crate::disks::Disks;
 use crate::policy::Demand;
 
 /// Longest wait of a loaded block for room. Its job has no use for it unless it is kept, and a busy
 /// disk may pause for seconds.
 const LOAD_WAIT: Duration = Duration::from_secs(10);
+
+/// Wait of a reader's block for room, after which the buffer is emptied into the page cache.
+const HURRY_AFTER: Duration = Duration::from_millis(100);
+
+/// Interval at which that is repeated while the block waits.
+const HURRY_AGAIN: Duration = Duration::from_millis(10);
 
 // tokio counts the permits of one request in 32 bits. In units of 1 KiB they suffice for any buffer below 4 TiB.
 /// Bytes per permit of the buffer's semaphore.
@@ -35,6 +43,8 @@ pub(super) struct WriteBuffer {
     /// Number of permits of the whole buffer.
     permits: usize,
     max_wait: Duration,
+    /// Tells the pending writes that a caller cannot wait for the disk.
+    hurry: watch::Sender<()>,
     tasks: TaskTracker,
 }
 
@@ -60,6 +70,7 @@ impl WriteBuffer {
             room: Arc::new(Semaphore::new(permits)),
             permits,
             max_wait,
+            hurry: watch::Sender::new(()),
             tasks: TaskTracker::new(),
         }
     }
@@ -84,7 +95,7 @@ impl WriteBuffer {
 
     /// Accepts a block and writes it to disk in the background. Refuses it if the disks fail, or if the buffer has no
     /// room for it in time. Joins the pending write if the block is already in the buffer.
-    pub(super) async fn insert(&self, id: BlockId, block: Block) -> DiskOutcome {
+    pub(super) async fn insert(&self, id: BlockId, block: Block, route: WriteRoute) -> DiskOutcome {
         if let Some(present) = self.join_present(&id) {
             return present;
         }
@@ -97,11 +108,11 @@ impl WriteBuffer {
         // A block larger than the whole buffer takes all permits, so it is written alone.
         let permits = u32::try_from(permits.min(self.permits)).unwrap_or(u32::MAX);
         let acquire = Arc::clone(&self.room).acquire_many_owned(permits);
-        let patience = match block.demand == Demand::Load {
-            true => self.max_wait.max(LOAD_WAIT),
-            false => self.max_wait,
+        let acquired = match block.demand == Demand::Load {
+            true => timeout(self.max_wait.max(LOAD_WAIT), acquire).await,
+            false => timeout(self.max_wait, self.hurry_for(acquire)).await,
         };
-        let permit = match timeout(patience, acquire).await {
+        let permit = match acquired {
             Ok(Ok(permit)) => permit,
             Ok(Err(_)) => return refused(RefusalReason::Closed),
             Err(_) => return refused(RefusalReason::Busy),
@@ -120,9 +131,27 @@ impl WriteBuffer {
         pending.insert(id, write);
         drop(pending);
         let (disks, pending) = (Arc::clone(&self.disks), Arc::clone(&self.pending));
+        let mut hurry = self.hurry.subscribe();
+        if route == WriteRoute::PageCache {
+            hurry.mark_changed();
+        }
         self.tasks
-            .spawn(write_pending(disks, pending, id, block, permit));
+            .spawn(write_pending(disks, pending, id, block, permit, hurry));
         outcome
+    }
+
+    /// Awaits `room`. If that takes long, the blocks that wait for the disk go through the page cache.
+    async fn hurry_for<T>(&self, room: impl Future<Output = T>) -> T {
+        let mut room = pin!(room);
+        let mut pause = HURRY_AFTER.min(self.max_wait / 4);
+        loop {
+            if let Ok(room) = timeout(pause, &mut room).await {
+                return room;
+            }
+            self.hurry.send_replace(());
+            // Others may be before it in the queue for room.
+            pause = HURRY_AGAIN;
+        }
     }
 
     /// Returns the outcome of an insert whose block is already on disk or being written, and counts it. Returns `None`
@@ -160,6 +189,7 @@ impl WriteBuffer {
     /// Refuses new blocks and waits for the pending writes, at most for `limit`.
     pub(super) async fn close(&self, limit: Duration) {
         self.room.close();
+        self.hurry.send_replace(());
         self.tasks.close();
         if timeout(limit, self.tasks.wait()).await.is_err() {
             let blocks = self.pending.lock().len();
@@ -189,8 +219,14 @@ async fn write_pending(
     id: BlockId,
     block: Block,
     permit: OwnedSemaphorePermit,
+    hurry: watch::Receiver<()>,
 ) {
-    let outcome = disks.write(id, block).await;
+    let until_hurried = || {
+        let mut hurry = hurry.clone();
+        // An error means that the buffer is gone, which is a reason to hurry too.
+        async move { drop(hurry.changed().await) }
+    };
+    let outcome = disks.write(id, block, until_hurried).await;
     // Removed only now, so that readers find the block here until it is on disk.
     let write = pending.lock().remove(&id);
     // Released last, because `flush` takes a free buffer as proof that no write is pending.

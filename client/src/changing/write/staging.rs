@@ -3,11 +3,9 @@
 //! | module | holds |
 //! |---|---|
 //! | `staged`, `buffer` | the written bytes of one draft, in a file or in memory |
-//! | `direct_io` | staged bytes that bypass the page cache |
 //! | `part_buffers`, `filled_parts` | memory for the parts of uploads; parts that are copied there as they are written |
 
 pub(super) mod buffer;
-mod direct_io;
 mod filled_parts;
 pub(super) mod part_buffers;
 pub(super) mod staged;
@@ -19,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use millpond_disk::DirectWrites;
 use millpond_disk::{is_full, make_private_dir, wait_for_room};
 use millpond_proto::budget::ByteBudget;
 use parking_lot::Mutex;
@@ -29,11 +28,13 @@ use crate::changing::notes::NoteDirectory;
 use crate::data::budget::WriteBudget;
 use crate::data::memory::{LocalMemory, TierReservation};
 use crate::records::SharedRecords;
-use direct_io::DirectWrites;
 
 use super::recovery::note;
 use super::recovery::unsent::UnsentDir;
 use part_buffers::PartBuffers;
+
+/// Bytes per second that the page cache takes. A program waits for each write, so slower direct ones do not pay.
+const PAGE_CACHE_RATE: u64 = 1_000_000_000;
 
 /// The staging directory and the budgets of one client.
 ///
@@ -114,7 +115,7 @@ impl Staging {
             sending_kib,
             buffers: PartBuffers::new(tier, memory.sending),
             tier: Arc::clone(tier),
-            direct: DirectWrites::default(),
+            direct: DirectWrites::new(PAGE_CACHE_RATE),
             files: AtomicU64::new(0),
         })
     }

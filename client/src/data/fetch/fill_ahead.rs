@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use millpond_proto::wire::frame::{NodeOp, NodeRequest, SPARSE_FILL_LEN, Tier};
+use millpond_proto::wire::frame::{NodeOp, NodeRequest, SPARSE_FILL_LEN, STREAM_FILL_LEN, Tier};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -29,13 +29,24 @@ pub(crate) enum FillOutcome {
 }
 
 impl DataService {
-    /// Has the blocks with these `bytes` of `file` filled. Returns the worst outcome.
-    pub(crate) async fn fill_blocks(&self, file: &OpenFile, bytes: &Range<u64>) -> FillOutcome {
+    /// Has the blocks with these `bytes` of `file` filled. Returns the worst outcome. A load needs them in
+    /// bursts, so they may wait on the nodes' disks. A stream gains nothing from that.
+    pub(crate) async fn fill_blocks(
+        &self,
+        file: &OpenFile,
+        bytes: &Range<u64>,
+        is_for_load: bool,
+    ) -> FillOutcome {
         let mut parts: Vec<_> = self.parts_of(file, bytes).collect();
         if let Some(disk) = &self.disk {
             parts.retain(|part| !disk.holds(file.id, &part.in_file()));
         }
         parts.dedup_by_key(|part| part.block());
+        for part in parts.iter_mut().filter(|_| !is_for_load) {
+            // The node answers when it has the end of the range.
+            let start = part.range.end.saturating_sub(STREAM_FILL_LEN);
+            part.range.start = part.range.start.max(start);
+        }
         let filled = join_all(parts.iter().map(|part| self.fill_ahead(file, part))).await;
         filled.into_iter().max().unwrap_or(FillOutcome::Cached)
     }

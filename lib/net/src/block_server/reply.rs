@@ -21,6 +21,7 @@ use crate::NetError;
 use crate::assembly::encode_checksums;
 use crate::metrics::{BlockServerMetrics, CallOutcome, RejectReason};
 use crate::stream::{SendError, SendHalf};
+use crate::tcp::TcpMode;
 
 /// Size in bytes of the pieces in which data go to the network. Small enough that a slow reader, which takes one now
 /// and then, is told from one that takes nothing.
@@ -49,6 +50,8 @@ pub(super) struct ReplyContext {
     pub(super) owners: u8,
     /// Cancelled when the caller's connection has ended.
     pub(super) closed: Arc<CancellationToken>,
+    /// True for a caller over QUIC that tells the node about damaged pages.
+    pub(super) reports_damage: bool,
     /// The time at which the request was read.
     pub(super) arrived: Instant,
     /// The service's account of the request. The busy time is added when the head is sent.
@@ -92,6 +95,14 @@ impl Reply {
     /// [`head_of_file`](Self::head_of_file) does. That needs TCP, and with encryption a long range.
     pub const fn takes_files(&self) -> bool {
         self.stream.send.takes_file(self.context.len)
+    }
+
+    /// Reports whether the response may have bytes that the node has not verified, because its caller
+    /// does that, and tells the node about damage.
+    #[doc(hidden)]
+    pub const fn takes_unverified(&self) -> bool {
+        self.takes_files()
+            || self.context.reports_damage && TcpMode::Unverified.takes_file(self.context.len)
     }
 
     /// Reports whether the kernel sends a file by itself, which costs less than sending from memory.

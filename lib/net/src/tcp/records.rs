@@ -15,6 +15,7 @@ use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
 use std::pin::Pin;
+use std::slice;
 use std::task::{Context, Poll, ready};
 
 use aws_lc_rs::aead::{AES_128_GCM, AES_256_GCM, Aad, CHACHA20_POLY1305, Nonce};
@@ -292,6 +293,10 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
     }
 
     /// Opens the next record, which has `len` bytes: to `into` if the key can, or else where it is.
+    #[allow(
+        unsafe_code,
+        reason = "aws-lc-rs takes only a plain slice for its output"
+    )]
     fn open(&mut self, len: usize, into: Option<&mut ReadBuf<'_>>) -> io::Result<()> {
         let start = self.sealed.start;
         self.sealed.start += len;
@@ -303,9 +308,16 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
                 // The content type lands behind the data, where the next record overwrites it.
                 let (text, tag) = body.split_at(body.len() - TAG_LEN);
                 let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), Aad::from(header));
-                let out = into.initialize_unfilled_to(text.len());
-                (key.open_separate_gather(nonce, aad, text, tag, out)).map_err(|_| forged())?;
-                let len = data_len(out)?;
+                // SAFETY: the slice lies within `unfilled`. The cipher's C code only writes to it, and
+                // has written all of it when it succeeds. Nothing reads it before.
+                let len = unsafe {
+                    let unfilled = &mut into.unfilled_mut()[..text.len()];
+                    let out = slice::from_raw_parts_mut(unfilled.as_mut_ptr().cast(), text.len());
+                    (key.open_separate_gather(nonce, aad, text, tag, out)).map_err(|_| forged())?;
+                    let len = data_len(out)?;
+                    into.assume_init(text.len());
+                    len
+                };
                 into.advance(len);
             }
             (_, key) => {

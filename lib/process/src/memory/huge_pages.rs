@@ -2,12 +2,15 @@
 //!
 //! New memory in pages of 4 KiB costs about ten times as much CPU time as copying data into it. A huge page (2 MiB) costs
 //! one fault, and the kernel copies from it faster. Where the kernel has no huge pages, the buffers get small ones.
+//!
+//! Freed buffers are kept, so that a stream takes no new memory. As much of them is given back as the process takes
+//! elsewhere, so they never add much to its peak.
 #![allow(unsafe_code, reason = "memory is mapped and handed out")]
 
 use std::alloc::Layout;
 use std::ops::Range;
 use std::ptr::{self, null_mut};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
@@ -16,6 +19,12 @@ use super::slot_map::{MAX_RUN, SLOT, SLOTS_PER_PAGE, SlotMap};
 
 /// Size of a huge page in bytes.
 const HUGE_PAGE: usize = SLOTS_PER_PAGE * SLOT;
+
+/// Number of kept slots that may stay beside new buffers, and in a process that is not watched.
+const ALWAYS_KEPT: usize = 16;
+
+/// True once a task gives idle buffers back.
+static IS_WATCHED: AtomicBool = AtomicBool::new(false);
 
 /// A range of addresses for buffers. Only buffers that are in use or kept for reuse take memory.
 // One mapping for all, because Linux allows a process only 65,530.
@@ -47,6 +56,11 @@ pub(super) fn reserved() -> Option<&'static HugePages> {
     RESERVED.get()?.as_ref()
 }
 
+/// Keeps all freed buffers from now on. The caller has to [release the idle ones](HugePages::release_idle).
+pub(super) fn keep_until_idle() {
+    IS_WATCHED.store(true, Ordering::Relaxed);
+}
+
 /// Returns the range that `buffer` came from; `None` if it came from the system's allocator.
 pub(super) fn owner_of(buffer: *mut u8) -> Option<&'static HugePages> {
     reserved().filter(|pages| pages.addresses.contains(&buffer.addr()))
@@ -68,19 +82,19 @@ impl HugePages {
         }
         let memory = usize::try_from(nix::sys::sysinfo::sysinfo().ok()?.ram_total()).ok()?;
         let words = (2 * memory).div_ceil(64 * SLOT);
-        let (map_len, len) = (words * size_of::<u64>(), words * 64 * SLOT);
+        let (map_len, len) = (2 * words * size_of::<u64>(), words * 64 * SLOT);
         // SAFETY: the kernel chooses the place.
         let start = unsafe { map(None, map_len + HUGE_PAGE + len) }?;
         // SAFETY: the beginning of the new mapping is aligned and zeroed, is never unmapped, and lies before `first`.
-        let taken = unsafe {
+        let slot_bits = unsafe {
             // The kernel joins parts of a mapping again only if it was written before it was split.
             start.write_volatile(0);
-            std::slice::from_raw_parts_mut(start.cast::<u64>(), words)
+            std::slice::from_raw_parts_mut(start.cast::<u64>(), 2 * words)
         };
         let first = (start.expose_provenance() + map_len).next_multiple_of(HUGE_PAGE);
         let pages = Self {
             addresses: first..first + len,
-            slots: Mutex::new(SlotMap::new(taken)),
+            slots: Mutex::new(SlotMap::new(slot_bits)),
             fresh_from: AtomicUsize::new(0),
         };
         // SAFETY: no slot has any content yet.
@@ -88,11 +102,13 @@ impl HugePages {
         Some(pages)
     }
 
-    /// Returns a buffer of `count` slots: the one that was freed last, or else new memory.
+    /// Returns a buffer of `count` slots: a kept one, or else new memory.
     fn allocate(&self, count: usize) -> Option<*mut u8> {
         if let Some(kept) = self.slots().reuse(count) {
             return Some(self.address(kept.start));
         }
+        // These slots are too scattered for this buffer.
+        self.release_slots(count, ALWAYS_KEPT);
         let run = self.slots().take(count.max(SLOTS_PER_PAGE))?;
         let is_fresh = run.start >= self.fresh_from.load(Ordering::Relaxed);
         // SAFETY: nobody else has these slots.
@@ -109,7 +125,7 @@ impl HugePages {
             }
         }
         if count < run.len() {
-            self.keep(run.start + count..run.end);
+            self.slots().keep(run.start + count..run.end);
         }
         Some(self.address(run.start))
     }
@@ -120,27 +136,43 @@ impl HugePages {
     /// The buffer came from this range with that size, and is not used any more.
     pub(super) unsafe fn free(&self, buffer: *mut u8, size: usize) {
         let first = (buffer.addr() - self.addresses.start) / SLOT;
-        self.keep(first..first + size / SLOT);
-    }
-
-    /// Keeps an unused buffer for reuse, and gives older ones back to the system if there are too many.
-    fn keep(&self, run: Range<usize>) {
-        loop {
-            let Err(oldest) = self.slots().keep(run.clone()) else {
-                return;
-            };
-            self.give_back(oldest);
+        self.slots().keep(first..first + size / SLOT);
+        if !IS_WATCHED.load(Ordering::Relaxed) {
+            self.release_slots(size / SLOT, ALWAYS_KEPT);
         }
     }
 
     /// Gives all buffers that are kept for reuse back to the system.
     pub(super) fn release(&self) {
         // Bounded, because other threads may go on freeing buffers.
-        for _ in 0..MAX_RUN {
-            let Some(oldest) = self.slots().remove_oldest() else {
+        let kept = self.slots().kept();
+        self.release_slots(kept, 0);
+    }
+
+    /// Gives `bytes` of them back, if there are so many.
+    pub(super) fn release_bytes(&self, bytes: usize) {
+        self.release_slots(bytes / SLOT, 0);
+    }
+
+    /// Gives those back that were not needed since the last call.
+    pub(super) fn release_idle(&self) {
+        let idle = self.slots().take_idle();
+        self.release_slots(idle, 0);
+    }
+
+    /// Gives up to `count` kept slots back, while more than `spared` are kept.
+    fn release_slots(&self, mut count: usize, spared: usize) {
+        while count > 0 {
+            let mut slots = self.slots();
+            let Some(last) = (slots.kept() > spared)
+                .then(|| slots.remove_last())
+                .flatten()
+            else {
                 return;
             };
-            self.give_back(oldest);
+            drop(slots);
+            count = count.saturating_sub(last.len());
+            self.give_back(last);
         }
     }
 

@@ -9,7 +9,7 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 
-use super::holes::HeapHoles;
+use super::holes::{HeapGrowth, HeapHoles};
 use super::{allocator, c_heap, huge_pages};
 
 /// Allocations of at least this many bytes are aligned to [`ALIGNMENT`].
@@ -22,7 +22,7 @@ const LARGE: usize = 128 << 10;
 pub(super) const MAPPED: usize = 256 << 10;
 
 /// The alignment of large allocations in bytes.
-const ALIGNMENT: usize = 64;
+const ALIGNMENT: usize = 128;
 
 /// The most zeroed bytes that are aligned, which means that they are written here.
 // Up to here they are a buffer, which is filled soon. Of something larger, such as a table, only a part may ever be used,
@@ -30,10 +30,10 @@ const ALIGNMENT: usize = 64;
 const MAX_ALIGNED_ZEROS: usize = 8 << 20;
 
 /// Freed buffers of [`MAPPED`] to this many bytes are kept for reuse: those with which hyper reads the answers of stores
-/// and whole objects of this size, and parts of pieces.
+/// and whole objects of this size, parts of pieces, and the last blocks of files.
 // A new buffer from the system costs a page fault per 4 KiB. On virtual machines that map pages one by one, this takes
 // ten times as long as copying the data.
-const MAX_KEPT_SIZE: usize = 1 << 20;
+const MAX_KEPT_SIZE: usize = (ALIGNMENT - 1) * STEP;
 
 /// The sizes of these buffers are rounded up to a multiple of this many bytes, so that more users can share them.
 const STEP: usize = 32 << 10;
@@ -41,7 +41,11 @@ const STEP: usize = 32 << 10;
 /// The most buffers that are kept.
 const MAX_KEPT: usize = 8;
 
+/// The most bytes that are kept.
+const MAX_KEPT_BYTES: u64 = 16 << 20;
+
 static HOLES: HeapHoles = HeapHoles::new();
+static GROWTH: HeapGrowth = HeapGrowth::new();
 
 #[cfg_attr(feature = "allocator", global_allocator)]
 static ALLOCATOR: Recycler = Recycler {
@@ -98,6 +102,9 @@ impl Recycler {
             // It is not aligned, so its size would not fit into the address.
             return buffer;
         }
+        if kept() + (steps * STEP) as u64 > MAX_KEPT_BYTES {
+            return buffer;
+        }
         let free = buffer.map_addr(|address| address | steps);
         let is_kept = self.freed.iter().any(|slot| {
             slot.load(Ordering::Relaxed).is_null()
@@ -119,6 +126,21 @@ fn count_new(size: usize) {
     if HOLES.count_new(size) {
         allocator::trim_heap();
     }
+}
+
+/// Counts `size` bytes that come from the heap, and has as many kept huge pages given back.
+fn count_taken_from_heap(size: usize) {
+    if let Some(bytes) = GROWTH.count_new(size)
+        && let Some(pages) = huge_pages::reserved()
+    {
+        pages.release_bytes(bytes);
+    }
+}
+
+/// Counts `size` bytes that return to the heap.
+fn count_freed(size: usize) {
+    HOLES.count_freed(size);
+    GROWTH.count_freed(size);
 }
 
 /// Returns the size in steps that the content of a slot contains; 0 for an empty slot.
@@ -176,6 +198,7 @@ unsafe impl GlobalAlloc for Recycler {
         if let Some(buffer) = huge_pages::allocate(layout) {
             return buffer;
         }
+        count_taken_from_heap(layout.size());
         if let Some(steps) = kept_steps(layout.size())
             && layout.align() <= ALIGNMENT
             && let Some(buffer) = self.reuse(steps)
@@ -191,7 +214,7 @@ unsafe impl GlobalAlloc for Recycler {
             // SAFETY: the caller promises that this is the buffer's layout, and gives the buffer up.
             return unsafe { pages.free(buffer, layout.size()) };
         }
-        HOLES.count_freed(layout.size());
+        count_freed(layout.size());
         let unneeded = match kept_steps(layout.size()) {
             Some(steps) => self.keep(buffer, steps),
             None => buffer,
@@ -207,6 +230,7 @@ unsafe impl GlobalAlloc for Recycler {
             && c_heap::is_aligned_anyway(layout.size(), layout.align())
         {
             count_new(layout.size());
+            count_taken_from_heap(layout.size());
             return c_heap::allocate_zeros(layout.size());
         }
         // SAFETY: the memory has the size of `layout` unless it is null.
@@ -225,8 +249,9 @@ unsafe impl GlobalAlloc for Recycler {
             && c_heap::is_aligned_anyway(size, layout.align())
             && huge_pages::owner_of(buffer).is_none()
         {
-            HOLES.count_freed(layout.size());
+            count_freed(layout.size());
             count_new(size);
+            count_taken_from_heap(size);
             // SAFETY: the buffer is of the C heap, and the caller makes the other promises.
             return unsafe { c_heap::resize(buffer, room(size)) };
         }

@@ -9,39 +9,40 @@ pub(super) const SLOT: usize = 1 << 20;
 /// Slots in a huge page.
 pub(super) const SLOTS_PER_PAGE: usize = 2;
 
-/// The most slots of one buffer, and of all buffers that are kept for reuse together.
+/// The most slots of one buffer.
 pub(super) const MAX_RUN: usize = 16;
 
 /// The state of all slots. A buffer is a run of slots whose length is a power of two, and begins at a multiple of it.
 pub(super) struct SlotMap<'a> {
     /// A bit for each slot, set while it is in use, kept, or being given back to the system.
     taken: &'a mut [u64],
-    /// The first `kept_len` entries are the buffers that are kept, the oldest first.
-    kept: [Range<usize>; MAX_RUN],
-    kept_len: usize,
+    /// A bit for each slot that has memory, and waits for its next user.
+    kept: &'a mut [u64],
+    kept_count: usize,
+    /// The least `kept_count` since [`take_idle`](Self::take_idle) was called.
+    idle_count: usize,
+    /// Number of words at the start in which a slot was ever kept.
+    kept_words: usize,
 }
 
 impl<'a> SlotMap<'a> {
-    /// Returns the map of 64 vacant slots for each word of `taken`, which are all 0.
-    pub(super) const fn new(taken: &'a mut [u64]) -> Self {
+    /// Returns the map of 64 vacant slots for each two `words`, which are all 0.
+    pub(super) const fn new(words: &'a mut [u64]) -> Self {
+        let (taken, kept) = words.split_at_mut(words.len() / 2);
         Self {
             taken,
-            kept: [const { 0..0 }; MAX_RUN],
-            kept_len: 0,
+            kept,
+            kept_count: 0,
+            idle_count: 0,
+            kept_words: 0,
         }
     }
 
     /// Takes the first `count` vacant slots in a row; `None` if there are none.
     pub(super) fn take(&mut self, count: usize) -> Option<Range<usize>> {
-        let aligned = u64::MAX / bits(&(0..count));
-        self.taken.iter_mut().enumerate().find_map(|(index, word)| {
-            // A bit stays set if `count` vacant slots begin there.
-            let vacant = (0..count.ilog2()).fold(!*word, |run, step| run & run >> (1 << step));
-            let starts = Some(vacant & aligned).filter(|starts| *starts != 0)?;
-            let first = index * 64 + starts.trailing_zeros() as usize;
-            *word |= bits(&(first..first + count));
-            Some(first..first + count)
-        })
+        let run = first_run(self.taken.iter().map(|word| !word), count)?;
+        self.taken[run.start / 64] |= bits(&run);
+        Some(run)
     }
 
     /// Marks slots as vacant.
@@ -59,45 +60,48 @@ impl<'a> SlotMap<'a> {
         })
     }
 
-    /// Keeps an unused buffer for reuse.
-    ///
-    /// # Errors
-    /// If there is no room, the slots that [`remove_oldest`](Self::remove_oldest) returns. Try again after that.
-    pub(super) fn keep(&mut self, run: Range<usize>) -> Result<(), Range<usize>> {
-        if self.kept() + run.len() > MAX_RUN
-            && let Some(oldest) = self.remove_oldest()
-        {
-            return Err(oldest);
-        }
-        self.kept[self.kept_len] = run;
-        self.kept_len += 1;
-        Ok(())
+    /// Keeps an unused buffer for reuse, also as a part of a longer one, or in shorter ones.
+    pub(super) fn keep(&mut self, run: Range<usize>) {
+        self.kept[run.start / 64] |= bits(&run);
+        self.kept_count += run.len();
+        self.kept_words = self.kept_words.max(run.start / 64 + 1);
     }
 
-    /// Returns the buffer of `count` slots that was kept last, and so is most likely in the CPU's cache.
+    /// Returns the first `count` kept slots in a row. So the same few stay in use, and in the CPU's cache.
     pub(super) fn reuse(&mut self, count: usize) -> Option<Range<usize>> {
-        self.remove_newest(|run| run.len() == count)
+        if self.kept_count < count {
+            return None;
+        }
+        let run = first_run(self.kept[..self.kept_words].iter().copied(), count)?;
+        Some(self.stop_keeping(run))
     }
 
-    /// Stops keeping the oldest buffer, and returns its slots: with the other half of its huge page, if that is kept too.
-    pub(super) fn remove_oldest(&mut self) -> Option<Range<usize>> {
-        let first = self.kept[0].start;
-        let oldest = self.remove_newest(|run| run.start == first)?;
-        let other_half = self.remove_newest(|run| run.start == first ^ 1);
-        Some(other_half.map_or(oldest, |_| page_of(first)))
+    /// Stops keeping the last slot, and returns it: with the other half of its huge page, if that is kept too.
+    pub(super) fn remove_last(&mut self) -> Option<Range<usize>> {
+        let index = self.kept[..self.kept_words]
+            .iter()
+            .rposition(|word| *word != 0)?;
+        let slot = index * 64 + self.kept[index].ilog2() as usize;
+        let page = page_of(slot);
+        let is_whole = self.kept[index] & bits(&page) == bits(&page);
+        Some(self.stop_keeping(if is_whole { page } else { slot..slot + 1 }))
     }
 
-    /// Stops keeping the newest buffer that `matches`, and returns it.
-    fn remove_newest(&mut self, matches: impl Fn(&Range<usize>) -> bool) -> Option<Range<usize>> {
-        let index = self.kept[..self.kept_len].iter().rposition(matches)?;
-        self.kept[index..self.kept_len].rotate_left(1);
-        self.kept_len -= 1;
-        Some(self.kept[self.kept_len].clone())
+    fn stop_keeping(&mut self, run: Range<usize>) -> Range<usize> {
+        self.kept[run.start / 64] &= !bits(&run);
+        self.kept_count -= run.len();
+        self.idle_count = self.idle_count.min(self.kept_count);
+        run
     }
 
     /// Returns the number of slots that are kept for reuse.
-    pub(super) fn kept(&self) -> usize {
-        self.kept[..self.kept_len].iter().map(Range::len).sum()
+    pub(super) const fn kept(&self) -> usize {
+        self.kept_count
+    }
+
+    /// Returns the number of kept slots that were not needed since the last call.
+    pub(super) const fn take_idle(&mut self) -> usize {
+        std::mem::replace(&mut self.idle_count, self.kept_count)
     }
 
     /// Returns the number of slots in use.
@@ -105,6 +109,18 @@ impl<'a> SlotMap<'a> {
         let taken: u32 = self.taken.iter().map(|word| word.count_ones()).sum();
         taken as usize - self.kept()
     }
+}
+
+/// Returns the first `count` set bits in a row that begin at a multiple of `count`.
+fn first_run(words: impl Iterator<Item = u64>, count: usize) -> Option<Range<usize>> {
+    let aligned = u64::MAX / bits(&(0..count));
+    words.enumerate().find_map(|(index, word)| {
+        // A bit stays set if `count` set bits begin there.
+        let runs = (0..count.ilog2()).fold(word, |run, step| run & run >> (1 << step));
+        let starts = Some(runs & aligned).filter(|starts| *starts != 0)?;
+        let first = index * 64 + starts.trailing_zeros() as usize;
+        Some(first..first + count)
+    })
 }
 
 /// Returns the bits of `run` in its word.
@@ -124,7 +140,7 @@ mod tests {
 
     #[test]
     fn runs_are_aligned_and_fill_gaps_until_none_is_left() {
-        let mut words = [0; 2];
+        let mut words = [0; 4];
         let mut map = SlotMap::new(&mut words);
         let runs = [2, 8, 4, 2, 2].map(|count| map.take(count).unwrap());
         assert_eq!(runs, [0..2, 8..16, 4..8, 2..4, 16..18]);
@@ -135,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_page_is_taken_again_only_after_both_halves_are_vacant() {
-        let mut words = [0];
+        let mut words = [0; 2];
         let mut map = SlotMap::new(&mut words);
         assert_eq!(map.take(2), Some(0..2));
         assert_eq!(map.vacate_half(1), None);
@@ -147,17 +163,18 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_buffer_is_reused_and_the_oldest_gives_way() {
-        let mut words = [u64::MAX];
+    fn kept_slots_are_joined_and_split_and_the_last_ones_give_way() {
+        let mut words = [u64::MAX, 0];
         let mut map = SlotMap::new(&mut words);
         for run in [1..2, 8..16, 0..1, 5..6] {
-            map.keep(run).unwrap();
+            map.keep(run);
         }
-        assert_eq!((map.reuse(4), map.reuse(1)), (None, Some(5..6)));
-        assert_eq!(map.keep(16..32), Err(0..2));
-        assert_eq!(map.keep(16..32), Err(8..16));
-        assert_eq!(map.keep(16..32), Ok(()));
-        assert_eq!(map.remove_oldest(), Some(16..32));
-        assert_eq!(map.remove_oldest(), None);
+        assert_eq!(map.take_idle(), 0);
+        let reused = [16, 2, 4].map(|count| map.reuse(count));
+        assert_eq!(reused, [None, Some(0..2), Some(8..12)]);
+        map.keep(0..2);
+        assert_eq!((map.kept(), map.take_idle()), (7, 5));
+        let removed: Vec<_> = std::iter::from_fn(|| map.remove_last()).collect();
+        assert_eq!(removed, [14..16, 12..14, 5..6, 0..2]);
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::allocator;
 use super::relief::{CacheAllowance, MemoryShortage};
 use super::system::SystemMemory;
+use super::{allocator, huge_pages};
 use crate::config::Size;
 
 /// Interval between two readings of the system's memory.
@@ -37,6 +37,7 @@ pub trait ShrinkableCache: Send + Sync + 'static {
 /// Keeps `cache` within the memory of the host and its control groups. It may hold `most` bytes, and needs at least
 /// `least`. Runs until it is dropped.
 pub async fn watch(cache: impl ShrinkableCache, least: u64, most: u64) {
+    huge_pages::keep_until_idle();
     let mut watcher = MemoryWatcher {
         cache,
         system: SystemMemory::detect(),
@@ -84,7 +85,8 @@ impl<C: ShrinkableCache> MemoryWatcher<C> {
         let allowed = self.allowance.allowed();
         // Reads need some of the cache, however much is lent.
         let limit = allowed.saturating_sub(lent).max(allowed / 4);
-        if std::mem::replace(&mut self.limit, limit) != limit {
+        let old_limit = std::mem::replace(&mut self.limit, limit);
+        if old_limit != limit {
             self.cache.limit(limit);
         }
         match (gave_way, self.allowance.gives_way()) {
@@ -96,8 +98,17 @@ impl<C: ShrinkableCache> MemoryWatcher<C> {
         }
         let is_due = self.trimmed_at.elapsed() >= TRIM_INTERVAL;
         // The allocator may keep what the cache has freed, and other processes would gain nothing.
-        if allowed < before || is_due && kept().is_some_and(|kept| kept > MAX_KEPT) {
+        if allowed < before {
             allocator::trim();
+        } else if is_due && kept().is_some_and(|kept| kept > MAX_KEPT) {
+            super::recycler::release();
+            allocator::trim_heap();
+        }
+        if let Some(pages) = huge_pages::reserved() {
+            pages.release_bytes(old_limit.saturating_sub(limit) as usize);
+            if is_due {
+                pages.release_idle();
+            }
         }
         if is_due {
             self.trimmed_at = Instant::now();
@@ -121,8 +132,9 @@ fn warn_of_shortage(shortage: Option<&MemoryShortage>, allowed: u64) {
 }
 
 /// Returns the bytes that the allocator keeps although they are freed: the process's own memory without what is
-/// allocated.
+/// allocated, and without huge pages.
 fn kept() -> Option<u64> {
     let (heap, resident) = (allocator::heap()?, allocator::resident()?);
-    Some((resident.all - resident.files).saturating_sub(heap.in_use))
+    let huge = huge_pages::reserved().map_or(0, |pages| pages.used_and_kept().1);
+    Some((resident.all - resident.files).saturating_sub(heap.in_use + huge))
 }

@@ -11,6 +11,7 @@ use tracing::warn;
 use super::BlockDir;
 use crate::admission::{Admission, RefusalReason};
 use crate::block::Block;
+use crate::disk::WriteRoute;
 use crate::policy::Policy;
 
 /// Inodes that a block usually takes: its file, and at first a directory of its own.
@@ -56,16 +57,21 @@ impl BlockDir {
 
     /// Writes a block. If the file system refuses it, evicts others and tries once more: a quota
     /// does not show in the free space.
-    pub(super) fn write_making_room(&self, id: BlockId, block: &Block) -> Admission {
+    pub(super) fn write_making_room(
+        &self,
+        id: BlockId,
+        block: &Block,
+        route: WriteRoute,
+    ) -> Admission {
         let size = self.codec.footprint(block.len());
         if block.policy == Policy::Pin && !self.backs_off() {
             self.wait_for_pin_room(size);
         }
-        let mut admission = self.try_write(id, block);
+        let mut admission = self.try_write(id, block, route);
         if admission == FULL && !self.backs_off() && size <= self.limit.load(Ordering::Relaxed) {
             // Twice as much leaves room for the block's directory.
             self.evict(|index| index.evict_for(2 * size, block.policy, block.demand));
-            admission = self.try_write(id, block);
+            admission = self.try_write(id, block, route);
             if admission == FULL {
                 self.back_off();
             }

@@ -20,7 +20,6 @@ use crate::changing::notes::{self, Note, NoteOwner};
 use crate::changing::write::recovery::note::NoteLine;
 
 use super::buffer::Buffer;
-use super::direct_io;
 use super::filled_parts::FilledParts;
 use super::{StagedBytes, Staging};
 
@@ -419,9 +418,9 @@ impl StagedFile {
     pub(crate) fn read_part(&self, buffer: &mut Vec<u8>, range: Range<u64>) -> io::Result<()> {
         // The first and the last page may be cached although the rest was written directly.
         if let Some(path) = self.path()
-            && direct_io::is_uncached(&*self.file()?, range.start.midpoint(range.end))
+            && millpond_disk::direct::is_uncached(&*self.file()?, range.start.midpoint(range.end))
         {
-            direct_io::read(&path, range.start, buffer);
+            millpond_disk::direct::read(&path, range.start, buffer);
         }
         self.read_into(buffer, range)
     }

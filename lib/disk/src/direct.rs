@@ -1,6 +1,6 @@
-//! Stages bytes around the page cache (`O_DIRECT`), and reads them back in the same way.
+//! Writes bytes past the page cache (`O_DIRECT`), and reads them back in the same way.
 //!
-//! New pages cost several times the CPU time of a direct write, and push the program's own files out of memory. The kernel
+//! New pages cost several times the CPU time of a direct write, and push other files out of memory. The kernel
 //! keeps both ways to a file consistent, so whatever fails here is simply done through the page cache.
 
 use std::cell::RefCell;
@@ -11,10 +11,9 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use millpond_net::clock;
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
-use rustix::fs::OFlags;
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::{Errno, ReadWriteFlags, pread, preadv2};
 
 /// Offsets, lengths and addresses of direct calls are multiples of this.
@@ -37,14 +36,21 @@ const MOST_EXCUSED: u32 = 128;
 /// A slow disk is left to the page cache for this many times the duration of its slow writes.
 const PAUSE_FACTOR: u32 = 16;
 
+/// A file system that has refused a direct write is left to the page cache for this long.
+const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
+
 thread_local! {
     /// Room for an aligned copy of the bytes of one write.
     static COPY: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The direct writes to one disk. They pause while it is slower than the page cache, which takes about 1 GB/s.
-#[derive(Debug, Default)]
-pub(crate) struct DirectWrites(Mutex<DiskSpeed>);
+/// The direct writes to one disk. They pause while it is slow, or refuses them.
+#[derive(Debug)]
+pub struct DirectWrites {
+    /// Bytes per second below which a write is slow.
+    least_rate: u64,
+    speed: Mutex<DiskSpeed>,
+}
 
 /// The latest direct writes.
 #[derive(Debug, Default)]
@@ -59,10 +65,10 @@ struct DiskSpeed {
 }
 
 impl DiskSpeed {
-    /// Records a write of `len` bytes that has lasted for `time`.
-    fn record(&mut self, len: usize, time: Range<Instant>) {
+    /// Records a write that has lasted for `time`, and is slow if that is longer than `allowed`.
+    fn record(&mut self, allowed: Duration, time: Range<Instant>) {
         let took = time.end - time.start;
-        if took.as_nanos() <= len as u128 {
+        if took <= allowed {
             let left = self.excused.saturating_sub(self.slow_writes);
             *self = Self {
                 excused: (left + EXCUSED_PER_FAST_WRITE).min(MOST_EXCUSED),
@@ -86,34 +92,72 @@ impl DiskSpeed {
 }
 
 impl DirectWrites {
+    /// Returns the writes to a disk on which each has to move `least_rate` bytes per second.
+    pub fn new(least_rate: u64) -> Self {
+        Self {
+            least_rate,
+            speed: Mutex::default(),
+        }
+    }
+
     /// Reports whether `len` bytes are better written directly.
-    pub(crate) fn suit(&self, len: usize) -> bool {
-        len >= SHORTEST && !self.0.lock().is_paused(clock::now())
+    pub fn suit(&self, len: usize) -> bool {
+        len >= SHORTEST && !self.speed.lock().is_paused(Instant::now())
     }
 
     /// Writes the whole pages of `data`, which belongs at `offset` of the file at `path`, if that is
     /// [worth it](Self::suit). Returns the part of `data` that was written, which may be empty. Blocks the thread.
-    pub(crate) fn write(&self, path: &Path, offset: u64, data: &[u8]) -> Range<usize> {
+    pub fn write(&self, path: &Path, offset: u64, data: &[u8]) -> Range<usize> {
+        self.write_with(offset, data, |at, pages| {
+            write_pages(&open(path)?, at, pages)
+        })
+    }
+
+    /// Does the same through `file`, which no other thread may use meanwhile.
+    ///
+    /// # Errors
+    /// If `file` cannot be made to use the page cache again.
+    pub fn write_to(&self, file: &File, offset: u64, data: &[u8]) -> io::Result<Range<usize>> {
+        let flags = fcntl_getfl(file)?;
+        let written = self.write_with(offset, data, |at, pages| {
+            fcntl_setfl(file, flags | OFlags::DIRECT)?;
+            write_pages(file, at, pages)
+        });
+        fcntl_setfl(file, flags)?;
+        Ok(written)
+    }
+
+    /// Passes the whole pages of `data` with their offset to `write`, and learns from the outcome.
+    fn write_with(
+        &self,
+        offset: u64,
+        data: &[u8],
+        write: impl FnOnce(u64, &[u8]) -> io::Result<()>,
+    ) -> Range<usize> {
         let start = (offset.next_multiple_of(ALIGNMENT as u64) - offset) as usize;
         let len = data.len().saturating_sub(start) / ALIGNMENT * ALIGNMENT;
-        let Some(file) = self.suit(len).then(|| open(path)).flatten() else {
-            return 0..0;
-        };
-        let began = clock::now();
-        if write_pages(&file, offset + start as u64, &data[start..start + len]).is_err() {
+        if !self.suit(len) {
             return 0..0;
         }
-        self.0.lock().record(len, began..clock::now());
+        let began = Instant::now();
+        if let Err(error) = write(offset + start as u64, &data[start..start + len]) {
+            if error.kind() == io::ErrorKind::InvalidInput {
+                self.speed.lock().paused_until = Some(began + PAUSE_AFTER_REFUSAL);
+            }
+            return 0..0;
+        }
+        let allowed = Duration::from_secs_f64(len as f64 / self.least_rate as f64);
+        self.speed.lock().record(allowed, began..Instant::now());
         start..start + len
     }
 }
 
-/// Opens `path` for direct calls; `None` if its file system has none.
-fn open(path: &Path) -> Option<File> {
+/// Opens `path` for direct calls. Fails if its file system has none.
+fn open(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.read(true).write(true);
     options.custom_flags(OFlags::DIRECT.bits().cast_signed());
-    options.open(path).ok()
+    options.open(path)
 }
 
 /// Writes `pages` to the direct `file`, from an aligned copy if they are not aligned in memory.
@@ -137,16 +181,16 @@ fn write_pages(file: &File, offset: u64, pages: &[u8]) -> io::Result<()> {
 }
 
 /// Reports whether the byte at `offset` of `file` would have to be read from the disk.
-pub(crate) fn is_uncached(file: &File, offset: u64) -> bool {
+pub fn is_uncached(file: &File, offset: u64) -> bool {
     let mut byte = [0];
     let buffers = &mut [IoSliceMut::new(&mut byte)];
     preadv2(file, buffers, offset, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN)
 }
 
 /// Appends bytes from `offset` of the file at `path` to `buffer`, as many as it has room for, or fewer. Blocks the thread.
-pub(crate) fn read(path: &Path, offset: u64, buffer: &mut Vec<u8>) {
+pub fn read(path: &Path, offset: u64, buffer: &mut Vec<u8>) {
     // The kernel refuses a buffer that is not aligned. Those of parts are, except for the last one.
-    if let Some(file) = open(path) {
+    if let Ok(file) = open(path) {
         let _ = pread(&file, spare_capacity(buffer), offset);
     }
 }
@@ -159,11 +203,11 @@ mod tests {
     fn only_whole_pages_of_long_writes_are_written_and_all_readers_see_them() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let data: Vec<u8> = (0..3 * LONGEST_COPY).map(|at| (at % 251) as u8).collect();
-        let writes = DirectWrites::default();
+        let writes = DirectWrites::new(1);
         let short = &data[..SHORTEST - 1];
         assert!(writes.write(file.path(), 0, short).is_empty());
         let written = writes.write(file.path(), 96, &data);
-        let is_supported = open(file.path()).is_some();
+        let is_supported = open(file.path()).is_ok();
         let pages = 4000..data.len() - 96;
         assert_eq!(written, if is_supported { pages } else { 0..0 });
         let stored = std::fs::read(file.path()).unwrap();
@@ -175,13 +219,23 @@ mod tests {
     }
 
     #[test]
+    fn a_file_system_that_refuses_is_not_asked_again_but_a_full_one_is() {
+        let writes = DirectWrites::new(1);
+        for (errno, is_asked_again) in [(Errno::NOSPC, true), (Errno::INVAL, false)] {
+            let written = writes.write_with(0, &vec![0; SHORTEST], |_, _| Err(errno.into()));
+            assert!(written.is_empty());
+            assert_eq!(writes.suit(SHORTEST), is_asked_again, "{errno}");
+        }
+    }
+
+    #[test]
     fn a_disk_that_was_fast_needs_more_slow_writes_to_be_left_to_the_page_cache() {
         let (fast, slow) = (Duration::from_micros(500), Duration::from_millis(8));
         for (fast_writes, excused) in [(0, 0), (1, EXCUSED_PER_FAST_WRITE), (999, MOST_EXCUSED)] {
             let (mut speed, mut now) = (DiskSpeed::default(), Instant::now());
             let mut write = |took: Duration, times| {
                 for _ in 0..times {
-                    speed.record(1 << 20, now..now + took);
+                    speed.record(Duration::from_millis(1), now..now + took);
                     now += took;
                 }
                 speed.paused_until.map(|until| until - now)
