@@ -250,9 +250,9 @@ impl Fills {
         self.inner.unread.admit(job.block, job.block_len(), room)
     }
 
-    /// Returns the bytes of unread blocks that need no disk: while they are filled, and afterwards.
+    /// Returns the bytes of unread blocks that need no disk: those that are being filled, and a part of the memory tier.
     pub(crate) fn room_in_memory(&self) -> u64 {
-        self.inner.limits.bytes + self.inner.store.unheld_memory() / 4
+        self.inner.budget.used() + self.inner.store.unheld_memory() / 4
     }
 
     /// Reports whether `block` was filled ahead, and its reader has yet to read some of it.

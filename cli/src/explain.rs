@@ -9,6 +9,7 @@
 //! | `advice` | the sentence for the slowest hop |
 
 mod advice;
+mod cpu_time;
 mod observation;
 mod read_ahead;
 mod through_client;

@@ -50,8 +50,13 @@ impl NodeTransport {
         .any(|choice| self.because.starts_with(&choice.to_string()))
     }
 
+    /// Reports whether the data of these nodes take QUIC, although TCP may work.
+    pub(crate) fn could_take_tcp(&self) -> bool {
+        self.transport == "quic" && !self.is_fallback()
+    }
+
     /// Groups nodes by their transport and its reason.
-    fn group(each: impl Iterator<Item = (String, String, String)>) -> Vec<Self> {
+    pub(crate) fn group(each: impl Iterator<Item = (String, String, String)>) -> Vec<Self> {
         let mut groups: Vec<Self> = Vec::new();
         for (node, transport, because) in each {
             let is_same = |it: &&mut Self| it.transport == transport && it.because == because;

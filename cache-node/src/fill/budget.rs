@@ -45,7 +45,6 @@ impl FillBudget {
     }
 
     /// Returns the number of reserved bytes.
-    #[cfg(test)]
     pub(super) fn used(&self) -> u64 {
         (self.total - self.permits.available_permits()) as u64
     }

@@ -43,6 +43,9 @@ impl NodeService {
             hit.tier = counted_for(hit.tier);
             CachedRange::Bytes(hit)
         };
+        if reply.is_clear() {
+            self.store.note_file_reader();
+        }
         let takes_files = reply.takes_files();
         if (takes_files || reply.takes_unverified() && len <= FILE_PIECE)
             && (reply.is_clear() || self.store.locate(block) == Tier::Disk)

@@ -38,8 +38,8 @@ const SHUTDOWN_LIMIT: Duration = Duration::from_secs(20);
 // Opening the file takes a thread and several system calls, which pays only if it saves a large copy.
 const MIN_RANGE_BESIDE_MEMORY: u32 = 512 << 10;
 
-/// Time after a request for a file during which new blocks go through the page cache. Readers on
-/// this host take them from there, and not from the memory tier.
+/// Time after a reader of files during which new blocks go through the page cache. Such readers get
+/// them faster from there than from the memory tier.
 const SHARED_FOR: Duration = Duration::from_secs(600);
 
 /// Limits of a [`BlockStore`].
@@ -86,7 +86,7 @@ struct BlockStoreInner {
     memory: MemoryTier,
     disks: Arc<Disks>,
     writes: WriteBuffer,
-    /// The time at which a reader outside of this store has last asked for a file.
+    /// The time of the last [reader of files](BlockStore::note_file_reader).
     shared_at: Mutex<Option<Instant>>,
     /// The blocks with an expiry time.
     expiries: Expiries,
@@ -278,10 +278,16 @@ impl BlockStore {
         listed.await.unwrap_or_default()
     }
 
+    /// Records a reader that is served best from the page cache. New blocks then go through it for a while.
+    #[doc(hidden)]
+    pub fn note_file_reader(&self) {
+        *self.inner.shared_at.lock() = Some(Instant::now());
+    }
+
     /// Opens the file of a block for a reader outside of this store, and counts that as a hit. Returns `None` if the
     /// block is not on disk.
     pub async fn open_file(&self, id: &BlockId) -> Option<SharedFile> {
-        *self.inner.shared_at.lock() = Some(Instant::now());
+        self.note_file_reader();
         let shared = self.inner.disks.open_file(id).await?;
         self.inner.disk_hits.inc();
         Some(shared)

@@ -15,6 +15,7 @@ mod store {
     mod faulty_disk;
     mod losses;
     mod model;
+    mod page_cache;
     mod scrub;
     mod sharing;
     mod start;

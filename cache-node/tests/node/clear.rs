@@ -23,8 +23,11 @@ async fn start(memory: u64, disk: u64, encryption: Encryption) -> OneNode {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whole_pages_come_from_the_file_and_small_ranges_from_memory() {
     let node = start(16 << 20, 64 << 20, Encryption::Off).await;
-    node.insert(0).await;
     let whole = BLOCK as u32;
+    // After such a reader, blocks are written through the page cache.
+    let missing = node.peek(0, 0, whole).await.unwrap_err();
+    assert_eq!(missing.kind(), ErrorKind::NotFound);
+    node.insert(0).await;
     for (offset, len, tier) in [
         (0, whole, Tier::Disk),
         (65_536, whole - 65_536, Tier::Disk),
@@ -39,21 +42,21 @@ async fn whole_pages_come_from_the_file_and_small_ranges_from_memory() {
         node.bytes(DataTransport::TcpClear),
         u64::from(4 * whole - 2)
     );
-    assert_eq!(
-        node.peek(1, 0, whole).await.unwrap_err().kind(),
-        ErrorKind::NotFound
-    );
     node.server.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_a_client_finds_damaged_is_dropped_by_the_node() {
-    damage_files(Encryption::Off).await;
-    damage_files(Encryption::On).await;
+    damage_files(start(0, 64 << 20, Encryption::Off).await).await;
+    damage_files(start(0, 64 << 20, Encryption::On).await).await;
+    let over_quic = BlockClientConfig {
+        transport: Transport::Quic,
+        ..BlockClientConfig::default()
+    };
+    damage_files(OneNode::start(0, 64 << 20, over_quic).await).await;
 }
 
-async fn damage_files(encryption: Encryption) {
-    let node = start(0, 64 << 20, encryption).await;
+async fn damage_files(node: OneNode) {
     for index in 0..2 {
         node.insert(index).await;
         // The node then has the file open.

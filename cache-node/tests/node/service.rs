@@ -25,7 +25,7 @@ use millpond_net::metrics::{BlockClientMetrics, BlockServerMetrics};
 use millpond_net::quic;
 use millpond_net::tls::{KeyRequest, PeerIdentity, PeerRole};
 use millpond_proto::checksum::page_checksums;
-use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Tier};
+use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, STREAM_FILL_LEN, Tier};
 use millpond_proto::{
     BlockId, BlockSize, ClusterId, ClusterView, Epoch, ErrorKind, FileId, FileVersion, Member,
     MemberState, MountId, MountPath, MountTable, NodeId, Revocation, Ring,
@@ -715,6 +715,25 @@ async fn a_block_is_filled_ahead_only_where_it_stays_and_its_first_read_is_no_hi
         for counted_as in [Tier::Ufs, Tier::Memory] {
             assert_eq!(world.read(&node, 0).await.unwrap(), counted_as);
         }
+    }
+}
+
+#[tokio::test]
+async fn a_stream_has_only_so_much_filled_as_memory_keeps_and_a_load_more() {
+    let world = World::with_options(200, &[]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let store = StoreConfig::new(64 * BLOCK, Some((dir.path().into(), 1 << 30)), None);
+    let node = Node::start(&world.ca, 1, &world.mounts, store).await;
+    world.join_all(1, &[&node]);
+    for (blocks, len, expected) in [(0..100, STREAM_FILL_LEN, 16), (100..200, 100, 100)] {
+        let mut filled = 0;
+        for index in blocks {
+            let mut probe = world.request(NodeOp::Read, index);
+            (probe.op, probe.cached_only, probe.len) = (NodeOp::Probe, true, len);
+            filled += u32::from(world.ask(&node, &probe).await.unwrap().0 == Tier::Ufs);
+            node.wait_for_fills().await;
+        }
+        assert_eq!(filled, expected);
     }
 }
 

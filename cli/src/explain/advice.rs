@@ -16,6 +16,9 @@ const QUICK_READ: f64 = 0.002;
 /// Bytes per second that one reader gets from a healthy cache.
 const QUICK_RATE: f64 = 500e6;
 
+/// A client that keeps so many processors busy is limited by them, since each QUIC connection has only one.
+const BUSY_CPUS: f64 = 0.6;
+
 /// The look-ups of the mount that was read.
 #[derive(Debug)]
 pub(super) enum LookUps {
@@ -105,7 +108,18 @@ fn sentence(observed: &Observation, hop: Hop, slow_look_ups: Option<&LookUps>) -
     };
     let is_quick =
         observed.total() < QUICK_READ * observed.reads as f64 + observed.bytes as f64 / QUICK_RATE;
+    let lacks_cpu = match hop {
+        Hop::Mount => !is_most(observed.mount_disk) && !is_most(observed.mount_memory),
+        Hop::NodeMemory => true,
+        // Both ends handle packets while the data seem to be on their way.
+        Hop::Network | Hop::NodeDisk => observed.busy_cpus >= BUSY_CPUS,
+        Hop::Kernel | Hop::Store | Hop::RateLimits => false,
+    };
+    let takes_quic = observed.transports.iter().any(|it| it.could_take_tcp());
     let change = match hop {
+        _ if lacks_cpu && takes_quic && mean_read >= SMALL_READ && !observed.is_local() => {
+            "processor time limits them, so mount with `--transport tcp`, which takes less of it than QUIC".to_owned()
+        }
         Hop::Network | Hop::NodeMemory | Hop::NodeDisk if is_quick && mean_read < SMALL_READ => {
             format!(
                 "each is quick, but has only {}, so pack the files into shards or read with more threads",
@@ -145,9 +159,34 @@ mod tests {
     use std::time::Duration;
 
     use millpond_client::ClientStats;
+    use millpond_net::block_client::TransportChoice;
     use millpond_proto::NodeId;
 
     use super::*;
+    use crate::node_transport::NodeTransport;
+
+    #[test]
+    fn tcp_is_named_only_where_processor_time_limits_quic() {
+        let mut after = ClientStats::default();
+        after.read_bytes.peer = 100 << 20;
+        after.times.waited_us = 1_000_000;
+        after.times.data.network_us = 1_000_000;
+        let mut observed =
+            Observation::of_client(&ClientStats::default(), &after, Duration::from_secs(1));
+        observed.reads = 100;
+        for (choice, busy_cpus, names_tcp) in [
+            (TransportChoice::LargePackets(9000), 1.0, true),
+            (TransportChoice::LargePackets(9000), 0.1, false),
+            (TransportChoice::SmallPackets(1500), 1.0, false),
+            (TransportChoice::TcpFails("refused".into()), 1.0, false),
+        ] {
+            let node = ("node-1".into(), choice.name().into(), choice.to_string());
+            observed.transports = NodeTransport::group([node].into_iter());
+            observed.busy_cpus = busy_cpus;
+            let advice = sentence(&observed, Hop::Network, None);
+            assert_eq!(advice.contains("--transport tcp"), names_tcp, "{advice}");
+        }
+    }
 
     #[test]
     fn a_node_with_all_blocks_in_memory_is_not_to_be_cordoned_for_its_disk() {

@@ -9,7 +9,7 @@ use millpond_proto::MountPath;
 use rand::seq::SliceRandom as _;
 
 use super::observation::Observation;
-use super::{SAMPLE_BYTES, SAMPLE_FILE_BYTES, SAMPLE_FILES, SAMPLE_READ};
+use super::{SAMPLE_BYTES, SAMPLE_FILE_BYTES, SAMPLE_FILES, SAMPLE_READ, cpu_time};
 use crate::connect::ClusterArgs;
 use crate::node_transport::NodeTransport;
 
@@ -33,6 +33,7 @@ async fn read_sample(
     let files = find_files(fs, path).await?;
     // A mount has its connections open. Making them here must not count as a slow network.
     join_all(fs.view().serving().map(|member| fs.node_stats(member.id))).await;
+    let cpu_before = cpu_time::of_process(std::process::id());
     let (before, started, mut bytes) = (fs.stats(), Instant::now(), 0);
     let mut reads = 0;
     'files: for path in files {
@@ -54,6 +55,7 @@ async fn read_sample(
         if bytes == 0 { Duration::ZERO } else { elapsed },
     );
     (observed.elapsed, observed.reads) = (elapsed, reads);
+    observed.busy_cpus = cpu_time::busy_since(std::process::id(), cpu_before, elapsed);
     observed.transports = NodeTransport::of_client(fs);
     Ok(observed)
 }

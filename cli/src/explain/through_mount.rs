@@ -18,7 +18,7 @@ use rand::seq::SliceRandom as _;
 
 use super::observation::Observation;
 use super::read_ahead::ReadAheadUse;
-use super::{SAMPLE_BYTES, SAMPLE_FILE_BYTES, SAMPLE_FILES, SAMPLE_READ};
+use super::{SAMPLE_BYTES, SAMPLE_FILE_BYTES, SAMPLE_FILES, SAMPLE_READ, cpu_time};
 use crate::local_mount::LocalMount;
 use crate::node_transport::NodeTransport;
 
@@ -82,6 +82,8 @@ fn measure(
         AtomicBool::new(false),
     );
     let ahead_before = ReadAheadUse::of_mount(mount);
+    let process = mount.config()?.process;
+    let cpu_before = cpu_time::of_process(process);
     let started = Instant::now();
     let (sampled, elapsed, probes) = std::thread::scope(|scope| {
         let prober = scope.spawn(|| probe(&control, &is_done));
@@ -90,6 +92,7 @@ fn measure(
         (sampled, elapsed, prober.join().unwrap_or_default())
     });
     let sampled = sampled?;
+    let busy_cpus = cpu_time::busy_since(process, cpu_before, elapsed);
     std::thread::sleep(STATS_LIFETIME);
     let after = mount.stats()?;
     let growth = |name: &str| {
@@ -111,6 +114,7 @@ fn measure(
         .fold((0, Duration::ZERO), |sum, op| (sum.0 + op.0, sum.1 + op.1));
     let mut observed = Observation::of_client(&before.client, &after.client, busy);
     (observed.elapsed, observed.reads) = (elapsed, growth("read").0);
+    observed.busy_cpus = busy_cpus;
     observed.read_ahead = ahead_before.and_then(|it| ReadAheadUse::of_mount(mount)?.since(it));
     let config = mount.config()?;
     observed.is_standalone = config.cluster.is_none();

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -10,7 +11,8 @@ use std::time::{Duration, Instant};
 use millpond_s3_fixture::S3Fixture;
 use serde_json::Value;
 
-use super::support::mount_fixture::{MILLPOND, MountFixture, millpond, succeeds};
+use super::support::cluster::Cluster;
+use super::support::mount_fixture::{MILLPOND, MountFixture, can_mount, millpond, succeeds};
 
 const MIB: u64 = 1 << 20;
 
@@ -205,4 +207,57 @@ fn a_busy_mount_stays_below_its_limit_and_status_shows_its_use_of_memory() {
     );
     succeeds(&millpond(&["umount"], &fixture.dir()));
     assert!(mount.wait().unwrap().success());
+}
+
+/// Returns the number of page faults of the process `pid` that needed no disk.
+fn page_faults(pid: u32) -> u64 {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    let mut fields = stat.rsplit_once(')').unwrap().1.split_ascii_whitespace();
+    fields.nth(7).unwrap().parse().unwrap()
+}
+
+/// Returns the program, for which each new page of 4 KiB is a fault.
+#[allow(unsafe_code, reason = "the setting is made between fork and exec")]
+fn without_huge_pages() -> Command {
+    let mut command = Command::new(MILLPOND);
+    // SAFETY: it makes one system call, and allocates nothing.
+    unsafe { command.pre_exec(|| Ok(nix::sys::prctl::set_thp_disable(true)?)) };
+    command
+}
+
+#[test]
+fn a_mount_and_its_node_take_no_new_memory_for_a_further_stream() {
+    const LEN: u64 = 512 * MIB;
+    if !can_mount() {
+        return;
+    }
+    let mut cluster = Cluster::start(1, 10);
+    fs::create_dir(cluster.path("store")).unwrap();
+    let store = format!("file://{}", cluster.path("store").display());
+    succeeds(&cluster.command(&["mounts", "add", "/data", &store]));
+    let flags = [
+        "--listen=127.0.0.1:0",
+        "--disk-capacity=2GiB",
+        "--local-socket=off",
+    ];
+    cluster.node_by("node", 0, without_huge_pages(), &flags);
+    let flags = ["--memory-limit=128MiB", "--transport=tcp"];
+    cluster.mount_path("one", "/data", without_huge_pages(), &flags);
+    let faults = || ["one", "node"].map(|name| page_faults(cluster.process(name).pid()));
+    let [before, after] = ["first", "second"].map(|name| {
+        let stored = File::create(cluster.path("store").join(name)).unwrap();
+        stored.set_len(LEN).unwrap();
+        let file = File::open(cluster.path("one").join(name)).unwrap();
+        let mut piece = vec![0; MIB as usize];
+        for offset in (0..LEN).step_by(piece.len()) {
+            file.read_exact_at(&mut piece, offset).unwrap();
+        }
+        faults()
+    });
+    for (before, after) in before.into_iter().zip(after) {
+        // Its requests may overlap more than those of the first one.
+        let taken = (after - before) * 4096;
+        eprintln!("TAKEN {}", taken / MIB);
+        assert!(taken < LEN / 4, "{} MiB of new memory", taken / MIB);
+    }
 }

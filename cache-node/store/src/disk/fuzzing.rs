@@ -28,7 +28,14 @@ pub fn check_block_file(script: &[u8]) {
     let dir = std::env::temp_dir();
     let path = dir.join(format!("millpond-fuzz-{}", std::process::id()));
     let files = DiskFiles::new(&dir, None);
-    format::write(&files, &path, &id, &Block::new(data.clone()), super::WriteRoute::PageCache).unwrap();
+    format::write(
+        &files,
+        &path,
+        &id,
+        &Block::new(data.clone()),
+        super::WriteRoute::PageCache,
+    )
+    .unwrap();
 
     let intact = std::fs::read(&path).unwrap();
     let mut stored = intact[..intact.len().saturating_sub(cut.into())].to_vec();

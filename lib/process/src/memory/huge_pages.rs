@@ -256,6 +256,8 @@ unsafe fn map(at: Option<*mut u8>, len: usize) -> Option<*mut u8> {
 
 #[cfg(test)]
 mod tests {
+    use nix::sys::resource::{UsageWho, getrusage};
+
     use super::*;
 
     /// Returns the number of mappings in the range, and the KiB of memory that they take.
@@ -275,6 +277,40 @@ mod tests {
         };
         let present = present.iter().filter(|page| *page & 1 == 1).count();
         (splits + 1, present * page / 1024)
+    }
+
+    #[test]
+    fn bursts_of_buffers_cause_no_page_faults_until_they_were_idle() {
+        keep_until_idle();
+        let pages = HugePages::reserve().unwrap();
+        let faults = || {
+            getrusage(UsageWho::RUSAGE_THREAD)
+                .unwrap()
+                .minor_page_faults()
+        };
+        let burst = |slots: usize| {
+            let before = faults();
+            let buffers: Vec<_> = (0..96 / slots)
+                .map(|_| pages.allocate(slots).unwrap())
+                .collect();
+            for buffer in buffers {
+                // SAFETY: the buffer has this size, and is freed once.
+                unsafe {
+                    buffer.write_bytes(1, slots * SLOT);
+                    pages.free(buffer, slots * SLOT);
+                }
+            }
+            faults() - before
+        };
+        assert!(burst(4) >= 48);
+        for slots in [1, 8, 4] {
+            pages.release_idle();
+            // The test's own code and stack may take a few.
+            assert!(burst(slots) < 8, "{slots}");
+        }
+        pages.release_idle();
+        pages.release_idle();
+        assert_eq!(mappings_and_memory(&pages).1, 0);
     }
 
     #[test]
