@@ -25,9 +25,17 @@ impl NodeService {
             return None;
         }
         self.quotas.update(&[request.block], Quota::touch);
-        // The file is preferred even if the block is in memory. The client reads its pages from the kernel's page
-        // cache, which costs less than sending them, and need not ask again for the same block.
-        if let Some(shared) = self.store.open_file(&request.block).await {
+        // A file in the kernel's page cache is preferred to memory. Reading it costs the client less than being sent
+        // the bytes, and it need not ask again for the same block.
+        let LocalRequest {
+            block, offset, len, ..
+        } = request;
+        let shared = match len {
+            // A client that maps the block asks for one byte, and has no use for anything but the file.
+            1 => self.store.open_file(block).await,
+            _ => self.store.open_file_to_read(block, *offset, *len).await,
+        };
+        if let Some(shared) = shared {
             self.metrics.count_served(Tier::Disk);
             // The client reads the file itself, and does not say how much of it.
             self.usage.count_read(Tier::Disk, shared.len.into());
@@ -38,9 +46,7 @@ impl NodeService {
                 checksums: shared.checksums,
             });
         }
-        let hit = self
-            .store
-            .read_memory(&request.block, request.offset, request.len)?;
+        let hit = self.store.read_memory(block, *offset, *len)?;
         Some(self.answer_with_bytes(hit))
     }
 

@@ -62,7 +62,7 @@ pub use files::{DiskFaults, FileOp};
 pub use monitor::DiskAccess;
 pub use scrub::ScrubConfig;
 pub use shared_file::{FileRange, SharedFile};
-pub(crate) use write_route::WriteRoute;
+pub(crate) use write_route::{LONG_BLOCK, WriteRoute, unless_hurried};
 
 use block_dir::{BlockDir, FoundEntry};
 use files::ReadFrom;

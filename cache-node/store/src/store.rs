@@ -42,6 +42,9 @@ const MIN_RANGE_BESIDE_MEMORY: u32 = 512 << 10;
 /// them faster from there than from the memory tier.
 const SHARED_FOR: Duration = Duration::from_secs(600);
 
+/// Most files that are read into the page cache at a time without a reader waiting for them.
+const MAX_WARMERS: usize = 4;
+
 /// Limits of a [`BlockStore`].
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
@@ -88,6 +91,8 @@ struct BlockStoreInner {
     writes: WriteBuffer,
     /// The time of the last [reader of files](BlockStore::note_file_reader).
     shared_at: Mutex<Option<Instant>>,
+    /// One permit for each of [`MAX_WARMERS`].
+    warmers: Arc<Semaphore>,
     /// The blocks with an expiry time.
     expiries: Expiries,
     /// The blocks that go first when room is needed, in this order.
@@ -167,6 +172,7 @@ impl BlockStore {
                 expiries,
                 released: Mutex::default(),
                 shared_at: Mutex::default(),
+                warmers: Arc::new(Semaphore::new(MAX_WARMERS)),
                 changers: Semaphore::new(change::MAX_THREADS),
                 writes: WriteBuffer::new(
                     Arc::clone(&disks),
@@ -291,6 +297,33 @@ impl BlockStore {
         let shared = self.inner.disks.open_file(id).await?;
         self.inner.disk_hits.inc();
         Some(shared)
+    }
+
+    /// Does the same for a reader of `len` bytes from `offset`, unless memory has these and the page
+    /// cache has not. The file is then read into that in the background, for later readers.
+    #[doc(hidden)]
+    pub async fn open_file_to_read(
+        &self,
+        id: &BlockId,
+        offset: u32,
+        len: u32,
+    ) -> Option<SharedFile> {
+        let inner = &self.inner;
+        self.note_file_reader();
+        let shared = inner.disks.open_file(id).await?;
+        if self.locate(id) != Tier::Memory || shared.is_cached(offset, len) {
+            inner.disk_hits.inc();
+            return Some(shared);
+        }
+        if let Ok(permit) = Arc::clone(&inner.warmers).try_acquire_owned() {
+            let disks = Arc::clone(&inner.disks);
+            let id = *id;
+            inner.tasks.spawn(async move {
+                disks.open_range(&id, 0, shared.len, false).await;
+                drop(permit);
+            });
+        }
+        None
     }
 
     /// Opens `len` bytes from `offset` of a block, which the kernel can send from the block's file without a copy in

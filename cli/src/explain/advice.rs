@@ -16,7 +16,7 @@ const QUICK_READ: f64 = 0.002;
 /// Bytes per second that one reader gets from a healthy cache.
 const QUICK_RATE: f64 = 500e6;
 
-/// A client that keeps so many processors busy is limited by them, since each QUIC connection has only one.
+/// A client that wants so many processors is limited by them, since each QUIC connection has only one.
 const BUSY_CPUS: f64 = 0.6;
 
 /// The look-ups of the mount that was read.
@@ -112,7 +112,7 @@ fn sentence(observed: &Observation, hop: Hop, slow_look_ups: Option<&LookUps>) -
         Hop::Mount => !is_most(observed.mount_disk) && !is_most(observed.mount_memory),
         Hop::NodeMemory => true,
         // Both ends handle packets while the data seem to be on their way.
-        Hop::Network | Hop::NodeDisk => observed.busy_cpus >= BUSY_CPUS,
+        Hop::Network | Hop::NodeDisk => observed.wanted_cpus >= BUSY_CPUS,
         Hop::Kernel | Hop::Store | Hop::RateLimits => false,
     };
     let takes_quic = observed.transports.iter().any(|it| it.could_take_tcp());
@@ -174,7 +174,7 @@ mod tests {
         let mut observed =
             Observation::of_client(&ClientStats::default(), &after, Duration::from_secs(1));
         observed.reads = 100;
-        for (choice, busy_cpus, names_tcp) in [
+        for (choice, wanted_cpus, names_tcp) in [
             (TransportChoice::LargePackets(9000), 1.0, true),
             (TransportChoice::LargePackets(9000), 0.1, false),
             (TransportChoice::SmallPackets(1500), 1.0, false),
@@ -182,7 +182,7 @@ mod tests {
         ] {
             let node = ("node-1".into(), choice.name().into(), choice.to_string());
             observed.transports = NodeTransport::group([node].into_iter());
-            observed.busy_cpus = busy_cpus;
+            observed.wanted_cpus = wanted_cpus;
             let advice = sentence(&observed, Hop::Network, None);
             assert_eq!(advice.contains("--transport tcp"), names_tcp, "{advice}");
         }

@@ -1,20 +1,21 @@
-//! The processor time of a process on this host.
+//! The processor time that a process on this host wants: what it uses, and what it waits for.
 
+use std::fs;
 use std::time::Duration;
 
-/// Returns the processor time that the process `pid` has used; `None` if it cannot be seen.
+/// Returns that time for the threads of the process `pid`; `None` if they cannot be seen.
 pub(super) fn of_process(pid: u32) -> Option<Duration> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name before these fields may contain anything.
-    let fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
-    let user_and_kernel = fields.skip(11).take(2).map(|it| it.parse::<u64>().ok());
-    let ticks = user_and_kernel.sum::<Option<u64>>()?;
-    let per_second = rustix::param::clock_ticks_per_second();
-    Some(Duration::from_secs_f64(ticks as f64 / per_second as f64))
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
+    let of_thread = |thread: fs::DirEntry| {
+        let stat = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        let ran_and_waited = stat.split(' ').take(2).map(|it| it.parse::<u64>().ok());
+        ran_and_waited.sum::<Option<u64>>()
+    };
+    Some(Duration::from_nanos(threads.filter_map(of_thread).sum()))
 }
 
-/// Returns the number of processors that `pid` has kept busy in the time `elapsed`, before which it had used `before`.
-pub(super) fn busy_since(pid: u32, before: Option<Duration>, elapsed: Duration) -> f64 {
-    let used = before.and_then(|before| of_process(pid)?.checked_sub(before));
-    used.map_or(0.0, |used| used.div_duration_f64(elapsed))
+/// Returns the number of processors that `pid` has wanted in the time `elapsed`, which began at its time `before`.
+pub(super) fn wanted_since(pid: u32, before: Option<Duration>, elapsed: Duration) -> f64 {
+    let wanted = before.and_then(|before| of_process(pid)?.checked_sub(before));
+    wanted.map_or(0.0, |wanted| wanted.div_duration_f64(elapsed))
 }

@@ -48,8 +48,8 @@ pub(super) struct Observation {
     /// The parts of the time at the mount that were for its disk cache and for room in its memory.
     pub(super) mount_disk: f64,
     pub(super) mount_memory: f64,
-    /// The number of processors that the client has kept busy.
-    pub(super) busy_cpus: f64,
+    /// The number of processors that the client has used or waited for.
+    pub(super) wanted_cpus: f64,
     /// True if the reads have no cache node to ask.
     pub(super) is_standalone: bool,
     pub(super) read_ahead: Option<ReadAheadUse>,
@@ -174,7 +174,7 @@ impl Observation {
         if self.transports.is_empty() {
             self.transports.clone_from(&remote.transports);
         }
-        self.busy_cpus = remote.busy_cpus;
+        self.wanted_cpus = remote.wanted_cpus;
     }
 
     /// Returns the seconds at `hop`.

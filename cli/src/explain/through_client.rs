@@ -55,7 +55,7 @@ async fn read_sample(
         if bytes == 0 { Duration::ZERO } else { elapsed },
     );
     (observed.elapsed, observed.reads) = (elapsed, reads);
-    observed.busy_cpus = cpu_time::busy_since(std::process::id(), cpu_before, elapsed);
+    observed.wanted_cpus = cpu_time::wanted_since(std::process::id(), cpu_before, elapsed);
     observed.transports = NodeTransport::of_client(fs);
     Ok(observed)
 }

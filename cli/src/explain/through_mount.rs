@@ -92,7 +92,7 @@ fn measure(
         (sampled, elapsed, prober.join().unwrap_or_default())
     });
     let sampled = sampled?;
-    let busy_cpus = cpu_time::busy_since(process, cpu_before, elapsed);
+    let wanted_cpus = cpu_time::wanted_since(process, cpu_before, elapsed);
     std::thread::sleep(STATS_LIFETIME);
     let after = mount.stats()?;
     let growth = |name: &str| {
@@ -114,7 +114,7 @@ fn measure(
         .fold((0, Duration::ZERO), |sum, op| (sum.0 + op.0, sum.1 + op.1));
     let mut observed = Observation::of_client(&before.client, &after.client, busy);
     (observed.elapsed, observed.reads) = (elapsed, growth("read").0);
-    observed.busy_cpus = busy_cpus;
+    observed.wanted_cpus = wanted_cpus;
     observed.read_ahead = ahead_before.and_then(|it| ReadAheadUse::of_mount(mount)?.since(it));
     let config = mount.config()?;
     observed.is_standalone = config.cluster.is_none();

@@ -257,7 +257,6 @@ fn a_mount_and_its_node_take_no_new_memory_for_a_further_stream() {
     for (before, after) in before.into_iter().zip(after) {
         // Its requests may overlap more than those of the first one.
         let taken = (after - before) * 4096;
-        eprintln!("TAKEN {}", taken / MIB);
         assert!(taken < LEN / 4, "{} MiB of new memory", taken / MIB);
     }
 }

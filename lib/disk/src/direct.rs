@@ -28,11 +28,6 @@ const LONGEST_COPY: usize = 1 << 20;
 /// Number of slow writes that show a slow disk, if it has had no fast ones.
 const SLOW_WRITES: u32 = 8;
 
-/// Number of further slow writes that a fast one excuses, and the most that are excused in a row.
-// On a busy host, most writes to a fast disk wait for a CPU.
-const EXCUSED_PER_FAST_WRITE: u32 = 16;
-const MOST_EXCUSED: u32 = 128;
-
 /// A slow disk is left to the page cache for this many times the duration of its slow writes.
 const PAUSE_FACTOR: u32 = 16;
 
@@ -49,36 +44,42 @@ thread_local! {
 pub struct DirectWrites {
     /// Bytes per second below which a write is slow.
     least_rate: u64,
+    /// Number of slow writes that a fast one excuses.
+    excuses: u32,
     speed: Mutex<DiskSpeed>,
 }
 
 /// The latest direct writes.
 #[derive(Debug, Default)]
 struct DiskSpeed {
-    /// Number of slow ones in a row.
+    /// Number of slow ones that no fast one has excused.
     slow_writes: u32,
-    /// The sum of their durations.
+    /// The sum of the durations of slow ones, since all were excused.
     slow_time: Duration,
-    /// Number of slow ones in a row that fast ones have excused.
+    /// Number of further slow ones that fast ones have excused.
     excused: u32,
     paused_until: Option<Instant>,
 }
 
 impl DiskSpeed {
-    /// Records a write that has lasted for `time`, and is slow if that is longer than `allowed`.
-    fn record(&mut self, allowed: Duration, time: Range<Instant>) {
-        let took = time.end - time.start;
-        if took <= allowed {
-            let left = self.excused.saturating_sub(self.slow_writes);
-            *self = Self {
-                excused: (left + EXCUSED_PER_FAST_WRITE).min(MOST_EXCUSED),
-                ..Self::default()
-            };
-            return;
+    /// Records a fast write, which `excuses` so many slow ones.
+    fn record_fast(&mut self, excuses: u32) {
+        let left = excuses.saturating_sub(self.slow_writes);
+        self.slow_writes = self.slow_writes.saturating_sub(excuses);
+        self.excused = (self.excused + left).min(SLOW_WRITES * excuses);
+        if self.slow_writes == 0 {
+            self.slow_time = Duration::ZERO;
         }
-        self.slow_writes += 1;
-        self.slow_time += took;
-        if self.slow_writes == SLOW_WRITES + self.excused {
+    }
+
+    /// Records a slow write that has lasted for `time`.
+    fn record_slow(&mut self, time: Range<Instant>) {
+        self.slow_time += time.end - time.start;
+        match self.excused.checked_sub(1) {
+            Some(left) => self.excused = left,
+            None => self.slow_writes += 1,
+        }
+        if self.slow_writes == SLOW_WRITES {
             *self = Self {
                 paused_until: Some(time.end + self.slow_time * PAUSE_FACTOR),
                 ..Self::default()
@@ -92,10 +93,12 @@ impl DiskSpeed {
 }
 
 impl DirectWrites {
-    /// Returns the writes to a disk on which each has to move `least_rate` bytes per second.
-    pub fn new(least_rate: u64) -> Self {
+    /// Returns the writes to a disk on which a fast one moves `least_rate` bytes per second, and
+    /// `excuses` so many slow ones.
+    pub fn new(least_rate: u64, excuses: u32) -> Self {
         Self {
             least_rate,
+            excuses,
             speed: Mutex::default(),
         }
     }
@@ -147,7 +150,11 @@ impl DirectWrites {
             return 0..0;
         }
         let allowed = Duration::from_secs_f64(len as f64 / self.least_rate as f64);
-        self.speed.lock().record(allowed, began..Instant::now());
+        let ended = Instant::now();
+        match ended - began <= allowed {
+            true => self.speed.lock().record_fast(self.excuses),
+            false => self.speed.lock().record_slow(began..ended),
+        }
         start..start + len
     }
 }
@@ -203,7 +210,7 @@ mod tests {
     fn only_whole_pages_of_long_writes_are_written_and_all_readers_see_them() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let data: Vec<u8> = (0..3 * LONGEST_COPY).map(|at| (at % 251) as u8).collect();
-        let writes = DirectWrites::new(1);
+        let writes = DirectWrites::new(1, 1);
         let short = &data[..SHORTEST - 1];
         assert!(writes.write(file.path(), 0, short).is_empty());
         let written = writes.write(file.path(), 96, &data);
@@ -220,7 +227,7 @@ mod tests {
 
     #[test]
     fn a_file_system_that_refuses_is_not_asked_again_but_a_full_one_is() {
-        let writes = DirectWrites::new(1);
+        let writes = DirectWrites::new(1, 1);
         for (errno, is_asked_again) in [(Errno::NOSPC, true), (Errno::INVAL, false)] {
             let written = writes.write_with(0, &vec![0; SHORTEST], |_, _| Err(errno.into()));
             assert!(written.is_empty());
@@ -230,22 +237,28 @@ mod tests {
 
     #[test]
     fn a_disk_that_was_fast_needs_more_slow_writes_to_be_left_to_the_page_cache() {
-        let (fast, slow) = (Duration::from_micros(500), Duration::from_millis(8));
-        for (fast_writes, excused) in [(0, 0), (1, EXCUSED_PER_FAST_WRITE), (999, MOST_EXCUSED)] {
-            let (mut speed, mut now) = (DiskSpeed::default(), Instant::now());
-            let mut write = |took: Duration, times| {
-                for _ in 0..times {
-                    speed.record(Duration::from_millis(1), now..now + took);
-                    now += took;
-                }
-                speed.paused_until.map(|until| until - now)
-            };
+        let now = Instant::now();
+        let slow = Duration::from_millis(8);
+        for (fast_writes, excused) in [(0, 0), (1, 16), (999, 128)] {
+            let mut speed = DiskSpeed::default();
+            (0..fast_writes).for_each(|_| speed.record_fast(16));
             let slow_writes = SLOW_WRITES + excused;
-            assert_eq!(write(fast, fast_writes), None);
-            assert_eq!(write(slow, slow_writes - 1), None);
+            (1..slow_writes).for_each(|_| speed.record_slow(now - slow..now));
+            assert!(!speed.is_paused(now));
+            speed.record_slow(now - slow..now);
             let pause = slow * slow_writes * PAUSE_FACTOR;
-            assert_eq!(write(slow, 1), Some(pause));
-            assert!(speed.is_paused(now) && !speed.is_paused(now + pause));
+            assert_eq!(speed.paused_until, Some(now + pause));
         }
+    }
+
+    #[test]
+    fn a_throttled_disk_that_lets_some_writes_through_at_once_is_slow() {
+        let now = Instant::now();
+        let mut speed = DiskSpeed::default();
+        for _ in 0..SLOW_WRITES {
+            speed.record_fast(1);
+            (0..2).for_each(|_| speed.record_slow(now - Duration::from_millis(80)..now));
+        }
+        assert!(speed.is_paused(now));
     }
 }

@@ -36,6 +36,13 @@ pub struct SharedFile {
     pub checksums: Vec<u32>,
 }
 
+impl SharedFile {
+    /// Reports whether the page cache has `len` bytes from `offset` of the block. Never waits.
+    pub(crate) fn is_cached(&self, offset: u32, len: u32) -> bool {
+        is_cached(&self.file, self.start + u64::from(offset), len)
+    }
+}
+
 /// Whole pages of a block in its open file, which the kernel can send from its page cache.
 #[derive(Debug)]
 pub struct FileRange {

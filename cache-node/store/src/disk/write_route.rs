@@ -12,12 +12,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
 /// Shortest block that is written directly, in bytes. Shorter ones cost more as files than as pages.
-pub(super) const LONG_BLOCK: usize = 1 << 20;
+pub(crate) const LONG_BLOCK: usize = 1 << 20;
 
 /// Number of direct writes at a time. The other threads stay free for the page cache.
 const DIRECT_WRITERS: usize = 2;
 
-/// Bytes per second that each of them has to move. A slower disk is left to the page cache.
+/// Bytes per second that most of them have to move. A slower disk is left to the page cache.
 const LEAST_RATE: u64 = 100_000_000;
 
 /// Longest wait for a turn.
@@ -41,7 +41,7 @@ pub(super) struct DirectTurns {
 impl Default for DirectTurns {
     fn default() -> Self {
         Self {
-            writes: DirectWrites::new(LEAST_RATE),
+            writes: DirectWrites::new(LEAST_RATE, 1),
             turns: Arc::new(Semaphore::new(DIRECT_WRITERS)),
         }
     }
@@ -58,11 +58,21 @@ impl DirectTurns {
         if len < LONG_BLOCK || !self.writes.suit(len) {
             return None;
         }
-        tokio::select! {
-            biased;
-            () = hurry => None,
-            turn = Arc::clone(&self.turns).acquire_owned() => turn.ok(),
-            () = sleep(MAX_WAIT) => None,
-        }
+        unless_hurried(Arc::clone(&self.turns).acquire_owned(), hurry)
+            .await?
+            .ok()
+    }
+}
+
+/// Awaits `turn`. Returns `None` if `hurry` ends first, or it takes too long.
+pub(crate) async fn unless_hurried<T>(
+    turn: impl Future<Output = T>,
+    hurry: impl Future<Output = ()>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        () = hurry => None,
+        turn = turn => Some(turn),
+        () = sleep(MAX_WAIT) => None,
     }
 }

@@ -14,7 +14,7 @@ use tracing::warn;
 
 use crate::admission::{Admission, DiskOutcome, RefusalReason};
 use crate::block::{Block, has_expired};
-use crate::disk::WriteRoute;
+use crate::disk::{LONG_BLOCK, WriteRoute, unless_hurried};
 use crate::disks::Disks;
 use crate::policy::Demand;
 
@@ -40,6 +40,8 @@ pub(super) struct WriteBuffer {
     pending: Arc<PendingWrites>,
     /// The free room of the buffer, in units of [`PERMIT_BYTES`].
     room: Arc<Semaphore>,
+    /// The half of the buffer that direct writes may take. Nothing can hurry them once they run.
+    direct_room: Arc<Semaphore>,
     /// Number of permits of the whole buffer.
     permits: usize,
     max_wait: Duration,
@@ -59,6 +61,21 @@ struct PendingWrite {
     listeners: Vec<oneshot::Sender<Admission>>,
 }
 
+/// The chance of one block to be written past the page cache.
+struct DirectChance {
+    room: Arc<Semaphore>,
+    /// The block's size in permits of `room`.
+    permits: u32,
+    hurry: watch::Receiver<()>,
+}
+
+impl DirectChance {
+    /// Waits until a caller cannot wait for the disk, or the buffer is gone.
+    async fn hurried(&self) {
+        let _ = self.hurry.clone().changed().await;
+    }
+}
+
 impl WriteBuffer {
     /// Creates a buffer of `bytes` bytes. An insert waits for room in it at most for `max_wait`.
     pub(super) fn new(disks: Arc<Disks>, bytes: u64, max_wait: Duration) -> Self {
@@ -68,6 +85,7 @@ impl WriteBuffer {
             disks,
             pending: Arc::default(),
             room: Arc::new(Semaphore::new(permits)),
+            direct_room: Arc::new(Semaphore::new(permits / 2)),
             permits,
             max_wait,
             hurry: watch::Sender::new(()),
@@ -131,12 +149,14 @@ impl WriteBuffer {
         pending.insert(id, write);
         drop(pending);
         let (disks, pending) = (Arc::clone(&self.disks), Arc::clone(&self.pending));
-        let mut hurry = self.hurry.subscribe();
-        if route == WriteRoute::PageCache {
-            hurry.mark_changed();
-        }
+        let suits = block.len() >= LONG_BLOCK && permits as usize <= self.permits / 2;
+        let direct = (route == WriteRoute::Direct && suits).then(|| DirectChance {
+            room: Arc::clone(&self.direct_room),
+            permits,
+            hurry: self.hurry.subscribe(),
+        });
         self.tasks
-            .spawn(write_pending(disks, pending, id, block, permit, hurry));
+            .spawn(write_pending(disks, pending, id, block, permit, direct));
         outcome
     }
 
@@ -219,14 +239,16 @@ async fn write_pending(
     id: BlockId,
     block: Block,
     permit: OwnedSemaphorePermit,
-    hurry: watch::Receiver<()>,
+    direct: Option<DirectChance>,
 ) {
-    let until_hurried = || {
-        let mut hurry = hurry.clone();
-        // An error means that the buffer is gone, which is a reason to hurry too.
-        async move { drop(hurry.changed().await) }
+    let outcome = if let Some(direct) = &direct
+        && let Some(_room) =
+            unless_hurried(direct.room.acquire_many(direct.permits), direct.hurried()).await
+    {
+        disks.write(id, block, || direct.hurried()).await
+    } else {
+        disks.write(id, block, || async {}).await
     };
-    let outcome = disks.write(id, block, until_hurried).await;
     // Removed only now, so that readers find the block here until it is on disk.
     let write = pending.lock().remove(&id);
     // Released last, because `flush` takes a free buffer as proof that no write is pending.

@@ -76,13 +76,38 @@ async fn the_page_cache_takes_blocks_whose_readers_would_not_find_them_in_memory
     }
 }
 
-/// A disk on which only the first two writes meet the faults of another.
-#[derive(Debug)]
-struct FirstWrites(Arc<dyn DiskFaults>, AtomicUsize);
+#[tokio::test]
+async fn a_local_reader_of_a_loaded_block_gets_memory_until_the_page_cache_has_it() {
+    let dir = on_disk();
+    let id = id(1, 0);
+    let store = BlockStore::open(config(dir.path())).await.unwrap();
+    store.insert(id, block(&id, MIB)).await;
+    store.flush().await;
+    let gets_file = async || store.open_file_to_read(&id, 0, MIB as u32).await.is_some();
+    assert!(!gets_file().await);
+    let wait = millpond_test_cluster::Wait::at_most(super::support::PATIENCE);
+    wait.until_async("the file is read", gets_file).await;
+}
 
-impl DiskFaults for FirstWrites {
+#[tokio::test]
+async fn a_block_that_would_take_most_of_the_write_buffer_goes_through_the_page_cache() {
+    let dir = on_disk();
+    let id = id(1, 0);
+    let mut config = config(dir.path());
+    config.write_buffer = 4 << 20;
+    let store = BlockStore::open(config).await.unwrap();
+    store.insert(id, block(&id, 4 * MIB)).await;
+    store.flush().await;
+    assert!(is_in_page_cache(dir.path()));
+}
+
+/// A disk on which only the first write meets the faults of another.
+#[derive(Debug)]
+struct FirstWrite(Arc<dyn DiskFaults>, AtomicUsize);
+
+impl DiskFaults for FirstWrite {
     fn before(&self, op: FileOp, path: &Path) -> io::Result<()> {
-        match op == FileOp::Write && self.1.fetch_add(1, Ordering::Relaxed) < 2 {
+        match op == FileOp::Write && self.1.fetch_add(1, Ordering::Relaxed) == 0 {
             true => self.0.before(op, path),
             false => Ok(()),
         }
@@ -90,22 +115,22 @@ impl DiskFaults for FirstWrites {
 }
 
 #[tokio::test]
-async fn no_block_is_refused_while_direct_writes_wait_for_the_disk() {
+async fn no_block_is_refused_while_a_direct_write_waits_for_the_disk() {
     let dir = on_disk();
     let (disk, _heal) = FaultyDisk::new();
     disk.hang(|_| true);
     let mut config = config(dir.path());
-    config.write_buffer = 8 << 20;
+    config.write_buffer = 2 << 20;
     config.write_wait = super::support::PATIENCE;
     config.disks[0].write_limit = super::support::PATIENCE;
-    config.disks[0].faults = Some(Arc::new(FirstWrites(disk.faults().unwrap(), 0.into())));
+    config.disks[0].faults = Some(Arc::new(FirstWrite(disk.faults().unwrap(), 0.into())));
     let store = BlockStore::open(config).await.unwrap();
     for id in (0..40).map(|index| id(1, index)) {
         store.insert(id, block(&id, MIB)).await;
     }
     until("the other blocks are written", || {
-        store.stats().disk_writes == 38
+        store.stats().disk_writes == 39
     })
     .await;
-    assert_eq!((disk.hanging(), store.stats().disk_refused.total()), (2, 0));
+    assert_eq!((disk.hanging(), store.stats().disk_refused.total()), (1, 0));
 }

@@ -59,10 +59,10 @@ pub(crate) enum Event {
     PagesOutdated,
     /// Bytes that were written through a mapping are needed now.
     MappingNeeded,
-    /// A write has bypassed the pages.
-    WrittenDirectly { offset: u64, len: u32 },
-    /// A write has gone through pages that were [filled again](super::page_fills) meanwhile.
-    WriteMissed { offset: u64, len: u32 },
+    /// A write has bypassed the pages, or they were [filled again](super::page_fills) during it.
+    WrittenPastPages { offset: u64, len: u32 },
+    /// Such a write is answered although its pages are not dropped yet.
+    DropIsLate,
     /// A write has arrived.
     Written,
     /// A lock was granted, and reads return this version.
@@ -260,13 +260,10 @@ impl KernelFile<'_> {
             // The kernel writes dirty pages before it drops them.
             Event::PagesOutdated | Event::MappingNeeded => actions.steps.push(DROP_ALL_PAGES),
             // The kernel has dropped them before the write, but may have filled them again since.
-            Event::WrittenDirectly { offset, len } => {
+            Event::WrittenPastPages { offset, len } => {
                 actions.steps.push(Step::DropPages { offset, len });
             }
-            Event::WriteMissed { offset, len } => {
-                self.pages.has_missed_write = true;
-                actions.steps.push(Step::DropPages { offset, len });
-            }
+            Event::DropIsLate => self.pages.has_missed_write = true,
             // The kernel sends no write until it has the size.
             Event::Written => {
                 self.pages.truncation = self.pages.truncation.filter(|it| !it.is_done)

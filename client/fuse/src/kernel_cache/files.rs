@@ -172,7 +172,7 @@ pub(crate) fn report_direct_write(
     len: u32,
 ) -> Option<Underway> {
     let has_pages = open.group.has_filled_pages.load(Ordering::SeqCst);
-    has_pages.then(|| report(mount, open.ino, Event::WrittenDirectly { offset, len }))
+    has_pages.then(|| report(mount, open.ino, Event::WrittenPastPages { offset, len }))
 }
 
 /// Reports that the thread `tid` has written `len` bytes at `offset` through the pages. Returns what
@@ -185,8 +185,17 @@ pub(crate) fn report_cached_write(
 ) -> Option<impl Future<Output = ()> + use<>> {
     let bytes = offset..offset.saturating_add(len.into());
     open.group.page_fills.may_have_missed(&bytes, tid).then(|| {
-        let dropping = report(mount, open.ino, Event::WriteMissed { offset, len });
-        async move { drop(tokio::time::timeout(MISSED_WRITE_WAIT, dropping.done()).await) }
+        let mount = Arc::clone(mount);
+        let ino = open.ino;
+        let dropping = report(&mount, ino, Event::WrittenPastPages { offset, len });
+        async move {
+            if tokio::time::timeout(MISSED_WRITE_WAIT, dropping.done())
+                .await
+                .is_err()
+            {
+                report(&mount, ino, Event::DropIsLate);
+            }
+        }
     })
 }
 

@@ -36,6 +36,9 @@ use part_buffers::PartBuffers;
 /// Bytes per second that the page cache takes. A program waits for each write, so slower direct ones do not pay.
 const PAGE_CACHE_RATE: u64 = 1_000_000_000;
 
+/// Number of slower direct writes that a fast one excuses. On a busy host, most writes to a fast disk wait for a CPU.
+const EXCUSED_PER_FAST_WRITE: u32 = 16;
+
 /// The staging directory and the budgets of one client.
 ///
 /// All drafts together stay within the budgets. A draft that ends gives its share back.
@@ -115,7 +118,7 @@ impl Staging {
             sending_kib,
             buffers: PartBuffers::new(tier, memory.sending),
             tier: Arc::clone(tier),
-            direct: DirectWrites::new(PAGE_CACHE_RATE),
+            direct: DirectWrites::new(PAGE_CACHE_RATE, EXCUSED_PER_FAST_WRITE),
             files: AtomicU64::new(0),
         })
     }
