@@ -250,7 +250,7 @@ impl Fills {
         self.inner.unread.admit(job.block, job.block_len(), room)
     }
 
-    /// Returns the bytes of unread blocks that need no disk: those that are being filled, and a part of the memory tier.
+    /// Returns the bytes of unread blocks that need no disk: the running fills, and a part of the memory tier.
     pub(crate) fn room_in_memory(&self) -> u64 {
         self.inner.budget.used() + self.inner.store.unheld_memory() / 4
     }

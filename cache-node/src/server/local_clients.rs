@@ -9,7 +9,7 @@ use super::NodeService;
 use crate::catalog::FilePath;
 
 impl NodeService {
-    /// Returns the block's open file if the block is on disk, otherwise the requested range from memory. Returns `None`
+    /// Returns the block's open file, or the requested range from memory if that is faster. Returns `None`
     /// if no tier has the block; the client then requests it over QUIC.
     pub(super) async fn share_local(&self, request: &LocalRequest) -> Option<SharedBlock> {
         self.store.discover(&request.block).await;

@@ -311,17 +311,20 @@ impl BlockStore {
         let inner = &self.inner;
         self.note_file_reader();
         let shared = inner.disks.open_file(id).await?;
-        if self.locate(id) != Tier::Memory || shared.is_cached(offset, len) {
+        if self.locate(id) != Tier::Memory || !shared.is_uncached(offset, len) {
             inner.disk_hits.inc();
             return Some(shared);
         }
         if let Ok(permit) = Arc::clone(&inner.warmers).try_acquire_owned() {
             let disks = Arc::clone(&inner.disks);
             let id = *id;
-            inner.tasks.spawn(async move {
+            let warming = async move {
                 disks.open_range(&id, 0, shared.len, false).await;
                 drop(permit);
-            });
+            };
+            inner
+                .tasks
+                .spawn(inner.stop.clone().run_until_cancelled_owned(warming));
         }
         None
     }

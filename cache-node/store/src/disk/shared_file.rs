@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use millpond_disk::direct::is_uncached;
 use millpond_proto::BlockId;
 use millpond_proto::checksum::{PAGE_SIZE, page_count};
 use millpond_proto::wire::frame::Tier;
@@ -37,9 +38,12 @@ pub struct SharedFile {
 }
 
 impl SharedFile {
-    /// Reports whether the page cache has `len` bytes from `offset` of the block. Never waits.
-    pub(crate) fn is_cached(&self, offset: u32, len: u32) -> bool {
-        is_cached(&self.file, self.start + u64::from(offset), len)
+    /// Reports whether a reader of `len` bytes from `offset` would wait for the disk. `false` if the
+    /// file system does not tell. Never waits.
+    pub(crate) fn is_uncached(&self, offset: u32, len: u32) -> bool {
+        let first = self.start + u64::from(offset);
+        let last = first + u64::from(len.saturating_sub(1));
+        is_uncached(&self.file, last) || is_uncached(&self.file, first)
     }
 }
 

@@ -90,6 +90,16 @@ async fn a_local_reader_of_a_loaded_block_gets_memory_until_the_page_cache_has_i
 }
 
 #[tokio::test]
+async fn a_local_reader_gets_the_file_from_a_file_system_in_memory() {
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let id = id(1, 0);
+    let store = BlockStore::open(config(dir.path())).await.unwrap();
+    store.insert(id, block(&id, MIB)).await;
+    store.flush().await;
+    assert!(store.open_file_to_read(&id, 0, MIB as u32).await.is_some());
+}
+
+#[tokio::test]
 async fn a_block_that_would_take_most_of_the_write_buffer_goes_through_the_page_cache() {
     let dir = on_disk();
     let id = id(1, 0);
