@@ -16,8 +16,8 @@ const QUICK_READ: f64 = 0.002;
 /// Bytes per second that one reader gets from a healthy cache.
 const QUICK_RATE: f64 = 500e6;
 
-/// A client that wants so many processors is limited by them, since each QUIC connection has only one.
-const BUSY_CPUS: f64 = 0.6;
+/// A client that wants so many processors is limited by them: the task of its QUIC connection never rests.
+const BUSY_CPUS: f64 = 1.0;
 
 /// The look-ups of the mount that was read.
 #[derive(Debug)]
@@ -175,10 +175,10 @@ mod tests {
             Observation::of_client(&ClientStats::default(), &after, Duration::from_secs(1));
         observed.reads = 100;
         for (choice, wanted_cpus, names_tcp) in [
-            (TransportChoice::LargePackets(9000), 1.0, true),
-            (TransportChoice::LargePackets(9000), 0.1, false),
-            (TransportChoice::SmallPackets(1500), 1.0, false),
-            (TransportChoice::TcpFails("refused".into()), 1.0, false),
+            (TransportChoice::LargePackets(9000), 1.2, true),
+            (TransportChoice::LargePackets(9000), 0.7, false),
+            (TransportChoice::SmallPackets(1500), 1.2, false),
+            (TransportChoice::TcpFails("refused".into()), 1.2, false),
         ] {
             let node = ("node-1".into(), choice.name().into(), choice.to_string());
             observed.transports = NodeTransport::group([node].into_iter());
