@@ -89,7 +89,8 @@ async fn corrupt_data_is_read_again_from_the_next_source() {
     let bad = cluster.nodes[0].reads();
     assert!(bad > 0);
     let corrupt = cluster.metric("millpond_client_fallbacks_total{reason=\"corrupt\"}");
-    assert_eq!(corrupt, bad);
+    // Each time, the node is also asked to verify the damaged page, and then for the range again.
+    assert_eq!(3 * corrupt, bad);
     assert_eq!(cluster.fs.ufs_bytes(), 0, "the client read the store");
 }
 
