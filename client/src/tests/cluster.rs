@@ -89,8 +89,15 @@ async fn corrupt_data_is_read_again_from_the_next_source() {
     let bad = cluster.nodes[0].reads();
     assert!(bad > 0);
     let corrupt = cluster.metric("millpond_client_fallbacks_total{reason=\"corrupt\"}");
-    // Each time, the node is also asked to verify the damaged page, and then for the range again.
-    assert_eq!(3 * corrupt, bad);
+    // A node does not verify long ranges. So it is also asked for the damaged page, and then for the
+    // range again. Only the last block is short.
+    let last = cluster
+        .fs
+        .locate("/data/f", SIZE / BLOCK..SIZE / BLOCK + 1)
+        .await
+        .unwrap();
+    let short = u64::from(last.blocks[0].owners[0] == cluster.nodes[0].id);
+    assert_eq!(3 * (corrupt - short) + short, bad);
     assert_eq!(cluster.fs.ufs_bytes(), 0, "the client read the store");
 }
 
