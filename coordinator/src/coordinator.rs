@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `startup` | enters or founds the group, and records the identity and the authority of a new cluster |
 //! | `job_scheduler` | gives cache jobs to nodes, and queues scheduled loads |
-//! | `tasks` | background tasks: the server, deaths of nodes, expired lock leases, address changes, metrics |
+//! | `deaths` | declares silent nodes dead |
+//! | `tasks` | background tasks: the server, readiness, expired lock leases, address changes, metrics |
 
+mod deaths;
 mod job_scheduler;
 mod startup;
 mod tasks;
@@ -164,9 +166,13 @@ impl Coordinator {
                 Ok(cluster) => {
                     startup::warn_of_short_leases(&context);
                     tasks::start_cluster_tasks(&context, &tasks, config.death_timeout);
-                    tasks.close();
                     website.open(&context);
                     readiness.set_ready();
+                    tasks.spawn(tasks::report_fitness(
+                        Arc::clone(&context),
+                        readiness.clone(),
+                    ));
+                    tasks.close();
                     let id = context.consensus.id();
                     tracing::info!(%cluster, id, %addr, data_dir = %data_dir.path().display(), "serving");
                     stopping.disarm();
@@ -242,9 +248,9 @@ impl Coordinator {
     /// Stops accepting calls, lets those in flight finish within three seconds, and closes the log.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            self.context.stop.cancel();
             self.readiness.set_not_ready("shutting down");
             tracing::info!("shutting down");
-            self.context.stop.cancel();
             if timeout(SHUTDOWN_DRAIN, self.tasks.wait()).await.is_err() {
                 tracing::warn!("calls in flight were cut off");
             }

@@ -1,7 +1,7 @@
 //! Heartbeats of cache nodes, and the decision which nodes are dead. Only the leader keeps them, in memory; they are
 //! not in the replicated log.
 //!
-//! This module reads no clock: each call gets the time. A background task in `coordinator/tasks.rs` asks for overdue
+//! This module reads no clock: each call gets the time. A background task in `coordinator/deaths.rs` asks for overdue
 //! nodes at short intervals, and proposes their deaths.
 
 mod death_history;
@@ -17,6 +17,9 @@ use death_history::DeathHistory;
 
 /// Number of death timeouts for which nodes may be silent while they seem overloaded.
 const OVERLOAD_PATIENCE: u32 = 6;
+
+/// Number of death timeouts for which a leader that hears no node at all blames itself.
+const DEAFNESS_PATIENCE: u32 = 60;
 
 /// Thousandths of its time in stalls from which on a node is starved of CPU time.
 const STARVED_PERMILLE: u64 = 600;
@@ -212,6 +215,16 @@ impl NodeLiveness {
         (is_starved || late.count() > (live().count() / 2).max(1))
             && silence(node).is_some_and(|it| it < self.death_timeout * OVERLOAD_PATIENCE)
     }
+
+    /// Reports whether all nodes are late, and have not been for long. The likelier cause is then
+    /// that heartbeats do not reach this coordinator.
+    pub(crate) fn may_be_deaf(&self, view: &ClusterView, now: Instant) -> bool {
+        let live = view.members.iter().filter(|member| is_live(member.state));
+        let heard = live.filter_map(|member| Some(self.last_heartbeats.get(&member.id)?.at));
+        let doubtful = self.death_timeout / 2..self.death_timeout * DEAFNESS_PATIENCE;
+        let last = heard.chain(self.listening_since).max();
+        last.is_some_and(|last| doubtful.contains(&now.saturating_duration_since(last)))
+    }
 }
 
 #[cfg(test)]
@@ -273,6 +286,18 @@ mod tests {
         }
         let may_be = |second| liveness.may_be_overloaded(&view, NodeId(1), start + second * SECOND);
         assert_eq!([5, 7, 29, 30].map(may_be), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_leader_doubts_itself_for_a_while_if_it_hears_no_node_at_all() {
+        let mut liveness = NodeLiveness::new(5 * SECOND);
+        let start = Instant::now();
+        let view = view(&[1, 2].map(|id| (id, MemberState::Active, 1)));
+        liveness.sweep(&view, start);
+        let doubts = |second| liveness.may_be_deaf(&view, start + second * SECOND);
+        assert_eq!([10, 299, 300].map(doubts), [true, true, false]);
+        liveness.record_heartbeat(NodeId(2), 1, None, start + 9 * SECOND);
+        assert!(!liveness.may_be_deaf(&view, start + 10 * SECOND));
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! | `state_machine` | the engine's state and its snapshots |
 //! | `network` | Raft messages to the other coordinators |
 //! | `timer` | the moments of heartbeats and elections |
+//! | `contact` | checks that the others can call this coordinator, and that a leader is in touch |
 //! | `membership` | the members of the group, its leader, and changes of both |
 //! | `recovery` | recovery of a group that has lost the disks of its majority |
 //!
@@ -20,6 +21,7 @@
     reason = "openraft's StorageError is large and fixed by its traits"
 )]
 
+mod contact;
 mod db;
 mod log;
 mod membership;
@@ -54,6 +56,7 @@ use crate::engine::write_back::WriteLogs;
 use crate::engine::{AppliedCommand, ClusterCommand, CommandRefused, LockRegistry};
 use crate::secret::Sealer;
 
+pub(crate) use contact::Unfit;
 pub use db::DbError;
 pub use membership::{GroupError, GroupMember, GroupStanding};
 pub use network::{PeerError, RaftTransport};
@@ -121,6 +124,8 @@ pub struct Consensus {
     _tasks: JoinSet<()>,
     timer: timer::RaftTimer,
     timer_task: AbortHandle,
+    contact: Arc<contact::Contact>,
+    contact_task: AbortHandle,
     proposals: Semaphore,
     /// Locked while a command is written to this coordinator's log.
     appending: tokio::sync::Mutex<()>,
@@ -194,15 +199,19 @@ impl Consensus {
         let raft = Raft::new(id, raft_config(timeouts)?, network, log, machine).await;
         let raft = raft.map_err(ConsensusError::start)?;
         let is_muted = Arc::default();
+        let mut tasks = JoinSet::new();
+        let contact = Arc::new(contact::Contact::new(id, timeouts));
+        let checking = Arc::clone(&contact).run(raft.metrics(), Arc::clone(&transport));
+        let contact_task = tasks.spawn(async { match checking.await {} });
         let timer = timer::RaftTimer {
             id,
             raft: raft.clone(),
+            contact: Arc::clone(&contact),
             transport,
             votes,
             election_timeout: timeouts.election(),
             is_muted: Arc::clone(&is_muted),
         };
-        let mut tasks = JoinSet::new();
         // `failed` reports the reason for its end.
         let running = timer.clone().run();
         let timer_task = tasks.spawn(async { drop(running.await) });
@@ -222,6 +231,8 @@ impl Consensus {
             has_founded: AtomicBool::new(false),
             timer,
             timer_task,
+            contact,
+            contact_task,
             membership_change: tokio::sync::Mutex::default(),
             entering: AtomicBool::new(entering.unwrap_or(false)),
         })
@@ -247,7 +258,9 @@ impl Consensus {
             ConsensusKind::Snapshot => {
                 answer_message(body, |m| self.raft.install_snapshot(m)).await
             }
-            ConsensusKind::Unspecified => Err(serde::de::Error::custom("unknown kind of message")),
+            contact::CHECK => {
+                serde_json::to_vec(&self.contact.answer(&serde_json::from_slice(body)?))
+            }
         }
     }
 
@@ -398,6 +411,7 @@ impl Consensus {
     pub async fn shutdown(&self) {
         // openraft logs an error for each call after its end.
         self.timer_task.abort();
+        self.contact_task.abort();
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%error, "consensus did not stop cleanly");
         }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use millpond_proto::{ClusterView, NodeId};
-use tokio::net::TcpStream;
-use tokio::time::{MissedTickBehavior, timeout};
+use millpond_process::Readiness;
+use tokio::time::MissedTickBehavior;
 use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 
+use super::deaths::declare_dead_nodes;
 use super::job_scheduler::schedule_jobs;
 use super::startup::use_authority;
 use crate::authority::Authority;
@@ -16,7 +16,6 @@ use crate::engine::ClusterOp;
 use crate::founding::{GroupSearch as _, MAJORITY_LOST_REMEDY};
 use crate::group::IncomingConnections;
 use crate::raft::GroupMember;
-use crate::service::audit::audited;
 use crate::service::write_back;
 use crate::service::{ControlService, CoordinatorContext, GroupService};
 
@@ -177,74 +176,18 @@ pub(super) async fn update_gauges(context: Arc<CoordinatorContext>) {
     }
 }
 
-/// Declares nodes dead that sent no heartbeat for `death_timeout`, while this coordinator leads.
-async fn declare_dead_nodes(context: Arc<CoordinatorContext>, death_timeout: Duration) {
-    // Well below half the timeout: `NodeLiveness::sweep` takes a longer gap for a stall of this process.
-    let period = (context.scale_timeout(death_timeout) / 10)
-        .clamp(Duration::from_millis(5), Duration::from_millis(500));
-    let mut ticks = tokio::time::interval(period);
-    // The sweeps that a stalled process missed need not be made up for.
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let stop = &context.stop;
-    while stop.run_until_cancelled(ticks.tick()).await.is_some() {
-        let Ok(view) = context.consensus.view() else {
-            continue;
-        };
-        // A restored backup brings the factor of its cluster.
-        let death_timeout = context.scale_timeout(death_timeout);
-        context.liveness.lock().set_death_timeout(death_timeout);
-        if !context.consensus.is_leader() {
-            context.liveness.lock().reset();
-            continue;
-        }
-        // The lock is released at once: every heartbeat needs it, and the proposal below may take seconds.
-        let overdue = context.liveness.lock().sweep(&view, Instant::now());
-        let overdue = without_overloaded(&context, &view, overdue, period).await;
-        if overdue.is_empty() {
-            continue;
-        }
-        let names: Vec<_> = overdue.iter().map(|(node, _)| node.to_string()).collect();
-        let names = names.join(", ");
-        tracing::warn!(nodes = names, silent_for = ?death_timeout, "no heartbeat: declared dead");
-        let deaths = overdue.iter();
-        let deaths = deaths.map(|&(node, incarnation)| ClusterOp::MarkDead { node, incarnation });
-        let by = format!("coordinator {}", context.consensus.id());
-        let what = format!("{names} declared dead after {death_timeout:?} without a heartbeat");
-        // One command for all: nodes that fall silent together leave the ring in one epoch, so blocks move once.
-        let mark = audited(ClusterOp::Batch(deaths.collect()), by, what);
-        match context.propose(mark).await {
-            // Counted only after the commit: a death that was not recorded is proposed again.
-            Ok(_) => {
-                let mut liveness = context.liveness.lock();
-                for (node, _) in overdue {
-                    liveness.record_death(node, Instant::now());
-                }
-            }
-            Err(error) => {
-                tracing::warn!(nodes = names, %error, "death not recorded, will try again");
-            }
+/// Shows in `readiness` and in the log when this coordinator stops working for its group.
+pub(super) async fn report_fitness(context: Arc<CoordinatorContext>, readiness: Readiness) {
+    let mut unfit = context.consensus.unfit();
+    while let Some(Ok(())) = context.stop.run_until_cancelled(unfit.changed()).await {
+        let unfit = *unfit.borrow_and_update();
+        if let Some(why) = unfit {
+            tracing::warn!(%why, "not ready: nodes and clients are sent to other coordinators");
+            readiness.set_not_ready(why.to_string());
+        } else {
+            readiness.set_ready();
         }
     }
-}
-
-/// Leaves those out of the `overdue` nodes that may be overloaded, and whose ports accept a connection within `patience`.
-async fn without_overloaded(
-    context: &CoordinatorContext,
-    view: &ClusterView,
-    overdue: Vec<(NodeId, u64)>,
-    patience: Duration,
-) -> Vec<(NodeId, u64)> {
-    let if_dead = |(node, incarnation)| async move {
-        let may_be = (context.liveness.lock()).may_be_overloaded(view, node, Instant::now());
-        if let Some(member) = view.member(node).filter(|_| may_be)
-            && let Ok(Ok(_)) = timeout(patience, TcpStream::connect(&member.addr)).await
-        {
-            return None;
-        }
-        Some((node, incarnation))
-    };
-    let dead = futures::future::join_all(overdue.into_iter().map(if_dead)).await;
-    dead.into_iter().flatten().collect()
 }
 
 /// Closes the lock sessions of clients whose lease has expired, while this coordinator leads.

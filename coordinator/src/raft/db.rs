@@ -39,6 +39,9 @@ pub(super) struct LogDatabase {
     /// The simulated time of a sync.
     #[cfg(test)]
     pub(super) sync_time: Arc<RwLock<Duration>>,
+    /// True while the simulated disk ends no sync.
+    #[cfg(test)]
+    pub(super) hangs: tokio::sync::watch::Sender<bool>,
 }
 
 /// The reason why a database operation failed.
@@ -160,6 +163,8 @@ impl LogDatabase {
             sealer,
             #[cfg(test)]
             sync_time: Arc::default(),
+            #[cfg(test)]
+            hangs: tokio::sync::watch::Sender::default(),
         })
     }
 
@@ -184,6 +189,7 @@ impl LogDatabase {
     ) -> Result<T, DbError> {
         #[cfg(test)]
         {
+            drop(self.hangs.subscribe().wait_for(|hangs| !hangs).await);
             let time = *self.sync_time.read();
             if !time.is_zero() {
                 tokio::time::sleep(time).await;

@@ -10,10 +10,11 @@ use std::time::Duration;
 use millpond_proto::ErrorKind;
 use openraft::error::{ClientWriteError, InitializeError, RaftError};
 use openraft::{BasicNode, ChangeMembers, EffectiveMembership, MembershipState};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::timer::TICK;
-use super::{Consensus, ConsensusError, ENTERING};
+use super::{Consensus, ConsensusError, ENTERING, Unfit};
 
 // Shorter than `ENTER_TIMEOUT`, after which the caller gives up, so that the caller learns the reason.
 /// Time limit for a new coordinator to receive the log.
@@ -153,6 +154,12 @@ impl Consensus {
 
     /// Returns the id and address of the leader. `None` if this coordinator knows of none.
     pub fn leader(&self) -> Option<(u64, String)> {
+        // The log of an unfit coordinator may name a leader that was replaced long ago.
+        if self.contact.unfit().is_some()
+            && let Some(other) = self.contact.other_leader()
+        {
+            return Some(other);
+        }
         let leader = self
             .group_members()
             .into_iter()
@@ -160,9 +167,12 @@ impl Consensus {
         Some((leader.id, leader.addr))
     }
 
-    /// Reports whether this coordinator leads, and has heard from a majority within three election timeouts. A leader
-    /// that was cut off does not know that another one leads by now.
+    /// Reports whether this coordinator leads, has heard from a majority within three election timeouts, and can be
+    /// called. A leader that was cut off, or whose disk hangs, does not know that another one leads by now.
     pub fn is_leader(&self) -> bool {
+        if matches!(self.contact.unfit(), Some(Unfit::ShutOut | Unfit::Stuck)) {
+            return false;
+        }
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         if metrics.current_leader != Some(self.id) {
@@ -170,10 +180,14 @@ impl Consensus {
         }
         // A single voter is its own majority, and hears from nobody.
         let alone = metrics.membership_config.voter_ids().count() == 1;
-        // Counted from when the last answered message was sent. Its answer and the next one may each
-        // wait for a sync on both sides.
-        let heard = metrics.millis_since_quorum_ack;
-        alone || heard.is_some_and(|ago| Duration::from_millis(ago) <= 3 * self.timeouts.election())
+        // Counted from when the last answered message was sent.
+        let heard = metrics.millis_since_quorum_ack.map(Duration::from_millis);
+        alone || heard.is_some_and(|ago| ago <= self.contact.longest_silence())
+    }
+
+    /// Subscribes to the reason why this coordinator must leave its callers to the others, if there is one.
+    pub(crate) fn unfit(&self) -> watch::Receiver<Option<Unfit>> {
+        self.contact.subscribe()
     }
 
     /// Returns the latest Raft term that this coordinator knows.

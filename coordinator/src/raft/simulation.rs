@@ -1,5 +1,6 @@
 //! A simulated group of coordinators in one process and in simulated time, under random faults from a seed: lost, late
-//! and reordered messages, network partitions, power failures that lose unsynced writes, and lost disks.
+//! and reordered messages, partitions in one or both directions, power failures that lose unsynced writes, and disks
+//! that hang or are lost.
 //!
 //! The consensus, its log, the database and the engine are real. Only the disks and the network are simulated.
 //!
@@ -10,6 +11,7 @@
 //! | `group` | coordinators that crash and restart |
 //! | `clients` | clients that request changes, and keep the acknowledged ones |
 //! | `slow` | progress with slow syncs and distant members |
+//! | `half_failed` | invariant: a healthy majority soon serves the nodes again |
 //! | `acknowledged` | invariant: no acknowledged change is lost |
 //! | `leaders` | invariant: within a term, leadership passes only to higher ids |
 //! | `epochs` | invariant: versions and epochs only grow |
@@ -27,6 +29,7 @@ mod disk;
 mod drains;
 mod epochs;
 mod group;
+mod half_failed;
 mod leaders;
 mod network;
 mod rings;
@@ -228,7 +231,7 @@ fn simulate(seed: u64) {
 /// Causes one random fault, or ends some.
 async fn inject_fault(group: &SimulatedGroup, rng: &mut StdRng) {
     let one = rng.random_range(0..group.len());
-    match rng.random_range(0..13) {
+    match rng.random_range(0..16) {
         0..3 => group.crash(one).await,
         // A group survives the loss of one disk at a time.
         10 if group.all_vote() => group.replace_disk(one).await,
@@ -243,6 +246,9 @@ async fn inject_fault(group: &SimulatedGroup, rng: &mut StdRng) {
         12 => group
             .network
             .set_round_trip(Duration::from_millis(rng.random_range(0..=300))),
+        13 => group.network.close_port(one),
+        14 => group.network.wall(one, (one + 1) % group.len()),
+        15 => group.set_disk_hangs(one, true),
         _ => group.network.heal(),
     }
 }

@@ -17,6 +17,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::contact::Contact;
 use super::network::encode_heartbeat;
 use super::{RaftTransport, RaftTypes};
 
@@ -31,6 +32,7 @@ const STAGGER: Duration = Duration::from_millis(600);
 pub(super) struct RaftTimer {
     pub(super) id: u64,
     pub(super) raft: Raft<RaftTypes>,
+    pub(super) contact: Arc<Contact>,
     pub(super) transport: Arc<dyn RaftTransport>,
     /// The votes that openraft adopts, before they are on disk.
     pub(super) votes: watch::Receiver<Vote<u64>>,
@@ -71,6 +73,7 @@ impl RaftTimer {
                 seen = self.observe() => seen?,
                 never = self.send_heartbeats_during_sync() => match never {},
             };
+            self.report_contact(&seen);
             left = left.saturating_sub(TICK);
             if seen.heard != heard {
                 heard = seen.heard;
@@ -81,13 +84,38 @@ impl RaftTimer {
                 ServerState::Leader => self.raft.trigger().heartbeat().await?,
                 ServerState::Follower if seen.is_only_voter => self.raft.trigger().elect().await?,
                 ServerState::Follower | ServerState::Candidate
-                    if left.is_zero() || campaign.has_lost_to_outdated(seen.vote) =>
+                    if (left.is_zero() || campaign.has_lost_to_outdated(seen.vote))
+                        && !self.contact.is_shut_out()
+                        && self.contact.other_leader().is_none() =>
                 {
                     campaign = self.stand().await?;
                 }
                 _ => {}
             }
             sleep(TICK).await;
+        }
+    }
+
+    /// Tells `contact` that openraft runs, and when a leader was last confirmed.
+    fn report_contact(&self, seen: &Observation) {
+        self.contact.record_progress();
+        if seen.role != ServerState::Leader {
+            if let Some(heard) = seen.heard.filter(|_| seen.vote.committed) {
+                self.contact.record_leader(heard);
+            }
+            return;
+        }
+        let confirmed = self.raft.metrics().borrow().millis_since_quorum_ack;
+        let confirmed = confirmed.or_else(|| seen.is_only_voter.then_some(0));
+        let Some(age) = confirmed.map(Duration::from_millis) else {
+            return;
+        };
+        if age <= self.contact.longest_silence() {
+            self.contact.record_leader(Instant::now());
+        }
+        // The others then wait for an election timeout, so a leader that is cut off must soon stop.
+        if age < self.election_timeout / 2 && !self.is_muted() && !seen.is_removed {
+            self.contact.record_leading();
         }
     }
 
@@ -207,8 +235,9 @@ impl RaftTimer {
         calls.collect()
     }
 
+    /// Reports whether a leader is to send no heartbeats, so that the others elect another one.
     fn is_muted(&self) -> bool {
-        self.is_muted.load(Ordering::Relaxed)
+        self.is_muted.load(Ordering::Relaxed) || self.contact.is_shut_out()
     }
 }
 

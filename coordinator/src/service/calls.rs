@@ -151,6 +151,7 @@ impl Control for ControlService {
         let call = async {
             self.authorize(&request, Right::WatchView)?;
             self.check_scales_timeouts(&request)?;
+            watch::refuse_if_unfit(&self.context, request.get_ref())?;
             self.overtake_watcher(request.get_ref()).await?;
             let permit = Arc::clone(&self.watchers).try_acquire_owned();
             let permit = permit.map_err(|_| {

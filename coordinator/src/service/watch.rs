@@ -2,12 +2,14 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
-use millpond_proto::ClusterView;
 use millpond_proto::wire::{pb, view_delta};
+use millpond_proto::{ClusterView, ErrorKind};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Sleep, sleep};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::WaitForCancellationFutureOwned;
@@ -15,9 +17,14 @@ use tonic::{Request, Status};
 
 use super::CoordinatorContext;
 use super::caller_limits::CallerLimits;
+use super::failure::CallFailure;
 use super::rights::is_revoked;
 use crate::group::Caller;
-use crate::raft::PublishedState;
+use crate::raft::{PublishedState, Unfit};
+
+/// Time for which the stream of an unfit coordinator stays open, so that a process that has just
+/// got its first view sees itself as connected.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// The latest change of the view, encoded once for all watchers, because most of them have the previous view.
 #[derive(Debug, Default)]
@@ -55,12 +62,15 @@ impl LatestViewChange {
 /// A stream of cluster views for one watcher.
 ///
 /// - It has no queue: a slow watcher skips views, and always gets the latest.
-/// - It ends when the coordinator stops, or when the watcher's certificate is revoked.
+/// - It ends when the coordinator stops or is unfit, or when the watcher's certificate is revoked.
 /// - It leaves out the mounts that the watcher may not use, and the credentials that it does not get.
 /// - The first view is complete. Watchers that support it then get only the changes.
 pub struct ViewStream {
     states: WatchStream<PublishedState>,
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
+    unfit: WatchStream<Option<Unfit>>,
+    /// The end of the stream, while the coordinator is unfit.
+    end: Option<Pin<Box<Sleep>>>,
     /// The view that the watcher has.
     last: Option<Arc<ClusterView>>,
     /// The addresses of coordinators that the watcher has.
@@ -74,6 +84,22 @@ pub struct ViewStream {
     _permit: OwnedSemaphorePermit,
 }
 
+/// Refuses a watcher that already has the view of an unfit coordinator, so that it asks the next one.
+/// Others get that view, because all coordinators are unfit when their majority is lost.
+pub(super) fn refuse_if_unfit(
+    context: &CoordinatorContext,
+    watch: &pb::WatchRequest,
+) -> Result<(), CallFailure> {
+    let has_view = context
+        .consensus
+        .view()
+        .is_ok_and(|view| watch.cluster_id == view.cluster.0 && watch.version >= view.version);
+    match *context.consensus.unfit().borrow() {
+        Some(why) if has_view => Err(CallFailure::new(ErrorKind::Unavailable, why.to_string())),
+        _ => Ok(()),
+    }
+}
+
 /// Opens a stream for the sender of `request`. `permit` limits the number of streams.
 pub(super) fn watch_views(
     context: &Arc<CoordinatorContext>,
@@ -84,6 +110,8 @@ pub(super) fn watch_views(
     ViewStream {
         states: WatchStream::new(context.consensus.published()),
         stopped: Box::pin(context.stop.clone().cancelled_owned()),
+        unfit: WatchStream::new(context.consensus.unfit()),
+        end: None,
         last: None,
         coordinators: Arc::default(),
         takes_changes: request.get_ref().changes,
@@ -92,6 +120,17 @@ pub(super) fn watch_views(
         limits: CallerLimits::for_request(request)
             .with_credentials(request.get_ref().credentials()),
         _permit: permit,
+    }
+}
+
+impl ViewStream {
+    /// Is ready when the coordinator has been unfit for [`LINGER`]. Its view may be outdated then.
+    fn poll_unfit(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while let Poll::Ready(Some(unfit)) = Pin::new(&mut self.unfit).poll_next(cx) {
+            self.end = unfit.map(|_| Box::pin(sleep(LINGER)));
+        }
+        let end = self.end.as_mut();
+        end.map_or(Poll::Pending, |end| end.as_mut().poll(cx))
     }
 }
 
@@ -104,8 +143,10 @@ impl Stream for ViewStream {
             return Poll::Ready(None);
         }
         loop {
-            let Some(state) = ready!(Pin::new(&mut this.states).poll_next(cx)) else {
-                return Poll::Ready(None);
+            let state = match Pin::new(&mut this.states).poll_next(cx) {
+                Poll::Ready(Some(state)) => state,
+                Poll::Ready(None) => return Poll::Ready(None),
+                Poll::Pending => return this.poll_unfit(cx).map(|()| None),
             };
             let caller = this.caller.as_ref();
             if caller.is_some_and(|caller| is_revoked(&state, caller)) {

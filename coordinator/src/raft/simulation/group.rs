@@ -69,6 +69,13 @@ impl SimulatedGroup {
         }
     }
 
+    /// Lets the syncs of the process at `place` hang, or end again, if one runs there.
+    pub(super) fn set_disk_hangs(&self, place: usize, hangs: bool) {
+        if let Some(consensus) = self.network.coordinator_at(place) {
+            consensus.db.hangs.send_replace(hangs);
+        }
+    }
+
     /// Fails the power of the coordinator at `place`.
     pub(super) async fn crash(&self, place: usize) {
         let Some(consensus) = self.network.coordinator_at(place) else {
@@ -77,6 +84,7 @@ impl SimulatedGroup {
         self.network.set_coordinator(place, None);
         self.disks[place].lose_power(&mut *self.rng.lock());
         // The network and the disk are cut off already, so nobody sees what it does until it ends.
+        consensus.db.hangs.send_replace(false);
         consensus.shutdown().await;
     }
 
@@ -206,6 +214,7 @@ impl SimulatedGroup {
     /// Ends all faults but distance and slow syncs, and restarts all coordinators.
     pub(super) async fn heal(&self) {
         self.network.heal();
+        (0..self.len()).for_each(|place| self.set_disk_hangs(place, false));
         self.restart_all().await;
     }
 

@@ -24,6 +24,8 @@ pub(super) struct SimulatedNetwork {
 struct NetworkFaults {
     /// Pairs of places that cannot reach each other, the smaller one first.
     cut: BTreeSet<(usize, usize)>,
+    /// Pairs of places of which the first cannot call the second, although it can answer it.
+    walls: BTreeSet<(usize, usize)>,
     /// Probability with which a request or an answer is lost.
     loss: f64,
     /// Least delay of a message.
@@ -48,6 +50,7 @@ impl SimulatedNetwork {
             ends: Mutex::new((0..ends).map(|_| None).collect()),
             state: Mutex::new(NetworkFaults {
                 cut: BTreeSet::new(),
+                walls: BTreeSet::new(),
                 loss: 0.0,
                 distance: Duration::ZERO,
                 late: 5,
@@ -88,6 +91,17 @@ impl SimulatedNetwork {
             .insert((one.min(other), one.max(other)));
     }
 
+    /// Drops the calls of `caller` to `callee`, as a firewall does. Those in the other direction work.
+    pub(super) fn wall(&self, caller: usize, callee: usize) {
+        self.state.lock().walls.insert((caller, callee));
+    }
+
+    /// Drops all calls to the coordinator at `place`.
+    pub(super) fn close_port(&self, place: usize) {
+        let all = 0..self.ends.lock().len();
+        all.for_each(|caller| self.wall(caller, place));
+    }
+
     /// Sets the probability of loss, and the largest delay in milliseconds.
     pub(super) fn set_faults(&self, loss: f64, late: u64) {
         let mut state = self.state.lock();
@@ -108,6 +122,7 @@ impl SimulatedNetwork {
     pub(super) fn heal(&self) {
         let mut state = self.state.lock();
         state.cut.clear();
+        state.walls.clear();
         (state.loss, state.late) = (0.0, 5);
     }
 
@@ -175,7 +190,8 @@ impl NetworkEndpoint {
         let to = place(addr);
         let call = async {
             // A lost message gives no error, so the caller waits until its time limit.
-            if !self.network.deliver(self.place, to).await {
+            let is_walled = self.network.state.lock().walls.contains(&(self.place, to));
+            if is_walled || !self.network.deliver(self.place, to).await {
                 return std::future::pending().await;
             }
             let there = self

@@ -15,7 +15,7 @@ use crate::raft::timer::RaftTimer;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Starts a group with these times of a round trip and of a sync, in milliseconds.
-async fn start(members: usize, seed: u64, trip: u64, sync: u64) -> SimulatedGroup {
+pub(super) async fn start(members: usize, seed: u64, trip: u64, sync: u64) -> SimulatedGroup {
     let group = SimulatedGroup::start(members, seed).await;
     group.network.set_round_trip(Duration::from_millis(trip));
     (0..members).for_each(|place| group.set_sync_time(place, Duration::from_millis(sync)));
@@ -136,6 +136,7 @@ fn a_candidate_that_wins_just_as_its_time_is_up_asks_for_no_further_term() {
         let late_timer = RaftTimer {
             id: winner.id(),
             raft: winner.raft.clone(),
+            contact: Arc::clone(&winner.contact),
             transport: Arc::new(group.end(group.place_of(winner.id()))),
             votes: watch::channel(vote).1,
             election_timeout: SECOND,
