@@ -117,6 +117,16 @@ impl FileCatalog {
         self.table.read().get(file)
     }
 
+    /// Reports whether `file` has an entry.
+    pub(crate) fn contains(&self, file: FileId) -> bool {
+        self.table.read().slot_of(file).is_some()
+    }
+
+    /// Reports whether there is a file at `depth` of `below`, or one may still be loaded.
+    pub(crate) fn has_files_at(&self, mount: MountId, below: &str, depth: Depth) -> bool {
+        self.is_loading() || self.files_at(mount, below, depth).next().is_some()
+    }
+
     /// Records that the store no longer has `file`.
     pub(crate) fn mark_gone(&self, file: FileId) {
         let mut table = self.table.write();
@@ -319,7 +329,8 @@ impl FileCatalog {
                 encoded = postcard::to_extend(&file, encoded).map_err(io::Error::other)?;
                 out.write_all(&encoded)?;
             }
-            out.flush()?;
+            // Without it, a power failure could leave the new name with a part of the content.
+            out.into_inner()?.sync_data()?;
             std::fs::rename(&aside, dir.join(FILE))
         };
         write().inspect_err(|_| self.mark_changed())
@@ -330,8 +341,8 @@ impl FileCatalog {
         self.on_unsaved.notified().await;
     }
 
-    /// Appends the new entries to the saved catalog. After a crash, nothing could end the pins of
-    /// blocks without an entry.
+    /// Appends the new entries to the saved catalog. After a crash, blocks without an entry
+    /// lose their pins.
     pub(crate) fn save_new(&self, dir: &Path) -> io::Result<()> {
         let files = std::mem::take(&mut *self.unsaved.lock());
         let encoded = files

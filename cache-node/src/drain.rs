@@ -20,8 +20,9 @@ use millpond_proto::{BlockId, ErrorKind};
 use crate::agent::LeaveNotice;
 use crate::catalog::CatalogEntry;
 use crate::metrics::PutOutcome;
+use crate::priority::blocks_by_priority;
 use crate::server::NodeService;
-use crate::transfer::{PUT_TIMEOUT, Pace, blocks_by_priority, send_unless_scanning};
+use crate::transfer::{PUT_TIMEOUT, Pace, send_unless_scanning};
 
 /// Name of the file in the data directory with which a node drains at its next stop.
 const DRAIN_MARKER: &str = "drain-on-exit";
@@ -52,7 +53,7 @@ enum Attempt {
 ///
 /// - Each block is offered to its first owner: pinned, held and much read blocks first.
 /// - The node goes on serving meanwhile, also new owners that lack a block.
-/// - A block for which its new owner has no room is left out and counted.
+/// - A block counts as handed over once its new owner has it on disk. One for which that has no room is left out and counted.
 /// - A scan of disks, here or at an owner, holds up only the blocks that it concerns.
 /// - The drain ends early if no other node is left, or none answers.
 #[derive(Debug)]
@@ -108,7 +109,7 @@ impl Drain {
             for id in self.make_pass(found).await? {
                 offered.remove(&id);
             }
-            let _ = timeout(SCAN_PAUSE, service.warmed_up()).await;
+            let _ = timeout(SCAN_PAUSE, service.blocks().warmed_up()).await;
         }
         let mut blocks = blocks_by_priority(service).await;
         blocks.retain(|id| !offered.contains(id));

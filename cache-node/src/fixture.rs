@@ -9,6 +9,7 @@ use millpond_net::block_client::{BlockClient, BlockClientConfig};
 use millpond_net::ca::ClusterCa;
 use millpond_net::quic::client_endpoint;
 use millpond_net::tls::PeerRole;
+use millpond_proto::wire::manage::Rename;
 use millpond_proto::{
     BlockId, BlockSize, ClusterId, ClusterView, Epoch, MountId, MountTable, NodeId, PathChange,
     Ring,
@@ -68,6 +69,17 @@ impl PendingChange {
             block,
             store_dir,
         }
+    }
+
+    /// Reports a rename to the node.
+    pub(crate) fn follow_rename(&self, rename: Rename) {
+        let NodeService {
+            renames,
+            quotas,
+            view,
+            ..
+        } = &*self.service;
+        renames.follow(&quotas.catalog, view, MOUNT, rename);
     }
 
     /// Ends the change.

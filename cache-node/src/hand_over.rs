@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _, stream};
+use millpond_names::calls::cache::Locate;
 use millpond_net::block_client::BlockClient;
 use millpond_proto::backoff::Backoff;
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::wire::manage::{CacheCall, MAX_CALL_BLOCKS, Presence};
-use millpond_proto::{BlockId, Epoch, ErrorKind, NodeId};
+use millpond_proto::wire::manage::MAX_CALL_BLOCKS;
+use millpond_proto::{BlockId, ErrorKind, NodeId};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -23,8 +24,9 @@ use tracing::info;
 use self::places::Places;
 use crate::jobs::JobNodes;
 use crate::metrics::PutOutcome;
+use crate::priority::blocks_by_priority;
 use crate::server::NodeService;
-use crate::transfer::{PUT_TIMEOUT, Pace, blocks_by_priority, send_block};
+use crate::transfer::{PUT_TIMEOUT, Pace, send_block};
 use crate::view::Placement;
 
 /// Pauses between two passes. The first one lets fills end that began under the earlier ring.
@@ -32,44 +34,6 @@ const PASS_PAUSES: Backoff = Backoff::new(Duration::from_secs(10), Duration::fro
 
 /// Longest wait for a node to say which blocks it has.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The blocks that a node has for others, as far as its other parts deal with them.
-#[derive(Debug, Default)]
-pub(crate) struct Misplaced {
-    /// The owners for which the node has blocks, and the epoch in which that holds.
-    owners: Mutex<Option<(Epoch, Vec<NodeId>)>>,
-    /// The blocks that jobs have asked the node to keep during this pass; `None` between passes.
-    kept: Mutex<Option<HashSet<BlockId>>>,
-}
-
-impl Misplaced {
-    /// Returns the owners for which the node has blocks in `epoch`; `None` if that is not known.
-    pub(crate) fn owners(&self, epoch: Epoch) -> Option<Vec<NodeId>> {
-        let known = self.owners.lock().clone();
-        known
-            .filter(|(of, _)| *of == epoch)
-            .map(|(_, owners)| owners)
-    }
-
-    fn set_owners(&self, epoch: Epoch, owners: impl IntoIterator<Item = NodeId>) {
-        let owners: HashSet<_> = owners.into_iter().collect();
-        *self.owners.lock() = Some((epoch, owners.into_iter().collect()));
-    }
-
-    /// Keeps the present pass from removing `blocks`: a job may count them as replicas.
-    pub(crate) fn keep(&self, blocks: &[BlockId]) {
-        if let Some(kept) = &mut *self.kept.lock() {
-            kept.extend(blocks);
-        }
-    }
-
-    fn is_kept(&self, block: &BlockId) -> bool {
-        self.kept
-            .lock()
-            .as_ref()
-            .is_some_and(|kept| kept.contains(block))
-    }
-}
 
 /// A block on its way to another node.
 #[derive(Debug, Clone, Copy)]
@@ -135,7 +99,7 @@ impl HandOver {
     /// Makes passes until no block is left to move. `settled` is the last placement in which that
     /// was so. Never returns.
     async fn settle(&self, placement: &Arc<Placement>, settled: &mut Arc<Placement>) {
-        *self.service.view.misplaced.kept.lock() = None;
+        self.service.view.misplaced.end_pass();
         // A cordoned node keeps its blocks, and a drained one hands them over by itself.
         if placement
             .view()
@@ -165,7 +129,7 @@ impl HandOver {
             ..
         } = &*self.service;
         let (misplaced, epoch) = (&view.misplaced, placement.epoch());
-        *misplaced.kept.lock() = Some(HashSet::new());
+        misplaced.begin_pass();
         let blocks = self.blocks_of_others(placement, settled).await;
         let (moves, undecided) = self.plan(placement, settled, &blocks).await;
         let waiting = |moves: &[Move]| {
@@ -191,7 +155,7 @@ impl HandOver {
             }
         }
         misplaced.set_owners(epoch, waiting(&left));
-        *misplaced.kept.lock() = None;
+        misplaced.end_pass();
         let failed = refused + undecided.len();
         if failed == 0 {
             *self.copies.lock() = HashMap::new();
@@ -205,7 +169,7 @@ impl HandOver {
         placement: &Arc<Placement>,
         settled: &Arc<Placement>,
     ) -> Vec<BlockId> {
-        self.service.warmed_up().await;
+        self.service.blocks().warmed_up().await;
         let mut blocks = blocks_by_priority(&self.service).await;
         let (service, crosses_zones) = (Arc::clone(&self.service), self.crosses_zones);
         let (placement, settled) = (Arc::clone(placement), Arc::clone(settled));
@@ -290,8 +254,10 @@ impl HandOver {
         asked.retain(|node, _| *node != self.service.me && !silent.contains(node));
         let nodes = &JobNodes::new(self.peers.clone(), Arc::clone(&self.service.view));
         let answers = asked.into_iter().map(|(node, blocks)| async move {
-            let call = CacheCall::Locate(blocks.clone());
-            let answer = nodes.call_once::<Vec<Presence>>(node, &call, LOCATE_TIMEOUT);
+            let call = Locate {
+                blocks: blocks.clone(),
+            };
+            let answer = nodes.call_once(node, &call, LOCATE_TIMEOUT);
             (node, blocks, answer.await)
         });
         let mut held = HashSet::new();

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use millpond_proto::change::is_below;
 use millpond_proto::path::join;
-use millpond_proto::{FileId, FileVersion, Mount, MountTable, StoreKind};
+use millpond_proto::{FileId, FileVersion, Mount, MountTable};
 use millpond_ufs::UfsError;
 use millpond_ufs::hub::{HubMount, RevisionPath};
 
@@ -36,11 +36,6 @@ pub(crate) struct PinnedPlace<'a> {
     pub(crate) mount: &'a Mount,
     pub(crate) below: String,
     pub(crate) version: FileVersion,
-}
-
-/// Reports whether `mount` is of the model hub.
-pub(crate) fn is_hub(mount: &Mount) -> bool {
-    StoreKind::of(&mount.ufs) == StoreKind::Hub
 }
 
 impl HubPins {

@@ -11,13 +11,14 @@
 //! | `load`, `change` | the passes that load blocks, and those that free, pin or unpin them |
 //! | `check_names` | finds out whether the names of a load have stayed |
 //! | `nodes` | calls to nodes that may be dying |
-//! | `progress` | counts, rate and failures |
+//! | `progress`, `failed_paths` | counts, rate and failures; the paths that a retry repeats |
 //! | `lists` | the lists of paths that this node keeps |
 
 mod begin_load;
 mod change;
 mod check_names;
 mod commits;
+mod failed_paths;
 mod listing;
 mod lists;
 mod load;
@@ -29,4 +30,5 @@ mod worker;
 
 pub(crate) use self::nodes::JobNodes;
 pub use lists::ListStore;
+pub(crate) use run::JobHost;
 pub(crate) use worker::JobWorker;

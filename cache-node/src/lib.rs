@@ -6,9 +6,9 @@
 //! |---|---|
 //! | [`config`] | the settings: flags, environment and file |
 //! | [`node`] | the start and the orderly shutdown of a node |
-//! | `warm_up` | requests and tasks while the disks are scanned |
 //! | [`agent`] | joins the cluster, sends heartbeats, leaves |
-//! | [`server`] | answers requests of clients and other nodes |
+//! | [`server`], `refusal` | answers requests of clients and other nodes; the reasons for which it does not |
+//! | `cached_blocks` | changes cached blocks in tiers, fills and quotas together |
 //! | [`fill`] | reads a missing block into the store, once for all callers |
 //! | [`metadata`] | caches attributes and listings for all clients, and reports changes |
 //! | [`peers`] | reads blocks that other nodes hold |
@@ -16,19 +16,22 @@
 //! | [`quotas`] | limits what one mount may keep in the tiers |
 //! | [`jobs`] | runs the jobs that load, free, pin and unpin files |
 //! | [`catalog`], [`pins`], `hub_pins`, `retention` | the paths of cached files; pinned paths; applies pins and idle times to cached blocks |
-//! | [`reconcile`] | releases the blocks of deleted and replaced files |
+//! | [`reconcile`], `suspects` | releases the blocks of deleted and replaced files; the paths that it is to check |
 //! | [`renames`], `transfer` | lets blocks follow renames; sends a block to its owner |
 //! | [`usage`] | counts and reports reads |
 //! | `own_client` | the clients of the cluster in this process |
 //! | [`ufs_table`] | the open UFS of each mount |
 //! | [`data_dir`] | the node's identity across restarts |
-//! | [`drain`] | hands blocks over before the node leaves |
+//! | [`drain`], `priority` | hands blocks over before the node leaves; their order |
 //! | [`hand_over`] | moves blocks to their new owners after a change of the ring |
 //! | `gateway` | the S3 gateway of `--s3-listen` |
 //! | [`memory`] | divides `--memory` among its uses |
 //! | [`metrics`] | the node's counters |
+//!
+//! No two of these modules import each other, also not through others. A task gets the parts that it uses.
 
 pub mod agent;
+mod cached_blocks;
 pub mod catalog;
 pub mod config;
 pub mod data_dir;
@@ -48,16 +51,18 @@ pub mod node;
 mod own_client;
 pub mod peers;
 pub mod pins;
+mod priority;
 pub mod quotas;
 pub mod reconcile;
+mod refusal;
 pub mod renames;
 mod retention;
 pub mod server;
+mod suspects;
 mod transfer;
 pub mod ufs_table;
 pub mod usage;
 pub mod view;
-mod warm_up;
 
 pub use config::{NodeArgs, NodeConfig, NodeSettings};
 pub use error::NodeError;

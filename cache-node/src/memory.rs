@@ -9,7 +9,7 @@ use millpond_proto::sizing::Limits;
 use millpond_proto::{BlockSize, NodeStats};
 use millpond_store::BlockStore;
 
-use crate::server::NodeService;
+use crate::quotas::Quotas;
 
 /// Smallest value of `--memory`.
 pub const MIN_MEMORY: Size = Size::mib(64);
@@ -106,9 +106,9 @@ pub(crate) fn limits_at_start() -> (u64, u64) {
 
 /// Returns the part of the memory tier's `capacity` that counts for [`max_blocks`]: all of it,
 /// unless long paths or quotas make entries larger than usual.
-pub(crate) fn usable_tier(service: &NodeService, capacity: u64) -> u64 {
-    let (catalog, files) = service.quotas.catalog.memory();
-    let accounts = service.quotas.block_count().min(files) * QUOTA_ENTRY;
+pub(crate) fn usable_tier(quotas: &Quotas, capacity: u64) -> u64 {
+    let (catalog, files) = quotas.catalog.memory();
+    let accounts = quotas.block_count().min(files) * QUOTA_ENTRY;
     scale_to_entries(capacity, files * DISK_ENTRY + catalog + accounts, files)
 }
 
@@ -125,51 +125,60 @@ fn scale_to_entries(capacity: u64, bytes: u64, files: u64) -> u64 {
 /// Shrinks the memory tier of `store` while the host or a control group is short of memory, and lets it grow to `most`
 /// bytes afterwards. Leaves room for the indexes of many blocks. Runs until it is dropped.
 pub async fn shrink_under_pressure(store: BlockStore, most: u64) {
-    watch(ShrinkableStore(store, None), most / 4, most).await;
+    let store = ShrinkableStore {
+        store,
+        quotas: Arc::default(),
+        names: || 0,
+    };
+    watch(store, most / 4, most).await;
 }
 
-/// Does the same as [`shrink_under_pressure`], and also leaves room for the catalog, for quotas,
-/// and for the names beyond their own part of the memory.
-pub(crate) async fn share_memory(service: Arc<NodeService>, most: u64) {
-    watch(
-        ShrinkableStore(service.store.clone(), Some(service)),
-        most / 4,
-        most,
-    )
-    .await;
+/// Does the same as [`shrink_under_pressure`], and also leaves room for the catalog, for `quotas`,
+/// and for the bytes that `names` have beyond their own part of the memory.
+pub(crate) async fn share_memory(
+    store: BlockStore,
+    quotas: Arc<Quotas>,
+    names: impl Fn() -> u64 + Send + Sync + 'static,
+    most: u64,
+) {
+    let store = ShrinkableStore {
+        store,
+        quotas,
+        names,
+    };
+    watch(store, most / 4, most).await;
 }
 
 /// Keeps the number of blocks on disk within what a memory tier of `tier` bytes allows. Never returns.
-pub(crate) async fn limit_blocks(service: Arc<NodeService>, tier: u64) {
+pub(crate) async fn limit_blocks(store: &BlockStore, quotas: &Quotas, tier: u64) {
     loop {
-        service
-            .store
-            .limit_disk_blocks(max_blocks(usable_tier(&service, tier)));
+        store.limit_disk_blocks(max_blocks(usable_tier(quotas, tier)));
         tokio::time::sleep(LIMIT_INTERVAL).await;
     }
 }
 
-/// The memory tier as a cache that can be shrunk, and the node that borrows its memory.
-struct ShrinkableStore(BlockStore, Option<Arc<NodeService>>);
+/// The memory tier as a cache that can be shrunk, and the parts that borrow its memory.
+struct ShrinkableStore<N> {
+    store: BlockStore,
+    quotas: Arc<Quotas>,
+    names: N,
+}
 
-impl ShrinkableCache for ShrinkableStore {
+impl<N: Fn() -> u64 + Send + Sync + 'static> ShrinkableCache for ShrinkableStore<N> {
     fn used(&self) -> u64 {
-        self.0.memory_used()
+        self.store.memory_used()
     }
 
     fn limit(&self, bytes: u64) {
-        self.0.limit_memory(bytes);
+        self.store.limit_memory(bytes);
     }
 
     fn lent(&self) -> u64 {
-        let mut entries = self.0.stats().disk_blocks * DISK_ENTRY;
-        let mut names = 0;
-        if let Some(node) = &self.1 {
-            entries += node.quotas.catalog.memory().0 + node.quotas.block_count() * QUOTA_ENTRY;
-            names = node.metadata.borrowed_memory();
-        }
+        let entries = self.store.stats().disk_blocks * DISK_ENTRY
+            + self.quotas.catalog.memory().0
+            + self.quotas.block_count() * QUOTA_ENTRY;
         // A quarter more is for the passes over all files.
-        names + (entries + entries / 4).saturating_sub(FREE_INDEX)
+        (self.names)() + (entries + entries / 4).saturating_sub(FREE_INDEX)
     }
 }
 

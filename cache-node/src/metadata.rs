@@ -40,6 +40,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::memory::MemoryPlan;
 use crate::metrics::NodeMetrics;
+use crate::view::CurrentView;
 
 use self::change_broadcast::ChangeBroadcast;
 use self::coalesce::RequestCoalescer;
@@ -54,7 +55,7 @@ use self::lookups::StoreAnswer;
 use self::names::NodeNames;
 use self::new_keys::NewKeys;
 use self::standing::Standing;
-pub(crate) use self::trees::{NO_MOUNT, TreeLinks};
+pub(crate) use self::trees::TreeLinks;
 use self::trees::{TreeHolder, Trees};
 use self::turns::Turns;
 
@@ -299,6 +300,14 @@ impl NodeMetadata {
     pub(crate) fn was_unlinked(&self, path: &str, version: FileId, age_ms: u64) -> bool {
         let opened = instant_before(age_ms, clock::now());
         self.unlinks.lock().was_unlinked(path, version, opened)
+    }
+
+    /// Reports whether a client is changing the path `below` of `mount` right now.
+    pub(crate) fn is_changing(&self, view: &CurrentView, mount: MountId, below: &str) -> bool {
+        let placement = view.load();
+        let mount = placement.view().mounts.by_id(mount);
+        let path = mount.map(|mount| mount.path.join(below));
+        path.is_some_and(|path| self.is_pending(|change| change.concerns(&path)))
     }
 
     /// Ends the pending changes whose writers have died, and frees outdated listings.

@@ -1,6 +1,7 @@
 //! Runs a node: creates its parts, connects them, and shuts them down in order.
 
 mod admission;
+pub(crate) mod cache_tasks;
 mod disk_dirs;
 mod presence;
 #[doc(hidden)]
@@ -20,7 +21,7 @@ use tracing::{debug, info, warn};
 
 use millpond_net::block_client::{BlockClient, BlockClientConfig, Transport};
 use millpond_net::block_server::{ExtraListeners, LocalSocket, ServerLimits};
-use millpond_net::control::{ControlClient, StoreTrial};
+use millpond_net::control::StoreTrial;
 use millpond_net::metrics::{BlockClientMetrics, BlockServerMetrics, Component};
 use millpond_net::quic;
 use millpond_net::tcp::{Encryption, TcpIdentity};
@@ -35,17 +36,10 @@ use crate::agent::{AgentHost, TrialReporter};
 use crate::config::NodeConfig;
 use crate::drain::{Departure, Drain, take_drain_marker};
 use crate::error::NodeError;
-use crate::hand_over::HandOver;
-use crate::jobs::JobWorker;
 use crate::memory::{self, MemoryPlan};
 use crate::metrics::StoreCollector;
-use crate::quotas::QuotaKeeper;
-use crate::reconcile::Reconciler;
-use crate::renames::BlockMover;
-use crate::retention::RetentionKeeper;
 use crate::server::NodeService;
 use crate::ufs_table::UfsTable;
-use crate::usage;
 
 use self::serving::{NodeParts, ServingNode};
 use self::startup::{InitialView, LocalResources};
@@ -184,7 +178,7 @@ pub fn run(
         info!(node = %member, %listen, epoch = %service.view.load().epoch(), "serving blocks");
 
         let tasks = TaskTracker::new();
-        start_cache_tasks(&service, &peers, agent.control(), &config, &tasks, &end);
+        cache_tasks::start(&service, &peers, agent.control(), &config, &tasks, &end);
 
         let host = NodeHost {
             service,
@@ -238,65 +232,6 @@ pub fn run(
         info!("shut down");
         Ok(outcome?)
     })
-}
-
-/// Starts the tasks that manage the cached blocks and report on them, until `end` is cancelled.
-fn start_cache_tasks(
-    service: &Arc<NodeService>,
-    peers: &BlockClient,
-    control: &ControlClient,
-    config: &NodeConfig,
-    tasks: &TaskTracker,
-    end: &CancellationToken,
-) {
-    let warming = Arc::clone(service);
-    let tier = MemoryPlan::new(config.memory).tier;
-    tasks.spawn(end.clone().run_until_cancelled_owned(async move {
-        warming.warmed_up().await;
-        let blocks = warming.store.stats().disk_blocks;
-        info!(blocks, "the cached files are known");
-        memory::limit_blocks(warming, tier).await;
-    }));
-    let quotas = QuotaKeeper {
-        quotas: Arc::clone(&service.quotas),
-        view: Arc::clone(&service.view),
-        me: service.me,
-        store: service.store.clone(),
-        dir: config.data_dir.clone(),
-    };
-    tasks.spawn(quotas.run(end.child_token()));
-    let retention = RetentionKeeper {
-        service: Arc::clone(service),
-        dir: config.data_dir.clone(),
-    };
-    tasks.spawn(retention.run(end.child_token()));
-    tasks.spawn(Reconciler::new(Arc::clone(service), peers.clone()).run(end.child_token()));
-    let mover = BlockMover {
-        service: Arc::clone(service),
-        peers: peers.clone(),
-    };
-    tasks.spawn(mover.run(end.child_token()));
-    // Slower than a drain, for which somebody waits.
-    let (rate, crosses_zones) = (config.drain_rate.0 / 2, config.cross_zone_fills);
-    let hand_over = HandOver::new(Arc::clone(service), peers.clone(), rate, crosses_zones);
-    tasks.spawn(hand_over.run(end.child_token()));
-    let jobs = JobWorker::new(
-        Arc::clone(service),
-        peers.clone(),
-        control.clone(),
-        config.clone(),
-    );
-    tasks.spawn(jobs.run(end.child_token()));
-    if let Some(node) = service.ufs.write_back.clone() {
-        let hooks = Arc::clone(service);
-        tasks.spawn(end.clone().run_until_cancelled_owned(node.run(hooks)));
-    }
-    tasks.spawn(usage::report(
-        Arc::clone(service),
-        peers.clone(),
-        control.clone(),
-        end.child_token(),
-    ));
 }
 
 /// Binds the Unix socket for clients on this host. Returns `None` if `users` is `None` or binding fails. These clients
@@ -360,7 +295,7 @@ impl AgentHost for NodeHost {
         let stats = self.service.metrics.node_stats(&self.service.store);
         NodeStats {
             // `status` derives the most blocks from it.
-            memory_capacity: memory::usable_tier(&self.service, stats.memory_capacity),
+            memory_capacity: memory::usable_tier(&self.service.quotas, stats.memory_capacity),
             stalled_permille: self.service.stalls.permille(),
             ..stats
         }

@@ -10,11 +10,11 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
+use millpond_names::calls::cache::{Find, Locate};
 use millpond_net::block_client::health::{CallKind, Caller};
 use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_proto::backoff::jittered;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
-use millpond_proto::wire::manage::{CacheCall, Presence};
 use millpond_proto::{BlockId, Epoch, ErrorKind, NodeId};
 use millpond_store::Block;
 
@@ -89,22 +89,17 @@ impl PeerBlocks {
         patience: Duration,
     ) -> (bool, Option<Leftovers>) {
         if !is_earlier {
-            let call = CacheCall::Find { block, epoch };
-            match self
-                .client
-                .manage::<(bool, Option<_>)>(peer, call, patience)
-                .await
-            {
+            let call = Find { block, epoch };
+            match self.client.call(peer, call, patience).await {
                 Ok((has_it, owners)) => return (has_it, owners.map(Leftovers::For)),
                 Err(error) if error.kind() == ErrorKind::Invalid => {}
                 Err(_) => return (false, None),
             }
         }
-        let call = CacheCall::Locate(vec![block]);
-        let found = self
-            .client
-            .manage::<Vec<Presence>>(peer, call, patience)
-            .await;
+        let call = Locate {
+            blocks: vec![block],
+        };
+        let found = self.client.call(peer, call, patience).await;
         let has_it = found.is_ok_and(|found| found.iter().any(|it| it.tier != Tier::None));
         (has_it, Some(Leftovers::Untold))
     }

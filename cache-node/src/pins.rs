@@ -10,8 +10,8 @@ use tokio::sync::watch;
 
 use crate::hub_pins::HubPins;
 
-/// The pins, as this node last heard of them.
-#[derive(Debug, Default)]
+/// The pins, as this node last heard of them. Clones share them.
+#[derive(Debug, Default, Clone)]
 pub struct Pins(watch::Sender<Option<Arc<PinSet>>>);
 
 /// A set of pinned paths.

@@ -5,34 +5,37 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `suspects` | the queues of paths to check |
+//! | `after_start` | checks all pinned and held files, with few listings |
 //! | `listings` | compares cached files with the listings that nodes have made anyway |
 //! | `check` | asks the store, and releases or restores blocks |
 //! | `hub` | the same for the model hub, whose files have a path in each revision |
 
+mod after_start;
 mod check;
 mod hub;
 mod listings;
-mod suspects;
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
-use millpond_net::block_client::BlockClient;
 use millpond_net::clock::{self, Age as _};
-use millpond_proto::FileId;
 use millpond_proto::clock::unix_ms;
 use millpond_proto::wire::manage::BlockChange;
+use millpond_proto::{FileId, MountId};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-pub use self::suspects::Suspects;
+use crate::cached_blocks::CachedBlocks;
 use crate::catalog::CatalogEntry;
 use crate::jobs::JobNodes;
-use crate::server::NodeService;
+use crate::metadata::NodeMetadata;
+use crate::pins::Pins;
+use crate::renames::Renames;
+pub use crate::suspects::Suspects;
+use crate::ufs_table::UfsTable;
 
 /// Time after its last read for which a file that is gone stays, unless its room is needed. A
 /// program that has it open can read it nowhere else.
@@ -47,21 +50,17 @@ type CachedFile = (FileId, CatalogEntry);
 
 /// Keeps the cached files in line with their stores, in the background.
 pub(crate) struct Reconciler {
-    service: Arc<NodeService>,
-    nodes: JobNodes,
-    /// The files that are gone, and may still have blocks here.
-    released: Mutex<HashSet<FileId>>,
+    pub(crate) blocks: CachedBlocks,
+    pub(crate) pins: Pins,
+    pub(crate) renames: Renames,
+    pub(crate) metadata: Arc<NodeMetadata>,
+    pub(crate) ufs: Arc<UfsTable>,
+    pub(crate) nodes: JobNodes,
+    /// The files that are gone, and may still have blocks here. Empty at first.
+    pub(crate) released: Mutex<HashSet<FileId>>,
 }
 
 impl Reconciler {
-    pub(crate) fn new(service: Arc<NodeService>, peers: BlockClient) -> Self {
-        Self {
-            nodes: JobNodes::new(peers, Arc::clone(&service.view)),
-            service,
-            released: Mutex::default(),
-        }
-    }
-
     /// Works until `stop` is cancelled.
     pub(crate) fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
@@ -74,9 +73,9 @@ impl Reconciler {
                 Box::pin(self.remove_when_unread()),
             ];
             let work = async {
-                self.service.warmed_up().await;
+                self.blocks.warmed_up().await;
                 // First, or their files would look deleted.
-                self.service.follow_early_renames();
+                self.renames.follow_early(&self.blocks.quotas.catalog);
                 futures::future::join_all(tasks).await
             };
             stop.run_until_cancelled(work).await;
@@ -88,7 +87,7 @@ impl Reconciler {
     /// Checks suspect paths when their changes have ended. Never returns.
     async fn follow_changes(&self) {
         loop {
-            self.service.suspects.wait_for_paths().await;
+            self.blocks.suspects.wait_for_paths().await;
             let began = clock::now();
             self.check_changed().await;
             sleep((4 * began.age()).clamp(ROUND_PAUSES.0, ROUND_PAUSES.1)).await;
@@ -97,15 +96,20 @@ impl Reconciler {
 
     /// Checks the suspect paths that are due.
     async fn check_changed(&self) {
-        let (due, catalog) = (
-            self.service.take_due_suspects(),
-            &self.service.quotas.catalog,
-        );
+        let CachedBlocks {
+            suspects, quotas, ..
+        } = &self.blocks;
+        let due = suspects.take_due(|at| self.is_changing(at.mount, &at.below));
         let mut files = Vec::new();
         for (at, depth) in &due {
-            files.extend(catalog.files_at(at.mount, &at.below, *depth));
+            files.extend(quotas.catalog.files_at(at.mount, &at.below, *depth));
         }
         self.check(files).await;
+    }
+
+    /// Reports whether a client is changing the path `below` right now.
+    fn is_changing(&self, mount: MountId, below: &str) -> bool {
+        self.metadata.is_changing(&self.blocks.view, mount, below)
     }
 
     /// Removes files that are gone once nobody reads them. Never returns.
@@ -118,10 +122,10 @@ impl Reconciler {
 
     /// Removes the blocks of the files that are gone, and have not been read for `unread`.
     async fn remove_released(&self, unread: Duration) {
-        let (service, before_ms) = (&self.service, unix_ms(SystemTime::now() - unread));
+        let (cached, before_ms) = (&self.blocks, unix_ms(SystemTime::now() - unread));
         let files = self.released.lock().clone();
         for file in files {
-            let entry = service
+            let entry = cached
                 .quotas
                 .catalog
                 .get(file)
@@ -134,8 +138,8 @@ impl Reconciler {
             }
             self.released.lock().remove(&file);
             if let Some(entry) = entry {
-                let blocks = service.blocks_here(file, entry.size);
-                service
+                let blocks = cached.blocks_here(file, entry.size);
+                cached
                     .change_blocks(entry.mount, &blocks, BlockChange::Free)
                     .await;
             }

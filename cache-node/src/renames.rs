@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use millpond_proto::clock::unix_ms;
-use millpond_proto::wire::frame::BlockSource;
+use millpond_proto::wire::frame::{BlockSource, NodeRequest};
 use millpond_proto::wire::manage::Rename;
-use millpond_proto::{BlockId, FileId, FileVersion, MountId, NodeId};
+use millpond_proto::{BlockId, FileId, FileVersion, MountId, NodeId, Ring};
 use millpond_ufs::Ufs;
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
@@ -25,8 +25,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub(crate) use self::mover::BlockMover;
-use crate::catalog::Depth;
-use crate::server::NodeService;
+use crate::catalog::{Depth, FileCatalog};
+use crate::view::CurrentView;
 
 /// Most memory of the remembered renames in bytes.
 const MAX_BYTES: u64 = 16 << 20;
@@ -40,9 +40,12 @@ const MAX_FORMER_IDS: usize = 3;
 /// The latest rename from or to each path.
 type ByPath = Cache<(MountId, String), Arc<KnownRename>>;
 
-/// The recent renames in the cluster.
+/// The recent renames in the cluster. Clones share them.
+#[derive(Debug, Clone)]
+pub struct Renames(Arc<RenameTables>);
+
 #[derive(Debug)]
-pub struct Renames {
+struct RenameTables {
     by_source: ByPath,
     by_target: ByPath,
     history: Mutex<history::History>,
@@ -74,7 +77,7 @@ impl Default for Renames {
                 .time_to_live(LIFETIME)
                 .build()
         };
-        Self {
+        Self(Arc::new(RenameTables {
             by_source: cache(),
             by_target: cache(),
             history: Mutex::default(),
@@ -82,14 +85,14 @@ impl Default for Renames {
             moving: Mutex::default(),
             on_moving: Notify::new(),
             early: Mutex::default(),
-        }
+        }))
     }
 }
 
 impl Renames {
     /// Reports whether the blocks of `file` are on their way to another id.
     pub(crate) fn is_moving(&self, file: FileId) -> bool {
-        self.moving.lock().contains_key(&file)
+        self.0.moving.lock().contains_key(&file)
     }
 
     /// Reports whether a file was renamed to the path of `source`.
@@ -107,26 +110,27 @@ impl Renames {
     }
 
     fn start_move(&self, file: FileId, rename: &Arc<KnownRename>) {
-        self.moving
+        self.0
+            .moving
             .lock()
             .entry(file)
             .or_insert_with(|| Arc::clone(rename));
-        self.on_moving.notify_one();
+        self.0.on_moving.notify_one();
     }
 
     /// Returns the last rename before the number `before` that brought a file to `path`.
     fn last_to(&self, mount: MountId, path: &str, before: u64) -> Option<Arc<KnownRename>> {
-        if self.count.load(Ordering::Relaxed) == 0 {
+        if self.0.count.load(Ordering::Relaxed) == 0 {
             return None;
         }
-        covering(&self.by_target, mount, path)
+        covering(&self.0.by_target, mount, path)
             .filter(|known| known.number < before)
             .max_by_key(|known| known.number)
     }
 
     /// Returns the first rename after the number `after` that took a file from `path`.
     fn next_from(&self, mount: MountId, path: &str, after: u64) -> Option<Arc<KnownRename>> {
-        covering(&self.by_source, mount, path)
+        covering(&self.0.by_source, mount, path)
             .filter(|known| known.number > after)
             .min_by_key(|known| known.number)
     }
@@ -181,10 +185,16 @@ impl KnownRename {
     }
 }
 
-impl NodeService {
+impl Renames {
     /// Records a rename in `mount`, and has the cached blocks of its files moved.
-    pub(crate) fn follow_rename(&self, mount: MountId, rename: Rename) {
-        let renames = &self.renames;
+    pub(crate) fn follow(
+        &self,
+        catalog: &FileCatalog,
+        view: &CurrentView,
+        mount: MountId,
+        rename: Rename,
+    ) {
+        let renames = &self.0;
         let number = renames.count.fetch_add(1, Ordering::Relaxed);
         let known = Arc::new(KnownRename {
             rename,
@@ -195,7 +205,7 @@ impl NodeService {
         let Rename { from, to, file } = &known.rename;
         // A change of attributes is only a hint for readers. So is a directory with write-back,
         // whose files may get other versions.
-        if from == to || (file.is_none() && self.writes_back(mount)) {
+        if from == to || (file.is_none() && view.writes_back(mount)) {
             return;
         }
         renames
@@ -207,54 +217,60 @@ impl NodeService {
         {
             // Locked first, so that the list is not taken between these two steps.
             let mut early = renames.early.lock();
-            if self.quotas.catalog.is_loading() {
+            if catalog.is_loading() {
                 early.push((mount, Arc::clone(&known)));
             }
         }
-        self.start_moves(mount, &known, u64::MAX);
+        self.start_moves(catalog, mount, &known, u64::MAX);
     }
 
     /// Follows the renames again that came before the catalog had all files.
-    pub(crate) fn follow_early_renames(&self) {
-        let early = std::mem::take(&mut *self.renames.early.lock());
+    pub(crate) fn follow_early(&self, catalog: &FileCatalog) {
+        let early = std::mem::take(&mut *self.0.early.lock());
         for (mount, known) in early {
             // A file that was read later may be a new one in a directory of the old name.
-            self.start_moves(mount, &known, unix_ms(known.heard_at));
+            self.start_moves(catalog, mount, &known, unix_ms(known.heard_at));
         }
     }
 
     /// Has the files of a rename moved. In a directory, these are the ones last read by `read_ms`.
-    fn start_moves(&self, mount: MountId, known: &Arc<KnownRename>, read_ms: u64) {
+    fn start_moves(
+        &self,
+        catalog: &FileCatalog,
+        mount: MountId,
+        known: &Arc<KnownRename>,
+        read_ms: u64,
+    ) {
         let Rename { from, file, .. } = &known.rename;
-        for (id, entry) in
-            self.quotas
-                .catalog
-                .files_at(mount, from, Depth::of_change(file.is_none()))
-        {
+        for (id, entry) in catalog.files_at(mount, from, Depth::of_change(file.is_none())) {
             let is_renamed = match file {
                 Some(file) => entry.version.as_ref() == Some(&file.old),
                 None => !entry.is_gone && entry.read_ms <= read_ms,
             };
             if is_renamed {
-                self.renames.start_move(id, known);
+                self.start_move(id, known);
             }
         }
     }
 
-    /// Returns the ids that `block` had before recent renames of its file, with their owners, in
-    /// the order in which it moves. The last is the block itself, here: it may just be arriving.
+    /// Returns the ids that the block of `request` had before recent renames of its file, with their
+    /// owners, in the order in which it moves. The last is the block itself at `me`: it may be arriving.
     pub(crate) fn former_blocks(
         &self,
+        me: NodeId,
+        ring: &Ring,
         ufs: &dyn Ufs,
         source: &BlockSource,
-        size: u64,
-        block: BlockId,
+        request: &NodeRequest,
     ) -> Vec<(NodeId, BlockId)> {
-        let mut last = self.renames.last_to(source.mount, &source.path, u64::MAX);
+        let block = request.block;
+        let size = request.file_size;
+        let mut last = self.last_to(source.mount, &source.path, u64::MAX);
         if last.is_none() {
             return Vec::new();
         }
-        let (placement, mut source, mut former) = (self.view.load(), source.clone(), Vec::new());
+        let mut source = source.clone();
+        let mut former = Vec::new();
         while let Some(known) = last.take().filter(|_| former.len() < MAX_FORMER_IDS) {
             let Rename { from, to, file } = &known.rename;
             match file {
@@ -269,14 +285,12 @@ impl NodeService {
                 ufs.file_id(&ufs.object_uri(&source.path), &source.version, size),
                 block.index,
             );
-            former.extend(placement.ring().owner(&id).map(|owner| (owner, id)));
-            last = self
-                .renames
-                .last_to(source.mount, &source.path, known.number);
+            former.extend(ring.owner(&id).map(|owner| (owner, id)));
+            last = self.last_to(source.mount, &source.path, known.number);
         }
         former.reverse();
         if !former.is_empty() {
-            former.push((self.me, block));
+            former.push((me, block));
         }
         former
     }
@@ -287,7 +301,7 @@ mod tests {
     use millpond_proto::wire::manage::RenamedFile;
 
     use super::*;
-    use crate::fixture::{MOUNT, PendingChange};
+    use crate::fixture::PendingChange;
 
     #[tokio::test]
     async fn a_rename_reaches_files_that_the_catalog_loads_later() {
@@ -298,16 +312,13 @@ mod tests {
         let entry = catalog.get(file).unwrap();
         catalog.forget(file, u64::MAX);
         catalog.set_loading(true);
-        service.follow_rename(
-            MOUNT,
-            Rename {
-                from: "tmp".into(),
-                to: "kept".into(),
-                file: None,
-            },
-        );
+        pending.follow_rename(Rename {
+            from: "tmp".into(),
+            to: "kept".into(),
+            file: None,
+        });
         catalog.replace(file, entry);
-        service.follow_early_renames();
+        service.renames.follow_early(catalog);
         assert!(service.renames.is_moving(file));
     }
 

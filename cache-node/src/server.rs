@@ -3,11 +3,13 @@
 mod access;
 mod batch;
 mod cached;
+mod calls;
 mod changes;
 mod fill_ahead;
 mod heat;
 mod local_clients;
 mod manage;
+mod new_files;
 mod paths;
 mod peek;
 mod peek_misses;
@@ -16,6 +18,7 @@ mod stalls;
 mod stores;
 mod trees;
 mod validation;
+mod warm_up;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,21 +41,22 @@ use millpond_proto::wire::local::LocalRequest;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::query::MAX_ANSWER_LEN;
 use millpond_proto::{Epoch, ErrorKind, Mount, MountId, NodeId};
-use millpond_store::{BlockStore, Demand, Policy};
+use millpond_store::{BlockStore, Demand};
 use millpond_ufs::Ufs;
 use millpond_ufs::remote::CallServer;
 
-use crate::catalog::{CatalogEntry, FilePath};
+use crate::cached_blocks::CachedBlocks;
+use crate::catalog::FilePath;
 use crate::fill::{FillJob, FillReader, Fills, JoinedFill};
-use crate::hub_pins::is_hub;
 use crate::jobs::ListStore;
 use crate::metadata::NodeMetadata;
 use crate::metrics::NodeMetrics;
 use crate::pins::Pins;
 use crate::quotas::Quotas;
-use crate::reconcile::Suspects;
+use crate::refusal::RequestRefusal;
 use crate::renames::Renames;
-use crate::ufs_table::UfsTable;
+use crate::suspects::Suspects;
+use crate::ufs_table::{UfsTable, is_hub};
 use crate::usage::NodeUsage;
 use crate::view::CurrentView;
 
@@ -61,7 +65,6 @@ pub use self::heat::Heat;
 pub use self::peek_misses::PeekMisses;
 pub use self::stalls::StallWatch;
 use self::validation::BlockRange;
-pub(crate) use self::validation::RequestRefusal;
 
 /// Number of attempts to read a block before the request is refused. After each one the block was evicted between the
 /// look-up and the read, which takes microseconds.
@@ -179,6 +182,17 @@ impl BlockService for NodeService {
 }
 
 impl NodeService {
+    /// Returns the parts that changes of cached blocks need.
+    pub(crate) fn blocks(&self) -> CachedBlocks {
+        CachedBlocks {
+            view: Arc::clone(&self.view),
+            store: self.store.clone(),
+            fills: self.fills.clone(),
+            quotas: Arc::clone(&self.quotas),
+            suspects: self.suspects.clone(),
+        }
+    }
+
     /// Answers a read. Fills the block if no tier has it, unless other reads wait behind this one
     /// on its connection, which the caller says by `cached_only`.
     async fn read(&self, request: NodeRequest, mut reply: Reply) -> Result<(), NetError> {
@@ -341,7 +355,9 @@ impl NodeService {
         let BlockOrigin { mount, ufs, source } = self.verified_origin(request).await?;
         let placement = self.view.load();
         let holders = placement.holders(&request.block, self.me, clock::now());
-        let former = self.former_blocks(&*ufs, source, request.file_size, request.block);
+        let former = self
+            .renames
+            .former_blocks(self.me, placement.ring(), &*ufs, source, request);
         Ok(FillJob {
             block: request.block,
             range: range.file_range(),
@@ -392,19 +408,7 @@ impl NodeService {
         }
         // Recorded for every mount: it may get a quota, a pin or an idle time later, which then includes this file.
         if !self.quotas.catalog.touch(derived) {
-            let rule = Some(self.pins.policy(&mount, path));
-            let mut entry = CatalogEntry {
-                version: Some(version.clone()),
-                ..CatalogEntry::new(mount.id, path, request.file_size, rule)
-            };
-            if is_hub(&mount) && rule != Some(Policy::Pin) {
-                entry = Box::pin(self.at_pinned_path(derived, &mount, entry)).await;
-            }
-            // The versions of a volume's file share blocks, so a second one is no news.
-            if version.inode().is_none() {
-                self.suspect_other_versions(derived, entry.mount, &entry.below);
-            }
-            self.quotas.catalog.record(derived, || entry);
+            Box::pin(self.record_file(derived, &mount, source, request.file_size)).await;
         } else if is_hub(&mount) {
             self.revive_at_commit(derived, &mount, source);
         }

@@ -1,24 +1,19 @@
 //! Sends a cached block to the node that owns it, for drains, renames and changes of the ring.
 
-use std::collections::HashSet;
 use std::num::NonZeroU32;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use millpond_net::block_client::{BlockClient, PeerAddr, VerifiedData};
-use millpond_net::clock;
 use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Retention, Tier};
 use millpond_proto::{BlockId, ErrorKind, NodeId};
-use millpond_store::{Block, Policy};
+use millpond_store::Block;
 use parking_lot::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
 use crate::metrics::PutOutcome;
-use crate::server::NodeService;
+use crate::refusal::is_warming_up;
 use crate::view::{CurrentView, Placement};
-use crate::warm_up::is_warming_up;
 
 /// Longest time for handing over one block.
 pub(crate) const PUT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,35 +65,6 @@ impl Pace {
             sleep_until(start).await;
         }
     }
-}
-
-/// Returns all blocks of files that have been found: pinned ones, held ones, and then the others.
-/// Of each kind, the most read ones come first, and then those in memory.
-pub(crate) async fn blocks_by_priority(service: &Arc<NodeService>) -> Vec<BlockId> {
-    let mut stored = service.store.list_found().await;
-    // Only this process can use them.
-    stored.retain(|id| !millpond_store::is_name_page(id));
-    let service = Arc::clone(service);
-    let sorted = spawn_blocking(move || {
-        let mut hottest = service.heat.hottest(clock::now());
-        hottest.retain(|id| service.store.locate(id) != Tier::None);
-        // The most read blocks are in both lists. Each keeps only its first place.
-        let mut first = HashSet::new();
-        hottest.retain(|id| first.insert(*id));
-        stored.retain(|id| !first.contains(id));
-        stored.splice(..0, hottest);
-        stored.sort_by_cached_key(|id| {
-            let rule = service
-                .quotas
-                .catalog
-                .get(id.file)
-                .and_then(|entry| entry.rule);
-            (!service.store.is_pinned(id), rule != Some(Policy::Hold))
-        });
-        stored
-    });
-    // Fails only if the task panics.
-    sorted.await.unwrap_or_default()
 }
 
 /// Offers `block` to the node `to`, or else to the owner of `id`, and again after temporary

@@ -12,8 +12,6 @@ use tracing::{info, warn};
 use millpond_proto::{MetadataOptions, Mount, MountId, MountTable};
 use millpond_ufs::{StoreAccounts, Ufs, UfsContext, UfsError};
 
-use crate::hub_pins::is_hub;
-
 /// URI and options of a UFS. Mounts that have both in common share one. If the options of a mount change, it gets
 /// another UFS. A mount with write-back, or of the model hub, always has its own.
 type UfsKey = (String, BTreeMap<String, String>, Option<MountId>);
@@ -102,6 +100,11 @@ impl UfsTable {
     fn len(&self) -> usize {
         self.opened.lock().len()
     }
+}
+
+/// Reports whether `mount` is of the model hub.
+pub(crate) fn is_hub(mount: &Mount) -> bool {
+    millpond_proto::StoreKind::of(&mount.ufs) == millpond_proto::StoreKind::Hub
 }
 
 /// Returns the key of a mount's UFS in the table. Options that concern only the caching of metadata are not part of it.

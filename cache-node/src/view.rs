@@ -1,5 +1,7 @@
 //! The cluster view in use: which nodes own a block, and which ones owned it before.
 
+mod misplaced;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +13,7 @@ use millpond_proto::overlap::PathAliases;
 use millpond_proto::timeouts::Timeouts;
 use millpond_proto::{BlockId, ClusterView, Epoch, MemberState, Mount, MountId, NodeId, Ring};
 
-use crate::hand_over::Misplaced;
+use self::misplaced::Misplaced;
 
 /// Time after which the previous owners of blocks are no longer asked for them first.
 const HAND_OVER: Duration = Duration::from_secs(600);
@@ -153,6 +155,13 @@ pub struct CurrentView {
 }
 
 impl CurrentView {
+    /// Reports whether `mount` has write-back.
+    pub(crate) fn writes_back(&self, mount: MountId) -> bool {
+        let placement = self.load();
+        let mount = placement.view().mounts.by_id(mount);
+        mount.and_then(millpond_write_back::log_of).is_some()
+    }
+
     /// Starts with `view` and its ring.
     pub fn new(view: Arc<ClusterView>, ring: Arc<Ring>) -> Self {
         Self {

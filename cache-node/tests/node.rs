@@ -7,6 +7,7 @@
 )]
 
 mod node {
+    mod calls;
     mod clear;
     mod local;
     mod one_node;

@@ -10,9 +10,10 @@ use comfy_table::Table;
 use millpond_net::NetError;
 use millpond_net::control::{ClusterStatus, ControlClient, CoordinatorInfo, NodeStatus};
 use millpond_proto::health::{StoreHealth, StoreState};
+use millpond_proto::process::{ClusterUsage, describe_scans};
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::usage::{Usage, UsageRow};
-use millpond_proto::{Member, MemberState, NodeStats};
+use millpond_proto::{Member, MemberState, NodeId, NodeStats};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
@@ -74,13 +75,21 @@ struct ClusterReport {
     stale_mounts: Vec<String>,
     /// Names of the clients that cache no metadata now, because they have held up writers.
     suspended_clients: Vec<String>,
+    /// The nodes that scan their disks after a start.
+    #[serde(serialize_with = "as_names")]
+    scanning_nodes: Vec<NodeId>,
     /// The state of the store of each mount; empty if no leader has told it.
     stores: Vec<StoreHealth>,
-    /// True if no leader has answered, so that the three lists above may lack troubles.
+    /// True if no leader has answered, so that the four lists above may lack troubles.
     incomplete: bool,
     /// The coordinator's clock, in Unix milliseconds.
     #[serde(skip)]
     now_ms: u64,
+}
+
+/// Writes `nodes` by the names that their rows have.
+fn as_names<S: serde::Serializer>(nodes: &[NodeId], out: S) -> Result<S::Ok, S::Error> {
+    out.collect_seq(nodes.iter().map(NodeId::to_string))
 }
 
 /// A cache node, as it is printed.
@@ -121,13 +130,16 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     // Only a leader has these tables, and the rest is worth showing without one.
     let (usage, stores) = match is_led(&coordinators) {
         true => tokio::join!(
-            if_answered(control.usage()),
+            if_answered(control.cluster_usage()),
             if_answered(control.store_health())
         ),
         false => (None, None),
     };
     let incomplete = usage.is_none() || stores.is_none();
-    let usage = usage.unwrap_or_default();
+    let ClusterUsage {
+        tables: usage,
+        scanning,
+    } = usage.unwrap_or_default();
     let report = ClusterReport {
         cluster: view.cluster.to_string(),
         version: view.version,
@@ -139,6 +151,7 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
         mounts: view.mounts.iter().map(MountRow::new).collect(),
         stale_mounts: names_where(usage.mounts, |now| now.stale_answers > 0),
         suspended_clients: names_where(usage.clients, |now| now.suspended_seconds > 0),
+        scanning_nodes: scanning,
         stores: stores.unwrap_or_default(),
         incomplete,
         now_ms: status.clock_ms.unwrap_or_default(),
@@ -343,6 +356,9 @@ impl ClusterReport {
                 "{}: {UNREACHABLE_REMEDY}.",
                 output::printable(sentence)
             ))?;
+        }
+        if let Some(nodes) = describe_scans(&self.scanning_nodes) {
+            output::line(format!("Jobs wait for {nodes}."))?;
         }
         let limited = self.nodes.iter().filter(|row| row.limited_by_memory);
         let limited: Vec<_> = limited.map(|row| row.node.as_str()).collect();

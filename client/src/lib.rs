@@ -100,6 +100,8 @@ pub use survey::{
     WalkStep, WalkedEntries, WalkedFiles, decode_list, encode_list, expand_braces, is_pattern,
     is_too_long, locate_blocks, nodes_to_ask, positions_by_owner, search,
 };
+#[doc(hidden)]
+pub use survey::{ListWriter, locate_copies, read_list};
 
 // Earlier names, for programs that use them.
 #[doc(hidden)]

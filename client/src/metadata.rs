@@ -11,10 +11,11 @@
 //! | `object_info`, `new_keys` | headers and user metadata of objects; objects that a HEAD finds without a look-up |
 //! | `name_search` | look-ups of new names, many of which one request answers |
 //! | `seen` | the cached entries that changes begin with |
-//! | `own_changes`, `change_batches`, `node_notices` | changes of this client: forgotten here, and reported to the nodes in batches |
+//! | `own_changes`, `announcements`, `change_batches`, `node_notices` | changes of this client: forgotten here, and reported to the nodes in batches |
 //! | `remote_changes`, `change_feed` | changes of other clients: received with a lease, and passed on to followers |
 //! | `watched_paths`, `stalls` | the directories for which writers wait for this client; the time that it loses itself |
 
+mod announcements;
 pub(crate) mod append_note;
 pub(crate) mod cache;
 pub(crate) mod change_batches;
@@ -40,11 +41,10 @@ pub(crate) mod turns;
 mod unlinks;
 mod watched_paths;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use millpond_proto::MetadataTrust;
 use millpond_proto::change::PathChange;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::ClusterService;
@@ -52,10 +52,10 @@ use crate::cluster::hedge_budget::HedgeBudget;
 use crate::coherence::Coherence;
 use crate::flights::SharedCalls;
 use crate::shareable::shareable;
+use announcements::Announcements;
 use cache::MetadataCache;
-use change_batches::ChangeBatches;
 use change_feed::ChangeFeed;
-use listing::{ListingObserver, Listings, NextDirectories, Walks};
+use listing::{ListedAhead, ListingObserver, Listings};
 use lookup::{LookupKey, LookupOutcome};
 use name_search::GroupKey;
 
@@ -68,11 +68,8 @@ pub(crate) struct MetadataService {
     /// Look-ups in flight.
     lookups: Arc<SharedCalls<LookupKey, LookupOutcome>>,
     /// Listings in flight.
-    pub(crate) listings: Arc<Listings>,
-    walks: Walks,
-    next_directories: NextDirectories,
-    /// Listings in flight that look-ups have earned, by path.
-    earned_listings: Arc<SharedCalls<String, ()>>,
+    listings: Arc<Listings>,
+    listed_ahead: ListedAhead,
     /// First requests in flight for objects of gateways, by path.
     new_keys: Arc<SharedCalls<String, Option<()>>>,
     proofs: parking_lot::Mutex<path_proofs::ProofLedger>,
@@ -80,8 +77,7 @@ pub(crate) struct MetadataService {
     groups: Arc<SharedCalls<GroupKey, ()>>,
     /// Passes changes on to followers.
     pub(crate) feed: ChangeFeed,
-    /// Changes that wait to be reported to the nodes.
-    batches: ChangeBatches,
+    pub(crate) announcements: Announcements,
     old_nodes: owner::OldNodes,
     /// The budget for questions to stores in place of overloaded nodes.
     hedges: parking_lot::Mutex<HedgeBudget>,
@@ -90,13 +86,6 @@ pub(crate) struct MetadataService {
     first_lease: CancellationToken,
     /// Held while the node is told of watched paths, so that callers share the next message.
     watch_turn: tokio::sync::Mutex<()>,
-    /// Signals that a node answers again which this client's changes have passed over.
-    node_returns: watch::Sender<()>,
-    /// Identifies this client's own changes at the nodes, which do not report them back.
-    pub(crate) origin: u64,
-    /// The id under which it takes turns, if that is not `origin`. All processes of a mount have the
-    /// same, so that none waits for the one that it has taken over from.
-    pub(crate) turn_client: OnceLock<u64>,
     unlinks: unlinks::Unlinks,
 }
 
@@ -106,22 +95,17 @@ shareable!(MetadataService {
     cache,
     lookups,
     listings,
-    walks,
-    next_directories,
-    earned_listings,
+    listed_ahead,
     new_keys,
     proofs,
     groups,
     feed,
-    batches,
+    announcements,
     old_nodes,
     hedges,
     outages,
     first_lease,
     watch_turn,
-    node_returns,
-    origin,
-    turn_client,
     unlinks
 });
 
@@ -145,22 +129,17 @@ impl MetadataService {
             coherence,
             lookups: SharedCalls::new(),
             listings: Listings::new(observer),
-            walks: Walks::default(),
-            next_directories: NextDirectories::new(),
-            earned_listings: SharedCalls::new(),
+            listed_ahead: ListedAhead::new(),
             new_keys: SharedCalls::new(),
             proofs: Default::default(),
             groups: SharedCalls::new(),
             feed: ChangeFeed::new(),
-            batches: ChangeBatches::default(),
+            announcements: Announcements::new(),
             old_nodes: owner::OldNodes::default(),
             hedges: Default::default(),
             outages: outage::Outages::default(),
             first_lease: CancellationToken::new(),
             watch_turn: tokio::sync::Mutex::default(),
-            node_returns: watch::Sender::new(()),
-            origin: rand::random(),
-            turn_client: OnceLock::new(),
             unlinks: unlinks::Unlinks::default(),
             cluster,
         })

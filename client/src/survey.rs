@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `find` | finds all files below some paths, in many directories at a time |
 //! | `links` | resolves links for it |
-//! | `pattern`, `search` | the patterns of all commands and of Python; the search for their matches |
+//! | `claims` | the paths that it has taken on |
+//! | `pattern`, `braces`, `search` | the patterns of all commands and of Python; the search for their matches |
 //! | `walk` | its results; the walk in order, for commands that print a tree |
 //! | `walked_tree` | has a tree of many small directories listed flat |
 //! | `refresh` | makes a load list the store |
@@ -14,8 +15,10 @@
 //! | `locate` | the question behind that, which loads ask too |
 //! | `path_list` | long lists of paths, which cache nodes keep for jobs |
 
+mod braces;
 mod browse;
 mod cached;
+mod claims;
 mod commits;
 mod find;
 mod links;
@@ -33,9 +36,9 @@ pub use cached::nodes_to_ask;
 pub(crate) use commits::cached_commits;
 pub use find::FindPurpose;
 pub(crate) use find::{FindMode, find};
-pub use locate::{locate_blocks, positions_by_owner};
+pub use locate::{locate_blocks, locate_copies, positions_by_owner};
 pub(crate) use path_list::share;
-pub use path_list::{decode_list, encode_list};
+pub use path_list::{ListWriter, decode_list, encode_list, read_list};
 pub use pattern::{MAX_ALTERNATIVES, NamePattern, PathPattern, expand_braces, is_pattern};
 pub(crate) use refresh::Refresher;
 pub use search::{FoundPath, Match, SearchedTree, is_too_long, search};

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use millpond_proto::job::{Job, JobId, JobKind, JobProgress, JobState};
+use millpond_proto::job::{Job, JobFailure, JobId, JobKind, JobProgress, JobState};
 use millpond_proto::work::WorkReport;
 use millpond_proto::{ClusterView, MemberState, NodeId};
 
@@ -16,6 +16,8 @@ const READY_FOR: Duration = Duration::from_secs(4);
 const LOST_AFTER: Duration = Duration::from_secs(15);
 /// Most loads that run at a time, and most jobs of the other kinds.
 const MAX_RUNNING: usize = 8;
+/// Number of processes that may die while they run a job, without progress in between, before it fails.
+const MAX_DEATHS: usize = 3;
 
 /// The reports of the nodes since this coordinator began to lead.
 #[derive(Debug, Default)]
@@ -28,6 +30,18 @@ pub struct JobBoard {
     progress: HashMap<JobId, (u32, JobProgress)>,
     /// The reason why each job that does not run has to wait.
     waits: HashMap<JobId, String>,
+    runners: HashMap<JobId, Runners>,
+}
+
+/// The processes that have run one job.
+#[derive(Debug, Default)]
+struct Runners {
+    /// The node that runs it now, and its incarnation.
+    present: Option<(NodeId, u64)>,
+    /// The nodes that have died since the job last got further.
+    died: Vec<NodeId>,
+    /// The bytes that were done at the last death.
+    done_bytes: u64,
 }
 
 impl JobBoard {
@@ -69,6 +83,45 @@ impl JobBoard {
             .filter(|_| job.state.is_active())
             .cloned();
         job
+    }
+
+    /// Returns the ends of the jobs whose nodes keep dying: the next node would most likely die too.
+    /// Call it for each view.
+    pub(crate) fn fail_killers(
+        &mut self,
+        table: &JobTable,
+        view: &ClusterView,
+        now_ms: u64,
+    ) -> Vec<JobOp> {
+        let mut before = std::mem::take(&mut self.runners);
+        let mut ends = Vec::new();
+        for job in table.jobs().filter(|job| job.state == JobState::Running) {
+            let mut runners = before.remove(&job.id).unwrap_or_default();
+            let mut progress = self.current(job).progress;
+            runners.update(job.node, view, progress.done_bytes);
+            if runners.died.len() >= MAX_DEATHS {
+                let nodes: Vec<_> = runners.died.iter().map(NodeId::to_string).collect();
+                let reason = format!(
+                    "the nodes that ran it died one after the other ({}): look for the cause in their logs, such as a lack of memory, and then retry it",
+                    nodes.join(", ")
+                );
+                let path = String::new();
+                progress.failures.insert(0, JobFailure { path, reason });
+                progress
+                    .failures
+                    .truncate(millpond_proto::job::MAX_SHOWN_FAILURES);
+                progress.failed_paths += 1;
+                ends.push(JobOp::Finish {
+                    id: job.id,
+                    attempt: job.attempt,
+                    progress,
+                    failed_list: None,
+                    now_ms,
+                });
+            }
+            self.runners.insert(job.id, runners);
+        }
+        ends
     }
 
     /// Returns the assignments that are due at `now`.
@@ -165,6 +218,27 @@ impl JobBoard {
     }
 }
 
+impl Runners {
+    /// Counts the death of the last runner, if `view` shows it, and notes that `node` runs the job now.
+    /// A node that has left was stopped by an operator, and a crashed one may be back before it is missed.
+    fn update(&mut self, node: Option<NodeId>, view: &ClusterView, done_bytes: u64) {
+        if let Some((last, incarnation)) = self.present
+            && let Some(member) = view.member(last)
+            && (member.state == MemberState::Dead || member.incarnation != incarnation)
+        {
+            if done_bytes > self.done_bytes {
+                self.died.clear();
+            }
+            self.done_bytes = done_bytes;
+            self.died.push(last);
+        }
+        let member = node.and_then(|node| view.member(node));
+        let running =
+            member.filter(|it| !matches!(it.state, MemberState::Dead | MemberState::Left));
+        self.present = running.map(|member| (member.id, member.incarnation));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use millpond_proto::{BlockSize, ClusterId, Epoch, Member, MountTable};
@@ -219,6 +293,40 @@ mod tests {
             .jobs()
             .map(|job| job.node.map(|node| node.0))
             .collect()
+    }
+
+    #[test]
+    fn a_job_fails_when_three_of_its_processes_crash_without_progress() {
+        for (has_left, has_progress, fails) in [
+            (false, false, true),
+            (true, false, false),
+            (false, true, false),
+        ] {
+            let mut board = JobBoard::default();
+            let mut table = JobTable::default();
+            let mut view = view(&[MemberState::Active]);
+            submit(&mut table, spec(JobKind::Load, "/a")).unwrap();
+            step(&mut board, &mut table, &view, &[1], Instant::now());
+            let mut ends = board.fail_killers(&table, &view, 1);
+            for start in 2..5 {
+                assert!(ends.is_empty());
+                let progress = JobProgress {
+                    done_bytes: if has_progress { start } else { 0 },
+                    ..JobProgress::default()
+                };
+                board.progress.insert(JobId(1), (1, progress));
+                if has_left {
+                    view.members[0].state = MemberState::Left;
+                    assert!(board.fail_killers(&table, &view, 1).is_empty());
+                }
+                view.members[0].state = MemberState::Active;
+                view.members[0].incarnation = start;
+                ends = board.fail_killers(&table, &view, 1);
+            }
+            assert!(ends.iter().all(|end| apply(&mut table, end)));
+            let state = table.job(JobId(1)).unwrap().state;
+            assert_eq!(state == JobState::Failed, fails);
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ mod reachability;
 mod stores;
 mod table;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use millpond_proto::history::{History, HistoryStep};
@@ -23,7 +23,7 @@ use millpond_proto::process::{ClientGroup, ProcessReport, ProcessState};
 use millpond_proto::usage::{
     JOBS, Reporter, Usage, UsageKey, UsageReceipt, UsageReport, UsageTables,
 };
-use millpond_proto::{ClusterView, MountId, MountTable};
+use millpond_proto::{ClusterView, MountId, MountTable, NodeId};
 
 pub use self::metrics::UsageCollector;
 pub use self::reachability::Reachability;
@@ -221,6 +221,19 @@ impl UsageLedger {
         });
         let recent = complaints.filter(|heard| heard.age < valid);
         self.stores.update(mounts, recent, now, now_ms);
+    }
+
+    /// Returns the nodes that have lately said that they scan their disks, sorted.
+    pub(crate) fn scanning_nodes(&self, now: Instant) -> Vec<NodeId> {
+        let valid = COMPLAINT_PAUSES * self.pause();
+        let scanning = self.sessions.values().filter_map(|session| {
+            let is_recent = now.saturating_duration_since(session.at) < valid;
+            match session.report.reporter {
+                Reporter::Node(node) if is_recent && session.state.is_scanning => Some(node),
+                _ => None,
+            }
+        });
+        scanning.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Returns the steps of the last hour to which no report will add. `now_ms` is `now` in Unix time.

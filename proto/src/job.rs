@@ -43,8 +43,22 @@ pub struct ListId([u8; 16]);
 impl ListId {
     /// Returns the name of the list with this content.
     pub fn of(content: &[u8]) -> Self {
+        Self::of_hash(blake3::hash(content))
+    }
+
+    /// Returns the name of the list that `content` has.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    #[doc(hidden)]
+    pub fn read(content: impl std::io::Read) -> std::io::Result<Self> {
+        let hash = blake3::Hasher::new().update_reader(content)?.finalize();
+        Ok(Self::of_hash(hash))
+    }
+
+    fn of_hash(hash: blake3::Hash) -> Self {
         let mut id = [0; 16];
-        id.copy_from_slice(&blake3::hash(content).as_bytes()[..16]);
+        id.copy_from_slice(&hash.as_bytes()[..16]);
         Self(id)
     }
 }

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::MountId;
 use crate::health::{StoreComplaint, StoreErrors};
-use crate::usage::UsageReport;
+use crate::usage::{UsageReport, UsageTables};
+use crate::{MountId, NodeId};
 
 /// A report of usage, with the state of its process. Coordinators of earlier releases read only
 /// the usage, and processes of earlier releases send only that.
@@ -45,6 +45,37 @@ pub struct ProcessState {
     pub look_up_wait_us: u64,
     /// True in its last report.
     pub is_ending: bool,
+    /// True while a node scans its disks after its start.
+    pub is_scanning: bool,
+}
+
+/// The usage of a cluster, with what its nodes have reported of their state. Earlier releases send
+/// and read only the usage.
+#[doc(hidden)]
+#[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ClusterUsage {
+    #[serde(flatten)]
+    pub tables: UsageTables,
+    /// The nodes that scan their disks, sorted.
+    #[serde(default)]
+    pub scanning: Vec<NodeId>,
+}
+
+/// Says that `nodes` scan their disks, as the words after "waits for"; `None` if there are none.
+#[doc(hidden)]
+pub fn describe_scans(nodes: &[NodeId]) -> Option<String> {
+    const MAX_NAMED: usize = 5;
+    let names = nodes.iter().take(MAX_NAMED).map(NodeId::to_string);
+    let names = names.collect::<Vec<_>>().join(", ");
+    match nodes.len() {
+        0 => None,
+        1 => Some(format!("{names}, which scans its disks after a start")),
+        2..=MAX_NAMED => Some(format!("{names}, which scan their disks after a start")),
+        all => Some(format!(
+            "{names} and {} more, which scan their disks after a start",
+            all - MAX_NAMED
+        )),
+    }
 }
 
 /// The running clients that have one name and one release.

@@ -5,6 +5,8 @@
 //! `convert.rs` converts.
 
 pub mod batch;
+#[doc(hidden)]
+pub mod call;
 mod convert;
 mod document;
 // The frames are not protobuf: the bytes of a block follow a fixed header, and nothing copies them into a message.

@@ -32,6 +32,7 @@ mod permanent_refusal;
 mod posix;
 mod refusal_text;
 mod rename;
+mod resolver;
 mod retry;
 pub(crate) mod s3;
 mod sorted_keys;

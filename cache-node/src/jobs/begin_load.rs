@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use millpond_client::WalkedFiles;
-use millpond_names::{LoadedTree, TreeCall};
+use millpond_names::LoadedTree;
+use millpond_names::calls::cache::BeginLoad;
+use millpond_names::calls::trees::{Loading, Remember};
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::{is_below, parent};
-use millpond_proto::wire::manage::{CacheCall, split_for_calls};
+use millpond_proto::wire::manage::split_for_calls;
 use millpond_proto::{MountId, MountPath, PathChange};
 
 use super::nodes::JobNodes;
@@ -50,8 +52,8 @@ impl<'a> ListedPaths<'a> {
     /// Tells all nodes that the names which are now listed outrank cached data.
     pub(super) async fn announce(&self, nodes: &JobNodes) {
         for paths in split_for_calls(self.trees.iter().map(ToString::to_string)) {
-            let call = TreeCall::Loading(paths);
-            nodes.ask_about_trees::<()>(&call, NOTICE_TIMEOUT).await;
+            let call = Loading { paths };
+            nodes.ask_serving(&call, NOTICE_TIMEOUT).await;
         }
     }
 
@@ -100,8 +102,8 @@ impl<'a> ListedPaths<'a> {
         let others = Some(self.other_trees).filter(|trees| trees.len() <= MAX_OTHER_TREES);
         // A node that misses this hears it from the others.
         for some in split_for_calls(loaded.chain(others.unwrap_or_default())) {
-            let call = TreeCall::Remember(some);
-            nodes.ask_about_trees::<()>(&call, CHECK_TIMEOUT).await;
+            let call = Remember { trees: some };
+            nodes.ask_serving(&call, CHECK_TIMEOUT).await;
         }
         let trees = self.trees.iter().map(|tree| PathChange {
             path: tree.to_string(),
@@ -113,11 +115,11 @@ impl<'a> ListedPaths<'a> {
         });
         let parts = split_for_calls(trees.chain(dirs));
         for paths in parts {
-            let call = CacheCall::BeginLoad {
+            let call = BeginLoad {
                 paths,
                 age_ms: self.began.age().as_millis() as u64,
             };
-            let tell = |node| nodes.call_once::<()>(node, &call, CHECK_TIMEOUT);
+            let tell = |node| nodes.call_once(node, &call, CHECK_TIMEOUT);
             nodes.ask_all(tell).await;
         }
     }

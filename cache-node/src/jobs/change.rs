@@ -5,8 +5,9 @@ use std::io;
 use futures::TryStreamExt as _;
 use futures::future::join_all;
 use millpond_client::nodes_to_ask;
+use millpond_names::calls::cache::{Change, Knows, Sweep};
 use millpond_proto::error::error_chain;
-use millpond_proto::wire::manage::{BlockChange, CacheCall};
+use millpond_proto::wire::manage::BlockChange;
 use millpond_proto::{BlockId, MountPath};
 use millpond_store::Policy;
 
@@ -43,12 +44,12 @@ impl JobRun {
         let calls = nodes_to_ask(placement.view(), placement.ring(), &ids)
             .into_iter()
             .map(|(node, positions)| {
-                let call = CacheCall::Change {
+                let call = Change {
                     mount,
                     blocks: positions.iter().map(|at| ids[*at]).collect(),
                     change,
                 };
-                async move { (positions, self.nodes.call::<Vec<bool>>(node, &call).await) }
+                async move { (positions, self.nodes.call(node, &call).await) }
             });
         let mut changed = vec![false; batch.len()];
         for (positions, answer) in join_all(calls).await {
@@ -80,15 +81,15 @@ impl JobRun {
     fn pins_later_blocks(&self, file: &ManifestFile) -> bool {
         let placement = self.nodes.view.load();
         let mount = placement.view().mounts.by_id(file.source.mount);
-        mount.is_some_and(|it| self.service.pins.policy(it, &file.source.path) == Policy::Pin)
+        mount.is_some_and(|it| self.host.pins.policy(it, &file.source.path) == Policy::Pin)
             // A later job may have removed the pin of this one already.
             || self.spec.paths.iter().any(|named| named.covers(&file.path))
     }
 
     /// Reports whether a node remembers a file at or below `path`, whose blocks may be gone already.
     pub(super) async fn is_known_to_nodes(&self, path: &MountPath) -> bool {
-        let call = CacheCall::Knows(path.clone());
-        let ask = |node| self.nodes.call::<bool>(node, &call);
+        let call = Knows { path: path.clone() };
+        let ask = |node| self.nodes.call(node, &call);
         let answers = self.nodes.ask_all(ask).await;
         answers
             .iter()
@@ -98,12 +99,12 @@ impl JobRun {
     /// Makes `change` to the blocks that nodes know at and below `path` and no listing shows: those of replaced and deleted
     /// files. Returns the number of bytes that changed.
     pub(super) async fn sweep(&self, path: &MountPath, change: BlockChange) -> u64 {
-        let call = CacheCall::Sweep {
+        let call = Sweep {
             path: path.clone(),
             change,
         };
         let mut bytes = 0;
-        let ask = |node| self.nodes.call::<u64>(node, &call);
+        let ask = |node| self.nodes.call(node, &call);
         for answer in self.nodes.ask_all(ask).await {
             match answer {
                 Ok(changed) => bytes += changed.unwrap_or_default(),

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use millpond_names::{TreeCall, age_in_ms};
+use millpond_names::age_in_ms;
+use millpond_names::calls::trees::FindLostNames;
 use millpond_net::clock;
 use millpond_proto::wire::manage::split_for_calls;
 use millpond_proto::{MetadataMode, MetadataOptions, MountPath};
@@ -17,15 +18,13 @@ impl JobRun {
     pub(super) async fn check_names(&self, began: Instant) {
         let checked = self.spec.paths.iter().filter(|path| self.needs_names(path));
         for trees in split_for_calls(checked.map(ToString::to_string)) {
-            let call = TreeCall::FindLostNames {
+            let call = FindLostNames {
                 trees,
                 age_ms: age_in_ms(began, clock::now()),
             };
-            let answers = self
-                .nodes
-                .ask_about_trees::<Vec<String>>(&call, CHECK_TIMEOUT);
+            let answers = self.nodes.ask_serving(&call, CHECK_TIMEOUT);
             for (node, lost) in answers.await {
-                for tree in lost.iter().filter(|tree| !self.progress.has_failed(tree)) {
+                for tree in &lost {
                     let reason = format!(
                         "its names do not all fit into node {node}, so look-ups will ask the store \
                          again; give the nodes more --memory or disk space"

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use millpond_names::calls::cache::Fill;
 use millpond_proto::error::error_chain;
-use millpond_proto::wire::frame::{BlockSource, Tier};
-use millpond_proto::wire::manage::CacheCall;
+use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::{BlockId, ClusterView, FileId, Mount, MountId};
 use millpond_ufs::error::if_found;
 use millpond_ufs::hub::{HubMount, outwait_pauses};
@@ -43,7 +43,7 @@ impl JobRun {
     }
 
     async fn load_records_at(&self, mount: &Mount, dir: &str) -> Result<(), String> {
-        let ufs = self.service.ufs.get(mount).await;
+        let ufs = self.host.ufs.get(mount).await;
         let ufs = ufs.map_err(|error| error_chain(&error))?;
         for files in HubMount::record_paths(dir) {
             let mut head = None;
@@ -79,14 +79,14 @@ impl JobRun {
         for block in blocks_of(file, size, placement.view().block_size) {
             let owners = ring.owners(&block, replicas);
             for node in fetcher.iter().chain(owners.as_slice()) {
-                let call = CacheCall::Fill {
+                let call = Fill {
                     block,
                     source: source.clone(),
                     file_size: size,
                     pin: false,
                     holder: fetcher.filter(|fetcher| fetcher != node),
                 };
-                let filled = Box::pin(self.nodes.call::<Tier>(*node, &call)).await;
+                let filled = Box::pin(self.nodes.call(*node, &call)).await;
                 filled.map_err(|error| error_chain(&error))?;
             }
         }

@@ -146,7 +146,7 @@ impl JobRun {
             return false;
         };
         let id = file.names.get(view.block_size, 0).id.file;
-        match Box::pin(pins.find(&self.service.ufs, mount, path, id, version)).await {
+        match Box::pin(pins.find(&self.host.ufs, mount, path, id, version)).await {
             Ok(None) => return false,
             Ok(Some(_)) if self.spec.kind == JobKind::Unpin => self.progress.update(|progress| {
                 progress.done_files += 1;
@@ -178,6 +178,7 @@ fn manifest_file(
         version: attr.version.clone()?,
     };
     Some(ManifestFile {
+        number: 0,
         path: path.to_owned(),
         source,
         size: attr.size,

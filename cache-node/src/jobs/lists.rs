@@ -11,7 +11,7 @@ use millpond_proto::job::{ListId, MAX_LIST_BYTES};
 use millpond_proto::wire::manage::MAX_CALL_BYTES;
 use tokio::task::spawn_blocking;
 
-use crate::server::RequestRefusal;
+use crate::refusal::RequestRefusal;
 
 /// Most bytes of all lists.
 const MAX_ALL_BYTES: u64 = 1 << 30;
@@ -21,7 +21,7 @@ const MAX_LISTS: usize = 2000;
 const UNUSED_TIME: Duration = Duration::from_secs(3600);
 
 /// The lists in one directory, which is made for the first.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ListStore {
     dir: PathBuf,
 }
@@ -62,7 +62,7 @@ impl ListStore {
                 .open(&part)?;
             file.write_all_at(&data, offset)?;
             if last {
-                if ListId::of(&fs::read(&part)?) != id {
+                if ListId::read(File::open(&part)?)? != id {
                     fs::remove_file(&part)?;
                     return Err(io::Error::other("its content does not match its name"));
                 }
@@ -83,6 +83,19 @@ impl ListStore {
             Ok(piece)
         })
         .await
+    }
+
+    /// Opens a complete list. Returns `None` if it is missing or damaged.
+    pub(crate) async fn open(&self, id: ListId) -> Option<File> {
+        let opened = self.on_disk(id, move |path| {
+            let file = File::open(path)?;
+            if ListId::read(&file)? == id {
+                return Ok(Some(file));
+            }
+            // Its name would keep a sound copy out.
+            fs::remove_file(path).map(|()| None)
+        });
+        opened.await.ok()?
     }
 
     /// Deletes the lists that are not `needed` and were stored long ago.

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
-use millpond_client::{locate_blocks, positions_by_owner};
+use millpond_client::{locate_copies, positions_by_owner};
+use millpond_names::calls::cache::{Change, Fill};
 use millpond_proto::error::error_chain;
 use millpond_proto::job::JobPhase;
 use millpond_proto::wire::frame::{BlockSource, Tier};
-use millpond_proto::wire::manage::{BlockChange, CacheCall};
+use millpond_proto::wire::manage::BlockChange;
 use millpond_proto::{BlockId, ErrorKind, NodeId};
 use millpond_ufs::ContentHasher;
 use millpond_ufs::window::TransferWindow;
@@ -129,13 +130,13 @@ impl<'a> Loader<'a> {
     async fn verify_all(&self, manifest: &Manifest) -> io::Result<()> {
         let (client, progress) = (&self.job.files, &self.job.progress);
         let verify = |file: ManifestFile| async move {
-            let version = file.source.version;
-            if ContentHasher::of(&version, file.size).is_none() || progress.has_failed(&file.path) {
+            let version = file.source.version.clone();
+            if ContentHasher::of(&version, file.size).is_none() || progress.has_failed(&file) {
                 return Ok(());
             }
             let opened = client.open_listed(&file.path, version, file.size);
             if let Err(error) = async { opened.await?.verify().await }.await {
-                progress.fail(&file.path, &error_chain(&error));
+                progress.fail_file(&file, &error_chain(&error));
                 progress.update(|progress| {
                     progress.done_bytes = progress.done_bytes.saturating_sub(file.size);
                     progress.done_files = progress.done_files.saturating_sub(1);
@@ -174,7 +175,7 @@ impl<'a> Loader<'a> {
             .try_for_each_concurrent(BATCHES_AT_ONCE, |mut batch| async move {
                 if pass != Pass::First {
                     batch.retain(|block| {
-                        block.of.has_failed() || !self.job.progress.has_failed(&block.of.file.path)
+                        block.of.has_failed() || !self.job.progress.has_failed(&block.of.file)
                     });
                 }
                 let holders = self.find_holders(&batch, pass).await;
@@ -208,25 +209,28 @@ impl<'a> Loader<'a> {
         let ids: &Vec<BlockId> = &batch.iter().map(|block| block.id).collect();
         let owners = positions_by_owner(nodes.view.load().ring(), ids, spec.replicas.into());
         // A node that fails here has nothing, as far as is known. Loading its blocks then shows the reason.
-        let calls = locate_blocks(ids, owners, |node, call| async move {
+        let calls = locate_copies(ids, owners, |node, call| async move {
             nodes.call(node, &call).await.ok()?
         });
         let mut asked = Vec::new();
         for answer in calls {
             asked.push(async move {
                 let (node, copies) = answer.await;
-                let held: Vec<usize> = copies.into_iter().flatten().map(|(at, _)| at).collect();
-                let call = CacheCall::Change {
-                    mount: batch[0].of.file.source.mount,
-                    blocks: held.iter().map(|at| ids[*at]).collect(),
-                    change: match spec.pin {
-                        true => BlockChange::Pin,
-                        false => BlockChange::Renew,
-                    },
-                };
-                let is_due = pass != Pass::Check && !held.is_empty();
-                if is_due && nodes.call::<Vec<bool>>(node, &call).await.is_err() {
-                    return (node, Vec::new());
+                let mut held: Vec<usize> = copies.into_iter().flatten().map(|(at, _)| at).collect();
+                let pins = spec.pin.then_some(BlockChange::Pin);
+                for change in [BlockChange::Renew].into_iter().chain(pins) {
+                    if pass == Pass::Check || held.is_empty() {
+                        break;
+                    }
+                    let call = Change {
+                        mount: batch[0].of.file.source.mount,
+                        blocks: held.iter().map(|at| ids[*at]).collect(),
+                        change,
+                    };
+                    // The others get a fill, which names their files to the node.
+                    let changed = nodes.call(node, &call).await.ok().flatten();
+                    let mut changed = changed.unwrap_or_default().into_iter();
+                    held.retain(|_| changed.next() == Some(true));
                 }
                 (node, held)
             });
@@ -255,7 +259,7 @@ impl<'a> Loader<'a> {
             (Err(reason), _) => {
                 // The first pass has counted the block and its file as done.
                 let is_first = block.of.fail();
-                self.job.progress.fail(&block.of.file.path, &reason);
+                self.job.progress.fail_file(&block.of.file, &reason);
                 self.job.progress.update(|progress| {
                     progress.done_bytes = progress.done_bytes.saturating_sub(block.len);
                     progress.done_files = progress.done_files.saturating_sub(is_first.into());
@@ -335,7 +339,7 @@ impl<'a> Loader<'a> {
         let name = file
             .names
             .get(self.job.nodes.view.load().view().block_size, block.id.index);
-        let call = CacheCall::Fill {
+        let call = Fill {
             block: block.id,
             source: BlockSource {
                 version: name.version.clone(),
@@ -346,7 +350,7 @@ impl<'a> Loader<'a> {
             holder,
         };
         // A call takes several KiB. Unboxed, the thousands of blocks that wait for a slot would, too.
-        match Box::pin(self.job.nodes.call::<Tier>(owner, &call)).await {
+        match Box::pin(self.job.nodes.call(owner, &call)).await {
             Ok(from) => {
                 transfer.arrived();
                 if from == Some(Tier::Ufs) {

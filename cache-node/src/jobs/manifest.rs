@@ -18,10 +18,14 @@ use tokio::task::spawn_blocking;
 
 /// Number of files that are written and read together.
 const PAGE_FILES: usize = 2 * MAX_CALL_BLOCKS;
+/// Most bytes of their paths.
+const PAGE_BYTES: usize = 1 << 20;
 
 /// One version of a file that is not empty.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ManifestFile {
+    /// Its place among all files, which [`Manifest::add`] sets.
+    pub(super) number: u64,
     /// Its path in the namespace.
     pub(super) path: String,
     pub(super) source: BlockSource,
@@ -53,6 +57,9 @@ pub(super) struct Manifest {
     /// The position and the length of each page in the file.
     pages: Vec<(u64, usize)>,
     unwritten: Vec<ManifestFile>,
+    /// The bytes of the paths in `unwritten`.
+    unwritten_bytes: usize,
+    count: u64,
 }
 
 impl Manifest {
@@ -63,13 +70,18 @@ impl Manifest {
             file: Arc::new(file),
             pages: Vec::new(),
             unwritten: Vec::new(),
+            unwritten_bytes: 0,
+            count: 0,
         })
     }
 
     /// Adds a file.
-    pub(super) async fn add(&mut self, file: ManifestFile) -> io::Result<()> {
+    pub(super) async fn add(&mut self, mut file: ManifestFile) -> io::Result<()> {
+        file.number = self.count;
+        self.count += 1;
+        self.unwritten_bytes += file.path.len();
         self.unwritten.push(file);
-        match self.unwritten.len() < PAGE_FILES {
+        match self.unwritten.len() < PAGE_FILES && self.unwritten_bytes < PAGE_BYTES {
             true => Ok(()),
             false => self.flush().await,
         }
@@ -77,6 +89,7 @@ impl Manifest {
 
     /// Writes the files that were added, so that passes see them.
     pub(super) async fn flush(&mut self) -> io::Result<()> {
+        self.unwritten_bytes = 0;
         let page = postcard::to_allocvec(&std::mem::take(&mut self.unwritten))
             .map_err(io::Error::other)?;
         let (file, at) = (

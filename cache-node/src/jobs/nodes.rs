@@ -5,19 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{JoinAll, join_all};
-use millpond_names::TreeCall;
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_net::clock::{self, Age as _};
-use millpond_proto::wire::manage::CacheCall;
+use millpond_proto::wire::call::NodeCall;
 use millpond_proto::{ErrorKind, NodeId};
 use millpond_ufs::hub::outwait_pauses;
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 
-use crate::metadata::NO_MOUNT;
+use crate::refusal::is_warming_up;
 use crate::view::{CurrentView, answers_requests};
-use crate::warm_up::is_warming_up;
 
 /// Longest wait for one answer.
 const CALL_PATIENCE: Duration = Duration::from_secs(60);
@@ -62,11 +59,11 @@ impl JobNodes {
     ///
     /// # Errors
     /// The node refused the call, or has been unreachable for too long.
-    pub(super) async fn call<T: DeserializeOwned>(
+    pub(super) async fn call<C: NodeCall>(
         &self,
         node: NodeId,
-        call: &CacheCall,
-    ) -> Result<Option<T>, NetError> {
+        call: &C,
+    ) -> Result<Option<C::Answer>, NetError> {
         loop {
             let error = match outwait_pauses(|| self.call_once(node, call, CALL_PATIENCE)).await {
                 // The node has held the call for a while.
@@ -93,15 +90,15 @@ impl JobNodes {
     }
 
     /// Sends `call` once to all nodes in service. Returns those that answer, with their answers.
-    pub(super) async fn ask_about_trees<T: DeserializeOwned>(
+    pub(super) async fn ask_serving<C: NodeCall>(
         &self,
-        call: &TreeCall,
+        call: &C,
         patience: Duration,
-    ) -> Vec<(NodeId, T)> {
+    ) -> Vec<(NodeId, C::Answer)> {
         let placement = self.view.load();
         let nodes = placement.view().serving().map(PeerAddr::from);
         let asking = nodes.map(|node| async move {
-            let answer = self.peers.manage_trees(&node, NO_MOUNT, call, patience);
+            let answer = self.peers.call(&node, call.clone(), patience);
             Some((node.id, answer.await.ok()?))
         });
         let asking = join_all(asking);
@@ -109,12 +106,12 @@ impl JobNodes {
     }
 
     /// Sends `call` to `node` once. Returns `None` if the node is gone.
-    pub(crate) async fn call_once<T: DeserializeOwned>(
+    pub(crate) async fn call_once<C: NodeCall>(
         &self,
         node: NodeId,
-        call: &CacheCall,
+        call: &C,
         patience: Duration,
-    ) -> Result<Option<T>, NetError> {
+    ) -> Result<Option<C::Answer>, NetError> {
         let placement = self.view.load();
         let Some(member) = placement
             .view()
@@ -125,7 +122,7 @@ impl JobNodes {
         };
         let peer = PeerAddr::from(member);
         self.peers
-            .manage(&peer, call.clone(), patience)
+            .call(&peer, call.clone(), patience)
             .await
             .map(Some)
     }

@@ -1,16 +1,21 @@
 //! Counts the progress and the failures of one job.
 
 use std::collections::{HashSet, VecDeque};
+use std::hash::BuildHasher as _;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::job::{JobFailure, JobPhase, JobProgress, MAX_SHOWN_FAILURES};
 use parking_lot::Mutex;
 
+use super::failed_paths::FailedPaths;
+use super::manifest::ManifestFile;
+
 /// Time over which the rate is averaged.
 const RATE_WINDOW: Duration = Duration::from_secs(10);
-/// Most failed paths that are kept for a retry. With more, a retry repeats the whole job.
-const MAX_FAILED_PATHS: usize = 1_000_000;
+/// Most failed paths outside of the manifest that are remembered, so that each counts once.
+const MAX_REMEMBERED: usize = 1 << 14;
 /// Most bytes of a path or a reason in the record of a job.
 const MAX_TEXT: usize = 1024;
 
@@ -23,22 +28,28 @@ struct Counts {
     now: JobProgress,
     /// The progress that an earlier node reported. Until this one has caught up, it does not report less.
     earlier: JobProgress,
-    failed: HashSet<String>,
+    failed: FailedPaths,
+    /// One bit for each file of the manifest, which is set if it has failed.
+    failed_files: Vec<u64>,
+    /// The hashes of other failed paths.
+    failed_others: HashSet<u64>,
     /// Recent times with the bytes done by then, oldest first.
     samples: VecDeque<(Instant, u64)>,
     started: Instant,
 }
 
 impl ProgressCounter {
-    /// Starts to count a job whose last reported progress is `earlier`.
-    pub(super) fn new(earlier: JobProgress) -> Self {
+    /// Starts to count a job whose last reported progress is `earlier`. Failed paths go to a file in `dir`.
+    pub(super) fn new(earlier: JobProgress, dir: PathBuf) -> Self {
         Self(Mutex::new(Counts {
             now: JobProgress {
                 changed_bytes: earlier.changed_bytes,
                 ..JobProgress::default()
             },
             earlier,
-            failed: HashSet::new(),
+            failed: FailedPaths::None(dir),
+            failed_files: Vec::new(),
+            failed_others: HashSet::new(),
             samples: VecDeque::new(),
             started: clock::now(),
         }))
@@ -52,30 +63,37 @@ impl ProgressCounter {
     /// Records that `path` has failed. Only its first failure counts; an empty path stands for the whole job.
     pub(super) fn fail(&self, path: &str, reason: &str) {
         let mut counts = self.0.lock();
-        if counts.failed.len() <= MAX_FAILED_PATHS && !counts.failed.insert(path.to_owned()) {
-            return;
-        }
-        counts.now.failed_paths += 1;
-        if counts.now.failures.len() < MAX_SHOWN_FAILURES {
-            counts.now.failures.push(JobFailure {
-                path: shortened(path),
-                reason: shortened(reason),
-            });
+        let hash = counts.failed_others.hasher().hash_one(path);
+        if !counts.failed_others.contains(&hash) {
+            if counts.failed_others.len() < MAX_REMEMBERED {
+                counts.failed_others.insert(hash);
+            }
+            counts.add_failure(path, reason);
         }
     }
 
-    /// Reports whether `path` has failed.
-    pub(super) fn has_failed(&self, path: &str) -> bool {
-        self.0.lock().failed.contains(path)
+    /// Does the same for a file of the manifest.
+    pub(super) fn fail_file(&self, file: &ManifestFile, reason: &str) {
+        let (word, bit) = bit_of(file);
+        let mut counts = self.0.lock();
+        if counts.failed_files.len() <= word {
+            counts.failed_files.resize(word + 1, 0);
+        }
+        if counts.failed_files[word] & bit == 0 {
+            counts.failed_files[word] |= bit;
+            counts.add_failure(&file.path, reason);
+        }
     }
 
-    /// Returns the paths that a retry has to repeat, sorted; `None` if there are none, or it has to repeat everything.
-    pub(super) fn failed_paths(&self) -> Option<Vec<String>> {
-        let failed = &self.0.lock().failed;
-        let is_usable = (1..=MAX_FAILED_PATHS).contains(&failed.len()) && !failed.contains("");
-        let mut paths: Vec<String> = is_usable.then(|| failed.iter().cloned().collect())?;
-        paths.sort_unstable();
-        Some(paths)
+    /// Reports whether `file` has failed.
+    pub(super) fn has_failed(&self, file: &ManifestFile) -> bool {
+        let (word, bit) = bit_of(file);
+        (self.0.lock().failed_files.get(word)).is_some_and(|word| word & bit != 0)
+    }
+
+    /// Takes the paths that a retry has to repeat.
+    pub(super) fn take_failed_paths(&self) -> FailedPaths {
+        std::mem::replace(&mut self.0.lock().failed, FailedPaths::All)
     }
 
     /// Returns the progress of the running job at `now`.
@@ -130,6 +148,24 @@ impl ProgressCounter {
     }
 }
 
+impl Counts {
+    fn add_failure(&mut self, path: &str, reason: &str) {
+        self.failed.add(path);
+        self.now.failed_paths += 1;
+        if self.now.failures.len() < MAX_SHOWN_FAILURES {
+            self.now.failures.push(JobFailure {
+                path: shortened(path),
+                reason: shortened(reason),
+            });
+        }
+    }
+}
+
+/// Returns the word and the bit that stand for `file`.
+const fn bit_of(file: &ManifestFile) -> (usize, u64) {
+    ((file.number / 64) as usize, 1 << (file.number % 64))
+}
+
 /// Returns bytes per second; 0 for no time.
 fn rate(bytes: u64, time: Duration) -> u64 {
     (u128::from(bytes) * 1000)
@@ -163,7 +199,8 @@ mod tests {
 
     #[test]
     fn a_job_that_is_taken_over_never_reports_less_and_estimates_by_new_progress_alone() {
-        let (counter, start) = (ProgressCounter::new(working(400)), Instant::now());
+        let counter = ProgressCounter::new(working(400), PathBuf::new());
+        let start = Instant::now();
         let at = |seconds| counter.snapshot(start + Duration::from_secs(seconds));
         assert_eq!(at(0), working(400));
         counter.update(|progress| *progress = working(100));
@@ -175,7 +212,9 @@ mod tests {
 
     #[test]
     fn the_record_stays_small_and_a_retry_gets_every_failed_path() {
-        let counter = ProgressCounter::new(JobProgress::default());
+        let dir = tempfile::tempdir().unwrap();
+        let new = || ProgressCounter::new(JobProgress::default(), dir.path().to_owned());
+        let counter = new();
         for n in (0..1000).chain(0..1000) {
             counter.fail(
                 &format!("/{n}"),
@@ -189,8 +228,13 @@ mod tests {
         );
         let reason = &outcome.failures[0].reason;
         assert!(reason.len() <= MAX_TEXT && reason.ends_with(": the cause"));
-        assert_eq!(counter.failed_paths().unwrap().len(), 1000);
+        let (_, mut list) = counter.take_failed_paths().into_list().unwrap().unwrap();
+        std::io::Seek::rewind(&mut list).unwrap();
+        assert_eq!(millpond_client::read_list(list).unwrap().count(), 1000);
+
+        let counter = new();
+        counter.fail("/a", "one path");
         counter.fail("", "the whole job");
-        assert_eq!(counter.failed_paths(), None);
+        assert!(counter.take_failed_paths().into_list().unwrap().is_none());
     }
 }

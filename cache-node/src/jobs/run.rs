@@ -1,24 +1,29 @@
 //! The steps of one job: find its paths, list their files, work on their blocks, keep the failures for a retry.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Seek as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use millpond_client::{FileSystem, decode_list, encode_list};
+use millpond_client::{FileSystem, read_list};
+use millpond_names::calls::cache::GetList;
 use millpond_net::clock;
 use millpond_proto::error::error_chain;
-use millpond_proto::job::{JobKind, JobPhase, JobSpec, ListId, MAX_LIST_BYTES};
-use millpond_proto::wire::manage::{BlockChange, CacheCall};
+use millpond_proto::job::{JobKind, JobPhase, JobSpec, ListId};
+use millpond_proto::wire::manage::BlockChange;
 use millpond_proto::{MountPath, NodeId};
 
 use super::commits::Commits;
+use super::lists::ListStore;
 use super::load::Loader;
 use super::manifest::{BlockInPass, Manifest};
 use super::nodes::JobNodes;
 use super::progress::ProgressCounter;
-use crate::server::NodeService;
+use crate::pins::Pins;
+use crate::ufs_table::UfsTable;
+use crate::view::CurrentView;
 
 /// Longest wait for a piece of a list.
 const LIST_PATIENCE: Duration = Duration::from_secs(5);
@@ -28,6 +33,16 @@ const MAX_REFRESHED: usize = 1000;
 /// Paths of the namespace, one at a time.
 type Paths = Box<dyn Iterator<Item = String> + Send>;
 
+/// The parts of a node that its jobs use.
+#[derive(Debug, Clone)]
+pub(crate) struct JobHost {
+    pub(crate) me: NodeId,
+    pub(crate) view: Arc<CurrentView>,
+    pub(crate) pins: Pins,
+    pub(crate) ufs: Arc<UfsTable>,
+    pub(crate) lists: ListStore,
+}
+
 /// One attempt at a job.
 pub(super) struct JobRun {
     pub(super) spec: JobSpec,
@@ -36,8 +51,7 @@ pub(super) struct JobRun {
     /// The client through which files are listed.
     pub(super) files: FileSystem,
     pub(super) nodes: JobNodes,
-    /// The node that runs the job.
-    pub(super) service: Arc<NodeService>,
+    pub(super) host: JobHost,
     pub(super) progress: Arc<ProgressCounter>,
     /// The directory for the manifest.
     pub(super) dir: PathBuf,
@@ -49,9 +63,11 @@ impl JobRun {
         if let Err(error) = self.work(failed_before).await {
             self.progress.fail("", &error_chain(&error));
         }
-        let failed = encode_list(self.progress.failed_paths()?).ok()?;
+        let failed = self.progress.take_failed_paths();
         // Without the list a retry repeats everything, which is only slower.
-        self.files.share_list(&failed).await.ok()
+        let listed = tokio::task::spawn_blocking(|| failed.into_list()).await;
+        let (id, list) = listed.ok()?.ok()??;
+        self.files.share_list_file(id, &list).await.ok()
     }
 
     /// Does the work. Failures of single paths are counted; an error is one of the whole job.
@@ -98,7 +114,10 @@ impl JobRun {
             && let Some(list) = self.fetch_list(id).await
         {
             // A file that was missing or replaced would look the same again in the caches.
-            let first: Vec<String> = self.paths_in(list.clone())?.take(MAX_REFRESHED).collect();
+            let first: Vec<String> = self
+                .paths_in(list.try_clone()?)?
+                .take(MAX_REFRESHED)
+                .collect();
             join_all(first.iter().map(|path| self.files.refresh(path, false))).await;
             return self.paths_in(list);
         }
@@ -111,46 +130,46 @@ impl JobRun {
         };
         let list = self.fetch_list(id).await.ok_or_else(lost)?;
         // Nodes that had a copy may be gone. A failure leaves the copies as they are.
-        let _ = self.files.share_list(&list).await;
+        let _ = self.files.share_list_file(id, &list).await;
         Ok(Box::new(named.into_iter().chain(self.paths_in(list)?)))
     }
 
     /// Returns the paths in `list`. A damaged list fails the job.
-    fn paths_in(&self, list: Vec<u8>) -> io::Result<Paths> {
+    fn paths_in(&self, mut list: File) -> io::Result<Paths> {
+        list.rewind()?;
         let progress = Arc::clone(&self.progress);
         let damaged = move |error: &io::Error| {
             progress.fail("", &format!("the list of paths is damaged: {error}"))
         };
         Ok(Box::new(
-            decode_list(list)?.map_while(move |path| path.inspect_err(&damaged).ok()),
+            read_list(list)?.map_while(move |path| path.inspect_err(&damaged).ok()),
         ))
     }
 
-    /// Returns a list from any node that has it.
-    async fn fetch_list(&self, id: ListId) -> Option<Vec<u8>> {
-        let first_piece = |node| async move { Some((node, self.piece(node, id, 0).await?)) };
-        for (node, mut list) in self.nodes.ask_all(first_piece).await.into_iter().flatten() {
-            while list.len() <= MAX_LIST_BYTES
-                && let Some(piece) = self
-                    .piece(node, id, list.len())
-                    .await
-                    .filter(|piece| !piece.is_empty())
-            {
-                list.extend(piece);
-            }
-            if ListId::of(&list) == id {
-                return Some(list);
+    /// Opens this node's copy of a list, which it first gets from any node that has one.
+    async fn fetch_list(&self, id: ListId) -> Option<File> {
+        let lists = &self.host.lists;
+        if let Some(list) = lists.open(id).await {
+            return Some(list);
+        }
+        let has_it = |node| async move { self.piece(node, id, 0).await.map(|_| node) };
+        for node in self.nodes.ask_all(has_it).await.into_iter().flatten() {
+            let mut offset = 0;
+            while let Some(piece) = self.piece(node, id, offset).await {
+                let len = piece.len() as u64;
+                match lists.put(id, offset, piece, len == 0).await {
+                    Ok(true) => return lists.open(id).await,
+                    Ok(false) => offset += len,
+                    Err(_) => break,
+                }
             }
         }
         None
     }
 
     /// Returns the piece of a list at `offset`; `None` if `node` does not send it.
-    async fn piece(&self, node: NodeId, id: ListId, offset: usize) -> Option<Vec<u8>> {
-        let call = CacheCall::GetList {
-            id,
-            offset: offset as u64,
-        };
+    async fn piece(&self, node: NodeId, id: ListId, offset: u64) -> Option<Vec<u8>> {
+        let call = GetList { id, offset };
         self.nodes
             .call_once(node, &call, LIST_PATIENCE)
             .await
@@ -171,7 +190,7 @@ impl JobRun {
     /// Counts the file of a block as failed.
     pub(super) fn fail_block(&self, block: &BlockInPass, reason: &str) {
         if block.of.fail() {
-            self.progress.fail(&block.of.file.path, reason);
+            self.progress.fail_file(&block.of.file, reason);
         }
     }
 }

@@ -22,10 +22,9 @@ use tracing::{Instrument as _, debug, info, info_span};
 
 use super::nodes::JobNodes;
 use super::progress::ProgressCounter;
-use super::run::JobRun;
+use super::run::{JobHost, JobRun};
 use crate::config::NodeConfig;
 use crate::own_client::JobClient;
-use crate::server::NodeService;
 use crate::view::{Placement, answers_requests};
 
 /// Pause after an exchange that failed.
@@ -41,7 +40,7 @@ const VIEW_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The jobs and measurements of one node.
 pub(crate) struct JobWorker {
-    service: Arc<NodeService>,
+    host: JobHost,
     peers: BlockClient,
     control: ControlClient,
     client: Arc<JobClient>,
@@ -93,13 +92,13 @@ enum Ended {
 impl JobWorker {
     /// Returns the worker of the node with `config`.
     pub(crate) fn new(
-        service: Arc<NodeService>,
+        host: JobHost,
         peers: BlockClient,
         control: ControlClient,
         config: NodeConfig,
     ) -> Self {
         Self {
-            service,
+            host,
             peers,
             client: Arc::new(JobClient::new(config, control.clone())),
             control,
@@ -151,7 +150,7 @@ impl JobWorker {
                     }
                 }
                 Err(error) if error.kind() == ErrorKind::Unsupported => {
-                    self.service.pins.replace(&[]);
+                    self.host.pins.replace(&[]);
                     sleep(UNSUPPORTED_PAUSE).await;
                 }
                 Err(error) => {
@@ -174,7 +173,7 @@ impl JobWorker {
             })
         });
         let work = WorkReport {
-            node: self.service.me,
+            node: self.host.me,
             version: self.version,
             jobs: jobs.collect(),
             measuring: self.measurements.running(),
@@ -216,7 +215,7 @@ impl JobWorker {
     /// Takes the pins of `order`, starts its new jobs, and stops all others.
     async fn follow(&mut self, order: WorkOrder) {
         (self.version, self.view_version) = (Some(order.version), order.view_version);
-        self.service.pins.replace(&order.pins);
+        self.host.pins.replace(&order.pins);
         self.jobs.retain(|id, running| {
             let is_wanted = order
                 .jobs
@@ -232,7 +231,7 @@ impl JobWorker {
                 self.start_job(job, order.pins.clone());
             }
         }
-        self.service.lists.delete_unused(&order.lists).await;
+        self.host.lists.delete_unused(&order.lists).await;
     }
 
     /// Runs `job` in a task.
@@ -244,14 +243,17 @@ impl JobWorker {
             failed_list,
             ..
         } = job;
-        let progress = Arc::new(ProgressCounter::new(job.progress));
-        let nodes = JobNodes::new(self.peers.clone(), Arc::clone(&self.service.view));
+        let progress = Arc::new(ProgressCounter::new(
+            job.progress,
+            self.client.data_dir().to_owned(),
+        ));
+        let nodes = JobNodes::new(self.peers.clone(), Arc::clone(&self.host.view));
         let (files, dir, counter) = (
             self.files(),
             self.client.data_dir().to_owned(),
             Arc::clone(&progress),
         );
-        let service = Arc::clone(&self.service);
+        let host = self.host.clone();
         let run = async move {
             info!(kind = %spec.kind, paths = spec.describe_paths(), attempt, "job started");
             let failed_list = match files.await {
@@ -261,7 +263,7 @@ impl JobWorker {
                         pins,
                         files,
                         nodes,
-                        service,
+                        host,
                         progress: Arc::clone(&counter),
                         dir,
                     };
@@ -326,10 +328,10 @@ impl JobWorker {
     fn files(&self) -> BoxFuture<'static, Result<FileSystem, String>> {
         let (client, view, ordered) = (
             Arc::clone(&self.client),
-            Arc::clone(&self.service.view),
+            Arc::clone(&self.host.view),
             self.view_version,
         );
-        let me = self.service.me;
+        let me = self.host.me;
         Box::pin(async move {
             // A node that has just restarted gets its job again before it is in the ring.
             let is_current = |placement: &Placement| {

@@ -25,9 +25,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
+use millpond_names::calls::trees::{Forget, Recall, RecallParts, Remember, RememberParts};
 use millpond_names::{
-    FlatProgress, KeyQuestion, LoadedTree, TreeAnswer, TreeCall, TreeQuestion, WantedListing,
-    instant_before,
+    FlatProgress, KeyQuestion, LoadedTree, TreeAnswer, TreeQuestion, WantedListing, instant_before,
 };
 use millpond_net::clock;
 use millpond_proto::change::is_below;
@@ -38,7 +38,7 @@ use tokio::time::timeout;
 pub(super) use self::asking::{CopiedListing, HeldDirectory};
 use self::holder::ListingUse;
 pub(super) use self::holder::TreeHolder;
-pub(crate) use self::links::{NO_MOUNT, TreeLinks};
+pub(crate) use self::links::TreeLinks;
 use self::loaded::LoadedTrees;
 use super::{NodeMetadata, ResolvedPath};
 
@@ -91,7 +91,7 @@ impl Trees {
         let Some(links) = self.links.get() else {
             return;
         };
-        let call = &TreeCall::Forget {
+        let call = &Forget {
             changes: changes.to_vec(),
             origin,
         };
@@ -131,10 +131,8 @@ impl NodeMetadata {
         async move {
             let Trees { loaded, parts, .. } = &metadata.trees;
             loop {
-                let (recalled, recalled_parts) = tokio::join!(
-                    links.recall(&TreeCall::Recall),
-                    links.recall(&TreeCall::RecallParts)
-                );
+                let (recalled, recalled_parts) =
+                    tokio::join!(links.recall(Recall {}), links.recall(RecallParts {}));
                 parts.add(recalled_parts.unwrap_or_default());
                 parts.retain(|tree| links.is_mounted(tree.mount));
                 let pause = recalled.as_ref().map_or(RECALL_RETRY, |_| RECALL_INTERVAL);
@@ -156,17 +154,17 @@ impl NodeMetadata {
         self.trees.loaded.all()
     }
 
-    /// Answers [`TreeCall::RememberParts`].
+    /// Answers the call `RememberParts`.
     pub(crate) fn remember_parts(&self, trees: Vec<LoadedTree>) {
         self.trees.parts.add(trees);
     }
 
-    /// Answers [`TreeCall::RecallParts`].
+    /// Answers the call `RecallParts`.
     pub(crate) fn partly_held_trees(&self) -> Vec<LoadedTree> {
         self.trees.parts.all()
     }
 
-    /// Answers [`TreeCall::Loading`]. Each of `paths` may reach into several `mounts`.
+    /// Answers the call `Loading`. Each of `paths` may reach into several `mounts`.
     pub(crate) fn expect_load(&self, paths: &[String], mounts: &MountTable) {
         for path in paths {
             let around = mounts.resolve(path).map(|(mount, _)| mount);
@@ -180,7 +178,7 @@ impl NodeMetadata {
         }
     }
 
-    /// Answers [`TreeCall::Keys`].
+    /// Answers the call `Keys`.
     pub(crate) async fn list_keys(
         &self,
         tree: &ResolvedPath,
@@ -201,7 +199,9 @@ impl NodeMetadata {
         {
             self.trees.parts.add(vec![flat_tree(tree)]);
             let links = links.clone();
-            let call = TreeCall::RememberParts(vec![flat_tree(tree)]);
+            let call = RememberParts {
+                trees: vec![flat_tree(tree)],
+            };
             self.tasks.spawn(async move { links.tell_all(&call).await });
         }
     }
@@ -211,7 +211,7 @@ impl NodeMetadata {
         self.trees.holder.forget(changes, origin);
     }
 
-    /// Answers [`TreeCall::ListFlat`]. Tells all nodes of the tree once its store has sent a page.
+    /// Answers the call `ListFlat`. Tells all nodes of the tree once its store has sent a page.
     pub(crate) async fn list_flat(
         &self,
         tree: ResolvedPath,
@@ -234,13 +234,13 @@ impl NodeMetadata {
             let tree = flat_tree(&tree);
             loaded.add(vec![tree.clone()]);
             if let Some(links) = self.trees.links.get() {
-                links.tell_all(&TreeCall::Remember(vec![tree])).await;
+                links.tell_all(&Remember { trees: vec![tree] }).await;
             }
         }
         progress
     }
 
-    /// Answers [`TreeCall::FindLostNames`].
+    /// Answers the call `FindLostNames`.
     pub(crate) fn find_lost_names(&self, mut trees: Vec<String>, age_ms: u64) -> Vec<String> {
         let since = instant_before(age_ms, clock::now());
         let names = self.names.lock();
@@ -269,7 +269,7 @@ impl NodeMetadata {
         trees
     }
 
-    /// Answers [`TreeCall::Ask`] about `at`.
+    /// Answers the call `Ask` about `at`.
     pub(crate) async fn answer_from_tree(
         &self,
         at: &ResolvedPath,

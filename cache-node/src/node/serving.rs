@@ -131,7 +131,15 @@ impl ServingNode {
         node.spawn(Arc::clone(&metadata).keep_catching_up(links.clone()));
         node.spawn(Arc::clone(&metadata).remove_old_pages());
         node.spawn(metadata.share_trees(links, &parts.data_dir));
-        node.spawn(share_memory(Arc::clone(&service), plan.tier));
+        let names = Arc::clone(&service.metadata);
+        let names = move || names.borrowed_memory();
+        let quotas = Arc::clone(&service.quotas);
+        node.spawn(share_memory(
+            service.store.clone(),
+            quotas,
+            names,
+            plan.tier,
+        ));
         node.spawn(admission::follow(Arc::clone(&service), peers.clone()));
         let timed = Arc::clone(&service);
         node.spawn(async move { timed.stalls.watch().await });

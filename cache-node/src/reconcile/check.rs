@@ -9,7 +9,7 @@ use millpond_proto::clock::unix_ms;
 use millpond_proto::path::join;
 use millpond_proto::wire::manage::BlockChange;
 use millpond_proto::{ErrorKind, FileId, FileVersion, Mount};
-use millpond_store::{Policy, Quota};
+use millpond_store::Quota;
 use millpond_ufs::hub::HubMount;
 use millpond_ufs::inodes::InodeStore;
 use millpond_ufs::{Ufs, UfsError};
@@ -22,69 +22,20 @@ use crate::metadata::digests::file_id;
 /// Number of directories that are checked at a time, and of paths in each.
 const PARALLEL_CHECKS: usize = 4;
 /// A page of a listing is worth the look-ups of so many paths.
-const PATHS_PER_PAGE: usize = 4;
+pub(super) const PATHS_PER_PAGE: usize = 4;
 /// Pause before a path is checked again whose store has not answered.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// Most versions of a volume's file, the oldest first, that are searched for overwritten blocks.
 const MAX_SEARCHED_VERSIONS: usize = 16;
-/// After a start, files are checked in parts, since each takes four times its usual memory
-/// meanwhile. A part with so many files ends with its directory.
-const MIN_START_PART: usize = 8192;
-/// Most parts into which a directory is cut. It is listed for each.
-const MAX_PARTS_OF_DIR: usize = 12;
 
 /// The cached versions at each path of one directory.
 type Versions = HashMap<Arc<str>, Vec<CachedFile>>;
 
-fn dir_of(entry: &CatalogEntry) -> &str {
+pub(super) fn dir_of(entry: &CatalogEntry) -> &str {
     entry.below.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
 impl Reconciler {
-    /// Checks the pinned and held files, which may have changed while this node was down.
-    pub(super) async fn check_after_start(&self) {
-        let (service, placement) = (&self.service, self.service.view.load());
-        let is_kept = |(file, entry): &CachedFile| {
-            entry.rule != Some(Policy::default())
-                || service
-                    .blocks_here(*file, entry.size)
-                    .first()
-                    .is_some_and(|block| service.store.is_pinned(block))
-        };
-        for mount in placement.view().mounts.iter() {
-            let catalog = &service.quotas.catalog;
-            let part_len = (catalog.file_count() / MAX_PARTS_OF_DIR).max(2 * MIN_START_PART);
-            let mut part = Vec::new();
-            for file in catalog.files_at(mount.id, "", Depth::Tree) {
-                let ends_after = |(_, last): &CachedFile| match part.len() >= part_len {
-                    // The versions of one path are checked together.
-                    true => last.below != file.1.below,
-                    false => !file.1.below.starts_with(dir_of(last)),
-                };
-                if part.len() >= MIN_START_PART && part.last().is_some_and(ends_after) {
-                    self.check_if_mounted(mount, std::mem::take(&mut part))
-                        .await;
-                }
-                if is_kept(&file) {
-                    part.push(file);
-                }
-                tokio::task::coop::consume_budget().await;
-            }
-            self.check_if_mounted(mount, part).await;
-        }
-    }
-
-    /// Checks `files`, unless the store of their `mount` is empty.
-    async fn check_if_mounted(&self, mount: &Mount, files: Vec<CachedFile>) {
-        // On a booting host, an empty directory may be a file system that is not mounted yet.
-        if !files.is_empty()
-            && let Ok(ufs) = self.service.ufs.get(mount).await
-            && matches!(ufs.list("").next().await, Some(Ok(page)) if !page.is_empty())
-        {
-            self.check(files).await;
-        }
-    }
-
     /// Compares `files` with their stores. They are taken from the catalog first, so none is newer
     /// than the store's answer.
     pub(super) async fn check(&self, files: Vec<CachedFile>) {
@@ -100,9 +51,9 @@ impl Reconciler {
         let checks = stream::iter(dirs).for_each_concurrent(
             PARALLEL_CHECKS,
             |((mount, dir), paths)| async move {
-                let placement = self.service.view.load();
+                let placement = self.blocks.view.load();
                 if let Some(mount) = placement.view().mounts.by_id(mount)
-                    && let Ok(ufs) = self.service.ufs.get(mount).await
+                    && let Ok(ufs) = self.ufs.get(mount).await
                 {
                     self.check_dir(mount, &*ufs, &dir, paths).await;
                 }
@@ -138,7 +89,7 @@ impl Reconciler {
                 if let Err(error) = checked.await {
                     debug!(%path, %error, "cannot tell whether a cached file still exists");
                     if error.kind().is_transient() {
-                        self.service
+                        self.blocks
                             .suspects
                             .add(mount.id, &path, Depth::File, RETRY_PAUSE);
                     }
@@ -196,7 +147,7 @@ impl Reconciler {
             volume.paths_of(number).await?,
             volume.block_map(number).await?,
         );
-        let block_size = self.service.view.load().view().block_size;
+        let block_size = self.blocks.view.load().view().block_size;
         versions.sort_unstable_by_key(|(_, entry)| inode_of(entry));
         for (rank, (file, entry)) in versions.into_iter().enumerate() {
             let version = inode_of(&entry);
@@ -211,12 +162,12 @@ impl Reconciler {
                     continue;
                 }
                 if rank < MAX_SEARCHED_VERSIONS {
-                    let mut overwritten = self.service.blocks_here(file, entry.size);
+                    let mut overwritten = self.blocks.blocks_here(file, entry.size);
                     overwritten.retain(|block| {
                         let origin = map.origin(&present, &block_size.range(block.index, size));
                         origin.is_none_or(|origin| origin.version.inode() != version)
                     });
-                    self.service
+                    self.blocks
                         .change_blocks(mount.id, &overwritten, BlockChange::Free)
                         .await;
                 }
@@ -231,14 +182,14 @@ impl Reconciler {
 
     /// Records that `file` is at `path`. If that is news, its blocks get the policy of the path.
     async fn keep(&self, mount: &Mount, file: FileId, path: &str) {
-        let (service, catalog) = (&self.service, &self.service.quotas.catalog);
+        let (cached, catalog) = (&self.blocks, &self.blocks.quotas.catalog);
         let Some(entry) = catalog
             .get(file)
             .filter(|entry| entry.is_gone || *entry.below != *path)
         else {
             return;
         };
-        let rule = service.pins.policy(mount, path);
+        let rule = self.pins.policy(mount, path);
         let (size, needs_policy) = (entry.size, entry.is_gone || entry.rule != Some(rule));
         catalog.replace(
             file,
@@ -250,12 +201,12 @@ impl Reconciler {
             },
         );
         if needs_policy {
-            let blocks = service.blocks_here(file, size);
-            service.set_policy(&blocks, rule).await;
-            service.quotas.update(&blocks, Quota::renew);
+            let blocks = cached.blocks_here(file, size);
+            cached.set_policy(&blocks, rule).await;
+            cached.quotas.update(&blocks, Quota::renew);
         }
         // A change of the new path may have come while the catalog had the old one.
-        service
+        cached
             .suspects
             .add(mount.id, path, Depth::File, Duration::ZERO);
     }
@@ -264,24 +215,24 @@ impl Reconciler {
     /// path is being changed, the file is checked again later: a rename is reported after the store
     /// has made it.
     pub(super) async fn release(&self, file: FileId, entry: &CatalogEntry) {
-        let service = &self.service;
+        let cached = &self.blocks;
         // The blocks of volumes keep their ids.
         let may_move = !entry.is_gone && inode_of(entry).is_none();
         // Asked before `is_moving`, because a rename is reported before its change ends.
-        if may_move && service.is_changing(entry.mount, &entry.below) {
-            (service.suspects).add(entry.mount, &entry.below, Depth::File, Duration::ZERO);
+        if may_move && self.is_changing(entry.mount, &entry.below) {
+            (cached.suspects).add(entry.mount, &entry.below, Depth::File, Duration::ZERO);
             return;
         }
         let is_settled =
             entry.is_gone && entry.read_ms < unix_ms(SystemTime::now() - GONE_FILE_TIMEOUT);
-        if is_settled || service.renames.is_moving(file) {
+        if is_settled || self.renames.is_moving(file) {
             return;
         }
-        service.quotas.catalog.mark_gone(file);
-        let blocks = service.blocks_here(file, entry.size);
+        cached.quotas.catalog.mark_gone(file);
+        let blocks = cached.blocks_here(file, entry.size);
         self.released.lock().insert(file);
         if !blocks.is_empty() {
-            service.release(&blocks).await;
+            cached.release(&blocks).await;
         }
     }
 }

@@ -5,17 +5,18 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
+use millpond_names::calls::cache::{Digest, Listed};
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::PathChange;
 use millpond_proto::path::join;
-use millpond_proto::wire::manage::{CacheCall, split_for_calls};
+use millpond_proto::wire::manage::split_for_calls;
 use millpond_proto::wire::query::PathInMount;
 use tokio::time::sleep;
 
-use super::suspects::MAX_LOADS;
 use super::{CachedFile, Reconciler};
 use crate::catalog::Depth;
 use crate::metadata::digests::{EntryHash, hash_of_file, hash_of_name};
+use crate::suspects::MAX_LOADS;
 
 /// Shortest pause between two announcements of listings, and between two rounds of comparisons.
 const LISTING_PAUSE: Duration = Duration::from_millis(500);
@@ -31,9 +32,9 @@ impl Reconciler {
     pub(super) async fn announce_listings(&self) {
         loop {
             sleep(LISTING_PAUSE).await;
-            for dirs in split_for_calls(self.service.metadata.digests.take_news()) {
-                let call = CacheCall::Listed(dirs);
-                let tell = |node| self.nodes.call_once::<()>(node, &call, CALL_TIMEOUT);
+            for dirs in split_for_calls(self.metadata.digests.take_news()) {
+                let call = Listed { dirs };
+                let tell = |node| self.nodes.call_once(node, &call, CALL_TIMEOUT);
                 self.nodes.ask_all(tell).await;
             }
         }
@@ -42,10 +43,7 @@ impl Reconciler {
     /// Compares the directories that nodes announce, in a tenth of the time at most. Never returns.
     pub(super) async fn follow_listings(&self) {
         loop {
-            let (dirs, began) = (
-                std::mem::take(&mut *self.service.suspects.listed.lock()),
-                clock::now(),
-            );
+            let (dirs, began) = (self.blocks.suspects.take_listed(), clock::now());
             let mut unlisted = Vec::new();
             for dir in dirs {
                 if let Some(digest) = self.digest_of(&dir, u64::MAX).await {
@@ -60,7 +58,7 @@ impl Reconciler {
 
     /// Checks the paths of each load that begins.
     pub(super) async fn follow_loads(&self) {
-        let Some(mut loads) = self.service.suspects.waiting_loads.lock().take() else {
+        let Some(mut loads) = self.blocks.suspects.take_loads() else {
             return;
         };
         stream::poll_fn(|context| loads.poll_recv(context))
@@ -77,20 +75,25 @@ impl Reconciler {
 
     /// Checks the cached files at `loaded`, with the help of listings that were made `since` then.
     async fn check_loaded(&self, loaded: &PathChange, since: Instant) {
-        let (placement, mut dirs) = (self.service.view.load(), Vec::new());
+        let (placement, mut dirs) = (self.blocks.view.load(), Vec::new());
         for mount in placement.view().mounts.iter() {
             let whole = || loaded.concerns(mount.path.as_str()).then_some("");
             let Some(below) = mount.path.strip(&loaded.path).or_else(whole) else {
                 continue;
             };
             let own = self
-                .service
+                .blocks
                 .quotas
                 .catalog
                 .files_at(mount.id, below, Depth::File)
                 .collect();
             self.check(own).await;
-            if self.service.has_files_at(mount.id, below, Depth::Entries) {
+            if self
+                .blocks
+                .quotas
+                .catalog
+                .has_files_at(mount.id, below, Depth::Entries)
+            {
                 dirs.push(PathInMount {
                     mount: mount.id,
                     below: below.to_owned(),
@@ -116,15 +119,15 @@ impl Reconciler {
 
     /// Asks the owner of `dir` for the digest of its listing.
     async fn digest_of(&self, dir: &PathInMount, max_age_ms: u64) -> Option<Vec<EntryHash>> {
-        let placement = self.service.view.load();
+        let placement = self.blocks.view.load();
         let mount = placement.view().mounts.by_id(dir.mount)?;
         let owner = placement.ring().owner(&dir.ring_key(&mount.ufs))?;
-        let call = CacheCall::Digest {
+        let call = Digest {
             dir: dir.clone(),
             max_age_ms,
         };
         self.nodes
-            .call_once::<Option<_>>(owner, &call, CALL_TIMEOUT)
+            .call_once(owner, &call, CALL_TIMEOUT)
             .await
             .ok()??
     }
@@ -136,7 +139,7 @@ impl Reconciler {
         dir: &PathInMount,
         digest: Option<&[EntryHash]>,
     ) -> (Vec<CachedFile>, Vec<PathInMount>) {
-        let (catalog, mount) = (&self.service.quotas.catalog, dir.mount);
+        let (catalog, mount) = (&self.blocks.quotas.catalog, dir.mount);
         let is_listed = |hash| digest.map(|digest| digest.binary_search(&hash).is_ok());
         let (mut files, mut subdirs) = (Vec::new(), Vec::new());
         for (file, entry) in catalog.files_at(mount, &dir.below, Depth::Entries) {

@@ -10,7 +10,7 @@ use crate::fixture::{MOUNT, PendingChange};
 
 /// Checks all files at once, as after a listing or before a load. Returns the reconciler.
 async fn check_all(pending: &PendingChange) -> Reconciler {
-    let reconciler = Reconciler::new(Arc::clone(&pending.service), pending.peers.clone());
+    let reconciler = crate::node::cache_tasks::reconciler(&pending.service, &pending.peers);
     let catalog = &pending.service.quotas.catalog;
     let files = catalog.files_at(MOUNT, "", Depth::Tree).collect();
     reconciler.check(files).await;
@@ -28,7 +28,7 @@ async fn blocks_follow_a_rename_that_a_check_notices_before_it_is_reported() {
         to: "kept".to_owned(),
         file: None,
     };
-    service.follow_rename(MOUNT, rename);
+    pending.follow_rename(rename);
     assert!(service.renames.is_moving(pending.block.file));
     assert!(service.store.is_pinned(&pending.block));
 }

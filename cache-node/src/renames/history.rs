@@ -10,11 +10,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use millpond_proto::wire::manage::Rename;
 use millpond_proto::{ErrorKind, FileVersion, MountId};
 use millpond_ufs::{Ufs, UfsError, read_to_bytes};
-use millpond_write_back::log_of;
 
-use super::{KnownRename, MAX_BYTES};
-use crate::metadata::ResolvedPath;
-use crate::server::NodeService;
+use super::{KnownRename, MAX_BYTES, Renames};
+use crate::metadata::{NodeMetadata, ResolvedPath};
+use crate::view::CurrentView;
 
 /// Most places at which one file is looked for.
 const MAX_PLACES: usize = 64;
@@ -143,45 +142,37 @@ fn is_same_local_file(old: &FileVersion, new: &FileVersion) -> bool {
     content(old).is_some() && content(old) == content(new)
 }
 
-impl NodeService {
+impl Renames {
     /// Answers [`TreeCall::FindRenamed`](millpond_names::TreeCall::FindRenamed).
     pub(crate) async fn find_renamed(
         &self,
+        view: &CurrentView,
+        metadata: &NodeMetadata,
         at: &ResolvedPath,
         version: &FileVersion,
         size: u64,
     ) -> (Option<(String, FileVersion)>, bool) {
-        let find_places = || self.renames.history.lock().places(at, version, size);
+        let find_places = || self.0.history.lock().places(at, version, size);
         let places = find_places();
-        let writes_back = self.writes_back(at.mount);
+        let writes_back = view.writes_back(at.mount);
+        let is_changing = |path: &str| metadata.is_changing(view, at.mount, path);
         let mut is_unsettled = false;
         for (index, place) in places.iter().enumerate().rev() {
             // The client has just been at the first place.
-            if index == 0 && !self.is_changing(at.mount, &place.path) {
+            if index == 0 && !is_changing(&place.path) {
                 break;
             }
             match place.confirm(&*at.ufs, size, writes_back).await {
                 Ok(Found::Same(version)) => return (Some((place.path.clone(), version)), false),
-                Ok(Found::Alike) => is_unsettled |= self.is_changing(at.mount, &place.path),
+                Ok(Found::Alike) => is_unsettled |= is_changing(&place.path),
                 Ok(Found::Other) => {}
                 // A rename is reported after the old name has gone, and before it ends.
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    is_unsettled |= self.is_changing(at.mount, &place.path);
+                    is_unsettled |= is_changing(&place.path);
                 }
                 Err(error) => is_unsettled |= error.kind().is_transient(),
             }
         }
         (None, is_unsettled || find_places().len() != places.len())
-    }
-
-    /// Reports whether `mount` has write-back.
-    pub(super) fn writes_back(&self, mount: MountId) -> bool {
-        let placement = self.view.load();
-        placement
-            .view()
-            .mounts
-            .by_id(mount)
-            .and_then(log_of)
-            .is_some()
     }
 }

@@ -15,11 +15,13 @@ use millpond_ufs::Ufs;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::KnownRename;
+use super::{KnownRename, Renames};
+use crate::cached_blocks::CachedBlocks;
 use crate::catalog::{CatalogEntry, Depth};
+use crate::metadata::NodeMetadata;
 use crate::metrics::PutOutcome;
-use crate::server::NodeService;
 use crate::transfer::send_block;
+use crate::ufs_table::UfsTable;
 
 /// Number of files that move at a time, each with one block in memory.
 const PARALLEL_FILES: usize = 2;
@@ -30,7 +32,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Moves blocks in the background.
 pub(crate) struct BlockMover {
-    pub(crate) service: Arc<NodeService>,
+    pub(crate) blocks: CachedBlocks,
+    pub(crate) renames: Renames,
+    pub(crate) metadata: Arc<NodeMetadata>,
+    pub(crate) ufs: Arc<UfsTable>,
     pub(crate) peers: BlockClient,
 }
 
@@ -43,8 +48,8 @@ impl BlockMover {
     }
 
     async fn move_all(&self) {
-        self.service.warmed_up().await;
-        let renames = &self.service.renames;
+        self.blocks.warmed_up().await;
+        let renames = &self.renames.0;
         loop {
             renames.on_moving.notified().await;
             let files = renames.moving.lock().clone();
@@ -58,12 +63,10 @@ impl BlockMover {
 
     /// Makes the move of `file` that `rename` has started. Ends it unless further blocks have arrived.
     async fn make_move(&self, file: FileId, rename: Arc<KnownRename>) {
-        let NodeService {
-            renames,
-            quotas,
-            suspects,
-            ..
-        } = &*self.service;
+        let CachedBlocks {
+            quotas, suspects, ..
+        } = &self.blocks;
+        let renames = &self.renames.0;
         let Some(entry) = quotas.catalog.get(file) else {
             renames.moving.lock().remove(&file);
             return;
@@ -71,7 +74,7 @@ impl BlockMover {
         let has_moved = self.move_blocks(file, &entry, &rename).await.is_some();
         // Locked during the last look: a block that arrives starts no move while its file is moving.
         let mut moving = renames.moving.lock();
-        if has_moved && !self.service.blocks_here(file, entry.size).is_empty() {
+        if has_moved && !self.blocks.blocks_here(file, entry.size).is_empty() {
             renames.on_moving.notify_one();
         } else {
             moving.remove(&file);
@@ -87,10 +90,10 @@ impl BlockMover {
         entry: &CatalogEntry,
         rename: &Arc<KnownRename>,
     ) -> Option<()> {
-        let service = &self.service;
-        let mount = service.view.mount(entry.mount, Duration::ZERO).await?;
-        let ufs = service.ufs.get(&mount).await.ok()?;
-        let blocks = service.blocks_here(file, entry.size);
+        let cached = &self.blocks;
+        let mount = cached.view.mount(entry.mount, Duration::ZERO).await?;
+        let ufs = self.ufs.get(&mount).await.ok()?;
+        let blocks = cached.blocks_here(file, entry.size);
         if blocks.is_empty() {
             return Some(());
         }
@@ -101,15 +104,15 @@ impl BlockMover {
         }
         for id in blocks {
             let mut outcome = PutOutcome::Kept;
-            if let Some(mut block) = service.store.read_whole(&id).await {
+            if let Some(mut block) = cached.store.read_whole(&id).await {
                 // The pin of a path stays behind. That of a job's list belongs to the file.
                 if entry.rule == Some(Policy::Pin) {
                     block.policy = Policy::default();
                 }
                 // In a full cache, the new block takes the room of the old one.
-                service.release(&[id]).await;
+                cached.release(&[id]).await;
                 outcome = send_block(
-                    &service.view,
+                    &cached.view,
                     &self.peers,
                     None,
                     BlockId::new(renamed, id.index),
@@ -121,7 +124,7 @@ impl BlockMover {
             if matches!(outcome, PutOutcome::Refused(_)) {
                 return None;
             }
-            service
+            cached
                 .change_blocks(entry.mount, &[id], BlockChange::Free)
                 .await;
         }
@@ -172,17 +175,16 @@ impl BlockMover {
                 unnamed = file.new.is_none().then(|| Arc::clone(&known));
             }
             at.path = format!("{to}{}", at.path.strip_prefix(from)?);
-            while self.service.is_changing(at.mount, &at.path)
+            while self
+                .metadata
+                .is_changing(&self.blocks.view, at.mount, &at.path)
                 && (known.heard_at.max(since))
                     .elapsed()
-                    .is_ok_and(|age| age < self.service.view.timeouts().scale(RENAME_TIMEOUT))
+                    .is_ok_and(|age| age < self.blocks.view.timeouts().scale(RENAME_TIMEOUT))
             {
                 sleep(POLL_INTERVAL).await;
             }
-            next = self
-                .service
-                .renames
-                .next_from(at.mount, &at.path, known.number);
+            next = self.renames.next_from(at.mount, &at.path, known.number);
         }
         if let Some(known) = unnamed {
             let found = ufs.stat(&at.path).await.ok()?;
@@ -222,7 +224,7 @@ mod tests {
         };
         let earlier = Arc::new(KnownRename {
             rename: rename("tmp/a.part", "tmp/a", Some(file)),
-            number: service.renames.count.fetch_add(1, Ordering::Relaxed),
+            number: service.renames.0.count.fetch_add(1, Ordering::Relaxed),
             heard_at: SystemTime::now(),
         });
         let entry = CatalogEntry {
@@ -235,14 +237,17 @@ mod tests {
         let mount = service.view.mount(MOUNT, Duration::ZERO).await.unwrap();
         let ufs = service.ufs.get(&mount).await.unwrap();
         let mover = BlockMover {
-            service: Arc::clone(service),
+            blocks: service.blocks(),
+            renames: service.renames.clone(),
+            metadata: Arc::clone(&service.metadata),
+            ufs: Arc::clone(&service.ufs),
             peers: pending.peers.clone(),
         };
         // From here on, timers wait until the store has answered.
         tokio::time::pause();
         let report = async {
             sleep(10 * POLL_INTERVAL).await;
-            service.follow_rename(MOUNT, rename("tmp", "kept", None));
+            pending.follow_rename(rename("tmp", "kept", None));
             pending.end();
         };
         let (target, ()) = tokio::join!(mover.find_target(&*ufs, &entry, &earlier), report);

@@ -55,7 +55,7 @@ impl NodeService {
                 return Ok(Some(CachedRange::File(range, counted_for(Tier::Disk))));
             }
             reply.reserve(len).await?;
-            if let Some(hit) = range.read_cached() {
+            if let Some(hit) = range.read().await {
                 return Ok(Some(bytes(hit)));
             }
         }

@@ -1,55 +1,52 @@
 //! Takes the changes that clients announce, under each path that shows their files.
 
-use millpond_names::{ChangeCall, TurnRequest};
+use std::time::Duration;
+
+use millpond_names::TurnRequest;
+use millpond_names::calls::added::Added;
 use millpond_net::tls::PeerIdentity;
+use millpond_proto::PathChange;
 use millpond_proto::wire::query::decode;
-use millpond_proto::{ErrorKind, PathChange};
 
 use super::access::check_path_access;
-use super::paths::encode_answer;
+use super::calls::admit;
 use super::{NodeService, RequestRefusal};
+use crate::catalog::Depth;
 
 impl NodeService {
-    /// Carries out the encoded [`ChangeCall`], and returns its encoded answer.
-    pub(super) async fn run_change_call(
+    /// Carries out an encoded call that was added after 0.7.0, and returns its encoded answer.
+    pub(super) async fn run_added_call(
         &self,
         caller: &PeerIdentity,
         call: &[u8],
     ) -> Result<Vec<u8>, RequestRefusal> {
-        let mut waiting = match decode(call) {
-            Ok(ChangeCall::Begin {
-                begun,
-                ended,
-                origin,
-                turns,
-            }) => {
-                let numbers = turns.iter().map(|turn| turn.number).collect();
-                self.update_pending(caller, begun, ended, origin, turns)
-                    .await?;
-                numbers
-            }
-            Ok(ChangeCall::AwaitTurn(turn)) => {
-                let number = turn.number;
-                check_access(caller, &turn.paths)?;
-                self.ask_for_turn(turn);
-                self.metadata.turns.wait(number).await;
-                vec![number]
-            }
-            Ok(ChangeCall::WasUnlinked {
-                path,
-                version,
-                age_ms,
-            }) => {
-                check_path_access(caller, &path)?;
-                return encode_answer(&self.metadata.was_unlinked(&path, version, age_ms));
-            }
-            _ => {
-                let message = "this call about changes is unknown";
-                return Err(RequestRefusal::new(ErrorKind::Invalid, message));
-            }
+        let waiting = |mut numbers: Vec<u64>| {
+            numbers.retain(|number| !self.metadata.turns.is_granted(*number));
+            numbers
         };
-        waiting.retain(|number| !self.metadata.turns.is_granted(*number));
-        encode_answer(&waiting)
+        Ok(match admit(caller, decode(call).ok())? {
+            Added::Begin(call, to) => {
+                let numbers = call.turns.iter().map(|turn| turn.number).collect();
+                self.update_pending(caller, call.begun, call.ended, call.origin, call.turns)
+                    .await?;
+                to.encode(&waiting(numbers))
+            }
+            Added::AwaitTurn(call, to) => {
+                let number = call.turn.number;
+                check_access(caller, &call.turn.paths)?;
+                self.ask_for_turn(call.turn);
+                self.metadata.turns.wait(number).await;
+                to.encode(&waiting(vec![number]))
+            }
+            Added::WasUnlinked(call, to) => {
+                check_path_access(caller, &call.path)?;
+                to.encode(
+                    &self
+                        .metadata
+                        .was_unlinked(&call.path, call.version, call.age_ms),
+                )
+            }
+        }?)
     }
 
     /// Ends the calls `ended` of the client `origin`, queues `turns`, and makes the changes pending
@@ -118,6 +115,16 @@ impl NodeService {
         );
         for (_, change) in &all {
             self.suspect_change(change);
+        }
+    }
+
+    /// Has the cached files checked that `change` concerns, as soon as it is not pending.
+    fn suspect_change(&self, change: &PathChange) {
+        let (placement, depth) = (self.view.load(), Depth::of_change(change.recursive));
+        if let Some((mount, below)) = placement.view().mounts.resolve(&change.path)
+            && self.quotas.catalog.has_files_at(mount.id, below, depth)
+        {
+            self.suspects.add(mount.id, below, depth, Duration::ZERO);
         }
     }
 

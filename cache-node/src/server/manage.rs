@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use millpond_names::calls::cache::AboutCache;
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
-use millpond_net::tls::{PeerIdentity, PeerRole};
+use millpond_net::tls::PeerIdentity;
 use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::manage::{BlockChange, CacheCall, Presence, Rename};
 use millpond_proto::wire::query::PathQuery;
@@ -14,7 +15,7 @@ use millpond_store::{Demand, Policy};
 use millpond_ufs::ContentHasher;
 
 use super::access::check_path_access;
-use super::paths::encode_answer;
+use super::calls::admit;
 use super::validation::BlockRange;
 use super::{NodeService, RequestRefusal, send_answer};
 use crate::catalog::Depth;
@@ -50,126 +51,111 @@ impl NodeService {
         caller: &PeerIdentity,
         call: CacheCall,
     ) -> Result<Vec<u8>, RequestRefusal> {
-        // Nodes act only on jobs, and the coordinators accept those only from operators.
-        let is_for_clients = matches!(
-            call,
-            CacheCall::Locate(_)
-                | CacheCall::Renamed { .. }
-                | CacheCall::PutList { .. }
-                | CacheCall::Verified { .. }
-                | CacheCall::IsVerified(_)
-        );
-        if !is_for_clients && !matches!(caller.role, PeerRole::Node(_)) {
-            let message = format!(
-                "{caller} may not change the cache: that takes a job, such as `millpond free`"
-            );
-            return Err(RequestRefusal::new(ErrorKind::Denied, message));
-        }
+        let call = admit(caller, Some(call))?;
+        let catalog = &self.quotas.catalog;
         match &call {
-            CacheCall::Locate(blocks) | CacheCall::IsVerified(blocks) => {
-                self.discover(blocks).await
-            }
-            CacheCall::Find { block, .. } => self.store.discover(block).await,
-            CacheCall::Fill { .. }
-            | CacheCall::Change { .. }
-            | CacheCall::Sweep { .. }
-            | CacheCall::Knows(_) => self.require_warm().await?,
+            AboutCache::Locate(call, _) => self.discover(&call.blocks).await,
+            AboutCache::IsVerified(call, _) => self.discover(&call.blocks).await,
+            AboutCache::Find(call, _) => self.store.discover(&call.block).await,
+            AboutCache::Fill(..)
+            | AboutCache::Change(..)
+            | AboutCache::Sweep(..)
+            | AboutCache::Knows(..) => self.require_warm().await?,
             _ => {}
         }
-        match call {
-            CacheCall::Locate(blocks) => encode_answer(
-                &blocks
+        Ok(match call {
+            AboutCache::Locate(call, to) => to.encode(
+                &call
+                    .blocks
                     .iter()
                     .map(|block| self.presence(block))
-                    .collect::<Vec<_>>(),
+                    .collect(),
             ),
-            CacheCall::Fill {
-                block,
-                source,
-                file_size,
-                pin,
-                holder,
-            } => {
+            AboutCache::Find(call, to) => to.encode(&(
+                self.store.locate(&call.block) != Tier::None,
+                self.view.misplaced.owners(call.epoch),
+            )),
+            AboutCache::Fill(call, to) => {
                 let request = NodeRequest {
                     len: 1,
-                    file_size,
-                    source: Some(source),
-                    ..NodeRequest::new(NodeOp::Read, self.view.load().epoch(), block)
+                    file_size: call.file_size,
+                    source: Some(call.source),
+                    ..NodeRequest::new(NodeOp::Read, self.view.load().epoch(), call.block)
                 };
-                encode_answer(&self.load_block(&request, pin, holder).await?)
+                to.encode(&self.load_block(&request, call.pin, call.holder).await?)
             }
-            CacheCall::Change {
-                mount,
-                blocks,
-                change,
-            } => encode_answer(&self.change_blocks(mount, &blocks, change).await),
-            CacheCall::Sweep { path, change } => encode_answer(&self.sweep(path, change).await),
-            // Jobs of earlier releases send this. Their listings have filled the owner's cache.
-            CacheCall::Remember { .. } => encode_answer(&()),
-            CacheCall::PutList {
-                id,
-                offset,
-                data,
-                last,
-            } => encode_answer(&self.lists.put(id, offset, data, last).await?),
-            CacheCall::Listed(dirs) => {
-                self.suspect_listed(dirs);
-                encode_answer(&())
-            }
-            CacheCall::Digest { dir, max_age_ms } => {
-                let mut digest = self
-                    .metadata
-                    .digests
-                    .get(&dir, Duration::from_millis(max_age_ms));
-                if digest.is_none()
-                    && let Ok(at) = self.resolve(caller, &dir).await
-                {
-                    digest = self.metadata.digest_from_tree(&at, max_age_ms).await;
-                }
-                encode_answer(&digest)
-            }
-            CacheCall::BeginLoad { paths, age_ms } => {
-                encode_answer(&self.begin_load(paths, Duration::from_millis(age_ms)).await)
-            }
-            CacheCall::Knows(path) => {
-                let placement = self.view.load();
-                let at = placement.view().mounts.resolve(path.as_str());
-                encode_answer(
-                    &at.is_some_and(|(mount, below)| {
-                        self.has_files_at(mount.id, below, Depth::Tree)
-                    }),
+            AboutCache::Change(call, to) => {
+                let cached = self.blocks();
+                to.encode(
+                    &cached
+                        .change_blocks(call.mount, &call.blocks, call.change)
+                        .await,
                 )
             }
-            CacheCall::Renamed { mount, renames } => {
-                encode_answer(&self.accept_renames(caller, mount, renames).await?)
+            AboutCache::Sweep(call, to) => {
+                to.encode(&self.blocks().sweep(call.path, call.change).await)
             }
-            CacheCall::Find { block, epoch } => encode_answer(&(
-                self.store.locate(&block) != Tier::None,
-                self.view.misplaced.owners(epoch),
-            )),
-            CacheCall::Verified {
-                source,
-                file_size,
-                is_intact,
-            } => encode_answer(
+            AboutCache::Knows(call, to) => {
+                let placement = self.view.load();
+                let at = placement.view().mounts.resolve(call.path.as_str());
+                to.encode(&at.is_some_and(|(mount, below)| {
+                    catalog.has_files_at(mount.id, below, Depth::Tree)
+                }))
+            }
+            // The listings of these jobs have filled the owner's cache already.
+            AboutCache::Remember(_, to) => to.encode(&()),
+            AboutCache::PutList(call, to) => to.encode(
                 &self
-                    .accept_verified(caller, &source, file_size, is_intact)
+                    .lists
+                    .put(call.id, call.offset, call.data, call.last)
                     .await?,
             ),
-            CacheCall::IsVerified(blocks) => {
-                let known = blocks
-                    .first()
-                    .map(|block| self.fills.verified().get(block.file));
+            AboutCache::GetList(call, to) => {
+                to.encode(&self.lists.piece(call.id, call.offset).await?)
+            }
+            AboutCache::Listed(mut call, to) => {
+                call.dirs
+                    .retain(|dir| catalog.has_files_at(dir.mount, &dir.below, Depth::Entries));
+                self.suspects.add_listed(call.dirs);
+                to.encode(&())
+            }
+            AboutCache::Digest(call, to) => {
+                let max_age = Duration::from_millis(call.max_age_ms);
+                let mut digest = self.metadata.digests.get(&call.dir, max_age);
+                if digest.is_none()
+                    && let Ok(at) = self.resolve(caller, &call.dir).await
+                {
+                    digest = self.metadata.digest_from_tree(&at, call.max_age_ms).await;
+                }
+                to.encode(&digest.map(|hashes| hashes.to_vec()))
+            }
+            AboutCache::BeginLoad(call, to) => {
+                self.store.begin_load();
+                self.quotas.begin_load();
+                let age = Duration::from_millis(call.age_ms);
+                self.suspects.check_load(call.paths, age).await;
+                to.encode(&())
+            }
+            AboutCache::Renamed(call, to) => to.encode(
+                &self
+                    .accept_renames(caller, call.mount, call.renames)
+                    .await?,
+            ),
+            AboutCache::Verified(call, to) => {
+                let accepting =
+                    self.accept_verified(caller, &call.source, call.file_size, call.is_intact);
+                to.encode(&accepting.await?)
+            }
+            AboutCache::IsVerified(call, to) => {
+                let first = call.blocks.first();
+                let known = first.map(|block| self.fills.verified().get(block.file));
                 let mut known = known.unwrap_or_default();
                 // Readers would get a missing block from the store.
                 let is_here = |block| self.store.locate(block) != Tier::None;
-                known.is_intact = known.is_intact && blocks.iter().all(is_here);
-                encode_answer(&known)
+                known.is_intact = known.is_intact && call.blocks.iter().all(is_here);
+                to.encode(&known)
             }
-            CacheCall::GetList { id, offset } => {
-                encode_answer(&self.lists.piece(id, offset).await?)
-            }
-        }
+        }?)
     }
 
     /// Follows the renames of a caller who may write to `mount`, and so decides its content anyway.
@@ -187,9 +173,10 @@ impl NodeService {
                 format!("{} is read-only", mount.path),
             ));
         }
-        renames
-            .into_iter()
-            .for_each(|rename| self.follow_rename(mount.id, rename));
+        for rename in renames {
+            self.renames
+                .follow(&self.quotas.catalog, &self.view, mount.id, rename);
+        }
         Ok(())
     }
 
@@ -219,7 +206,8 @@ impl NodeService {
         let mut blocks: Vec<_> = blocks.collect();
         self.discover(&blocks).await;
         blocks.retain(|block| self.presence(block).tier != Tier::None);
-        self.change_blocks(mount.id, &blocks, BlockChange::Free)
+        self.blocks()
+            .change_blocks(mount.id, &blocks, BlockChange::Free)
             .await;
         Ok(())
     }
@@ -266,7 +254,8 @@ impl NodeService {
         self.store.keep_loaded(&request.block).await;
         if pin && !self.store.is_pinned(&request.block) {
             // A reader has started the fill, with the policy of the mount.
-            self.change_blocks(mount, &[request.block], BlockChange::Pin)
+            self.blocks()
+                .change_blocks(mount, &[request.block], BlockChange::Pin)
                 .await;
         }
         Ok(from)

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Serialize;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use millpond_names::calls::paths::AboutPaths;
 use millpond_names::{LookUpAnswer, NameState};
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
@@ -20,6 +20,7 @@ use millpond_proto::wire::query::{PathInMount, PathQuery, StatAnswer, encode};
 use millpond_proto::{Epoch, ErrorKind, PathChange};
 
 use super::access::check_path_access;
+use super::calls::admit;
 use super::{NodeService, RequestRefusal, send_answer};
 use crate::metadata::{LeaseHolder, LookUpRules, PageError, ResolvedPath};
 
@@ -65,14 +66,14 @@ impl NodeService {
                 .await;
             self.metadata.wait_for_pending().await;
         }
-        match encode_answer(&roster::of_view(self.view.load().view())) {
+        match encode(&roster::of_view(self.view.load().view())) {
             Ok(data) => {
                 let checksums = page_checksums(&data);
                 reply
                     .send(roster::ANSWER_TIER, data.into(), &checksums)
                     .await
             }
-            Err(refusal) => send_answer(reply, Err(refusal)).await,
+            Err(error) => send_answer(reply, Err(error.into())).await,
         }
     }
 
@@ -85,118 +86,100 @@ impl NodeService {
         deadline: Instant,
         gone: CancellationToken,
     ) -> Result<Vec<u8>, RequestRefusal> {
+        if let PathQuery::Store { call, .. } = &query {
+            return self.run_added_call(caller, call).await;
+        }
+        let call = admit(caller, Some(query))?;
         let needs_all_changes = matches!(
-            query,
-            PathQuery::Stat { .. }
-                | PathQuery::LookUp { .. }
-                | PathQuery::LastKnown(_)
-                | PathQuery::List { .. }
-                | PathQuery::Lease { .. }
+            call,
+            AboutPaths::Stat(..)
+                | AboutPaths::LookUp(..)
+                | AboutPaths::LastKnown(..)
+                | AboutPaths::List(..)
+                | AboutPaths::Lease(..)
         );
         if needs_all_changes {
             self.check_hears_changes().await?;
         }
-        match query {
-            PathQuery::Stat { at, oldest } => {
+        Ok(match call {
+            AboutPaths::Stat(call, to) => {
                 let rules = LookUpRules {
-                    oldest,
-                    listed_absence_ms: oldest.absence_ms,
+                    oldest: call.oldest,
+                    listed_absence_ms: call.oldest.absence_ms,
                     wants_page: false,
                 };
-                let known = self.look_up(caller, &at, rules).await?.known;
+                let known = self.look_up(caller, &call.at, rules).await?.known;
                 let (state, age_ms) = known.unwrap_or((NameState::Absent, u64::MAX));
                 let found = state.metadata().cloned().map(Into::into);
-                encode_answer(&StatAnswer { age_ms, found })
+                to.encode(&StatAnswer { age_ms, found })
             }
-            PathQuery::LookUp {
-                at,
-                oldest,
-                listed_absence_ms,
-                wants_page,
-            } => {
+            AboutPaths::LookUp(call, to) => {
                 let rules = LookUpRules {
-                    oldest,
-                    listed_absence_ms,
-                    wants_page,
+                    oldest: call.oldest,
+                    listed_absence_ms: call.listed_absence_ms,
+                    wants_page: call.wants_page,
                 };
-                encode_answer(&self.look_up(caller, &at, rules).await?)
+                to.encode(&self.look_up(caller, &call.at, rules).await?)
             }
-            PathQuery::LastKnown(at) => {
-                let resolved = self.resolve(caller, &at).await?;
+            AboutPaths::LastKnown(call, to) => {
+                let resolved = self.resolve(caller, &call.at).await?;
                 let known = self.metadata.last_known_in_cluster(&resolved).await;
-                encode_answer(&LookUpAnswer::at(clock::now(), known, None))
+                to.encode(&LookUpAnswer::at(clock::now(), known, None))
             }
-            PathQuery::List {
-                at,
-                oldest,
-                listing,
-                page,
-            } => {
-                let resolved = self.resolve(caller, &at).await?;
-                let page = self.metadata.list(resolved, oldest, listing, page).await;
+            AboutPaths::List(call, to) => {
+                let resolved = self.resolve(caller, &call.at).await?;
+                let page = self
+                    .metadata
+                    .list(resolved, call.oldest, call.listing, call.page);
                 let refusal =
                     |error: PageError| RequestRefusal::new(error.kind(), error.to_string());
-                encode_answer(&page.map_err(refusal)?)
+                to.encode(&page.await.map_err(refusal)?)
             }
-            PathQuery::Forget {
-                changes,
-                origin,
-                publish,
-            } => {
+            AboutPaths::Forget(call, to) => {
                 // All are checked first, so that a refused request changes nothing.
-                for change in &changes {
+                for change in &call.changes {
                     check_path_access(caller, &change.path)?;
                 }
-                self.forget_under_all_paths(&changes, origin, publish).await;
-                encode_answer(&())
+                self.forget_under_all_paths(&call.changes, call.origin, call.publish)
+                    .await;
+                to.encode(&())
             }
-            PathQuery::Store { call, .. } => self.run_change_call(caller, &call).await,
-            PathQuery::WriteBack { .. } | PathQuery::Manage(_) | PathQuery::Batch(_) => {
-                let message = "the request does not match its operation";
-                Err(RequestRefusal::new(ErrorKind::Invalid, message))
-            }
-            PathQuery::Watch { seen, origin } => {
+            AboutPaths::Watch(call, to) => {
                 let left = deadline.saturating_duration_since(Instant::now());
                 // Even an answer without changes has to arrive before the client gives up.
                 let patience = left.saturating_sub(WATCH_MARGIN).min(MAX_WATCH);
-                let mut news = self.metadata.watch(seen, origin, patience).await;
+                let mut news = self.metadata.watch(call.seen, call.origin, patience).await;
                 keep_audible(caller, news.changes.iter_mut());
-                encode_answer(&news)
+                to.encode(&news)
             }
-            PathQuery::Pending {
-                begun,
-                ended,
-                origin,
-            } => {
-                self.update_pending(caller, begun, ended, origin, Vec::new())
+            AboutPaths::Pending(call, to) => {
+                self.update_pending(caller, call.begun, call.ended, call.origin, Vec::new())
                     .await?;
-                encode_answer(&())
+                to.encode(&())
             }
-            PathQuery::WatchPaths {
-                origin,
-                version,
-                paths,
-            } => {
+            AboutPaths::WatchPaths(call, to) => {
                 let no_lease = || RequestRefusal::new(ErrorKind::Stale, "the lease has ended");
-                let first = self.metadata.watch_paths(origin, version, &paths);
-                encode_answer(&first.ok_or_else(no_lease)?)
+                let first = self
+                    .metadata
+                    .watch_paths(call.origin, call.version, &call.paths);
+                to.encode(&first.ok_or_else(no_lease)?)
             }
-            PathQuery::Lease { seen, origin } => {
+            AboutPaths::Lease(call, to) => {
                 let client = caller.clone();
                 let hears_of = Box::new(move |change: &PathChange| may_hear_of(&client, change));
                 let holder = LeaseHolder {
-                    origin,
+                    origin: call.origin,
                     gone,
                     hears_of,
                 };
-                let mut answer = self.metadata.renew_lease(holder, seen).await;
+                let mut answer = self.metadata.renew_lease(holder, call.seen).await;
                 keep_audible(
                     caller,
                     answer.news.changes.iter_mut().chain([&mut answer.pending]),
                 );
-                encode_answer(&answer)
+                to.encode(&answer)
             }
-        }
+        }?)
     }
 
     /// Refuses a question about names unless all writers tell this node of their changes.
@@ -266,9 +249,4 @@ fn may_hear_of(caller: &PeerIdentity, change: &PathChange) -> bool {
 /// Removes the changes from `lists` that the caller may not be told about.
 fn keep_audible<'a>(caller: &PeerIdentity, lists: impl Iterator<Item = &'a mut Vec<PathChange>>) {
     lists.for_each(|changes| changes.retain(|change| may_hear_of(caller, change)));
-}
-
-/// Encodes an answer.
-pub(super) fn encode_answer<T: Serialize>(answer: &T) -> Result<Vec<u8>, RequestRefusal> {
-    encode(answer).map_err(|error| RequestRefusal::new(ErrorKind::Internal, error.to_string()))
 }

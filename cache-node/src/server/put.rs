@@ -15,10 +15,10 @@ use millpond_proto::profile::caches_writes;
 use millpond_proto::ring::MAX_OWNERS;
 use millpond_proto::wire::frame::{NodeRequest, Retention, Tier};
 use millpond_proto::{ErrorKind, MemberState, NodeId, Profile};
-use millpond_store::{Block, Demand, Policy};
+use millpond_store::{Admission, Block, Demand, Policy, RefusalReason};
 
-use super::validation::{BlockRange, RequestRefusal};
-use super::{BlockOrigin, NodeService, mount_ttl};
+use super::validation::BlockRange;
+use super::{BlockOrigin, NodeService, RequestRefusal, mount_ttl};
 use crate::catalog::Depth;
 use crate::metrics::PutOutcome;
 use crate::quotas::Allowance;
@@ -88,16 +88,15 @@ impl NodeService {
             }
         };
         self.store.discover(&request.block).await;
-        let present = self.store.locate(&request.block);
         // A block that is here is never replaced, because the content of an offered one cannot be verified.
-        if present != Tier::None {
+        if self.store.locate(&request.block) != Tier::None {
             // A reader has made this node fetch it, without the pin that a job gave it.
             if policy == Policy::Pin && !self.store.is_pinned(&request.block) {
-                self.set_policy(&[request.block], policy).await;
+                self.blocks().set_policy(&[request.block], policy).await;
             }
-            return Ok((PutOutcome::Present, present));
+            return self.confirm(caller, request, PutOutcome::Present).await;
         }
-        // A node gives up its copy, so this one must reach a disk.
+        // A disk that is being scanned takes no blocks.
         if caller.role != PeerRole::Client {
             self.require_warm().await?;
         }
@@ -129,10 +128,35 @@ impl NodeService {
         if let Some(source) = renamed {
             self.renames.forward(request.block.file, source);
         }
-        // The tiers may have refused the block or evicted it at once.
+        self.confirm(caller, request, PutOutcome::Kept).await
+    }
+
+    /// Returns `outcome` and the tier that has the block of `request`, unless the tiers have refused
+    /// or evicted it. A node gives up its own copy, so for such a caller it has to be on disk.
+    async fn confirm(
+        &self,
+        caller: &PeerIdentity,
+        request: &NodeRequest,
+        outcome: PutOutcome,
+    ) -> Result<(PutOutcome, Tier), RequestRefusal> {
+        if caller.role != PeerRole::Client {
+            match self.store.write_through(&request.block).await {
+                None | Some(Admission::Accepted | Admission::Present) => {}
+                Some(Admission::Refused(RefusalReason::Busy))
+                    if self.store.disks_scanning() > 0 =>
+                {
+                    return Err(RequestRefusal::warming_up());
+                }
+                Some(Admission::Refused(RefusalReason::Busy | RefusalReason::Closed)) => {
+                    let message = "its disks cannot take the block now";
+                    return Err(RequestRefusal::new(ErrorKind::Busy, message));
+                }
+                Some(_) => return Ok((PutOutcome::Full, Tier::None)),
+            }
+        }
         Ok(match self.store.locate(&request.block) {
             Tier::None => (PutOutcome::Full, Tier::None),
-            tier => (PutOutcome::Kept, tier),
+            tier => (outcome, tier),
         })
     }
 

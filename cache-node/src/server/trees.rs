@@ -1,136 +1,152 @@
 //! Answers calls about trees that are listed as a whole.
 
-use millpond_names::{NamesPage, TreeCall};
+use millpond_names::NamesPage;
+use millpond_names::calls::InMount;
+use millpond_names::calls::trees::{AboutTrees, FindRenamed, TakeOver, TakeOverPart};
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::wire::query::{PathInMount, decode};
 use millpond_proto::{ErrorKind, MountId};
 use millpond_ufs::hub::HubMount;
 
 use super::access::check_path_access;
-use super::paths::encode_answer;
+use super::calls::admit;
 use super::{NodeService, RequestRefusal};
+use crate::metadata::ResolvedPath;
 
 impl NodeService {
-    /// Carries out the encoded [`TreeCall`] about `mount`, and returns its encoded answer.
+    /// Carries out the encoded call about trees in `mount`, and returns its encoded answer.
     pub(super) async fn run_tree_call(
         &self,
         caller: &PeerIdentity,
         mount: MountId,
         call: &[u8],
     ) -> Result<Vec<u8>, RequestRefusal> {
-        let unknown =
-            || RequestRefusal::new(ErrorKind::Invalid, "this call about trees is unknown");
-        let call = decode(call).map_err(|_| unknown())?;
-        let is_for_clients = matches!(
-            call,
-            TreeCall::ListFlat { .. }
-                | TreeCall::CachedCommits(_)
-                | TreeCall::Keys(_)
-                | TreeCall::NewKey { .. }
-                | TreeCall::DiskState
-                | TreeCall::FindRenamed { .. }
-        );
-        if !is_for_clients && !matches!(caller.role, PeerRole::Node(_)) {
-            let message = format!("only nodes may make this call about trees, and not {caller}");
-            return Err(RequestRefusal::new(ErrorKind::Denied, message));
-        }
-        let is_part = matches!(call, TreeCall::TakeOverPart { .. });
-        match call {
-            TreeCall::ListFlat { below, wanted } => {
-                self.check_hears_changes().await?;
-                let tree = self.resolve(caller, &PathInMount { mount, below }).await?;
-                encode_answer(&self.metadata.list_flat(tree, wanted).await)
+        let metadata = &self.metadata;
+        let wire = decode(call).ok().map(|call| InMount(mount, call));
+        Ok(match admit(caller, wire)? {
+            AboutTrees::ListFlat(call, to) => {
+                let tree = self.resolve_names(caller, mount, call.below).await?;
+                to.encode(&metadata.list_flat(tree, call.wanted).await)
             }
-            TreeCall::Ask(question) => {
-                self.check_hears_changes().await?;
-                let below = question.below.clone();
-                let at = self.resolve(caller, &PathInMount { mount, below }).await?;
-                encode_answer(&self.metadata.answer_from_tree(&at, &question).await)
+            AboutTrees::Keys(call, to) => {
+                let below = call.question.below.clone();
+                let tree = self.resolve_names(caller, mount, below).await?;
+                let keys = metadata.list_keys(&tree, call.question).await;
+                let keys = keys.map_err(|it| RequestRefusal::new(it.kind(), it.to_string()))?;
+                to.encode(&(NamesPage::encode(&keys.entries), keys.next))
             }
-            TreeCall::Forget { changes, origin } => {
-                self.metadata.forget_in_trees(&changes, origin);
-                encode_answer(&())
+            AboutTrees::Ask(call, to) => {
+                let below = call.question.below.clone();
+                let at = self.resolve_names(caller, mount, below).await?;
+                to.encode(&metadata.answer_from_tree(&at, &call.question).await)
             }
-            TreeCall::Remember(trees) => {
-                self.metadata.remember_trees(trees);
-                encode_answer(&())
+            AboutTrees::Forget(call, to) => {
+                metadata.forget_in_trees(&call.changes, call.origin);
+                to.encode(&())
             }
-            TreeCall::DiskState => encode_answer(&(
-                self.metrics.unused_disk.get().unsigned_abs(),
-                self.store.disks_scanning(),
-            )),
-            TreeCall::FindRenamed {
-                below,
-                version,
-                size,
-            } => {
-                let at = self.resolve(caller, &PathInMount { mount, below }).await?;
-                encode_answer(&Box::pin(self.find_renamed(&at, &version, size)).await)
+            AboutTrees::Loading(call, to) => {
+                metadata.expect_load(&call.paths, &self.view.load().view().mounts);
+                to.encode(&())
             }
-            TreeCall::Recall => encode_answer(&self.metadata.loaded_trees()),
-            TreeCall::RememberParts(trees) => {
-                self.metadata.remember_parts(trees);
-                encode_answer(&())
+            AboutTrees::Remember(call, to) => {
+                metadata.remember_trees(call.trees);
+                to.encode(&())
             }
-            TreeCall::RecallParts => encode_answer(&self.metadata.partly_held_trees()),
-            TreeCall::Loading(paths) => {
-                let placement = self.view.load();
-                self.metadata.expect_load(&paths, &placement.view().mounts);
-                encode_answer(&())
+            AboutTrees::Recall(_, to) => to.encode(&metadata.loaded_trees()),
+            AboutTrees::RememberParts(call, to) => {
+                metadata.remember_parts(call.trees);
+                to.encode(&())
             }
-            TreeCall::ChangesSince(age_ms) => encode_answer(&self.metadata.changes_since(age_ms)),
-            TreeCall::NewKey { below, max_age_ms } => {
-                self.check_hears_changes().await?;
-                let at = self.resolve(caller, &PathInMount { mount, below }).await?;
-                encode_answer(&self.metadata.describe_new_key(at, max_age_ms).await)
+            AboutTrees::RecallParts(_, to) => to.encode(&metadata.partly_held_trees()),
+            AboutTrees::FindLostNames(call, to) => {
+                to.encode(&metadata.find_lost_names(call.trees, call.age_ms))
             }
-            TreeCall::Keys(question) => {
-                self.check_hears_changes().await?;
-                let below = question.below.clone();
-                let tree = self.resolve(caller, &PathInMount { mount, below }).await?;
-                match self.metadata.list_keys(&tree, question).await {
-                    Ok(keys) => encode_answer(&(NamesPage::encode(&keys.entries), keys.next)),
-                    Err(error) => Err(RequestRefusal::new(error.kind(), error.to_string())),
-                }
+            AboutTrees::TakeOver(call, to) => {
+                to.encode(&self.take_over(caller, call, false).await?)
             }
-            TreeCall::TakeOverPart {
-                below,
-                listing,
-                age_ms,
-            }
-            | TreeCall::TakeOver {
-                below,
-                listing,
-                age_ms,
-            } => {
-                let PeerRole::Node(source) = caller.role else {
-                    return Err(unknown());
+            AboutTrees::TakeOverPart(
+                TakeOverPart {
+                    below,
+                    listing,
+                    age_ms,
+                    ..
+                },
+                to,
+            ) => {
+                let call = TakeOver {
+                    mount,
+                    below,
+                    listing,
+                    age_ms,
                 };
+                to.encode(&self.take_over(caller, call, true).await?)
+            }
+            AboutTrees::ChangedPaths(call, to) => {
                 self.check_hears_changes().await?;
-                let tree = self.resolve(caller, &PathInMount { mount, below }).await?;
-                let metadata = &self.metadata;
-                metadata
-                    .take_over_tree(source, &tree, listing, age_ms, is_part)
-                    .await;
-                encode_answer(&())
+                to.encode(&metadata.changed_in_tree(call.listing))
             }
-            TreeCall::ChangedPaths(listing) => {
-                self.check_hears_changes().await?;
-                encode_answer(&self.metadata.changed_in_tree(listing))
+            AboutTrees::Pages(call, to) => {
+                to.encode(&metadata.pages_of_tree(call.listing, call.from).await)
             }
-            TreeCall::Pages { listing, from } => {
-                encode_answer(&self.metadata.pages_of_tree(listing, from).await)
-            }
-            TreeCall::FindLostNames { trees, age_ms } => {
-                encode_answer(&self.metadata.find_lost_names(trees, age_ms))
-            }
-            TreeCall::CachedCommits(dir) => {
+            AboutTrees::CachedCommits(call, to) => {
                 let mount = self.known_mount(mount).await?;
                 check_path_access(caller, mount.path.as_str())?;
-                let hub = HubMount::of(&mount.ufs).ok_or_else(unknown)?;
-                encode_answer(&self.cached_commits(mount.id, hub, dir).await)
+                let no_hub =
+                    || RequestRefusal::new(ErrorKind::Invalid, "the mount is no model hub");
+                let hub = HubMount::of(&mount.ufs).ok_or_else(no_hub)?;
+                to.encode(&self.blocks().cached_commits(mount.id, hub, call.dir).await)
             }
-            _ => Err(unknown()),
+            AboutTrees::ChangesSince(call, to) => to.encode(&metadata.changes_since(call.age_ms)),
+            AboutTrees::NewKey(call, to) => {
+                let at = self.resolve_names(caller, mount, call.below).await?;
+                to.encode(&metadata.describe_new_key(at, call.max_age_ms).await)
+            }
+            AboutTrees::DiskState(_, to) => to.encode(&(
+                self.metrics.unused_disk.get().unsigned_abs(),
+                self.store.disks_scanning() as u64,
+            )),
+            AboutTrees::FindRenamed(
+                FindRenamed {
+                    below,
+                    version,
+                    size,
+                    ..
+                },
+                to,
+            ) => {
+                let at = self.resolve(caller, &PathInMount { mount, below }).await?;
+                let finding = self
+                    .renames
+                    .find_renamed(&self.view, metadata, &at, &version, size);
+                to.encode(&Box::pin(finding).await)
+            }
+        }?)
+    }
+
+    /// Resolves a path for a question that only a node which hears all changes may answer.
+    async fn resolve_names(
+        &self,
+        caller: &PeerIdentity,
+        mount: MountId,
+        below: String,
+    ) -> Result<ResolvedPath, RequestRefusal> {
+        self.check_hears_changes().await?;
+        self.resolve(caller, &PathInMount { mount, below }).await
+    }
+
+    /// Copies a flat listing of `caller`, or a part of one.
+    async fn take_over(
+        &self,
+        caller: &PeerIdentity,
+        call: TakeOver,
+        is_part: bool,
+    ) -> Result<(), RequestRefusal> {
+        let tree = self.resolve_names(caller, call.mount, call.below).await?;
+        if let PeerRole::Node(source) = caller.role {
+            (self.metadata)
+                .take_over_tree(source, &tree, call.listing, call.age_ms, is_part)
+                .await;
         }
+        Ok(())
     }
 }

@@ -7,30 +7,7 @@ use millpond_proto::wire::frame::NodeRequest;
 use millpond_proto::{BlockSize, ErrorKind};
 
 use crate::fill::FillError;
-
-/// The answer to a request that is not served. The kind tells the caller what to do.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RequestRefusal {
-    pub(crate) kind: ErrorKind,
-    pub(crate) message: String,
-}
-
-impl RequestRefusal {
-    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self {
-            kind,
-            message: message.into(),
-        }
-    }
-
-    /// Returns the refusal of a request that did not get memory for its data or its answer in time.
-    pub(crate) fn out_of_memory() -> Self {
-        Self::new(
-            ErrorKind::Busy,
-            "no memory for the request: too many bytes in flight",
-        )
-    }
-}
+use crate::refusal::RequestRefusal;
 
 impl From<FillError> for RequestRefusal {
     fn from(error: FillError) -> Self {

@@ -8,6 +8,7 @@ mod write_buffer;
 use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use hashlink::LinkedHashSet;
@@ -89,8 +90,9 @@ struct BlockStoreInner {
     memory: MemoryTier,
     disks: Arc<Disks>,
     writes: WriteBuffer,
-    /// The time of the last [reader of files](BlockStore::note_file_reader).
-    shared_at: Mutex<Option<Instant>>,
+    opened_at: Instant,
+    /// The second, counted from `opened_at`, until which [readers of files](BlockStore::note_file_reader) count.
+    shared_until: AtomicU64,
     /// One permit for each of [`MAX_WARMERS`].
     warmers: Arc<Semaphore>,
     /// The blocks with an expiry time.
@@ -171,7 +173,8 @@ impl BlockStore {
                 memory,
                 expiries,
                 released: Mutex::default(),
-                shared_at: Mutex::default(),
+                opened_at: Instant::now(),
+                shared_until: AtomicU64::new(0),
                 warmers: Arc::new(Semaphore::new(MAX_WARMERS)),
                 changers: Semaphore::new(change::MAX_THREADS),
                 writes: WriteBuffer::new(
@@ -287,7 +290,11 @@ impl BlockStore {
     /// Records a reader that is served best from the page cache. New blocks then go through it for a while.
     #[doc(hidden)]
     pub fn note_file_reader(&self) {
-        *self.inner.shared_at.lock() = Some(Instant::now());
+        let until = (self.inner.opened_at.elapsed() + SHARED_FOR).as_secs();
+        // Looked at first, so that readers write to this cache line only once a second.
+        if self.inner.shared_until.load(Relaxed) < until {
+            self.inner.shared_until.store(until, Relaxed);
+        }
     }
 
     /// Opens the file of a block for a reader outside of this store, and counts that as a hit. Returns `None` if the
@@ -379,8 +386,8 @@ impl BlockStore {
             let disk = DiskOutcome::Known(None);
             return InsertOutcome { memory, disk };
         }
-        let shared_at = *self.inner.shared_at.lock();
-        let is_shared = shared_at.is_some_and(|at| at.elapsed() < SHARED_FOR);
+        let is_shared =
+            self.inner.opened_at.elapsed().as_secs() < self.inner.shared_until.load(Relaxed);
         let route = match is_shared || unread > self.unheld_memory() {
             true => WriteRoute::PageCache,
             false => WriteRoute::Direct,
@@ -391,6 +398,24 @@ impl BlockStore {
         }
         let disk = self.inner.writes.insert(id, block, route).await;
         InsertOutcome { memory, disk }
+    }
+
+    /// Waits until a stored block is on disk, and offers it to the disks again if only memory has it.
+    /// Returns `None` if the store has no disk.
+    #[doc(hidden)]
+    pub async fn write_through(&self, id: &BlockId) -> Option<Admission> {
+        let inner = &self.inner;
+        if inner.disks.is_empty() {
+            return None;
+        }
+        inner.writes.wait_until_written(id).await;
+        if inner.disks.contains(id) {
+            return Some(Admission::Present);
+        }
+        match inner.block_in_memory(id) {
+            Some(block) => self.insert(*id, block).await.on_disk().await,
+            None => Some(Admission::Evicted),
+        }
     }
 
     /// Returns the bytes of the memory tier that held and pinned blocks leave to others.

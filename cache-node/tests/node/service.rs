@@ -1,6 +1,7 @@
 //! Tests of several nodes in one process, with real QUIC between them and a local directory as the UFS.
 
 mod access;
+mod handed_blocks;
 mod peeks;
 mod ring;
 

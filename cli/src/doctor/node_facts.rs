@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use millpond_names::TreeCall;
+use millpond_names::calls::trees::DiskState;
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClient, BlockClientConfig, PeerAddr, Transport};
 use millpond_net::metrics::{BlockClientMetrics, Component};
 use millpond_net::quic::QuicEndpoint;
 use millpond_net::tls::TlsIdentity;
 use millpond_proto::error::error_chain;
-use millpond_proto::{Member, MemberState, MountId, NodeId};
+use millpond_proto::{Member, MemberState, NodeId};
 use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -63,7 +63,7 @@ pub(super) async fn contact_all(
         let mut disks = None;
         if over_quic.is_ok() || over_tcp.is_ok() {
             let client = if over_quic.is_ok() { quic } else { tcp };
-            let asking = client.manage_trees(&peer, MountId(0), &TreeCall::DiskState, patience);
+            let asking = client.call(&peer, DiskState {}, patience);
             disks = asking.await.ok();
         }
         let (unused_disk, disks_scanning) = disks.unwrap_or_default();
@@ -74,7 +74,7 @@ pub(super) async fn contact_all(
             quic: over_quic,
             tcp: over_tcp,
             unused_disk,
-            disks_scanning,
+            disks_scanning: disks_scanning as usize,
         }
     });
     let contacts = join_all(contacts).await;

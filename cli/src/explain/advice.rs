@@ -110,7 +110,8 @@ fn sentence(observed: &Observation, hop: Hop, slow_look_ups: Option<&LookUps>) -
         observed.total() < QUICK_READ * observed.reads as f64 + observed.bytes as f64 / QUICK_RATE;
     let lacks_cpu = match hop {
         Hop::Mount => !is_most(observed.mount_disk) && !is_most(observed.mount_memory),
-        Hop::NodeMemory => true,
+        // If one node is slower than the others, the transport is not the cause.
+        Hop::NodeMemory => node.is_none() || observed.wanted_cpus >= BUSY_CPUS,
         // Both ends handle packets while the data seem to be on their way.
         Hop::Network | Hop::NodeDisk => observed.wanted_cpus >= BUSY_CPUS,
         Hop::Kernel | Hop::Store | Hop::RateLimits => false,

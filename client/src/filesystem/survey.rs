@@ -76,6 +76,24 @@ impl FileSystem {
     /// # Errors
     /// `Unavailable` if no node takes it.
     pub fn share_list<'a>(&'a self, list: &'a [u8]) -> BoxFuture<'a, Result<ListId, ClientError>> {
-        Box::pin(survey::share(&self.services.cluster, list))
+        let id = ListId::of(list);
+        Box::pin(survey::share(
+            &self.services.cluster,
+            id,
+            std::io::Cursor::new(list),
+        ))
+    }
+
+    /// Does the same as [`share_list`](Self::share_list) for the list `id` in a local file.
+    ///
+    /// # Errors
+    /// The same.
+    #[doc(hidden)]
+    pub fn share_list_file<'a>(
+        &'a self,
+        id: ListId,
+        list: &'a std::fs::File,
+    ) -> BoxFuture<'a, Result<ListId, ClientError>> {
+        Box::pin(survey::share(&self.services.cluster, id, list))
     }
 }

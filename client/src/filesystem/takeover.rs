@@ -16,7 +16,7 @@ impl FileSystem {
     pub fn save_drafts_in(&self, records: &Arc<SharedRecords>) {
         self.services.changing.staging.set_records(records);
         if let Some(identity) = records.identity() {
-            let _ = self.services.metadata.turn_client.set(identity);
+            self.services.metadata.announcements.take_turns_as(identity);
         }
     }
 

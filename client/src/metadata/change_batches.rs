@@ -129,12 +129,17 @@ impl MetadataService {
         }
         let (confirmed, mut is_confirmed) = oneshot::channel();
         let changes = changes.to_vec();
-        self.batches.0.lock().waiting.push_back(Beginning {
-            number,
-            changes,
-            turn,
-            confirmed,
-        });
+        self.announcements
+            .batches()
+            .0
+            .lock()
+            .waiting
+            .push_back(Beginning {
+                number,
+                changes,
+                turn,
+                confirmed,
+            });
         loop {
             self.start_batch();
             if let Ok(begun) = timeout(NEXT_AFTER, &mut is_confirmed).await {
@@ -148,14 +153,14 @@ impl MetadataService {
 
     /// Tells the nodes in the background that the call `number` has ended.
     pub(crate) fn end_at_nodes(self: &Arc<Self>, number: u64) {
-        self.batches.0.lock().ended.push(number);
+        self.announcements.batches().0.lock().ended.push(number);
         self.start_batch();
     }
 
     /// Waits until the nodes know of all calls that have ended. Otherwise nobody caches their paths for some seconds.
     pub(crate) async fn flush_batches(&self) {
         let is_busy = || {
-            let state = self.batches.0.lock();
+            let state = self.announcements.batches().0.lock();
             state.begun.is_some() || !state.ended.is_empty()
         };
         while is_busy() {
@@ -165,7 +170,7 @@ impl MetadataService {
 
     /// Starts a batch if one is due. The batch starts the next one when it ends.
     fn start_batch(self: &Arc<Self>) {
-        let Some((number, at)) = self.batches.0.lock().begin(Instant::now()) else {
+        let Some((number, at)) = self.announcements.batches().0.lock().begin(Instant::now()) else {
             return;
         };
         let service = Arc::clone(self);
@@ -175,7 +180,7 @@ impl MetadataService {
             }
             let asked = Instant::now();
             let (mut batch, ended) = {
-                let mut state = service.batches.0.lock();
+                let mut state = service.announcements.batches().0.lock();
                 let count = state.ended.len().min(MOST_ENDED);
                 (state.take(asked), state.ended.drain(..count).collect())
             };
@@ -197,7 +202,7 @@ impl MetadataService {
                 });
             }
             {
-                let mut state = service.batches.0.lock();
+                let mut state = service.announcements.batches().0.lock();
                 // If this batch took long, the next one is already in flight.
                 if state.count == number {
                     state.begun = None;

@@ -3,13 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use millpond_names::{
-    FlatProgress, KeyQuestion, KeyRequest, NamesPage, TreeCall, WantedListing, age_in_ms,
-};
+use millpond_names::calls::trees::{Keys, ListFlat};
+use millpond_names::{FlatProgress, KeyQuestion, KeyRequest, NamesPage, WantedListing, age_in_ms};
 use millpond_net::{NetError, clock};
-use millpond_proto::ErrorKind;
+use millpond_proto::wire::call::NodeCall;
+use millpond_proto::{ErrorKind, MountId};
 use millpond_ufs::SortedKeys;
-use serde::de::DeserializeOwned;
 
 use crate::metadata::MetadataService;
 
@@ -66,15 +65,16 @@ impl MetadataService {
         began: Instant,
     ) -> Option<Result<SortedKeys, NetError>> {
         let lifetime = self.trust_of(tree).presence().as_millis() as u64;
-        let call = |below| {
-            TreeCall::Keys(KeyQuestion {
+        let call = |mount, below| Keys {
+            mount,
+            question: KeyQuestion {
                 below,
                 after: request.range.after.clone(),
                 token: request.token.clone(),
                 max_age_ms: lifetime + age_in_ms(began, clock::now()),
-            })
+            },
         };
-        match self.call_holder::<(Vec<NamesPage>, _)>(tree, call).await? {
+        match self.call_holder(tree, call).await? {
             Ok((pages, next)) => {
                 let mut keys = SortedKeys::default();
                 keys.entries = pages.iter().flat_map(NamesPage::entries).collect();
@@ -91,23 +91,27 @@ impl MetadataService {
         tree: &str,
         wanted: WantedListing,
     ) -> Option<FlatProgress> {
-        let call = |below| TreeCall::ListFlat { below, wanted };
+        let call = |mount, below| ListFlat {
+            mount,
+            below,
+            wanted,
+        };
         self.call_holder(tree, call).await?.ok()
     }
 
-    /// Calls the owner of the mount's root, which holds its flat listings. `call` gets the path of
-    /// `tree` below the mount. Returns `None` if there is no such node.
-    async fn call_holder<T: DeserializeOwned>(
+    /// Calls the owner of the mount's root, which holds its flat listings. `call` gets the mount of
+    /// `tree`, and its path there. Returns `None` if there is no such node.
+    async fn call_holder<C: NodeCall>(
         &self,
         tree: &str,
-        call: impl FnOnce(String) -> TreeCall,
-    ) -> Option<Result<T, NetError>> {
+        call: impl FnOnce(MountId, String) -> C,
+    ) -> Option<Result<C::Answer, NetError>> {
         let snapshot = self.cluster.snapshot();
         let (mount, below) = snapshot.view().mounts.resolve(tree)?;
         let question = self.owner_query(&snapshot, mount.id, "")?;
-        let call = call(below.to_owned());
+        let call = call(mount.id, below.to_owned());
         let client = &self.cluster.peers.as_ref()?.client;
-        let asking = client.manage_trees(question.peers.first()?, mount.id, &call, CALL_TIMEOUT);
+        let asking = client.call(question.peers.first()?, call, CALL_TIMEOUT);
         Some(asking.await)
     }
 }

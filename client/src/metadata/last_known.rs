@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all, ready, try_join_all};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use millpond_names::calls::paths::LastKnown;
 use millpond_names::{LookUpAnswer, NameState, instant_before, lacks_version};
 use millpond_net::clock::{self, Age as _};
-use millpond_proto::wire::frame::NodeOp;
-use millpond_proto::wire::query::{PathInMount, PathQuery};
+use millpond_proto::wire::query::PathInMount;
 use millpond_proto::{MetadataMode, MetadataTrust, MountId, change};
 use tokio::time::{timeout, timeout_at};
 
@@ -123,14 +123,14 @@ impl MetadataService {
                 dir,
                 snapshot.trust(mount.id, of_others),
             )?;
-            let query = PathQuery::LastKnown(PathInMount {
+            let at = PathInMount {
                 mount: mount.id,
                 below: below.to_owned(),
-            });
+            };
             let peer = question.peers.into_iter().next()?;
-            (!snapshot.stale_if_error(mount.id).is_zero()).then_some((peer, query))
+            (!snapshot.stale_if_error(mount.id).is_zero()).then_some((peer, LastKnown { at }))
         };
-        let Some((peer, query)) = owner() else {
+        let Some((peer, call)) = owner() else {
             return;
         };
         let (service, path) = (Arc::clone(self), path.to_owned());
@@ -139,7 +139,7 @@ impl MetadataService {
             if let Ok(LookUpAnswer {
                 known: Some((known, _)),
                 ..
-            }) = service.ask_node(&peer, NodeOp::Stat, query, deadline).await
+            }) = service.ask_node(&peer, call, deadline).await
                 && found.contradicts(&known)
             {
                 let _ = service.refresh(&path, false).await;
@@ -254,10 +254,10 @@ impl MetadataService {
     ) -> Option<(NameState, Instant)> {
         let (mount, below) = snapshot.view().mounts.resolve(path)?;
         let question = self.directory_owner_query(snapshot, mount.id, below)?;
-        let query = PathQuery::LastKnown(question.at);
+        let call = LastKnown { at: question.at };
         let deadline = clock::now() + self.cluster.timeouts().memory_answer();
-        let asking = self.ask_node(question.peers.first()?, NodeOp::Stat, query, deadline);
-        let answer: LookUpAnswer = asking.await.ok()?;
+        let asking = self.ask_node(question.peers.first()?, call, deadline);
+        let answer = asking.await.ok()?;
         let (state, age_ms) = answer.known?;
         Some((state, instant_before(age_ms, clock::now())))
     }
@@ -269,11 +269,8 @@ impl MetadataService {
         let (mount, below) = snapshot.view().mounts.resolve(path)?;
         let question = self.directory_owner_query(&snapshot, mount.id, below);
         let ask = |peer, at: PathInMount| async move {
-            let (query, deadline) = (
-                PathQuery::LastKnown(at),
-                clock::now() + self.cluster.timeouts().last_known(),
-            );
-            let answer: LookUpAnswer = self.ask_node(peer, NodeOp::Stat, query, deadline).await?;
+            let deadline = clock::now() + self.cluster.timeouts().last_known();
+            let answer = self.ask_node(peer, LastKnown { at }, deadline).await?;
             let timed = |(state, age_ms)| (state, instant_before(age_ms, clock::now()));
             Ok::<_, ClientError>(answer.known.map(timed))
         };

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use millpond_names::{TreeCall, describe_key, instant_before};
+use millpond_names::calls::trees::NewKey;
+use millpond_names::{describe_key, instant_before};
 use millpond_net::clock;
 use millpond_proto::change::parent;
 use millpond_ufs::object_call::ObjectInfo;
@@ -89,18 +90,14 @@ impl MetadataService {
             let asked_at = clock::now();
             return Some((describe_key(&*target.ufs, &target.below).await?, asked_at));
         };
-        let call = TreeCall::NewKey {
+        let call = NewKey {
+            mount: target.mount,
             below: question.at.below,
             max_age_ms: question.oldest.presence_ms,
         };
         let client = &self.cluster.peers.as_ref()?.client;
         let patience = self.cluster.config.deadline;
-        let asking = client.manage_trees::<Option<_>>(
-            question.peers.first()?,
-            target.mount,
-            &call,
-            patience,
-        );
+        let asking = client.call(question.peers.first()?, call, patience);
         let (info, age_ms) = asking.await.ok()??;
         Some((info, instant_before(age_ms, clock::now())))
     }

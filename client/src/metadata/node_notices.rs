@@ -9,14 +9,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
-use millpond_names::{ChangeCall, TurnRequest};
+use millpond_names::TurnRequest;
+use millpond_names::calls::added::{AwaitTurn, Begin};
+use millpond_names::calls::cache::Renamed;
+use millpond_names::calls::paths::{Forget, Pending};
 use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, Age as _, BootTime};
 use millpond_net::roster::{NodeProcess, RosterQuestion};
 use millpond_proto::lease::WRITER_RETRY;
-use millpond_proto::wire::frame::NodeOp;
-use millpond_proto::wire::manage::{CacheCall, Rename, split_for_calls};
-use millpond_proto::wire::query::{PathQuery, encode};
+use millpond_proto::wire::manage::{Rename, split_for_calls};
 use millpond_proto::{Epoch, ErrorKind, MountId, NodeId, PathChange};
 use tokio::time::{sleep, timeout};
 
@@ -37,20 +38,10 @@ pub struct Refreshed {
 
 /// A message for all nodes.
 #[derive(Debug)]
-struct Notice {
-    /// The form that asks for turns, which nodes before 0.8.0 refuse.
-    with_turns: Option<PathQuery>,
-    /// The form that every release takes.
-    plain: Option<PathQuery>,
-}
-
-impl Notice {
-    const fn plain(query: PathQuery) -> Self {
-        Self {
-            with_turns: None,
-            plain: Some(query),
-        }
-    }
+enum Notice {
+    Forget(Forget),
+    Begin(Begin),
+    AwaitTurn(AwaitTurn),
 }
 
 /// The answers to a [`Notice`].
@@ -83,30 +74,19 @@ impl MetadataService {
             return Told::default();
         }
         let changes: Vec<_> = begun.iter().map(|(_, change)| change.clone()).collect();
-        let origin = self.origin;
-        let with_turns = (!turns.is_empty()).then(|| {
-            query_of(&ChangeCall::Begin {
-                begun: begun.clone(),
-                ended: ended.clone(),
-                origin,
-                turns,
-            })
-        });
-        let plain = Some(PathQuery::Pending {
+        let notice = Notice::Begin(Begin {
             begun,
             ended,
-            origin,
+            origin: self.announcements.origin(),
+            turns,
         });
-        self.tell_all(&Notice { with_turns, plain }, &changes).await
+        self.tell_all(&notice, &changes).await
     }
 
     /// Makes one round of `request` at all nodes. Reports whether its call has to wait on.
     pub(super) async fn await_turn_at_nodes(self: &Arc<Self>, request: TurnRequest) -> bool {
         let changes = request.paths.clone();
-        let notice = Notice {
-            with_turns: Some(query_of(&ChangeCall::AwaitTurn(request))),
-            plain: None,
-        };
+        let notice = Notice::AwaitTurn(AwaitTurn { turn: request });
         !self.tell_all(&notice, &changes).await.waiting.is_empty()
     }
 
@@ -120,7 +100,8 @@ impl MetadataService {
 
     /// Makes all nodes and their clients forget what `changes` concern, which the store has already.
     pub(crate) async fn forget_at_nodes(self: &Arc<Self>, changes: &[PathChange]) -> Refreshed {
-        self.forget_at_nodes_as(self.origin, changes).await
+        self.forget_at_nodes_as(self.announcements.origin(), changes)
+            .await
     }
 
     /// Does the same as [`forget_at_nodes`](Self::forget_at_nodes) under the id `origin`.
@@ -181,7 +162,11 @@ impl MetadataService {
             .flatten()
             .flat_map(|question| question.peers);
         let owners: HashMap<_, _> = owners.map(|peer| (peer.id, peer)).collect();
-        let notice = forget_notice(self.origin, std::slice::from_ref(change), true);
+        let notice = forget_notice(
+            self.announcements.origin(),
+            std::slice::from_ref(change),
+            true,
+        );
         let deadline = clock::now() + self.cluster.timeouts().hint();
         join_all(
             owners
@@ -200,11 +185,11 @@ impl MetadataService {
     ) {
         let mut peers = self.answering_nodes();
         for renames in split_for_calls(renames) {
-            let query = PathQuery::Manage(CacheCall::Renamed { mount, renames });
+            let call = Renamed { mount, renames };
             let began = clock::now();
             let deadline = began + self.cluster.timeouts().writer_patience();
             let reports = peers.into_iter().map(async |peer| {
-                let answer = self.ask_node::<()>(&peer, NodeOp::Manage, query.clone(), deadline);
+                let answer = self.ask_node(&peer, call.clone(), deadline);
                 (answer.await.is_ok() || began.age() < WRITER_RETRY).then_some(peer)
             });
             // A node that takes long to fail holds up only one of the calls.
@@ -303,7 +288,7 @@ impl MetadataService {
                     continue;
                 }
                 let missed = peers.audience.lock().take_missed(node);
-                service.node_returns.send_replace(());
+                service.announcements.note_node_return();
                 if let (Some(missed), Some(_)) = (missed, peer) {
                     service.forget_at_nodes(std::slice::from_ref(&missed)).await;
                     service.publish(missed);
@@ -315,7 +300,7 @@ impl MetadataService {
 
     /// Sends the silent `node` an empty notice, and reports whether it answers.
     async fn call_silent_node(&self, peers: &Peers, node: NodeProcess, peer: &PeerAddr) -> bool {
-        let notice = forget_notice(self.origin, &[], false);
+        let notice = forget_notice(self.announcements.origin(), &[], false);
         let calling = async {
             let deadline = clock::now() + self.cluster.timeouts().writer_patience();
             let has_answered = self.send_notice(peer, &notice, deadline).await.is_ok();
@@ -362,28 +347,40 @@ impl MetadataService {
         })
     }
 
-    /// Sends `peer` the latest form of `notice` that it takes. Returns its answer and its epoch.
+    /// Sends `notice` to `peer`. Returns the numbers of the calls that have to wait, and its epoch.
+    /// Nodes before 0.8.0 refuse requests for turns, and get the rest.
     async fn deliver(
         &self,
         peer: &PeerAddr,
         notice: &Notice,
         deadline: Instant,
     ) -> Result<(Vec<u64>, Epoch), ClientError> {
-        if let Some(query) = notice.with_turns.clone() {
-            match self
-                .ask_node_with_epoch(peer, NodeOp::Forget, query, deadline)
-                .await
-            {
-                Err(error) if error.kind() == ErrorKind::Invalid => {}
-                answer => return answer,
+        let knows_turns = |answer: &Result<_, ClientError>| !matches!(answer, Err(error) if error.kind() == ErrorKind::Invalid);
+        let ((), epoch) = match notice {
+            Notice::Forget(call) => {
+                self.ask_node_with_epoch(peer, call.clone(), deadline)
+                    .await?
             }
-        }
-        let Some(query) = notice.plain.clone() else {
-            return Ok((Vec::new(), Epoch(0)));
+            Notice::AwaitTurn(call) => {
+                let answer = self.ask_node_with_epoch(peer, call.clone(), deadline).await;
+                let answer = Some(answer).filter(knows_turns);
+                return answer.unwrap_or_else(|| Ok((Vec::new(), Epoch(0))));
+            }
+            Notice::Begin(call) => {
+                if !call.turns.is_empty() {
+                    let answer = self.ask_node_with_epoch(peer, call.clone(), deadline).await;
+                    if knows_turns(&answer) {
+                        return answer;
+                    }
+                }
+                let call = Pending {
+                    begun: call.begun.clone(),
+                    ended: call.ended.clone(),
+                    origin: call.origin,
+                };
+                self.ask_node_with_epoch(peer, call, deadline).await?
+            }
         };
-        let ((), epoch) = self
-            .ask_node_with_epoch(peer, NodeOp::Forget, query, deadline)
-            .await?;
         Ok((Vec::new(), epoch))
     }
 }
@@ -402,19 +399,10 @@ async fn keep_dialling<T>(peers: &Peers, node: NodeProcess, calling: impl Future
     }
 }
 
-/// Returns the query as which `call` travels.
-pub(super) fn query_of(call: &ChangeCall) -> PathQuery {
-    PathQuery::Store {
-        mount: MountId(0),
-        // Numbers, texts and lists can always be encoded.
-        call: encode(call).unwrap_or_default(),
-    }
-}
-
 /// Returns the request to forget what `changes` of the client `origin` concern. With `publish`, a
 /// node's clients forget it too.
 fn forget_notice(origin: u64, changes: &[PathChange], publish: bool) -> Notice {
-    Notice::plain(PathQuery::Forget {
+    Notice::Forget(Forget {
         changes: changes.to_vec(),
         origin,
         publish,

@@ -30,7 +30,8 @@ impl MetadataService {
         path: &str,
         recursive: bool,
     ) -> Result<Refreshed, ClientError> {
-        self.refresh_as(self.origin, path, recursive).await
+        self.refresh_as(self.announcements.origin(), path, recursive)
+            .await
     }
 
     /// Does the same as [`refresh`](Self::refresh) under the id `origin`.
@@ -71,7 +72,7 @@ impl MetadataService {
             return call.await;
         }
         let timeouts = self.cluster.timeouts();
-        let mut node_returns = self.node_returns.subscribe();
+        let mut node_returns = self.announcements.node_returns();
         let rounds = self.request_turn(own.number, changes, turn);
         let begin = || {
             let request = rounds.as_ref().map(TurnRounds::request);

@@ -6,21 +6,18 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use millpond_names::calls::paths::{List, LookUp, Stat};
 use millpond_names::{LONG_LIFETIME, LookUpAnswer, NameState, instant_before};
 use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::StoreKind;
 use millpond_proto::backoff::jittered;
-use millpond_proto::wire::frame::{NodeOp, NodeRequest};
-use millpond_proto::wire::query::{
-    self, ListAnswer, MAX_ANSWER_LEN, MaxAge, PathInMount, PathQuery, StatAnswer,
-};
-use millpond_proto::{
-    BlockId, ErrorKind, FileId, MetadataMode, MetadataTrust, MountId, NodeId, change,
-};
+use millpond_proto::wire::call::{CallRequest, NodeCall};
+use millpond_proto::wire::frame::NodeOp;
+use millpond_proto::wire::query::{MaxAge, PathInMount};
+use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId, NodeId, change};
 use millpond_ufs::{Metadata, UfsEntry};
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 
 use crate::cluster::snapshot::{OWNERS, Snapshot};
 use crate::error::ClientError;
@@ -43,7 +40,7 @@ pub(crate) struct OwnerQuery {
     pub(super) peers: Vec<PeerAddr>,
 }
 
-/// The nodes of releases that know no [`PathQuery::LookUp`], with their incarnations.
+/// The nodes of releases that know no [`LookUp`], with their incarnations.
 pub(super) type OldNodes = Mutex<HashMap<NodeId, u64>>;
 
 /// A page of a listing, and when its store was asked.
@@ -124,7 +121,7 @@ impl MetadataService {
         let (snapshot, peer) = (self.cluster.snapshot(), question.peers.first()?);
         let incarnation = snapshot.view().member(peer.id)?.incarnation;
         if self.old_nodes.lock().get(&peer.id) != Some(&incarnation) {
-            let query = PathQuery::LookUp {
+            let call = LookUp {
                 at: question.at.clone(),
                 oldest: question.oldest,
                 listed_absence_ms: asked.trust.absence_from_listing().as_millis() as u64,
@@ -132,7 +129,7 @@ impl MetadataService {
                     && self.cache.has_room_for_page(),
             };
             let deadline = clock::now() + self.cluster.config.deadline;
-            match self.ask_node(peer, NodeOp::Stat, query, deadline).await {
+            match self.ask_node(peer, call, deadline).await {
                 Ok(LookUpAnswer { known, page, .. }) => {
                     let (state, age_ms) =
                         known.filter(|(state, _)| *state != NameState::Doubtful)?;
@@ -160,14 +157,12 @@ impl MetadataService {
         question: &OwnerQuery,
     ) -> Option<(Option<Metadata>, Instant)> {
         let peer = question.peers.first()?;
-        let query = PathQuery::Stat {
+        let call = Stat {
             at: question.at.clone(),
             oldest: question.oldest,
         };
         let deadline = clock::now() + self.cluster.config.deadline;
-        let received = self
-            .ask_node::<StatAnswer>(peer, NodeOp::Stat, query, deadline)
-            .await;
+        let received = self.ask_node(peer, call, deadline).await;
         let answer = received.ok()?;
         let at = instant_before(answer.age_ms, clock::now());
         Some((answer.found.map(Metadata::from), at))
@@ -183,15 +178,14 @@ impl MetadataService {
         stream::unfold(state, |state| async {
             let (service, question, listing, page) = state?;
             let peer = question.peers.first()?;
-            let query = PathQuery::List {
+            let call = List {
                 at: question.at.clone(),
                 oldest: question.oldest,
                 listing,
                 page,
             };
             let deadline = clock::now() + service.cluster.config.deadline;
-            let asking =
-                Box::pin(service.ask_node::<ListAnswer>(peer, NodeOp::List, query, deadline));
+            let asking = Box::pin(service.ask_node(peer, call, deadline));
             let answer = service.unless_late(&question, PAGE_WAIT, asking).await;
             let late = || Err(service.cluster.timeout_error("listing", &question.at.below));
             match answer.unwrap_or_else(late) {
@@ -212,75 +206,52 @@ impl MetadataService {
         .boxed()
     }
 
-    /// Returns a request for `op` that concerns no block.
-    pub(super) fn node_request(&self, op: NodeOp) -> NodeRequest {
-        let epoch = self.cluster.snapshot().view().epoch;
-        NodeRequest::new(op, epoch, BlockId::new(FileId([0; 16]), 0))
-    }
-
-    /// Sends `query` to `peer`, and decodes the answer. Repeats a question about a path while the node is briefly busy.
-    pub(crate) async fn ask_node<T: DeserializeOwned>(
+    /// Sends `call` to `peer`. Repeats a question about a path while the node is briefly busy.
+    pub(crate) async fn ask_node<C: NodeCall>(
         &self,
         peer: &PeerAddr,
-        op: NodeOp,
-        query: PathQuery,
+        call: C,
         deadline: Instant,
-    ) -> Result<T, ClientError> {
-        Ok(self.ask_node_with_epoch(peer, op, query, deadline).await?.0)
+    ) -> Result<C::Answer, ClientError> {
+        Ok(self.ask_node_with_epoch(peer, call, deadline).await?.0)
     }
 
     /// Does the same as [`ask_node`](Self::ask_node), and also returns the node's epoch.
-    pub(super) async fn ask_node_with_epoch<T: DeserializeOwned>(
+    pub(super) async fn ask_node_with_epoch<C: NodeCall>(
         &self,
         peer: &PeerAddr,
-        op: NodeOp,
-        query: PathQuery,
+        call: C,
         deadline: Instant,
-    ) -> Result<(T, millpond_proto::Epoch), ClientError> {
+    ) -> Result<(C::Answer, millpond_proto::Epoch), ClientError> {
         let Some(peers) = &self.cluster.peers else {
             return Err(ClientError::NoSuchNode { node: peer.id });
         };
-        let request = NodeRequest {
-            len: MAX_ANSWER_LEN,
-            query: Some(query),
-            ..self.node_request(op)
-        };
-        let is_about_path = matches!(op, NodeOp::Stat | NodeOp::List);
-        let answer = async {
-            let started = clock::now();
-            let response = loop {
-                match peers.client.request(peer, &request, deadline.into()).await {
-                    Err(error)
-                        if is_about_path
-                            && error.kind() == ErrorKind::Busy
-                            && peers.client.health(peer).record_refusal()
-                            && clock::now() + BUSY_PAUSE < deadline => {}
-                    response => break response?,
-                }
-                tokio::time::sleep(jittered(BUSY_PAUSE, rand::random())).await;
-            };
-            peers.report_epoch(response.head.epoch);
-            if is_about_path {
-                let effort = response.head.effort;
-                (self.cluster.hops).add_metadata(peer.id, started.age(), effort);
-                peers.client.health(peer).record_answer();
-                self.count_answer();
+        let call = CallRequest::new(call, self.cluster.snapshot().view().epoch);
+        let is_about_path = matches!(call.request().op, NodeOp::Stat | NodeOp::List);
+        let started = clock::now();
+        let answered = loop {
+            match peers.client.send_call(peer, &call, deadline.into()).await {
+                Err(error)
+                    if is_about_path
+                        && error.kind() == ErrorKind::Busy
+                        && peers.client.health(peer).record_refusal()
+                        && clock::now() + BUSY_PAUSE < deadline => {}
+                answered => break answered.map_err(ClientError::from),
             }
-            let epoch = response.head.epoch;
-            response.read_data().await.map(|data| (data, epoch))
+            tokio::time::sleep(jittered(BUSY_PAUSE, rand::random())).await;
         };
-        let error = match answer.await {
-            Ok((data, epoch)) => match query::decode(&data.bytes) {
-                Ok(answer) => return Ok((answer, epoch)),
-                Err(_) => ClientError::Answer { node: peer.id },
-            },
-            Err(error) => ClientError::from(error),
-        };
+        let (answer, head) = answered.inspect_err(|error| {
+            if is_about_path {
+                let fallback = Fallback::from(error.kind());
+                self.cluster.metrics.count_fallback(fallback);
+            }
+        })?;
+        peers.report_epoch(head.epoch);
         if is_about_path {
-            self.cluster
-                .metrics
-                .count_fallback(Fallback::from(error.kind()));
+            (self.cluster.hops).add_metadata(peer.id, started.age(), head.effort);
+            peers.client.health(peer).record_answer();
+            self.count_answer();
         }
-        Err(error)
+        Ok((answer, head.epoch))
     }
 }

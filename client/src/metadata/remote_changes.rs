@@ -5,12 +5,11 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use millpond_names::calls::paths::Lease;
 use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, Age as _, BootTime};
 use millpond_proto::backoff::{Backoff, jittered};
 use millpond_proto::lease::WatchedPaths;
-use millpond_proto::wire::frame::NodeOp;
-use millpond_proto::wire::query::PathQuery;
 use millpond_proto::{ClusterView, PathChange};
 use rand::seq::IteratorRandom as _;
 use tokio::time::{sleep, timeout, timeout_at};
@@ -172,12 +171,12 @@ async fn renew(service: &MetadataService, node: PeerAddr, held: Option<MetadataL
     if confirmed.is_err() {
         return Event::Lost { own_delay };
     }
-    let query = PathQuery::Lease {
+    let call = Lease {
         seen: held.map(|held| held.seen),
-        origin: service.origin,
+        origin: service.announcements.origin(),
     };
     let asked = BootTime::now();
-    let asking = service.ask_node(&node, NodeOp::Watch, query, deadline);
+    let asking = service.ask_node(&node, call, deadline);
     match count_stalls(asking, &mut own_delay).await {
         Ok(answer) => Event::Granted {
             node,

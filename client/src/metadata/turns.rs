@@ -79,7 +79,7 @@ impl MetadataService {
         Some(TurnRounds {
             first: TurnRequest {
                 number,
-                client: self.turn_client.get().copied().unwrap_or(self.origin),
+                client: self.announcements.turn_id(),
                 since_us: since.unwrap_or_default().as_micros() as u64,
                 round: 0,
                 is_exclusive: turn == Turn::Exclusive,

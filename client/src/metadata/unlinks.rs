@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use millpond_names::{ChangeCall, UnlinkLog, UnlinkNote};
+use millpond_names::calls::added::WasUnlinked;
+use millpond_names::{UnlinkLog, UnlinkNote};
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::parent;
-use millpond_proto::wire::frame::NodeOp;
 use millpond_proto::wire::query::LeaseAnswer;
 use millpond_proto::{FileId, PathChange};
 use parking_lot::Mutex;
@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 use crate::cluster::target::Target;
 use crate::coherence::reader::Scope;
 use crate::metadata::MetadataService;
-use crate::metadata::node_notices::query_of;
 
 /// The notes that a client knows.
 #[derive(Debug, Default)]
@@ -108,16 +107,16 @@ impl MetadataService {
                 return is_heard;
             }
         }
-        let query = query_of(&ChangeCall::WasUnlinked {
+        let call = WasUnlinked {
             path: path.to_owned(),
             version,
             age_ms: opened.age().as_millis() as u64,
-        });
+        };
         let deadline = clock::now() + self.cluster.timeouts().hint();
         let nodes = self.answering_nodes();
         let questions = nodes
             .iter()
-            .map(|node| self.ask_node(node, NodeOp::Forget, query.clone(), deadline));
+            .map(|node| self.ask_node(node, call.clone(), deadline));
         let answers = join_all(questions).await;
         answers.into_iter().any(|it| matches!(it, Ok(true)))
     }

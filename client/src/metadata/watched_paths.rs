@@ -1,10 +1,9 @@
 //! Tells the node of this client's lease which directories it caches. Writers elsewhere then
 //! neither wake it nor wait for it.
 
+use millpond_names::calls::paths::WatchPaths;
 use millpond_net::clock;
 use millpond_proto::ErrorKind;
-use millpond_proto::wire::frame::NodeOp;
-use millpond_proto::wire::query::PathQuery;
 use tokio::time::timeout;
 
 use crate::coherence::reader::{Action, Event, Scope, WatchRequest};
@@ -41,13 +40,13 @@ impl MetadataService {
 
     /// Sends `request` to its node, and waits for the changes to its paths that were not awaited.
     pub(super) async fn send_watch_request(&self, mut request: WatchRequest) {
-        let query = PathQuery::WatchPaths {
-            origin: self.origin,
+        let call = WatchPaths {
+            origin: self.announcements.origin(),
             version: request.version,
             paths: request.paths.clone(),
         };
         let deadline = clock::now() + self.cluster.timeouts().new_lease();
-        let asking = self.ask_node(&request.node, NodeOp::Watch, query, deadline);
+        let asking = self.ask_node(&request.node, call, deadline);
         let first = match asking.await {
             Ok(first) => first,
             // A node of an earlier release has writers wait for all of its clients.

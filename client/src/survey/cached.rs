@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use super::commits::cached_commits;
 use super::find::{FindMode, find};
-use super::locate::{NodeCopies, locate_blocks, positions_by_owner};
+use super::locate::{NodeCopies, locate_copies, positions_by_owner};
 use super::walk::WalkStep;
 use crate::BlockNames;
 use crate::changing::ChangeService;
@@ -169,11 +169,11 @@ pub(super) async fn locate(
     batch: Batch,
 ) -> (Batch, Vec<NodeCopies>) {
     let asked = nodes_to_ask(&routing.view, &routing.ring, &batch.blocks);
-    let calls = locate_blocks(&batch.blocks, asked, |node, call| async move {
+    let calls = locate_copies(&batch.blocks, asked, |node, call| async move {
         let peer = routing
             .peer(node)
             .filter(|_| !silent.lock().contains(&node))?;
-        let found = client.manage(&peer, call, PATIENCE).await;
+        let found = client.call(&peer, call, PATIENCE).await;
         if let Err(error) = &found {
             tracing::debug!(%node, %error, "a node does not say which blocks it has");
             silent.lock().insert(node);

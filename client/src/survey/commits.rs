@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use millpond_names::TreeCall;
+use millpond_names::calls::trees::CachedCommits;
 use millpond_net::block_client::PeerAddr;
 use millpond_ufs::hub::HubMount;
 
@@ -19,10 +19,13 @@ pub(crate) async fn cached_commits(cluster: &ClusterService, dir: &str) -> Optio
     let (snapshot, peers) = (cluster.snapshot(), cluster.peers.as_ref()?);
     let (mount, below) = snapshot.view().mounts.resolve(dir)?;
     HubMount::of(&mount.ufs).filter(|hub| hub.is_above_repositories(below))?;
-    let call = &TreeCall::CachedCommits(below.to_owned());
+    let call = &CachedCommits {
+        mount: mount.id,
+        dir: below.to_owned(),
+    };
     let ask = |node: PeerAddr| async move {
         let client = &peers.client;
-        let answer = client.manage_trees::<Vec<String>>(&node, mount.id, call, ANSWER_TIMEOUT);
+        let answer = client.call(&node, call.clone(), ANSWER_TIMEOUT);
         answer.await.unwrap_or_default()
     };
     let answers = join_all(snapshot.view().serving().map(PeerAddr::from).map(ask)).await;

@@ -9,9 +9,10 @@ use futures::stream::{self, BoxStream, SelectAll};
 use futures::{FutureExt as _, StreamExt as _};
 use millpond_proto::change::is_below;
 
+use super::claims::Claims;
 use super::links::{LinkResolver, is_dead_end};
 use super::pattern::{is_pattern, tidy};
-use super::refresh::{Refresher, is_covered};
+use super::refresh::Refresher;
 use super::search::{FoundPath, Match, SearchedTree, search};
 use super::walk::{WalkStep, WalkedFiles, steps_of};
 use super::walked_tree::{WalkOrder, WalkedTree};
@@ -25,8 +26,8 @@ const PARALLEL_REQUESTS: usize = 32;
 /// Number of named paths that are taken, and refreshed, together.
 const ROOT_BATCH: usize = 1 << 16;
 
-/// Most single files that are remembered. Further ones may be found twice.
-const MAX_CLAIMED: usize = 1 << 18;
+/// Most bytes of these paths.
+const ROOT_BATCH_BYTES: usize = 4 << 20;
 
 /// The use of the files that [`FileSystem::find_files`](crate::FileSystem::find_files) finds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,16 +60,22 @@ enum Task {
     List(String, Arc<WalkedTree>),
     /// The search for a named path that does not exist, with the error that says so.
     Search(String, ClientError),
+    /// A search that goes on once the path that it has named is being looked up.
+    Resume(Matches),
 }
 
 /// The answer to a request.
 enum Answer {
     LookedUp(String, Origin, Result<Box<FoundPath>, ClientError>),
     Listed(WalkStep, Arc<WalkedTree>),
-    /// The search for a pattern has failed.
-    Unmatched(String, ClientError),
-    Matched(Match<WalkedFiles>),
+    /// A result of a search, and the further ones.
+    Searched(SearchResult, Matches),
 }
+
+/// A match, or a pattern with the failure of its search.
+type SearchResult = Result<Match<WalkedFiles>, (String, ClientError)>;
+
+type Matches = BoxStream<'static, SearchResult>;
 
 /// The way in which a page was found.
 enum PageSource {
@@ -87,8 +94,7 @@ struct Finder {
     waiting: Vec<Task>,
     running: SelectAll<BoxStream<'static, Answer>>,
     ready: Vec<WalkStep>,
-    /// Real paths that were named, matched or linked to. Each is visited once, which also ends loops.
-    claimed: BTreeSet<String>,
+    claims: Claims,
 }
 
 /// Returns the files for which `roots` stand.
@@ -111,7 +117,7 @@ pub(crate) fn find(
         waiting: Vec::new(),
         running: SelectAll::new(),
         ready: Vec::new(),
-        claimed: BTreeSet::new(),
+        claims: Claims::default(),
     };
     stream::unfold(finder, |mut finder| async {
         Some((finder.next().await?, finder))
@@ -137,25 +143,41 @@ impl Finder {
                     self.take_page(page, &PageSource::Tree(tree))
                 }
                 Some(Answer::Listed(failed, _)) => return Some(failed),
-                Some(Answer::Unmatched(pattern, error)) => {
-                    return Some(WalkStep::Failed(pattern, error));
-                }
-                Some(Answer::Matched(Match::Name(_, path))) => {
-                    self.waiting.push(Task::LookUp(path, Origin::Named))
-                }
-                Some(Answer::Matched(Match::Path(_, found))) => self.enter(*found, Origin::Link),
-                Some(Answer::Matched(Match::Entries(_, page, matches))) => {
-                    let positions = matches.into_iter().map(|(_, position)| position);
-                    self.take_page(page, &PageSource::Search(positions.collect()));
-                }
+                Some(Answer::Searched(result, rest)) => self.take_match(result, rest),
                 None => {}
             }
         }
     }
 
+    /// Handles a `result` of a search, and continues with the `rest`.
+    fn take_match(&mut self, result: SearchResult, rest: Matches) {
+        match result {
+            // Braces make names far faster than these are looked up, and they would pile up.
+            Ok(Match::Name(_, path)) => {
+                self.waiting.push(Task::Resume(rest));
+                return self.waiting.push(Task::LookUp(path, Origin::Named));
+            }
+            Ok(Match::Path(_, found)) => self.enter(*found, Origin::Link),
+            Ok(Match::Entries(_, page, matches)) => {
+                let positions = matches.into_iter().map(|(_, position)| position);
+                self.take_page(page, &PageSource::Search(positions.collect()));
+            }
+            Err((pattern, error)) => self.ready.push(WalkStep::Failed(pattern, error)),
+        }
+        self.running.push(next_match(rest));
+    }
+
     /// Queues the next named paths. Returns false if there are none.
     async fn take_roots(&mut self) -> bool {
-        let roots: Vec<String> = self.roots.by_ref().take(ROOT_BATCH).collect();
+        let mut roots = Vec::new();
+        let mut bytes = 0;
+        for root in self.roots.by_ref().take(ROOT_BATCH) {
+            bytes += root.len();
+            roots.push(root);
+            if bytes >= ROOT_BATCH_BYTES {
+                break;
+            }
+        }
         if roots.is_empty() {
             return false;
         }
@@ -189,7 +211,10 @@ impl Finder {
                         .map(move |step| Answer::Listed(step, Arc::clone(&tree)))
                         .boxed()
                 }
-                Task::Search(pattern, missing) => matches_of(resolver, pattern, missing),
+                Task::Search(pattern, missing) => {
+                    next_match(matches_of(resolver, pattern, missing))
+                }
+                Task::Resume(rest) => next_match(rest),
                 Task::LookUp(path, origin) => {
                     let answer = async move {
                         let found = match resolves {
@@ -210,6 +235,7 @@ impl Finder {
 
     /// Queues a directory for listing, or yields a file. Skips paths that were seen before.
     fn enter(&mut self, (path, attr): (String, Attr), origin: Origin) {
+        let may_loop = matches!(origin, Origin::Link) && attr.is_dir();
         match origin {
             Origin::Named if !attr.is_dir() && !attr.is_file() => {
                 self.ready.push(WalkStep::Failed(
@@ -217,7 +243,7 @@ impl Finder {
                     ClientError::NotAFile { path },
                 ));
             }
-            _ if self.resolves && !self.claim(&path, &attr) => {}
+            _ if self.resolves && !self.claims.claim(&path, may_loop) => {}
             _ if attr.is_dir() => {
                 let tree = self.new_tree(&path, &attr);
                 self.waiting.push(Task::List(path, tree));
@@ -260,9 +286,9 @@ impl Finder {
             let path = page.path_of(entry);
             let is_wanted = match source {
                 PageSource::Search(matches) => {
-                    matches.contains(&position) && self.claim(&path, &entry.attr)
+                    matches.contains(&position) && self.claims.claim(&path, false)
                 }
-                PageSource::Tree(_) => !self.claimed.contains(&path),
+                PageSource::Tree(_) => !self.claims.contains(&path),
             };
             skipped.push(!is_wanted);
             match entry.attr.kind {
@@ -284,23 +310,21 @@ impl Finder {
         page.skipped = skipped;
         self.ready.push(WalkStep::Files(page));
     }
+}
 
-    /// Takes on the tree at the real `path`. Returns false if it lies in one that was taken on before.
-    fn claim(&mut self, path: &str, attr: &Attr) -> bool {
-        let is_new = !is_covered(path, &self.claimed);
-        if is_new && (attr.is_dir() || self.claimed.len() < MAX_CLAIMED) {
-            self.claimed.insert(path.to_owned());
-        }
-        is_new
-    }
+/// Returns the request for the next result of a search.
+fn next_match(matches: Matches) -> BoxStream<'static, Answer> {
+    let answer =
+        |(result, rest): (Option<_>, _)| ready(result.map(|it| Answer::Searched(it, rest)));
+    matches
+        .into_future()
+        .into_stream()
+        .filter_map(answer)
+        .boxed()
 }
 
 /// Returns the matches of `pattern`, and the error `missing` if it stands for nothing.
-fn matches_of(
-    resolver: Arc<LinkResolver>,
-    pattern: String,
-    missing: ClientError,
-) -> BoxStream<'static, Answer> {
+fn matches_of(resolver: Arc<LinkResolver>, pattern: String, missing: ClientError) -> Matches {
     let (mut missing, has_wildcard) = (Some(missing), is_pattern(&pattern));
     let results = search(resolver, &pattern)
         .map(Some)
@@ -311,11 +335,8 @@ fn matches_of(
         if !(has_wildcard && matches!(result, Some(Ok(Match::Name(..))))) {
             missing = None;
         }
-        ready(result.map(|result| match result {
-            Ok(found) => Answer::Matched(found),
-            // A retry must repeat the pattern, and not load all of a directory.
-            Err(error) => Answer::Unmatched(pattern.clone(), error),
-        }))
+        // A retry must repeat the pattern, and not load all of a directory.
+        ready(result.map(|result| result.map_err(|error| (pattern.clone(), error))))
     });
     answers.boxed()
 }

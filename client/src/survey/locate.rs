@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use millpond_names::calls::cache::Locate;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::wire::manage::{CacheCall, Presence};
 use millpond_proto::{BlockId, NodeId, Ring};
@@ -32,8 +33,19 @@ pub fn locate_blocks<'a, F: Future<Output = Option<Vec<Presence>>> + Send + 'a>(
     asked: BTreeMap<NodeId, Vec<usize>>,
     send: impl Fn(NodeId, CacheCall) -> F,
 ) -> Vec<BoxFuture<'a, NodeCopies>> {
+    locate_copies(blocks, asked, |node, call| send(node, call.into()))
+}
+
+/// Does the same as [`locate_blocks`] for a `send` that takes a typed call.
+pub fn locate_copies<'a, F: Future<Output = Option<Vec<Presence>>> + Send + 'a>(
+    blocks: &[BlockId],
+    asked: BTreeMap<NodeId, Vec<usize>>,
+    send: impl Fn(NodeId, Locate) -> F,
+) -> Vec<BoxFuture<'a, NodeCopies>> {
     let locate = |(node, positions): (NodeId, Vec<usize>)| {
-        let call = CacheCall::Locate(positions.iter().map(|at| blocks[*at]).collect());
+        let call = Locate {
+            blocks: positions.iter().map(|at| blocks[*at]).collect(),
+        };
         let copies = move |found: Vec<Presence>| {
             let found = positions.into_iter().zip(found);
             found.filter(|(_, here)| here.tier != Tier::None).collect()

@@ -2,14 +2,14 @@
 //!
 //! A list is one zstd frame of paths that each end with NUL, the only byte that no path contains.
 
-use std::io::{self, BufRead as _, BufReader, Cursor, Write as _};
+use std::io::{self, BufRead as _, BufReader, Cursor, Read, Seek, Write};
 use std::time::Duration;
 
-use millpond_net::NetError;
+use millpond_names::calls::cache::PutList;
 use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_proto::NodeId;
 use millpond_proto::job::ListId;
-use millpond_proto::wire::manage::{CacheCall, MAX_CALL_BYTES};
+use millpond_proto::wire::manage::MAX_CALL_BYTES;
 
 use crate::cluster::ClusterService;
 use crate::error::ClientError;
@@ -18,16 +18,55 @@ use crate::error::ClientError;
 const COPIES: usize = 3;
 /// Longest wait for a node to store one piece.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// Most bytes of a path in a list, with its end. The namespace allows 4,096.
+const MAX_PATH_BYTES: u64 = 64 << 10;
+/// The binary logarithm of the most memory that a list may ask its reader for. Ours ask for 2 MiB.
+const MAX_WINDOW_LOG: u32 = 23;
+
+/// Writes a list, one path at a time.
+pub struct ListWriter<W: Write>(zstd::Encoder<'static, W>);
+
+impl<W: Write> ListWriter<W> {
+    /// Begins a list in `out`.
+    ///
+    /// # Errors
+    /// The compressor has no memory.
+    pub fn new(out: W) -> io::Result<Self> {
+        zstd::Encoder::new(out, 0).map(Self)
+    }
+
+    /// Appends `path`.
+    ///
+    /// # Errors
+    /// The output fails.
+    pub fn add(&mut self, path: &str) -> io::Result<()> {
+        self.0.write_all(path.as_bytes())?;
+        self.0.write_all(b"\0")
+    }
+
+    /// Ends the list, and returns its output.
+    ///
+    /// # Errors
+    /// The output fails.
+    pub fn finish(self) -> io::Result<W> {
+        self.0.finish()
+    }
+}
+
+impl<W: Write> std::fmt::Debug for ListWriter<W> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ListWriter").finish_non_exhaustive()
+    }
+}
 
 /// Returns the list of `paths`.
 ///
 /// # Errors
 /// The compressor has no memory.
 pub fn encode_list(paths: impl IntoIterator<Item = impl AsRef<str>>) -> io::Result<Vec<u8>> {
-    let mut list = zstd::Encoder::new(Vec::new(), 0)?;
+    let mut list = ListWriter::new(Vec::new())?;
     for path in paths {
-        list.write_all(path.as_ref().as_bytes())?;
-        list.write_all(b"\0")?;
+        list.add(path.as_ref())?;
     }
     list.finish()
 }
@@ -37,16 +76,41 @@ pub fn encode_list(paths: impl IntoIterator<Item = impl AsRef<str>>) -> io::Resu
 /// # Errors
 /// The decompressor has no memory. A damaged list ends with an error in place of a path.
 pub fn decode_list(list: Vec<u8>) -> io::Result<impl Iterator<Item = io::Result<String>> + Send> {
-    let paths = BufReader::new(zstd::Decoder::new(Cursor::new(list))?).split(0);
-    Ok(paths.map(|path| String::from_utf8(path?).map_err(io::Error::other)))
+    read_list(Cursor::new(list))
 }
 
-/// Stores `list` on [`COPIES`] nodes, or on all that take it if those are fewer.
+/// Does the same as [`decode_list`] for a list that is not in memory.
+///
+/// # Errors
+/// The same.
+pub fn read_list(
+    list: impl Read + Send,
+) -> io::Result<impl Iterator<Item = io::Result<String>> + Send> {
+    let mut decoder = zstd::Decoder::new(list)?;
+    decoder.window_log_max(MAX_WINDOW_LOG)?;
+    let mut paths = BufReader::new(decoder);
+    let mut next = move || {
+        let mut path = Vec::new();
+        let len = (&mut paths).take(MAX_PATH_BYTES).read_until(0, &mut path)?;
+        if path.pop_if(|last| *last == 0).is_none() && len as u64 == MAX_PATH_BYTES {
+            return Err(io::Error::other("one of its paths has over 64 KiB"));
+        }
+        let path = String::from_utf8(path).map_err(io::Error::other)?;
+        Ok((len > 0).then_some(path))
+    };
+    Ok(std::iter::from_fn(move || next().transpose()))
+}
+
+/// Stores `list`, whose name is `id`, on [`COPIES`] nodes, or on all that take it if those are fewer.
 ///
 /// # Errors
 /// No node took it.
-pub(crate) async fn share(cluster: &ClusterService, list: &[u8]) -> Result<ListId, ClientError> {
-    let (id, snapshot) = (ListId::of(list), cluster.snapshot());
+pub(crate) async fn share(
+    cluster: &ClusterService,
+    id: ListId,
+    mut list: impl Read + Seek,
+) -> Result<ListId, ClientError> {
+    let snapshot = cluster.snapshot();
     let mut nodes: Vec<NodeId> = snapshot.view().serving().map(|member| member.id).collect();
     // Each list has an order of its own, which is the same whenever it is stored again.
     nodes.sort_by_cached_key(|node| ListId::of(format!("{id}{node}").as_bytes()));
@@ -58,9 +122,9 @@ pub(crate) async fn share(cluster: &ClusterService, list: &[u8]) -> Result<ListI
         let Some(peers) = cluster.peers.as_ref().filter(|_| copies < COPIES) else {
             break;
         };
-        match send(&peers.client, &peer, id, list).await {
+        match send(&peers.client, &peer, id, &mut list).await {
             Ok(()) => copies += 1,
-            Err(error) => failure = error.into(),
+            Err(error) => failure = error,
         }
     }
     if copies == 0 { Err(failure) } else { Ok(id) }
@@ -71,29 +135,44 @@ async fn send(
     client: &BlockClient,
     peer: &PeerAddr,
     id: ListId,
-    list: &[u8],
-) -> Result<(), NetError> {
+    list: &mut (impl Read + Seek),
+) -> Result<(), ClientError> {
+    let unreadable = |_| ClientError::BadPath {
+        path: format!("the list {id}"),
+        why: "its file cannot be read",
+    };
+    list.rewind().map_err(unreadable)?;
     let mut offset = 0;
-    for piece in list.chunks(MAX_CALL_BYTES) {
-        let end = offset + piece.len() as u64;
-        let call = CacheCall::PutList {
+    loop {
+        let mut data = Vec::new();
+        let mut piece = list.take(MAX_CALL_BYTES as u64);
+        let len = piece.read_to_end(&mut data).map_err(unreadable)?;
+        let last = len < MAX_CALL_BYTES;
+        let call = PutList {
             id,
             offset,
-            data: piece.to_vec(),
-            last: end == list.len() as u64,
+            data,
+            last,
         };
-        let has_all: bool = client.manage(peer, call, PATIENCE).await?;
-        if has_all {
-            break;
+        let has_all = client.call(peer, call, PATIENCE).await?;
+        if has_all || last {
+            return Ok(());
         }
-        offset = end;
+        offset += len as u64;
     }
-    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_small_list_with_an_endless_path_takes_no_memory() {
+        let list = encode_list(["/a", &"x".repeat(10 << 20)]).unwrap();
+        let mut paths = decode_list(list).unwrap();
+        assert_eq!(paths.next().unwrap().unwrap(), "/a");
+        paths.next().unwrap().unwrap_err();
+    }
 
     #[test]
     fn a_list_keeps_any_path() {

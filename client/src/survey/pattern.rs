@@ -2,14 +2,10 @@
 
 use std::sync::Arc;
 
+use super::braces::Alternatives;
+
 /// Most paths that the braces of one pattern may stand for in a command or a job.
 pub const MAX_ALTERNATIVES: usize = 1_000_000;
-
-/// Most bytes of the paths that braces stand for, for each path that is allowed.
-const BYTES_PER_ALTERNATIVE: usize = 256;
-
-/// So many bytes are allowed with any limit of paths.
-const LEAST_BYTES: usize = 1 << 20;
 
 /// A shell pattern for one name.
 ///
@@ -160,53 +156,7 @@ fn trim(name: &str) -> &str {
 /// Returns the texts that `{a,b}` and `{000..127}` in `pattern` stand for; `None` if they
 /// are more than `limit`, or if they have over 1 MiB and over 256 bytes for each of `limit`.
 pub fn expand_braces(pattern: &str, limit: usize) -> Option<Vec<String>> {
-    let max_bytes = limit.saturating_mul(BYTES_PER_ALTERNATIVE).max(LEAST_BYTES);
-    let mut texts = vec![String::new()];
-    let mut bytes = 0_usize;
-    for piece in pattern.split_inclusive('}') {
-        let group = piece
-            .strip_suffix('}')
-            .and_then(|open| open.rsplit_once('{'))
-            .filter(|(before, inside)| !before.ends_with('\\') && !inside.ends_with('\\'));
-        let group = group.and_then(|(before, inside)| Some((before, choices(inside, limit)?)));
-        let (before, choices) = group.unwrap_or_else(|| (piece, vec![String::new()]));
-        let added: usize = choices.iter().map(|it| before.len() + it.len()).sum();
-        bytes = (bytes.checked_mul(choices.len())?).checked_add(added.checked_mul(texts.len())?)?;
-        if texts.len() * choices.len() > limit || bytes > max_bytes {
-            return None;
-        }
-        // Copying all texts for each such piece would take quadratic time.
-        if let [only] = &choices[..] {
-            texts
-                .iter_mut()
-                .for_each(|text| text.extend([before, only]));
-            continue;
-        }
-        texts = (texts.iter())
-            .flat_map(|text| {
-                choices
-                    .iter()
-                    .map(move |choice| format!("{text}{before}{choice}"))
-            })
-            .collect();
-    }
-    Some(texts)
-}
-
-/// Returns the choices of the text `inside` braces; `None` if the braces are ordinary characters.
-fn choices(inside: &str, limit: usize) -> Option<Vec<String>> {
-    if inside.contains(',') {
-        return Some(inside.split(',').map(str::to_owned).collect());
-    }
-    let (first, last) = inside.split_once("..")?;
-    // No file name is longer, and all numbers get this width.
-    let width = match first.starts_with('0') {
-        true => u8::try_from(first.len()).ok()?.into(),
-        false => 0_usize,
-    };
-    let (first, last) = (first.parse::<u64>().ok()?, last.parse::<u64>().ok()?);
-    let numbers = (first.min(last)..=first.max(last)).take(limit.saturating_add(1));
-    Some(numbers.map(|number| format!("{number:0width$}")).collect())
+    Some(Alternatives::of(pattern, limit)?.collect())
 }
 
 /// Rewrites what the library spells otherwise than a shell, or refuses: `\`, `[^`, `**` and a `[` without `]`.

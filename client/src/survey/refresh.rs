@@ -122,7 +122,7 @@ impl Refresher {
 }
 
 /// Reports whether `path` lies in one of `trees`.
-pub(super) fn is_covered(path: &str, trees: &BTreeSet<String>) -> bool {
+fn is_covered(path: &str, trees: &BTreeSet<String>) -> bool {
     std::iter::successors(Some(path), |path| parent(path)).any(|path| trees.contains(path))
 }
 

@@ -4,18 +4,27 @@
 //! that, and an alternative that exists stands for itself.
 
 use std::collections::{BTreeMap, HashSet};
+use std::iter::Enumerate;
 
 use futures::future::{BoxFuture, ready, try_join_all};
 use futures::stream::{self, BoxStream, SelectAll};
 use futures::{FutureExt as _, StreamExt as _};
 use millpond_proto::path::join;
 
-use super::pattern::{MAX_ALTERNATIVES, PathPattern, expand_braces, is_pattern};
+use super::braces::Alternatives;
+use super::pattern::{MAX_ALTERNATIVES, PathPattern, is_pattern};
 use crate::attr::{Attr, DirEntry, FileKind};
 use crate::error::ClientError;
 
 /// Number of directories that are listed, and of paths that are looked up, at a time.
 const PARALLEL_REQUESTS: usize = 32;
+
+/// Bytes of the alternatives that are searched together, and so share their listings. A compiled
+/// pattern takes some forty times its length.
+const BATCH_BYTES: usize = 128 << 10;
+
+/// Most alternatives of a batch that may match directories. Each takes memory for all of them.
+const MAX_BRANCHING: usize = 32;
 
 /// A path without links, if its tree resolves them, and its attributes.
 pub type FoundPath = (String, Attr);
@@ -40,7 +49,7 @@ pub trait SearchedTree: Send + 'static {
 /// A result of a search. Each has the number of the braces' alternative that led to it.
 #[derive(Debug)]
 pub enum Match<Page> {
-    /// An alternative without wildcards. It may not exist.
+    /// An alternative without wildcards. It may not exist. No request is running when it is returned.
     Name(usize, String),
     /// A path that was looked up.
     Path(usize, Box<FoundPath>),
@@ -67,6 +76,8 @@ struct Search<T: SearchedTree> {
     tree: T,
     /// The pattern, until its braces are expanded or it has matched.
     unexpanded: Option<String>,
+    /// The pattern and those of its numbered alternatives that are still to be searched.
+    alternatives: Option<(String, Enumerate<Alternatives>)>,
     /// By path, so that alternatives share a request.
     waiting: BTreeMap<(String, Request), Vec<Branch>>,
     running: SelectAll<BoxStream<'static, Result<Answer<T>, T::Error>>>,
@@ -84,6 +95,7 @@ pub fn search<T: SearchedTree>(
     let mut search = Search {
         tree,
         unexpanded: Some(pattern.to_owned()),
+        alternatives: None,
         waiting: BTreeMap::new(),
         running: SelectAll::new(),
         ready: Vec::new(),
@@ -117,8 +129,16 @@ impl<T: SearchedTree> Search<T> {
                 Some(Err(error)) => return Some(Err(error)),
                 None if !self.waiting.is_empty() => {}
                 None => {
-                    let pattern = self.unexpanded.take()?;
-                    if let Err(error) = self.expand(pattern).await {
+                    if let Some(path) = self.unexpanded.take() {
+                        let Some(texts) = Alternatives::of(&path, MAX_ALTERNATIVES) else {
+                            let why = "its braces stand for too many paths, or too long ones; use a wildcard";
+                            return Some(Err(ClientError::BadPath { path, why }.into()));
+                        };
+                        self.alternatives = Some((path, texts.enumerate()));
+                    }
+                    let batch = self.next_batch()?;
+                    if let Err(error) = self.begin_all(batch).await {
+                        self.alternatives = None;
                         return Some(Err(error));
                     }
                 }
@@ -126,17 +146,28 @@ impl<T: SearchedTree> Search<T> {
         }
     }
 
-    /// Begins the search for each alternative of the braces in `pattern`.
-    async fn expand(&mut self, pattern: String) -> Result<(), T::Error> {
-        let Some(texts) = expand_braces(&pattern, MAX_ALTERNATIVES) else {
-            let why = "its braces stand for too many paths, or too long ones; use a wildcard";
-            return Err(ClientError::BadPath { path: pattern, why }.into());
-        };
+    /// Returns the next alternatives, or `None` at their end.
+    fn next_batch(&mut self) -> Option<Vec<(usize, String)>> {
+        let (pattern, texts) = self.alternatives.as_mut()?;
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut branching = 0;
+        for (number, text) in texts.filter(|(_, text)| text != pattern) {
+            let dirs = text.rsplit_once('/').map_or("", |(dirs, _)| dirs);
+            branching += usize::from(is_pattern(dirs) || text.ends_with("**"));
+            bytes += text.len() + size_of::<String>();
+            batch.push((number, text));
+            if bytes >= BATCH_BYTES || branching == MAX_BRANCHING {
+                break;
+            }
+        }
+        Some(batch).filter(|batch| !batch.is_empty())
+    }
+
+    /// Begins the search for each of `texts`, which are numbered alternatives.
+    async fn begin_all(&mut self, texts: Vec<(usize, String)>) -> Result<(), T::Error> {
         self.seen.clear();
-        let texts = texts
-            .into_iter()
-            .enumerate()
-            .filter(|(_, text)| *text != pattern);
+        let texts = texts.into_iter();
         let (wild, plain): (Vec<_>, Vec<_>) = texts.partition(|(_, text)| is_pattern(text));
         let names = plain.into_iter().rev();
         self.ready

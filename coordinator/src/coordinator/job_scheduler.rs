@@ -52,8 +52,9 @@ async fn run_round(context: &CoordinatorContext, table: &JobTable, view: &Cluste
         usage.update_mounts(&view.mounts);
         usage.update_stores(&view.mounts, Instant::now(), unix_ms(SystemTime::now()));
     }
-    let mut due = context.job_board.lock().plan(table, view, Instant::now());
     let now_ms = unix_ms(SystemTime::now());
+    let mut due = context.job_board.lock().fail_killers(table, view, now_ms);
+    due.extend(context.job_board.lock().plan(table, view, Instant::now()));
     due.extend(
         view.mounts
             .iter()

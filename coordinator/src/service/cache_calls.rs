@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::job::JobId;
-use millpond_proto::process::ProcessReport;
+use millpond_proto::process::{ClusterUsage, ProcessReport};
 use millpond_proto::usage::{MAX_CLIENT_NAME, Reporter, UsageKey};
 use millpond_proto::wire::pb::cache_server::Cache;
 use millpond_proto::wire::pb::{self, Document};
@@ -177,7 +177,11 @@ impl Cache for ControlService {
             let view = self.view()?;
             let mut ledger = self.context.usage.lock();
             ledger.update_mounts(&view.mounts);
-            Ok(Document::of(&ledger.tables(Instant::now())))
+            let now = Instant::now();
+            Ok(Document::of(&ClusterUsage {
+                tables: ledger.tables(now),
+                scanning: ledger.scanning_nodes(now),
+            }))
         };
         self.answer_call(ControlRpc::Usage, call).await
     }

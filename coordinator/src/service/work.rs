@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use millpond_proto::job::{Job, JobId, JobList, JobState};
+use millpond_proto::process::describe_scans;
 use millpond_proto::wire::pb::Document;
 use millpond_proto::work::{FullWorkReport, FullWorkResponse, WorkOrder, WorkResponse};
 use millpond_proto::{ErrorKind, MountPath, NodeId};
@@ -173,13 +174,16 @@ impl ControlService {
         };
         drop(board);
         let usage = self.context.usage.lock();
+        let scans = describe_scans(&usage.scanning_nodes(Instant::now()));
         for job in jobs
             .iter_mut()
             .filter(|job| job.state == JobState::Running && job.waits_for.is_none())
         {
-            job.waits_for = job
+            let unreachable = job
                 .node
                 .and_then(|runner| usage.reachability.obstacle_of(runner));
+            job.waits_for =
+                unreachable.or_else(|| scans.clone().filter(|_| !job.spec.metadata_only));
         }
         Ok(JobList {
             jobs,

@@ -5,6 +5,7 @@ use axum::extract::rejection::BytesRejection;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::job::{Job, JobList};
+use millpond_proto::usage::UsageTables;
 use millpond_proto::wire::pb::cache_server::Cache as _;
 use millpond_proto::wire::pb::{self, Document};
 use millpond_write_log::LogCall;
@@ -77,7 +78,9 @@ pub(super) async fn cached(caller: WebCaller, uri: Uri) -> ApiResult {
 /// `GET /usage`: returns the usage by mount, client, node and directory.
 pub(super) async fn usage(caller: WebCaller) -> ApiResult {
     let request = caller.inspect(pb::UsageRequest {})?;
-    relay(caller.service.usage(request).await?)
+    json(&parse::<UsageTables>(
+        &caller.service.usage(request).await?,
+    )?)
 }
 
 /// `GET /write-back`: returns the backlog of each write-back mount.

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use axum::extract::State;
 use millpond_net::control::ClusterStatus;
 use millpond_proto::health::{StoreHealth, StoreState};
+use millpond_proto::process::{ClusterUsage, describe_scans};
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::wire::pb;
+use millpond_proto::wire::pb::cache_server::Cache as _;
 use millpond_proto::wire::pb::change_node_request::Change;
 use millpond_proto::wire::pb::control_server::Control as _;
 use millpond_proto::wire::pb::monitor_server::Monitor as _;
@@ -47,7 +49,7 @@ pub(super) struct Cluster {
     healthy: bool,
     /// A sentence for each fault that an operator should look into.
     problems: Vec<String>,
-    /// A sentence for each setting that makes the cache slow.
+    /// A sentence for each setting or passing state that makes the cache slow.
     advice: Vec<String>,
     coordinators: Vec<Coordinator>,
     /// Number of cache nodes, in any state.
@@ -170,6 +172,8 @@ pub(super) async fn overview(caller: WebCaller) -> ApiResult {
     let stores = store_health(&caller, &status).await;
     let advice = stores.iter().filter_map(|store| store.advice(true));
     let advice = advice.map(|(finding, remedy)| format!("The {finding}: {remedy}."));
+    let scans = describe_scans(&scanning_nodes(&caller, &status).await);
+    let advice = advice.chain(scans.map(|nodes| format!("Jobs wait for {nodes}.")));
     let mut problems = store_problems(&stores, &status);
     problems.extend(cluster_problems(&status, &group));
     json(&Cluster {
@@ -294,6 +298,17 @@ async fn store_health(caller: &WebCaller, status: &ClusterStatus) -> Vec<StoreHe
     answer
         .and_then(|answer| parse(&answer).ok())
         .unwrap_or_default()
+}
+
+/// Returns the nodes that scan their disks. Only a leader knows them.
+async fn scanning_nodes(caller: &WebCaller, status: &ClusterStatus) -> Vec<NodeId> {
+    if status.leader.is_empty() {
+        return Vec::new();
+    }
+    let request = caller.as_coordinator(pb::UsageRequest {});
+    let answer = caller.service.usage(request).await.ok();
+    let usage = answer.and_then(|answer| parse::<ClusterUsage>(&answer).ok());
+    usage.unwrap_or_default().scanning
 }
 
 /// Returns a sentence for each of `stores` that is in trouble.

@@ -14,6 +14,7 @@
 //! | `records` | the TLS records that follow it |
 //! | `socket` | reading and writing, encrypted or in the clear, and files that the kernel sends |
 
+pub(crate) mod budget;
 mod connection;
 mod handshake;
 mod records;

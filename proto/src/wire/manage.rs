@@ -18,8 +18,7 @@ pub const MAX_CALL_BLOCKS: usize = 1800;
 /// Most bytes of a list, or of paths with attributes, in one call.
 pub const MAX_CALL_BYTES: usize = 40 << 10;
 
-/// A call about a node's cache. Clients may send `Locate`, `PutList`, `Renamed`, `Verified` and
-/// `IsVerified`; only nodes may send the others.
+/// A call about a node's cache, as it travels. `millpond-names` declares who may send each one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CacheCall {
     /// Asks which of these blocks the node has. Answered with a [`Presence`] for each.

@@ -12,13 +12,15 @@
 //! | `demand` | [`Demand`]: decides when a listing costs less than further look-ups |
 //! | `look_up` | [`look_up()`]: the cheapest request that tells the state of one path |
 //! | `wire`, `tree_calls` | the answers of nodes to look-ups; calls about flat listings |
-//! | `turns`, `unlinks`, `change_calls` | the order of the changes of one path; names that have lost their file; calls about both |
+//! | `turns`, `unlinks` | the order of the changes of one path; names that have lost their file |
+//! | `calls` | a type for each call to a node, with its answer and its senders |
 //!
 //! Everything but `look_up` is pure: time is an argument. Callers decide how long an
 //! answer is valid. Each answer carries the time at which the store was asked.
 
 mod cache;
-mod change_calls;
+#[doc(hidden)]
+pub mod calls;
 mod create_bursts;
 mod demand;
 mod flat_listing;
@@ -33,8 +35,6 @@ mod unlinks;
 mod wire;
 
 pub use cache::{Answer, ListingSummary, NameCache, NameLimits};
-#[doc(hidden)]
-pub use change_calls::ChangeCall;
 pub use create_bursts::{CreateBursts, LARGEST_GROUP};
 pub use demand::{Demand, EarnedListing, LONG_LIFETIME, Miss};
 pub use flat_listing::{ChangedPaths, DirectoryScan, FlatListing, FlatMiss, PageKeys};

@@ -10,9 +10,8 @@ use crate::listing::ListingId;
 use crate::page::NamesPage;
 use crate::wire::NameState;
 
-/// A call about trees. Paths are relative to the mount that the request names. Clients may send
-/// only `ListFlat`, `CachedCommits`, `Keys`, `NewKey`, `DiskState` and `FindRenamed`.
-/// Nodes before 0.7.0 refuse the calls from `Keys` on.
+/// A call about trees, as it travels. Paths are relative to the mount that the request names. Nodes
+/// before 0.7.0 refuse the calls from `Keys` on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum TreeCall {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use millpond_proto::ErrorKind;
 
 use super::backend::ObjectMeta;
-use super::client::{etag_version, xml_time};
+use super::client::{etag_version, http_date, xml_time};
 use super::xml;
 use crate::error::{UfsError, UfsOp};
 use crate::name;
@@ -28,6 +28,8 @@ pub(crate) struct ListedNames {
     pub(crate) folder_blobs: Option<Vec<String>>,
     /// All objects of a flat listing.
     pub(crate) objects: Vec<ObjectMeta>,
+    /// True if a flat listing may have directories that look like files, or come out of order.
+    pub(crate) has_directories: bool,
 }
 
 /// Returns the token of the page after one that has `token` and this `IsTruncated`. It is empty if
@@ -75,6 +77,11 @@ pub(crate) fn take_objects(body: Bytes) -> (Bytes, ListedNames) {
         {
             let version = field(["ETag", "Etag"]).map(|etag| etag_version(&etag));
             let mtime = xml::text(element.content, "LastModified").and_then(|it| xml_time(&it));
+            let mtime = mtime.or_else(|| http_date(&xml::text(element.content, "Last-Modified")?));
+            // Only Azure's accounts with a hierarchical namespace name a type.
+            listed.has_directories |= element.tag == "Blob"
+                && (element.content.contains("<ResourceType>")
+                    || (size == 0 && is_folder_blob(element.content) != Some(false)));
             listed.objects.push(ObjectMeta {
                 key,
                 size,

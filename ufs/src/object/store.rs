@@ -167,16 +167,14 @@ impl ObjectBackend for StoreBackend {
         token: Option<String>,
         max: usize,
     ) -> Result<Option<RawPage>, UfsError> {
-        // Azure cannot begin at a key. SeaweedFS has real directories, and sorts each by itself.
-        if self.service == StoreService::Azure
-            || self.is_seaweed.load(Ordering::Relaxed)
-            || !self.sorts_keys
-        {
+        // SeaweedFS has real directories, and sorts each by itself.
+        if self.is_seaweed.load(Ordering::Relaxed) || !self.sorts_keys {
             return Ok(None);
         }
         let log = CallLog::new(Some(Listing::Flat));
+        let offset = after.filter(|_| token.is_none());
         let options = PaginatedListOptions {
-            offset: after.filter(|_| token.is_none()),
+            offset: offset.clone(),
             max_keys: Some(max),
             page_token: token,
             ..PaginatedListOptions::default()
@@ -186,9 +184,19 @@ impl ObjectBackend for StoreBackend {
         // An object that was left out would count as absent.
         let listed = state
             .listed
-            .filter(|it| it.hidden == 0 && !state.is_seaweed);
-        Ok(listed.map(|listed| RawPage {
-            objects: listed.objects,
+            .filter(|it| it.hidden == 0 && !it.has_directories && !state.is_seaweed);
+        let Some(mut objects) = listed.map(|listed| listed.objects) else {
+            return Ok(None);
+        };
+        if let Some(offset) = offset.filter(|_| self.service == StoreService::Azure) {
+            // Its emulator ignores the key at which to begin. Azure itself includes that key.
+            if objects.first().is_some_and(|first| first.key < offset) {
+                return Ok(None);
+            }
+            objects.retain(|object| object.key != offset);
+        }
+        Ok(Some(RawPage {
+            objects,
             next,
             ..RawPage::default()
         }))

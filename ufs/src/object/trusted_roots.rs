@@ -4,17 +4,16 @@ mod self_signed;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 
 use object_store::client::{HttpClient, HttpConnector as _, ReqwestConnector};
 use object_store::{ClientConfigKey, ClientOptions};
-use rand::seq::SliceRandom as _;
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use self::self_signed::is_refused_server;
+use super::resolver::SharedResolver;
 use crate::environment::Environment;
 use crate::error::UfsError;
 use crate::options::{OptionSet, invalid};
@@ -103,6 +102,9 @@ impl TrustedRoots {
             .is_none_or(|it| it.self_signed.is_none())
         {
             let connector = ReqwestConnector::default();
+            let options = &options
+                .clone()
+                .with_dns_resolver(Arc::new(SharedResolver::default()));
             return match connector.connect(options) {
                 // The system may have no authorities, and plain HTTP needs none.
                 Err(_) if allows_http => {
@@ -115,7 +117,7 @@ impl TrustedRoots {
         let agent = options.get_config_value(&ClientConfigKey::UserAgent);
         let mut builder = (self.apply(reqwest::Client::builder()))
             .http1_only()
-            .dns_resolver(ShufflingResolver)
+            .dns_resolver(SharedResolver::default())
             .https_only(!allows_http)
             .user_agent(agent.unwrap_or_default())
             .default_headers(options.get_default_headers().cloned().unwrap_or_default())
@@ -138,23 +140,6 @@ impl TrustedRoots {
             })?;
         Ok(HttpClient::new(client))
     }
-}
-
-/// Spreads connections over all servers that share a name, as the client of `object_store` does.
-struct ShufflingResolver;
-
-impl Resolve for ShufflingResolver {
-    fn resolve(&self, name: Name) -> Resolving {
-        Box::pin(async move {
-            let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            Ok(shuffled(found.collect()))
-        })
-    }
-}
-
-fn shuffled(mut addresses: Vec<SocketAddr>) -> Addrs {
-    addresses.shuffle(&mut rand::rng());
-    Box::new(addresses.into_iter())
 }
 
 impl GivenRoots {
@@ -309,13 +294,6 @@ mod tests {
             assert_eq!(client.execute(asked).await.is_ok(), is_trusted);
         }
         serving.abort();
-    }
-
-    #[test]
-    fn each_address_of_a_name_comes_first_at_times() {
-        let all = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
-        let firsts = (0..200).filter_map(|_| shuffled(all.into()).next());
-        assert_eq!(firsts.collect::<BTreeSet<_>>(), BTreeSet::from(all));
     }
 
     #[test]

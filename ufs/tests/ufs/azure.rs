@@ -44,6 +44,33 @@ async fn real_directories_are_listed_created_and_removed() {
 }
 
 #[tokio::test]
+async fn only_a_tree_without_directories_of_any_kind_is_listed_flat() {
+    let (account, ufs) = mount().await;
+    for (key, data) in [("dir/a", "1"), ("dir/b/c", ""), ("dir/b/d", "3")] {
+        account.put(key, blob(data));
+    }
+    let keys = async |after| {
+        let page = ufs.sorted_keys("dir", after, None).await;
+        page.map(|page| page.entries).map_err(|error| error.kind())
+    };
+    assert_eq!(keys("").await, Err(ErrorKind::Unsupported));
+
+    account.state.lock().is_flat = true;
+    let all = keys("").await.unwrap();
+    let names = all.iter().map(|entry| &*entry.name);
+    assert_eq!(names.collect::<Vec<_>>(), ["a", "b/c", "b/d"]);
+    assert_eq!(all[0], ufs.list("dir").try_concat().await.unwrap()[0]);
+    assert_eq!(keys("b/c").await.unwrap(), all[2..]);
+
+    let folder = Blob {
+        is_folder: true,
+        ..blob("")
+    };
+    account.put("dir/folder", folder);
+    assert_eq!(keys("").await, Err(ErrorKind::Unsupported));
+}
+
+#[tokio::test]
 async fn a_folder_blob_is_a_directory_and_is_removed_as_one() {
     let (account, ufs) = mount().await;
     let folder = Blob {

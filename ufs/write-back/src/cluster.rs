@@ -272,6 +272,20 @@ fn spread<'a>(
 mod tests {
     use super::*;
 
+    /// Nodes of different releases work together, so the bytes of a line must never change.
+    #[test]
+    fn calls_keep_their_bytes() {
+        use millpond_proto::wire::query::{decode, encode};
+        for line in include_str!("calls.tsv").lines() {
+            let (hex, value) = line.split_once('\t').unwrap();
+            let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+            let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+            let call: NodeCall = decode(&bytes).unwrap();
+            assert_eq!(format!("{call:?}"), value);
+            assert_eq!(encode(&call).unwrap(), bytes);
+        }
+    }
+
     #[test]
     fn shards_go_to_other_hosts_and_zones_first() {
         let places = [

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_names::{ChangedPaths, ListingId, ListingPart, TreeCall, age_in_ms, instant_before};
+use millpond_names::calls::trees::{self, Pages, TakeOver, TakeOverPart};
+use millpond_names::{ChangedPaths, ListingId, ListingPart, age_in_ms, instant_before};
 use millpond_net::clock;
 use millpond_proto::lease::WRITER_RETRY;
 use millpond_proto::{ErrorKind, NodeId};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use super::TreeLinks;
 use super::holder::ListingUse;
-use super::{NO_MOUNT, TreeLinks};
 use crate::metadata::{NodeMetadata, ResolvedPath};
 
 /// Longest time by which flat listings delay the end of a node.
@@ -50,24 +51,26 @@ impl NodeMetadata {
                 let below = offer.tree.below.clone();
                 let listing = offer.id;
                 let age_ms = age_in_ms(offer.asked_at, clock::now());
-                let call = match are_parts {
-                    true => TreeCall::TakeOverPart {
+                let mount = offer.tree.mount;
+                let outcome = if are_parts {
+                    let call = TakeOverPart {
+                        mount,
                         below,
                         listing,
                         age_ms,
-                    },
-                    false => TreeCall::TakeOver {
+                    };
+                    links.call_node(successor, call, HAND_OVER_LIMIT).await
+                } else {
+                    let call = TakeOver {
+                        mount,
                         below,
                         listing,
                         age_ms,
-                    },
+                    };
+                    links.call_node(successor, call, HAND_OVER_LIMIT).await
                 };
                 attempts -= 1;
-                let mount = offer.tree.mount;
-                match links
-                    .call_node::<()>(successor, mount, &call, HAND_OVER_LIMIT)
-                    .await
-                {
+                match outcome {
                     Some(Err(error)) if error.kind() == ErrorKind::Busy && attempts > 0 => {}
                     outcome => break matches!(outcome, Some(Ok(()))),
                 }
@@ -77,7 +80,7 @@ impl NodeMetadata {
         }
     }
 
-    /// Answers [`TreeCall::TakeOver`]: copies the `listing` of `tree` from the node `source`.
+    /// Answers the call `TakeOver`: copies the `listing` of `tree` from the node `source`.
     pub(crate) async fn take_over_tree(
         &self,
         source: NodeId,
@@ -106,13 +109,12 @@ impl NodeMetadata {
         self.tasks.spawn(async move {
             let links = &links;
             let patience = links.peers.timeouts().tree_holder();
-            let call = TreeCall::ChangedPaths(listing);
-            let changed =
-                links.call_node::<Option<ChangedPaths>>(source, NO_MOUNT, &call, patience);
+            let call = trees::ChangedPaths { listing };
+            let changed = links.call_node(source, call, patience);
             let changed = changed.await.and_then(Result::ok).flatten();
             let fetch = |from| async move {
-                let call = TreeCall::Pages { listing, from };
-                let parts = links.call_node::<Vec<ListingPart>>(source, NO_MOUNT, &call, patience);
+                let call = Pages { listing, from };
+                let parts = links.call_node(source, call, patience);
                 parts.await.and_then(Result::ok).unwrap_or_default()
             };
             holder.transfer(id, changed, fetch).await;
@@ -121,12 +123,12 @@ impl NodeMetadata {
         let _ = end.await;
     }
 
-    /// Answers [`TreeCall::ChangedPaths`].
+    /// Answers the call `ChangedPaths`.
     pub(crate) fn changed_in_tree(&self, listing: ListingId) -> Option<ChangedPaths> {
         self.trees.holder.changed_paths(listing)
     }
 
-    /// Answers [`TreeCall::Pages`].
+    /// Answers the call `Pages`.
     pub(crate) async fn pages_of_tree(&self, listing: ListingId, from: String) -> Vec<ListingPart> {
         self.trees.holder.pages_from(listing, from).await
     }

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
-use millpond_names::{HeardChanges, LoadedTree, TreeAnswer, TreeCall, TreeQuestion};
+use millpond_names::calls::trees::{Ask, ChangesSince};
+use millpond_names::{HeardChanges, LoadedTree, TreeAnswer, TreeQuestion};
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_net::clock::BootTime;
+use millpond_proto::wire::call::NodeCall;
 use millpond_proto::wire::query::PathInMount;
 use millpond_proto::{ErrorKind, MountId, NodeId};
 use rand::seq::IteratorRandom as _;
-use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::holder::PAGE_WAIT;
@@ -26,9 +27,6 @@ const HOLDERS: usize = 2;
 
 /// Number of nodes that are asked for the loaded trees.
 const WITNESSES: usize = 3;
-
-/// The mount in calls that concern none.
-pub(crate) const NO_MOUNT: MountId = MountId(0);
 
 /// The other nodes, as this one reaches them.
 #[derive(Debug, Clone)]
@@ -71,9 +69,9 @@ impl TreeLinks {
         }
         let peers = self.peers.clone();
         let mut asking = Box::pin(async move {
-            let call = TreeCall::Ask(question);
+            let call = Ask { mount, question };
             let answer = peers
-                .manage_trees(&peer, mount, &call, peers.timeouts().tree_holder())
+                .call(&peer, call, peers.timeouts().tree_holder())
                 .await;
             if answer
                 .as_ref()
@@ -96,27 +94,26 @@ impl TreeLinks {
     }
 
     /// Sends `call` to `node` once. A node that misses it is told by the next reader or recall.
-    pub(super) async fn tell(&self, node: NodeId, call: &TreeCall) {
+    pub(super) async fn tell(&self, node: NodeId, call: &impl NodeCall<Answer = ()>) {
         if node != self.me {
-            self.call_node::<()>(node, NO_MOUNT, call, self.peers.timeouts().memory_answer())
+            self.call_node(node, call.clone(), self.peers.timeouts().memory_answer())
                 .await;
         }
     }
 
     /// Sends `call` to `node` once, and returns the outcome; `None` if there is no such node.
-    pub(super) async fn call_node<T: DeserializeOwned>(
+    pub(super) async fn call_node<C: NodeCall>(
         &self,
         node: NodeId,
-        mount: MountId,
-        call: &TreeCall,
+        call: C,
         patience: Duration,
-    ) -> Option<Result<T, NetError>> {
+    ) -> Option<Result<C::Answer, NetError>> {
         let peer = self.address(node)?;
-        Some(self.peers.manage_trees(&peer, mount, call, patience).await)
+        Some(self.peers.call(&peer, call, patience).await)
     }
 
     /// Sends `call` to all other nodes once.
-    pub(super) async fn tell_all(&self, call: &TreeCall) {
+    pub(super) async fn tell_all(&self, call: &impl NodeCall<Answer = ()>) {
         join_all(self.others().iter().map(|peer| self.tell(peer.id, call))).await;
     }
 
@@ -129,11 +126,11 @@ impl TreeLinks {
         // Calls that failed while this node was cut off say nothing about the peer.
         self.peers.end_pause(peer.id);
         let age = BootTime::now().0.saturating_sub(since.0);
-        let call = TreeCall::ChangesSince(age.as_millis() as u64);
+        let call = ChangesSince {
+            age_ms: age.as_millis() as u64,
+        };
         let patience = self.peers.timeouts().longest_absence();
-        self.peers
-            .manage_trees(peer, NO_MOUNT, &call, patience)
-            .await
+        self.peers.call(peer, call, patience).await
     }
 
     /// Returns the part of `tree` that lies in its mount, with the open store.
@@ -149,16 +146,15 @@ impl TreeLinks {
     }
 
     /// Asks some other nodes for trees with `call`. Returns `None` if there are nodes, and none answers.
-    pub(super) async fn recall(&self, call: &TreeCall) -> Option<Vec<LoadedTree>> {
+    pub(super) async fn recall(
+        &self,
+        call: impl NodeCall<Answer = Vec<LoadedTree>>,
+    ) -> Option<Vec<LoadedTree>> {
         let others = self.others().into_iter();
         let witnesses = others.choose_multiple(&mut rand::rng(), WITNESSES);
         let ask = |peer| {
-            self.peers.manage_trees::<Vec<_>>(
-                peer,
-                NO_MOUNT,
-                call,
-                self.peers.timeouts().memory_answer(),
-            )
+            self.peers
+                .call(peer, call.clone(), self.peers.timeouts().memory_answer())
         };
         let answers = join_all(witnesses.iter().map(ask)).await;
         let has_answer = answers.is_empty() || answers.iter().any(Result::is_ok);

@@ -244,11 +244,14 @@ impl BlockIndex {
         evicted
     }
 
-    /// Evicts one block, if any gives way to the block `id` with `policy`.
+    /// Evicts one block, if any gives way to the block `id` with `policy`. The order is that for
+    /// bytes: a held or pinned block takes the room of unheld ones first, any other that of idle ones.
     fn free_slot(&mut self, id: &BlockId, policy: Policy, demand: Demand) -> EvictedBlocks {
-        let idle = self.held.evict_idle(1, demand);
-        if !idle.is_empty() {
-            return idle;
+        if policy == Policy::ScanResistant || !self.exceeds_unheld_slots() {
+            let idle = self.held.evict_idle(1, demand);
+            if !idle.is_empty() {
+                return idle;
+            }
         }
         let has_held = self.held.len() as u64 > self.pinned().files;
         let takes_held = match policy {
@@ -476,6 +479,34 @@ mod tests {
         read(&mut index, 2000..2010, Policy::ScanResistant);
         assert_eq!(read(&mut index, 0..1000, Policy::Hold), 630);
         assert_eq!(read(&mut index, 2000..2010, Policy::ScanResistant), 10);
+    }
+
+    #[test]
+    fn loads_evict_in_the_same_order_whether_bytes_or_the_count_are_the_limit() {
+        for mut index in [small_index(), BlockIndex::new(640 * ALLOCATION_UNIT)] {
+            let load = |index: &mut BlockIndex, blocks: Range<u64>| {
+                index.begin_load();
+                let mut entry = BlockEntry::new(0, 1, 1, Policy::Hold, None);
+                entry.is_ready = true;
+                for block in blocks {
+                    index.insert(id(block), entry, Demand::Load, &mut Vec::new());
+                }
+            };
+            let kept = |index: &mut BlockIndex, blocks: Range<u64>| {
+                blocks.filter(|block| index.is_ready(&id(*block))).count()
+            };
+            read(&mut index, 0..640, Policy::ScanResistant);
+            load(&mut index, 1000..1200);
+            load(&mut index, 2000..2200);
+            assert_eq!(kept(&mut index, 1000..2200), 400);
+            // Only now does an idle data set give way, and other mounts keep their sixty-fourth.
+            load(&mut index, 3000..3430);
+            let left = [0..640, 1000..1200, 2000..2200, 3000..3430];
+            assert_eq!(
+                left.map(|blocks| kept(&mut index, blocks)),
+                [10, 0, 200, 430]
+            );
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use millpond_disk::direct::is_uncached;
+use millpond_disk::read_up_to;
 use millpond_proto::BlockId;
 use millpond_proto::checksum::{PAGE_SIZE, page_count};
 use millpond_proto::wire::frame::Tier;
@@ -184,10 +185,23 @@ impl FileRange {
         &self.opened.checksums[first..][..page_count(self.len) as usize]
     }
 
-    /// Returns a copy of the bytes, which were not verified. `None` if the page cache has lost them. Never waits.
+    /// Returns a copy of the bytes, which were not verified. `None` if the disk does not deliver them in time.
+    ///
+    /// # Cancel safety
+    /// Like [`DiskTier::open_file`].
     #[doc(hidden)]
-    pub fn read_cached(&self) -> Option<Hit> {
-        let bytes = read_cached(self.file(), self.start, self.len as usize).ok()?;
+    pub async fn read(&self) -> Option<Hit> {
+        let start = self.start;
+        let len = self.len as usize;
+        let bytes = match read_cached(self.file(), start, len) {
+            Ok(bytes) => bytes,
+            // tmpfs and overlayfs cannot read without waiting.
+            Err(_) => {
+                let read = move |file: &File| read_up_to(file, start, len);
+                let bytes = self.read_on_thread(read).await;
+                bytes.filter(|bytes| bytes.len() == len)?
+            }
+        };
         Some(Hit {
             data: bytes.into(),
             checksums: self.checksums().to_vec(),
@@ -205,21 +219,26 @@ impl FileRange {
         if self.cached_at.elapsed() < CACHED_FOR {
             return true;
         }
-        let (opened, start) = (Arc::clone(&self.opened), self.start + u64::from(offset));
+        let start = self.start + u64::from(offset);
+        let read = move |file: &File| read_ahead(file, start, len);
+        self.read_on_thread(read).await == Some(true)
+    }
+
+    /// Runs `read` on a thread of the disk. Returns `None` if it fails, or the disk hangs.
+    async fn read_on_thread<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        let opened = Arc::clone(&self.opened);
         let read = move |blocks: &BlockDir, id: &BlockId| {
             let operation = blocks.monitor.start_read(id);
-            match read_ahead(&opened.file, start, len) {
-                Ok(is_whole) => {
-                    operation.succeeded();
-                    is_whole.then_some(())
-                }
-                Err(error) => {
-                    operation.failed(&error);
-                    None
-                }
+            let outcome = read(&opened.file);
+            match &outcome {
+                Ok(_) => operation.succeeded(),
+                Err(error) => operation.failed(error),
             }
+            outcome.ok()
         };
-        let read = self.tier.read_unless_hanging(&self.id, read).await;
-        read.is_some()
+        self.tier.read_unless_hanging(&self.id, read).await
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use millpond_names::TreeCall;
+use millpond_names::calls::trees::FindRenamed;
 use millpond_proto::{BlockId, FileVersion};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -16,7 +16,7 @@ use crate::cluster::snapshot::OWNERS;
 use crate::data::DataService;
 use crate::retry::StoreRetries;
 
-/// A node's answer to [`TreeCall::FindRenamed`].
+/// A node's answer to [`FindRenamed`].
 type Whereabouts = (Option<(String, FileVersion)>, bool);
 
 impl OpenFile {
@@ -90,7 +90,8 @@ impl DataService {
         let Some(peers) = &self.cluster.peers else {
             return (None, false);
         };
-        let call = TreeCall::FindRenamed {
+        let call = FindRenamed {
+            mount: file.mount,
             below: file.below.clone(),
             version: file.version.clone(),
             size: file.size,
@@ -102,11 +103,7 @@ impl DataService {
         let patience = self.cluster.timeouts().writer_patience();
         let mut answers = FuturesUnordered::new();
         for node in &nodes {
-            answers.push(
-                peers
-                    .client
-                    .manage_trees::<Whereabouts>(node, file.mount, &call, patience),
-            );
+            answers.push(peers.client.call(node, call.clone(), patience));
         }
         let mut is_unsettled = false;
         while let Some(answer) = answers.next().await {

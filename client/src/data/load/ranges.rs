@@ -13,7 +13,7 @@ use crate::cluster::peers::Peers;
 use crate::data::DataService;
 use crate::data::fetch::OpenFile;
 use crate::error::ClientError;
-use crate::survey::{locate_blocks, positions_by_owner};
+use crate::survey::{locate_copies, positions_by_owner};
 
 /// Blocks that are filled at a time.
 const PARALLEL_BLOCKS: usize = 32;
@@ -71,11 +71,11 @@ impl DataService {
     async fn cached_at_owners(&self, peers: &Peers, blocks: Vec<BlockId>) -> HashSet<BlockId> {
         let snapshot = &self.cluster.snapshot();
         let asked = positions_by_owner(&snapshot.routing().ring, &blocks, 1);
-        let calls = locate_blocks(&blocks, asked, |node, call| async move {
+        let calls = locate_copies(&blocks, asked, |node, call| async move {
             let owner = snapshot.peer(node)?;
             peers
                 .client
-                .manage(&owner, call, peers.client.timeouts().inventory())
+                .call(&owner, call, peers.client.timeouts().inventory())
                 .await
                 .ok()
         });

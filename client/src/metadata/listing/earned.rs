@@ -44,7 +44,8 @@ impl MetadataService {
 
     /// Lists `pages` of `dir` into the cache, once for all concurrent callers.
     fn list_earned(self: &Arc<Self>, dir: &str, pages: usize) -> SharedCall<()> {
-        self.earned_listings
+        self.listed_ahead
+            .earned
             .join(dir.to_owned(), &self.cluster.tasks, || {
                 let service = Arc::clone(self);
                 let dir = dir.to_owned();

@@ -32,7 +32,7 @@ const SWEEP_INTERVAL: f64 = 0.7;
 
 /// The walks in progress, by mount.
 #[derive(Debug, Default)]
-pub(crate) struct Walks(Mutex<HashMap<MountId, Arc<SharedWalk>>>);
+pub(super) struct Walks(Mutex<HashMap<MountId, Arc<SharedWalk>>>);
 
 #[derive(Debug)]
 struct SharedWalk {
@@ -89,7 +89,7 @@ impl MetadataService {
     }
 
     fn walk_in(&self, mount: MountId) -> Option<Arc<SharedWalk>> {
-        let walk = Arc::clone(self.walks.0.lock().get(&mount)?);
+        let walk = Arc::clone(self.listed_ahead.walks.0.lock().get(&mount)?);
         (walk.generation == self.cluster.snapshot().generation).then_some(walk)
     }
 
@@ -100,7 +100,11 @@ impl MetadataService {
             state: Mutex::new(Walk::new(clock::now())),
             turn: tokio::sync::Mutex::default(),
         });
-        self.walks.0.lock().insert(mount, Arc::clone(&walk));
+        self.listed_ahead
+            .walks
+            .0
+            .lock()
+            .insert(mount, Arc::clone(&walk));
         let service = Arc::downgrade(self);
         let watched = Arc::clone(&walk);
         self.cluster.tasks.start(async move {
@@ -108,7 +112,7 @@ impl MetadataService {
                 sleep(IDLE_LIMIT / 4).await;
             }
             if let Some(service) = service.upgrade() {
-                let mut walks = service.walks.0.lock();
+                let mut walks = service.listed_ahead.walks.0.lock();
                 walks.retain(|_, walk| !Arc::ptr_eq(walk, &watched));
             }
         });

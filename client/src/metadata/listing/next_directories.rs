@@ -26,14 +26,14 @@ const WALK_PAUSE: Duration = Duration::from_millis(500);
 
 /// The order in which programs visit directories.
 #[derive(Debug)]
-pub(crate) struct NextDirectories {
+pub(super) struct NextDirectories {
     predictor: Mutex<SiblingPredictor>,
     /// Limits the listings ahead of all programs.
     slots: Arc<Semaphore>,
 }
 
 impl NextDirectories {
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             predictor: Mutex::default(),
             slots: Arc::new(Semaphore::new(2 * MOST_AHEAD as usize)),
@@ -70,7 +70,7 @@ impl MetadataService {
             // Listings are not cached.
             return;
         }
-        let predictor = &self.next_directories.predictor;
+        let predictor = &self.listed_ahead.next_directories.predictor;
         if !predictor.lock().knows(parent) {
             let age = self.learn_subdirectories(parent);
             if cause == ListingCause::AheadOfWalk && age.is_some_and(|age| age < WALK_PAUSE) {
@@ -93,7 +93,9 @@ impl MetadataService {
                 continue;
             }
             // If no slot is free, the program is faster than the store.
-            let Ok(turn) = Arc::clone(&self.next_directories.slots).try_acquire_owned() else {
+            let Ok(turn) =
+                Arc::clone(&self.listed_ahead.next_directories.slots).try_acquire_owned()
+            else {
                 return;
             };
             let metadata = Arc::clone(self);
@@ -120,7 +122,11 @@ impl MetadataService {
                 names.push(&entry.name);
             }
         }
-        self.next_directories.predictor.lock().learn(parent, names);
+        self.listed_ahead
+            .next_directories
+            .predictor
+            .lock()
+            .learn(parent, names);
         Some(listing.asked_at.age())
     }
 }

@@ -209,7 +209,7 @@ impl SharedListing {
                     }
                     cache.end_listing(id);
                 }
-                service.next_directories.forget(path);
+                service.listed_ahead.next_directories.forget(path);
                 (self.listings.observer)(path, std::mem::take(&mut state.names));
             }
             Err(error) => {

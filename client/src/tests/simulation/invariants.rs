@@ -86,7 +86,11 @@ impl Invariants {
                 false => Ok(()),
             };
         };
-        match ask_node(cluster, node, |it| it.lease_left(metadata.origin, seen)).flatten() {
+        match ask_node(cluster, node, |it| {
+            it.lease_left(metadata.announcements.origin(), seen)
+        })
+        .flatten()
+        {
             Some(awaited) if awaited < left => Err(format!(
                 "client {id} caches for {left:?}, but node {node} waits only {awaited:?}"
             )),
@@ -101,7 +105,12 @@ fn check_pending(cluster: &SimulatedCluster, client: usize) -> Result<(), String
     if !cluster.store.holds_change_of(id) {
         return Ok(());
     }
-    let origin = cluster.programs[client].fs.services.metadata.origin;
+    let origin = cluster.programs[client]
+        .fs
+        .services
+        .metadata
+        .announcements
+        .origin();
     for node in cluster.serving() {
         let left = ask_node(cluster, node, |it| it.pending_left(origin)).unwrap();
         if left < cluster.timeouts().writer_patience() {

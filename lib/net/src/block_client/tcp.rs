@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant as StdInstant};
 
 use futures::FutureExt;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quinn::Connection;
 use rustls::pki_types::ServerName;
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tracing::{debug, info};
@@ -25,11 +25,16 @@ use super::peer::{PeerExchange, PeerState};
 use crate::NetError;
 use crate::lane::Lane;
 use crate::stream::{ReceiveHalf, SendHalf};
+use crate::tcp::budget::SocketShare;
 use crate::tcp::{self, Encryption, TcpConnection, configure_socket};
 
 /// The most connections to one peer for blocks, and the most for questions. Further requests wait,
 /// or take QUIC if they may.
 const MAX_CONNECTIONS: usize = 128;
+
+/// Connections that requests may use at one peer without QUIC, even if the process has too many.
+/// One waits for changes all the time.
+const MIN_CONNECTIONS: usize = 4;
 
 /// Longest wait for a new connection, if the request may take an open one over QUIC instead.
 pub(super) const DIAL_PATIENCE: Duration = Duration::from_millis(100);
@@ -41,6 +46,10 @@ pub(super) struct TcpPool {
     idle: Mutex<Vec<(TcpConnection, StdInstant)>>,
     permits: Arc<Semaphore>,
     question_permits: Arc<Semaphore>,
+    /// The number of connections that are lent or being made.
+    in_use: AtomicUsize,
+    /// Signals that one of these has come back, or is closed.
+    on_return: Notify,
     /// Set once the log says that the peer demands encryption.
     told_encrypted: AtomicBool,
 }
@@ -58,6 +67,8 @@ impl TcpPool {
             idle: Mutex::default(),
             permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             question_permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            in_use: AtomicUsize::new(0),
+            on_return: Notify::new(),
             told_encrypted: AtomicBool::new(false),
         }
     }
@@ -83,7 +94,7 @@ impl TcpPool {
         permit: OwnedSemaphorePermit,
     ) -> Result<TcpLease, OwnedSemaphorePermit> {
         match self.take() {
-            Some(connection) => Ok(TcpLease::new(connection, self, permit)),
+            Some(connection) => Ok(TcpLease::new(Some(connection), self, permit)),
             None => Err(permit),
         }
     }
@@ -121,9 +132,15 @@ impl TcpPool {
 }
 
 impl TcpLease {
-    fn new(connection: TcpConnection, pool: &Arc<TcpPool>, permit: OwnedSemaphorePermit) -> Self {
+    /// Lends `connection`, or with `None` one that is still to be made.
+    fn new(
+        connection: Option<TcpConnection>,
+        pool: &Arc<TcpPool>,
+        permit: OwnedSemaphorePermit,
+    ) -> Self {
+        pool.in_use.fetch_add(1, Ordering::Relaxed);
         Self {
-            connection: Some(connection),
+            connection,
             pool: Arc::clone(pool),
             _permit: permit,
         }
@@ -142,6 +159,8 @@ impl Drop for TcpLease {
         if let Some(connection) = self.connection.take().filter(TcpConnection::is_free) {
             self.pool.add(connection);
         }
+        self.pool.in_use.fetch_sub(1, Ordering::Relaxed);
+        self.pool.on_return.notify_one();
     }
 }
 
@@ -169,15 +188,25 @@ impl PeerState {
         let permit = Arc::clone(permits).acquire_owned();
         // The semaphore is never closed.
         let permit = timeout_at(deadline, permit).await.map_err(|_| timeout())?;
-        let lease = match pool.lend(permit.map_err(|_| timeout())?) {
-            Ok(idle) => idle,
-            Err(permit) => {
-                self.admit()?;
-                let dial = self.start_tcp_dial(shared, encryption, permit, None);
+        let mut permit = permit.map_err(|_| timeout())?;
+        let lease = loop {
+            permit = match pool.lend(permit) {
+                Ok(idle) => break idle,
+                Err(permit) => permit,
+            };
+            // Those who wait for a connection that was lost learn here that the peer is down.
+            self.admit().inspect_err(|_| pool.on_return.notify_one())?;
+            let is_needed = pool.in_use.load(Ordering::Relaxed) < MIN_CONNECTIONS;
+            if let Some(share) =
+                SocketShare::try_take().or_else(|| is_needed.then(SocketShare::take))
+            {
+                let dial = self.start_tcp_dial(shared, encryption, permit, share, None);
                 let dialled = timeout_at(deadline, dial).await.map_err(|_| timeout())?;
                 let dialled = dialled.unwrap_or_else(|_| Err("the attempt was cancelled".into()));
-                dialled.map_err(|why| self.not_connected(why))?
+                break dialled.map_err(|why| self.not_connected(why))?;
             }
+            let returned = timeout_at(deadline, pool.on_return.notified()).await;
+            returned.map_err(|_| timeout())?;
         };
         (lease.into_exchange()).ok_or_else(|| self.lost("it is closed already"))
     }
@@ -205,13 +234,16 @@ impl PeerState {
         let pool = self.pool_for(encryption);
         let permit = Arc::clone(&pool.permits).try_acquire_owned().ok()?;
         if retries {
-            drop(self.start_tcp_dial(shared, encryption, permit, Some(quic.clone())));
+            let share = SocketShare::try_take()?;
+            drop(self.start_tcp_dial(shared, encryption, permit, share, Some(quic.clone())));
             return None;
         }
         let lease = match pool.lend(permit) {
             Ok(idle) => idle,
             Err(permit) => {
-                let dial = self.start_tcp_dial(shared, encryption, permit, Some(quic.clone()));
+                let share = SocketShare::try_take()?;
+                let dial =
+                    self.start_tcp_dial(shared, encryption, permit, share, Some(quic.clone()));
                 // QUIC sends only while its process runs, so a starved node would need far longer.
                 let until = match self.health.is_starved() {
                     true => deadline,
@@ -242,7 +274,8 @@ impl PeerState {
             Err(permit) => {
                 // One at a time, so that a burst of look-ups is not also one of handshakes.
                 if permits.available_permits() == MAX_CONNECTIONS - 1 {
-                    drop(self.start_tcp_dial(shared, Encryption::On, permit, Some(quic)));
+                    let share = SocketShare::try_take()?;
+                    drop(self.start_tcp_dial(shared, Encryption::On, permit, share, Some(quic)));
                 }
                 None
             }
@@ -263,9 +296,11 @@ impl PeerState {
         shared: &Arc<ClientState>,
         encryption: Encryption,
         permit: OwnedSemaphorePermit,
+        share: SocketShare,
         quic: Option<Connection>,
     ) -> JoinHandle<Result<TcpLease, Arc<str>>> {
         let (peer, in_task) = (Arc::clone(self), Arc::clone(shared));
+        let mut lease = TcpLease::new(None, self.pool_for(encryption), permit);
         shared.tasks.spawn(async move {
             let dialling = peer.dial_tcp(&in_task, encryption, quic.as_ref());
             let dialled = (peer.health)
@@ -280,7 +315,8 @@ impl PeerState {
                     path.record_tcp(failure.cloned(), StdInstant::now());
                 }
             }
-            Ok(TcpLease::new(dialled?, peer.pool_for(encryption), permit))
+            lease.connection.insert(dialled?).share = Some(share);
+            Ok(lease)
         })
     }
 

@@ -105,6 +105,15 @@ impl UsageReporter {
         self.state.silent_stores = mounts;
     }
 
+    /// Sets whether the node is scanning its disks.
+    #[doc(hidden)]
+    pub const fn set_scanning(&mut self, is_scanning: bool) {
+        if is_scanning || self.state.is_scanning {
+            self.skipped = IDLE_PAUSES;
+        }
+        self.state.is_scanning = is_scanning;
+    }
+
     /// Sets the number of reads that have failed so far.
     #[doc(hidden)]
     pub const fn set_failed_reads(&mut self, count: u64) {

@@ -35,6 +35,8 @@ pub(crate) struct TcpConnection {
     mode: TcpMode,
     /// True if a client may send a request before it has read the last answer.
     pub(crate) may_pipeline: bool,
+    /// A client's connection counts towards the bound of its process until it is closed.
+    pub(crate) share: Option<super::budget::SocketShare>,
 }
 
 #[derive(Debug)]
@@ -54,6 +56,7 @@ impl TcpConnection {
             broken: Arc::default(),
             mode,
             may_pipeline: false,
+            share: None,
         }
     }
 

@@ -68,6 +68,34 @@ async fn consecutive_requests_share_one_connection() {
 }
 
 #[tokio::test]
+async fn a_process_with_few_open_files_makes_a_burst_wait_for_its_connections() {
+    const FILE_LIMIT: u64 = 200;
+    // The limit is that of the whole process, so the test runs again in one of its own.
+    if rustix::process::getrlimit(rustix::process::Resource::Nofile).current != Some(FILE_LIMIT) {
+        let again = std::process::Command::new("sh")
+            .args([
+                "-c",
+                &format!("ulimit -n {FILE_LIMIT} && exec \"$@\""),
+                "sh",
+            ])
+            .arg(std::env::current_exe().unwrap())
+            .arg("a_process_with_few_open_files")
+            .output()
+            .unwrap();
+        let report = String::from_utf8_lossy(&again.stdout);
+        return assert!(report.contains("1 passed"), "{report}");
+    }
+    let ca = ca();
+    let nodes = [(); 3].map(|()| Node::start(&ca, Behaviour::Serve));
+    let clients = [(); 3].map(|()| over_tcp(&ca));
+    let reads =
+        (0..600).map(async |n: usize| clients[n % 3].read(&nodes[n % 3].peer(), 0, 100).await);
+    futures::future::try_join_all(reads).await.unwrap();
+    let opened: u64 = clients.iter().map(connects).sum();
+    assert!(opened <= FILE_LIMIT / 4 + 3 * 4, "{opened}");
+}
+
+#[tokio::test]
 async fn concurrent_requests_use_connections_of_their_own_and_reuse_them() {
     let ca = ca();
     let node = Node::start(&ca, Behaviour::Serve);

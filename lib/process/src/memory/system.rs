@@ -155,8 +155,9 @@ impl CgroupVersion {
             }
         };
         let pages = |name| field(&stat, &format!("{prefix}{name}")).unwrap_or_default();
-        // The same estimate as for `MemAvailable`: half of the active file pages are taken to be in use.
-        let cache = pages("inactive_file") + pages("active_file") / 2;
+        // The same estimate as for `MemAvailable`: half of the active file pages are taken to be in use,
+        // and the kernel gives up its caches of inodes and names. Version 1 does not tell their size.
+        let cache = pages("inactive_file") + pages("active_file") / 2 + pages("slab_reclaimable");
         Some(MemoryReading {
             limit,
             free: limit.saturating_sub(used.saturating_sub(cache)),
@@ -251,7 +252,7 @@ mod tests {
                     ("a/memory.current", "1500"),
                     (
                         "a/memory.stat",
-                        "anon 9\ninactive_file 400\nactive_file 200",
+                        "anon 9\ninactive_file 100\nactive_file 200\nslab_reclaimable 300",
                     ),
                     ("a/b/memory.max", "max"),
                 ],

@@ -85,7 +85,7 @@ fn listed_key(blob: &Element<'_>, features: &StorageFeatures) -> Option<(String,
     Some((key, KeyState::Described(info)))
 }
 
-/// Wraps a client of `object_store`, whose listings of directories cannot ask for metadata
+/// Wraps a client of `object_store`, whose listings cannot ask for metadata
 /// themselves.
 #[derive(Debug)]
 pub(super) struct ListMetadata {
@@ -103,10 +103,13 @@ impl HttpService for ListMetadata {
 }
 
 impl ListMetadata {
-    /// Returns a newly signed `request` that asks for metadata, if it lists a directory.
+    /// Returns a newly signed `request` that asks for metadata, if it lists blobs.
     async fn with_metadata(&self, request: &HttpRequest) -> Option<HttpRequest> {
-        let mut pairs = request.uri().query()?.split('&');
-        pairs.find(|pair| pair.starts_with("delimiter="))?;
+        let query = request.uri().query()?;
+        let has = |wanted| query.split('&').any(|pair| pair == wanted);
+        if !has("comp=list") || has("include=metadata") {
+            return None;
+        }
         let mut extended = request.clone();
         *extended.uri_mut() = format!("{}&include=metadata", request.uri()).parse().ok()?;
         extended.headers_mut().remove("authorization");

@@ -37,6 +37,8 @@ pub(crate) struct Stored {
     pub(crate) has_empty_pages: bool,
     /// `true` if listings have no metadata, whatever they are asked for.
     pub(crate) omits_metadata: bool,
+    /// `true` if listings are those of an account without a hierarchical namespace.
+    pub(crate) is_flat: bool,
     pub(crate) requests: u64,
     puts: u64,
 }
@@ -268,7 +270,7 @@ impl Stored {
         Ok(response.body(Body::empty()).unwrap())
     }
 
-    /// Returns a listing of a directory in one page, after an empty page if the test wants one.
+    /// Returns a listing of a directory or a tree in one page, after an empty page if the test wants one.
     fn page(&self, call: &Call<'_>) -> Response {
         let (prefix, mut body) = (call.query("prefix"), String::new());
         let is_first = call.query("marker").is_empty();
@@ -276,13 +278,20 @@ impl Stored {
             true => "more",
             false => "",
         };
+        let is_deep = call.query("delimiter").is_empty() && self.is_flat;
+        let kind = if self.is_flat {
+            ""
+        } else {
+            "<ResourceType>file</ResourceType>"
+        };
         let is_in = |key: &&String| {
             next.is_empty()
+                && key.as_str() >= call.query("startFrom")
                 && key
                     .strip_prefix(prefix)
-                    .is_some_and(|rest| !rest.contains('/'))
+                    .is_some_and(|rest| is_deep || !rest.contains('/'))
         };
-        for key in self.directories.iter().filter(is_in) {
+        for key in self.directories.iter().filter(|key| !is_deep && is_in(key)) {
             write!(body, "<BlobPrefix><Name>{key}/</Name></BlobPrefix>").unwrap();
         }
         for key in self.blobs.keys().filter(is_in) {
@@ -296,7 +305,7 @@ impl Stored {
                 body,
                 "<Blob><Name>{key}</Name><Properties><Last-Modified>{DATE}</Last-Modified>\
                  <Etag>{}</Etag><Content-Length>{}</Content-Length><Content-Type>a/b</Content-Type>\
-                 <ResourceType>file</ResourceType></Properties>{metadata}</Blob>",
+                 {kind}</Properties>{metadata}</Blob>",
                 blob.e_tag.trim_matches('"'),
                 blob.data.len()
             )

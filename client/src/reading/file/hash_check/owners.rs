@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use millpond_names::calls::cache::{IsVerified, Verified};
 use millpond_net::block_client::PeerAddr;
 use millpond_proto::BlockId;
-use millpond_proto::wire::manage::{CacheCall, MAX_CALL_BLOCKS, Verification};
+use millpond_proto::wire::manage::{MAX_CALL_BLOCKS, Verification};
 
 use crate::reading::file::FileHandle;
 
@@ -40,12 +41,14 @@ impl FileHandle {
         let (owners, mut calls) = (self.owners(), Vec::new());
         for (node, blocks) in &owners {
             for blocks in blocks.chunks(MAX_CALL_BLOCKS) {
-                let call = CacheCall::IsVerified(blocks.to_vec());
-                calls.push(peers.client.manage::<Verification>(
-                    node,
-                    call,
-                    peers.client.timeouts().hint(),
-                ));
+                let call = IsVerified {
+                    blocks: blocks.to_vec(),
+                };
+                calls.push(
+                    peers
+                        .client
+                        .call(node, call, peers.client.timeouts().hint()),
+                );
             }
         }
         let answers = join_all(calls).await.into_iter();
@@ -70,12 +73,12 @@ impl FileHandle {
             true => self.owners().into_iter().map(|(node, _)| node).collect(),
             false => all.filter_map(|node| snapshot.peer(node.id)).collect(),
         };
-        let call = || CacheCall::Verified {
+        let call = || Verified {
             source: file.source(&file.version),
             file_size: file.size,
             is_intact,
         };
-        let calls = (nodes.iter()).map(|to| peers.client.manage::<()>(to, call(), REPORT_TIMEOUT));
+        let calls = (nodes.iter()).map(|to| peers.client.call(to, call(), REPORT_TIMEOUT));
         let failure = join_all(calls).await.into_iter().find_map(Result::err);
         if let Some(error) = failure.filter(|_| !is_intact) {
             tracing::warn!(%error, path = file.path, "a node may keep a damaged file");

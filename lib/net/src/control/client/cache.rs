@@ -5,7 +5,7 @@ use millpond_proto::ErrorKind;
 use millpond_proto::cached::{CachedQuery, CachedReport};
 use millpond_proto::health::StoreHealth;
 use millpond_proto::job::{Job, JobId, JobList, JobSpec};
-use millpond_proto::process::ProcessReport;
+use millpond_proto::process::{ClusterUsage, ProcessReport};
 use millpond_proto::usage::{UsageReceipt, UsageTables};
 use millpond_proto::wire::pb::{self, Document};
 use millpond_proto::work::{FullWorkReport, FullWorkResponse, WorkReport, WorkResponse};
@@ -109,6 +109,16 @@ impl ControlClient {
     /// # Errors
     /// `Denied` without the rights of a viewer; `Unavailable`.
     pub fn usage(&self) -> BoxFuture<'_, Result<UsageTables, NetError>> {
+        let request = pb::UsageRequest {};
+        self.call_cache("get usage", CacheStub::usage, request)
+    }
+
+    /// Does the same as [`usage`](Self::usage), and also returns the state of the nodes.
+    ///
+    /// # Errors
+    /// The same.
+    #[doc(hidden)]
+    pub fn cluster_usage(&self) -> BoxFuture<'_, Result<ClusterUsage, NetError>> {
         let request = pb::UsageRequest {};
         self.call_cache("get usage", CacheStub::usage, request)
     }

@@ -1,0 +1,39 @@
+//! Remembers the real paths that a search has taken on, so that it visits each once. Pure.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
+
+use millpond_proto::change::parent;
+
+/// Most paths that are remembered, apart from those that end loops. Others may be found twice.
+const MAX_CLAIMS: usize = 1 << 18;
+
+/// The paths that were named, matched or linked to. Each takes about 30 bytes, however long it is.
+#[derive(Debug, Default)]
+pub(super) struct Claims {
+    /// Two hashes, so that no path is ever taken for another.
+    hashes: BTreeSet<[u64; 2]>,
+    hashers: [RandomState; 2],
+}
+
+impl Claims {
+    /// Reports whether `path` itself was taken on.
+    pub(super) fn contains(&self, path: &str) -> bool {
+        self.hashes.contains(&self.hash(path))
+    }
+
+    /// Takes on the tree at `path`. Returns false if it lies in one that was taken on before.
+    /// `may_loop` is true for a directory to which a link leads.
+    pub(super) fn claim(&mut self, path: &str, may_loop: bool) -> bool {
+        let mut around = std::iter::successors(Some(path), |path| parent(path));
+        let is_new = !around.any(|path| self.contains(path));
+        if is_new && (may_loop || self.hashes.len() < MAX_CLAIMS) {
+            self.hashes.insert(self.hash(path));
+        }
+        is_new
+    }
+
+    fn hash(&self, path: &str) -> [u64; 2] {
+        self.hashers.each_ref().map(|hasher| hasher.hash_one(path))
+    }
+}

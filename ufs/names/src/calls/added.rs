@@ -1,0 +1,41 @@
+//! The calls that were added after 0.7.0. Nodes that do not know one refuse it as `Invalid`.
+
+use millpond_proto::{FileId, PathChange};
+use serde::{Deserialize, Serialize};
+
+use crate::turns::TurnRequest;
+
+/// An added call, as it travels. New variants go to the end, because their order numbers them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AddedCall {
+    Begin {
+        begun: Vec<(u64, PathChange)>,
+        ended: Vec<u64>,
+        origin: u64,
+        turns: Vec<TurnRequest>,
+    },
+    AwaitTurn(TurnRequest),
+    WasUnlinked {
+        path: String,
+        version: FileId,
+        age_ms: u64,
+    },
+}
+
+calls! {
+    /// A received call that was added after 0.7.0.
+    enum Added travels as AddedCall, by super::added_query;
+
+    /// Does the same as [`Pending`](super::paths::Pending), and asks for `turns`. Answered with
+    /// the numbers of the calls that have to wait.
+    Begin { begun: Vec<(u64, PathChange)>, ended: Vec<u64>, origin: u64, turns: Vec<TurnRequest> }
+        -> Vec<u64>,
+        from All, as [AddedCall::Begin { begun, ended, origin, turns }];
+    /// Asks for a turn again. Answered like [`Begin`], when it is granted or after a moment.
+    AwaitTurn { turn: TurnRequest } -> Vec<u64>,
+        from All, as [AddedCall::AwaitTurn(turn)];
+    /// Asks whether a file that was opened in `version`, `age_ms` ago, has lost its name since.
+    WasUnlinked { path: String, version: FileId, age_ms: u64 } -> bool,
+        from All, as [AddedCall::WasUnlinked { path, version, age_ms }];
+}
