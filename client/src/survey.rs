@@ -5,6 +5,7 @@
 //! | `find` | finds all files below some paths, in many directories at a time |
 //! | `links` | resolves links for it |
 //! | `claims` | the paths that it has taken on |
+//! | `room` | the memory of all searches together |
 //! | `pattern`, `braces`, `search` | the patterns of all commands and of Python; the search for their matches |
 //! | `walk` | its results; the walk in order, for commands that print a tree |
 //! | `walked_tree` | has a tree of many small directories listed flat |
@@ -26,6 +27,7 @@ mod locate;
 mod path_list;
 mod pattern;
 mod refresh;
+mod room;
 mod search;
 mod walk;
 mod walked_tree;

@@ -110,6 +110,14 @@ impl NodeService {
             let message = "a block needs one checksum for each page";
             return Err(RequestRefusal::new(ErrorKind::Invalid, message));
         };
+        // Nothing is gained if one pinned block pushes another out, and its sender would count both.
+        let is_handed_over = caller.role != PeerRole::Client && renamed.is_none();
+        if is_handed_over
+            && policy == Policy::Pin
+            && self.store.is_full_of_pins(&request.block, request.len)
+        {
+            return Ok((PutOutcome::Full, Tier::None));
+        }
         if let Some(allowance) = allowance
             && !allowance
                 .admit(

@@ -408,6 +408,13 @@ impl DiskTier {
         self.inner.blocks.index().would_hold(len)
     }
 
+    /// Reports whether a pinned block of `len` bytes would evict another one.
+    pub(crate) fn is_full_of_pins(&self, len: u32) -> bool {
+        let blocks = &self.inner.blocks;
+        let size = blocks.codec.footprint(len as usize);
+        blocks.index().is_full_of_pins(size)
+    }
+
     /// Reports whether a write of `bytes` may evict a block. Never waits.
     pub(crate) fn lacks_room(&self, bytes: u64) -> bool {
         self.inner.blocks.index().lacks_room(bytes)

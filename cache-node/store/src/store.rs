@@ -401,21 +401,25 @@ impl BlockStore {
     }
 
     /// Waits until a stored block is on disk, and offers it to the disks again if only memory has it.
-    /// Returns `None` if the store has no disk.
+    /// Returns `None` if the store has no disk. One that hangs counts as bypassed.
     #[doc(hidden)]
     pub async fn write_through(&self, id: &BlockId) -> Option<Admission> {
         let inner = &self.inner;
         if inner.disks.is_empty() {
             return None;
         }
-        inner.writes.wait_until_written(id).await;
-        if inner.disks.contains(id) {
-            return Some(Admission::Present);
-        }
-        match inner.block_in_memory(id) {
-            Some(block) => self.insert(*id, block).await.on_disk().await,
-            None => Some(Admission::Evicted),
-        }
+        let written = async {
+            inner.writes.wait_until_written(id).await;
+            if inner.disks.contains(id) {
+                return Some(Admission::Present);
+            }
+            match inner.block_in_memory(id) {
+                Some(block) => self.insert(*id, block).await.on_disk().await,
+                None => Some(Admission::Evicted),
+            }
+        };
+        let written = tokio::time::timeout(write_buffer::LOAD_WAIT, written).await;
+        written.unwrap_or(Some(Admission::Refused(RefusalReason::Bypassed)))
     }
 
     /// Returns the bytes of the memory tier that held and pinned blocks leave to others.

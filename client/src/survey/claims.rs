@@ -5,15 +5,34 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use millpond_proto::change::parent;
 
+use super::room::Room;
+
 /// Most paths that are remembered, apart from those that end loops. Others may be found twice.
 const MAX_CLAIMS: usize = 1 << 18;
 
-/// The paths that were named, matched or linked to. Each takes about 30 bytes, however long it is.
-#[derive(Debug, Default)]
+/// So many are remembered however much memory other searches take.
+const MIN_CLAIMS: usize = 1 << 14;
+
+/// Bytes that a path takes, however long it is.
+const CLAIM_BYTES: usize = 30;
+
+/// The paths that were named, matched or linked to.
+#[derive(Debug)]
 pub(super) struct Claims {
     /// Two hashes, so that no path is ever taken for another.
     hashes: BTreeSet<[u64; 2]>,
     hashers: [RandomState; 2],
+    room: Room,
+}
+
+impl Default for Claims {
+    fn default() -> Self {
+        Self {
+            hashes: BTreeSet::new(),
+            hashers: Default::default(),
+            room: Room::new(MIN_CLAIMS * CLAIM_BYTES),
+        }
+    }
 }
 
 impl Claims {
@@ -27,7 +46,7 @@ impl Claims {
     pub(super) fn claim(&mut self, path: &str, may_loop: bool) -> bool {
         let mut around = std::iter::successors(Some(path), |path| parent(path));
         let is_new = !around.any(|path| self.contains(path));
-        if is_new && (may_loop || self.hashes.len() < MAX_CLAIMS) {
+        if is_new && (may_loop || (self.hashes.len() < MAX_CLAIMS && self.room.add(CLAIM_BYTES))) {
             self.hashes.insert(self.hash(path));
         }
         is_new

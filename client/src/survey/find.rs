@@ -13,6 +13,7 @@ use super::claims::Claims;
 use super::links::{LinkResolver, is_dead_end};
 use super::pattern::{is_pattern, tidy};
 use super::refresh::Refresher;
+use super::room::Room;
 use super::search::{FoundPath, Match, SearchedTree, search};
 use super::walk::{WalkStep, WalkedFiles, steps_of};
 use super::walked_tree::{WalkOrder, WalkedTree};
@@ -28,6 +29,9 @@ const ROOT_BATCH: usize = 1 << 16;
 
 /// Most bytes of these paths.
 const ROOT_BATCH_BYTES: usize = 4 << 20;
+
+/// Memory that such a batch has however much other searches take.
+const OWN_ROOT_BYTES: usize = 512 << 10;
 
 /// The use of the files that [`FileSystem::find_files`](crate::FileSystem::find_files) finds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,6 +99,8 @@ struct Finder {
     running: SelectAll<BoxStream<'static, Answer>>,
     ready: Vec<WalkStep>,
     claims: Claims,
+    /// The memory of the named paths in `waiting`.
+    room: Room,
 }
 
 /// Returns the files for which `roots` stand.
@@ -118,6 +124,7 @@ pub(crate) fn find(
         running: SelectAll::new(),
         ready: Vec::new(),
         claims: Claims::default(),
+        room: Room::new(0),
     };
     stream::unfold(finder, |mut finder| async {
         Some((finder.next().await?, finder))
@@ -171,10 +178,13 @@ impl Finder {
     async fn take_roots(&mut self) -> bool {
         let mut roots = Vec::new();
         let mut bytes = 0;
+        self.waiting.shrink_to_fit();
+        self.room = Room::new(OWN_ROOT_BYTES);
         for root in self.roots.by_ref().take(ROOT_BATCH) {
             bytes += root.len();
+            let fits = self.room.add(root.len() + size_of::<Task>());
             roots.push(root);
-            if bytes >= ROOT_BATCH_BYTES {
+            if bytes >= ROOT_BATCH_BYTES || !fits {
                 break;
             }
         }
@@ -185,6 +195,7 @@ impl Finder {
             Some(refresher) => Box::pin(refresher.refresh_named(&roots)).await,
             None => Vec::new(),
         };
+        self.waiting.reserve_exact(roots.len());
         for root in roots.into_iter().rev() {
             match unreachable
                 .iter()

@@ -4,7 +4,9 @@
 //! that, and an alternative that exists stands for itself.
 
 use std::collections::{BTreeMap, HashSet};
+use std::hash::{Hash, Hasher};
 use std::iter::Enumerate;
+use std::sync::Arc;
 
 use futures::future::{BoxFuture, ready, try_join_all};
 use futures::stream::{self, BoxStream, SelectAll};
@@ -13,18 +15,21 @@ use millpond_proto::path::join;
 
 use super::braces::Alternatives;
 use super::pattern::{MAX_ALTERNATIVES, PathPattern, is_pattern};
+use super::room::Room;
 use crate::attr::{Attr, DirEntry, FileKind};
 use crate::error::ClientError;
 
 /// Number of directories that are listed, and of paths that are looked up, at a time.
 const PARALLEL_REQUESTS: usize = 32;
 
-/// Bytes of the alternatives that are searched together, and so share their listings. A compiled
-/// pattern takes some forty times its length.
-const BATCH_BYTES: usize = 128 << 10;
+/// Most memory of the alternatives that are searched together, and so share their listings.
+const BATCH_BYTES: usize = 8 << 20;
 
-/// Most alternatives of a batch that may match directories. Each takes memory for all of them.
-const MAX_BRANCHING: usize = 32;
+/// Memory that such a batch has however much other searches take.
+const OWN_BYTES: usize = 48 << 10;
+
+/// A compiled pattern takes about so many times its length.
+const COMPILED_FACTOR: usize = 40;
 
 /// A path without links, if its tree resolves them, and its attributes.
 pub type FoundPath = (String, Attr);
@@ -53,23 +58,60 @@ pub enum Match<Page> {
     Name(usize, String),
     /// A path that was looked up.
     Path(usize, Box<FoundPath>),
-    /// A directory, a page of it, and the alternative and position of each entry that matches.
+    /// A directory, a page of it, and the first alternative and the position of each entry that matches.
     Entries(String, Page, Vec<(usize, usize)>),
 }
 
-/// The number of an alternative, and the rest of its pattern. There is no rest behind its last name.
-type Branch = (usize, Option<PathPattern>);
+/// The state of one alternative at some path.
+#[derive(Debug, Clone)]
+struct Branch {
+    number: usize,
+    /// The rest of its pattern. There is none behind its last name.
+    rest: Option<PathPattern>,
+}
 
-/// A request at a path.
+impl Branch {
+    fn key(&self) -> (usize, Option<usize>) {
+        (self.number, self.rest.as_ref().map(PathPattern::position))
+    }
+
+    fn with_rest(&self, rest: Option<PathPattern>) -> Self {
+        Self {
+            number: self.number,
+            rest,
+        }
+    }
+}
+
+impl PartialEq for Branch {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for Branch {}
+
+impl Hash for Branch {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.key().hash(state);
+    }
+}
+
+/// The branches at one path, in order. Thousands of directories may share one such set.
+type Branches = Arc<[Branch]>;
+
+/// The next step at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Request {
+enum Step {
+    /// Queues the requests for a directory. Not before its turn, since each branch may have its own.
+    Descend,
     LookUp,
     List,
 }
 
 enum Answer<T: SearchedTree> {
-    LookedUp(Vec<Branch>, Option<Box<FoundPath>>),
-    Listed(String, Vec<Branch>, T::Page),
+    LookedUp(Branches, Option<Box<FoundPath>>),
+    Listed(String, Branches, T::Page),
 }
 
 struct Search<T: SearchedTree> {
@@ -79,11 +121,15 @@ struct Search<T: SearchedTree> {
     /// The pattern and those of its numbered alternatives that are still to be searched.
     alternatives: Option<(String, Enumerate<Alternatives>)>,
     /// By path, so that alternatives share a request.
-    waiting: BTreeMap<(String, Request), Vec<Branch>>,
+    waiting: BTreeMap<(String, Step), Branches>,
     running: SelectAll<BoxStream<'static, Result<Answer<T>, T::Error>>>,
     ready: Vec<Match<T::Page>>,
-    /// The branches that were listed in each directory. Several `**` reach one in many ways.
-    seen: HashSet<(String, usize, usize)>,
+    /// Each set of branches that this batch has used.
+    sets: HashSet<Branches>,
+    /// The directories that look-ups have reached. Links and `..` lead to one in many ways.
+    seen: HashSet<(String, Branches)>,
+    /// The memory of this batch.
+    room: Room,
 }
 
 /// Returns the paths in `tree` for which `pattern` stands, in no particular order. The search goes
@@ -99,10 +145,12 @@ pub fn search<T: SearchedTree>(
         waiting: BTreeMap::new(),
         running: SelectAll::new(),
         ready: Vec::new(),
+        sets: HashSet::new(),
         seen: HashSet::new(),
+        room: Room::new(0),
     };
     if is_pattern(pattern) {
-        search.begin(0, pattern);
+        search.begin(&[(0, pattern)]);
     }
     let next = |mut search: Search<T>| async move { Some((search.next().await?, search)) };
     stream::unfold(search, next).boxed()
@@ -123,7 +171,7 @@ impl<T: SearchedTree> Search<T> {
             }
             self.start_more();
             match self.running.next().await {
-                Some(Ok(Answer::LookedUp(branches, Some(found)))) => self.enter(*found, branches),
+                Some(Ok(Answer::LookedUp(branches, Some(found)))) => self.enter(*found, &branches),
                 Some(Ok(Answer::LookedUp(_, None))) => {}
                 Some(Ok(Answer::Listed(dir, branches, page))) => self.select(dir, &branches, page),
                 Some(Err(error)) => return Some(Err(error)),
@@ -151,13 +199,16 @@ impl<T: SearchedTree> Search<T> {
         let (pattern, texts) = self.alternatives.as_mut()?;
         let mut batch = Vec::new();
         let mut bytes = 0;
-        let mut branching = 0;
+        self.seen.clear();
+        self.sets.clear();
+        self.room = Room::new(OWN_BYTES);
         for (number, text) in texts.filter(|(_, text)| text != pattern) {
-            let dirs = text.rsplit_once('/').map_or("", |(dirs, _)| dirs);
-            branching += usize::from(is_pattern(dirs) || text.ends_with("**"));
-            bytes += text.len() + size_of::<String>();
+            let size = COMPILED_FACTOR * text.len() + size_of::<Match<T::Page>>();
+            // A name without wildcards has no listings to share.
+            let is_alone = batch.is_empty() && !is_pattern(&text);
             batch.push((number, text));
-            if bytes >= BATCH_BYTES || branching == MAX_BRANCHING {
+            bytes += size;
+            if is_alone || bytes >= BATCH_BYTES || !self.room.add(size) {
                 break;
             }
         }
@@ -166,13 +217,13 @@ impl<T: SearchedTree> Search<T> {
 
     /// Begins the search for each of `texts`, which are numbered alternatives.
     async fn begin_all(&mut self, texts: Vec<(usize, String)>) -> Result<(), T::Error> {
-        self.seen.clear();
         let texts = texts.into_iter();
         let (wild, plain): (Vec<_>, Vec<_>) = texts.partition(|(_, text)| is_pattern(text));
         let names = plain.into_iter().rev();
         self.ready
             .extend(names.map(|(number, text)| Match::Name(number, text)));
         // All are looked up before any search begins, so that the searches share their listings.
+        let mut patterns = Vec::new();
         for some in wild.chunks(PARALLEL_REQUESTS) {
             let look_up = |(_, text): &(usize, String)| match is_too_long(text) {
                 true => ready(Ok(None)).boxed(),
@@ -182,100 +233,192 @@ impl<T: SearchedTree> Search<T> {
             for ((number, text), found) in some.iter().zip(answers.await?) {
                 match found {
                     Some(found) => self.ready.push(Match::Path(*number, Box::new(found))),
-                    None => self.begin(*number, text),
+                    None => patterns.push((*number, text.as_str())),
                 }
             }
         }
+        self.begin(&patterns);
         Ok(())
     }
 
-    /// Begins the search for `text`, whose braces are ordinary characters.
-    fn begin(&mut self, number: usize, text: &str) {
-        let top = if text.starts_with('/') { "/" } else { "" };
-        let pattern = PathPattern::new(text.strip_prefix("./").unwrap_or(text));
-        self.descend(top.to_owned(), (number, Some(pattern)));
-    }
-
-    /// Queues the next request of a branch that has reached the directory `path`.
-    fn descend(&mut self, mut path: String, (number, mut rest): Branch) {
-        let mut request = Request::List;
-        // A name without wildcards needs no listing, and may be `..` or a link.
-        while let Some(pattern) = rest.as_ref().filter(|pattern| !pattern.is_deep())
-            && let Some(name) = pattern.literal()
-        {
-            (path, request, rest) = (join(&path, name), Request::LookUp, pattern.rest());
-        }
-        let is_new = match (request, &rest) {
-            (Request::List, Some(rest)) => {
-                self.seen.insert((path.clone(), number, rest.position()))
-            }
-            _ => !is_too_long(&path),
+    /// Begins the search for numbered `patterns`, whose braces are ordinary characters.
+    fn begin(&mut self, patterns: &[(usize, &str)]) {
+        let branch = |&(number, text): &(usize, &str)| Branch {
+            number,
+            rest: Some(PathPattern::new(text.strip_prefix("./").unwrap_or(text))),
         };
-        if is_new {
-            self.queue(path, request, (number, rest));
+        for (top, is_absolute) in [("/", true), ("", false)] {
+            let here = patterns
+                .iter()
+                .filter(|(_, text)| text.starts_with('/') == is_absolute);
+            self.queue(top.to_owned(), Step::Descend, here.map(branch).collect());
         }
     }
 
-    fn queue(&mut self, path: String, request: Request, branch: Branch) {
-        self.waiting
-            .entry((path, request))
-            .or_default()
-            .push(branch);
+    /// Queues the next requests of the `branches` that have reached the directory `dir`.
+    fn descend(&mut self, dir: &str, branches: &[Branch]) {
+        let mut requests = BTreeMap::<_, Vec<Branch>>::new();
+        for branch in branches {
+            let mut path = dir.to_owned();
+            let mut step = Step::List;
+            let mut rest = branch.rest.clone();
+            // A name without wildcards needs no listing, and may be `..` or a link.
+            while let Some(pattern) = rest.as_ref().filter(|pattern| !pattern.is_deep())
+                && let Some(name) = pattern.literal()
+            {
+                (path, step, rest) = (join(&path, name), Step::LookUp, pattern.rest());
+            }
+            if step == Step::List || !is_too_long(&path) {
+                requests
+                    .entry((path, step))
+                    .or_default()
+                    .push(branch.with_rest(rest));
+            }
+        }
+        for ((path, step), branches) in requests {
+            self.queue(path, step, branches);
+        }
+    }
+
+    /// Queues `step` at `path` for `branches`, if there are any.
+    fn queue(&mut self, path: String, step: Step, mut branches: Vec<Branch>) {
+        if branches.is_empty() {
+            return;
+        }
+        let key = (path, step);
+        if let Some(others) = self.waiting.get(&key) {
+            branches.extend_from_slice(others);
+        }
+        branches.sort_by_key(Branch::key);
+        branches.dedup();
+        let shared = self.sets.get(&*branches).cloned().unwrap_or_else(|| {
+            let new = Branches::from(branches);
+            self.sets.insert(Arc::clone(&new));
+            new
+        });
+        self.waiting.insert(key, shared);
     }
 
     /// Starts requests until [`PARALLEL_REQUESTS`] are running.
     fn start_more(&mut self) {
         while self.running.len() < PARALLEL_REQUESTS
-            && let Some(((path, request), branches)) = self.waiting.pop_first()
+            && let Some(((path, step), branches)) = self.waiting.pop_first()
         {
-            self.running.push(match request {
-                Request::LookUp => (self.tree.look_up(path))
-                    .map(|found| Ok(Answer::LookedUp(branches, found?.map(Box::new))))
-                    .into_stream()
-                    .boxed(),
-                Request::List => (self.tree.pages(&path))
-                    .map(move |page| Ok(Answer::Listed(path.clone(), branches.clone(), page?)))
-                    .boxed(),
-            });
+            match step {
+                Step::Descend => self.descend(&path, &branches),
+                Step::LookUp => {
+                    let answer = (self.tree.look_up(path))
+                        .map(|found| Ok(Answer::LookedUp(branches, found?.map(Box::new))));
+                    self.running.push(answer.into_stream().boxed());
+                }
+                Step::List => {
+                    let answers = self.tree.pages(&path).map(move |page| {
+                        Ok(Answer::Listed(path.clone(), Arc::clone(&branches), page?))
+                    });
+                    self.running.push(answers.boxed());
+                }
+            }
         }
     }
 
     /// Yields a path that was looked up, or goes on below it.
-    fn enter(&mut self, (path, attr): FoundPath, branches: Vec<Branch>) {
-        for (number, rest) in branches {
-            if rest.is_none() {
-                let found = Box::new((path.clone(), attr.clone()));
-                self.ready.push(Match::Path(number, found));
-            } else if attr.is_dir() {
-                self.descend(path.clone(), (number, rest));
-            }
+    fn enter(&mut self, (path, attr): FoundPath, branches: &Branches) {
+        if let Some(whole) = branches.iter().find(|branch| branch.rest.is_none()) {
+            let found = Box::new((path.clone(), attr.clone()));
+            self.ready.push(Match::Path(whole.number, found));
+        }
+        let below = branches
+            .iter()
+            .filter(|branch| attr.is_dir() && branch.rest.is_some());
+        let below: Vec<_> = below.cloned().collect();
+        if !below.is_empty() && self.seen.insert((path.clone(), Arc::clone(branches))) {
+            self.queue(path, Step::Descend, below);
         }
     }
 
     /// Yields the entries of `page` that match a whole pattern, and goes on below the others.
     fn select(&mut self, dir: String, branches: &[Branch], page: T::Page) {
         let mut matches = Vec::new();
-        for (number, pattern) in branches {
-            let Some(pattern) = pattern else { continue };
-            let (number, rest) = (*number, pattern.rest());
-            for (position, DirEntry { name, attr }) in page.as_ref().iter().enumerate() {
+        for (position, DirEntry { name, attr }) in page.as_ref().iter().enumerate() {
+            let step = match attr.kind {
+                FileKind::Directory => Some(Step::Descend),
+                FileKind::Symlink if T::ENTERS_LINKS => Some(Step::LookUp),
+                _ => None,
+            };
+            let mut whole = None;
+            let mut below = Vec::new();
+            for branch in branches {
+                let Some(pattern) = &branch.rest else {
+                    continue;
+                };
                 // As in a shell, `**` enters no links.
                 if attr.is_dir() && pattern.enters(name) {
-                    self.descend(join(&dir, name), (number, Some(pattern.clone())));
+                    below.push(branch.clone());
                 }
-                match attr.kind {
-                    _ if !pattern.matches_first(name) => {}
-                    _ if rest.is_none() => matches.push((number, position)),
-                    FileKind::Directory => self.descend(join(&dir, name), (number, rest.clone())),
-                    FileKind::Symlink if T::ENTERS_LINKS => {
-                        self.queue(join(&dir, name), Request::LookUp, (number, rest.clone()));
+                if pattern.matches_first(name) {
+                    match pattern.rest() {
+                        None => whole = whole.or(Some(branch.number)),
+                        rest => below.push(branch.with_rest(rest)),
                     }
-                    _ => {}
                 }
+            }
+            matches.extend(whole.map(|number| (number, position)));
+            if let Some(step) = step {
+                self.queue(join(&dir, name), step, below);
             }
         }
         if !matches.is_empty() {
             self.ready.push(Match::Entries(dir, page, matches));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use super::*;
+
+    /// A tree whose root has 100 directories, each with the file `7.jpg`. It counts its listings.
+    struct Classes(Arc<AtomicUsize>);
+
+    impl SearchedTree for Classes {
+        type Page = Vec<DirEntry>;
+        type Error = ClientError;
+
+        const ENTERS_LINKS: bool = false;
+
+        fn look_up(&self, _: String) -> BoxFuture<'static, Result<Option<FoundPath>, ClientError>> {
+            ready(Ok(None)).boxed()
+        }
+
+        fn pages(&self, dir: &str) -> BoxStream<'static, Result<Self::Page, ClientError>> {
+            self.0.fetch_add(1, Relaxed);
+            let entry = |name: String, kind| DirEntry {
+                name: name.into(),
+                attr: Arc::new(Attr {
+                    kind,
+                    ..Attr::virtual_directory()
+                }),
+            };
+            let page = match dir {
+                "/" => (0..100)
+                    .map(|n| entry(n.to_string(), FileKind::Directory))
+                    .collect(),
+                _ => vec![entry("7.jpg".into(), FileKind::File)],
+            };
+            stream::iter([Ok(page)]).boxed()
+        }
+    }
+
+    #[tokio::test]
+    async fn hundreds_of_alternatives_behind_a_wildcard_share_one_walk() {
+        for pattern in ["/*/{0..599}.jp?", "/**/{0..599}.jpg"] {
+            let listings = Arc::default();
+            let found = search(Classes(Arc::clone(&listings)), pattern);
+            assert_eq!(found.count().await, 100);
+            // The first walk takes the braces for ordinary characters.
+            assert_eq!(listings.load(Relaxed), 2 * 101, "{pattern}");
         }
     }
 }

@@ -190,6 +190,11 @@ impl Consensus {
         self.contact.subscribe()
     }
 
+    /// Reports whether another coordinator has just said that it leads.
+    pub(crate) fn hears_other_leader(&self) -> bool {
+        self.contact.other_leader().is_some()
+    }
+
     /// Returns the latest Raft term that this coordinator knows.
     pub fn term(&self) -> u64 {
         self.raft.metrics().borrow().current_term

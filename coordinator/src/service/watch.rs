@@ -84,8 +84,8 @@ pub struct ViewStream {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Refuses a watcher that already has the view of an unfit coordinator, so that it asks the next one.
-/// Others get that view, because all coordinators are unfit when their majority is lost.
+/// Refuses a watcher of an unfit coordinator, so that it asks the next one. If no leader is known, one
+/// that lacks this view still gets it, because all coordinators are unfit when their majority is lost.
 pub(super) fn refuse_if_unfit(
     context: &CoordinatorContext,
     watch: &pb::WatchRequest,
@@ -95,7 +95,9 @@ pub(super) fn refuse_if_unfit(
         .view()
         .is_ok_and(|view| watch.cluster_id == view.cluster.0 && watch.version >= view.version);
     match *context.consensus.unfit().borrow() {
-        Some(why) if has_view => Err(CallFailure::new(ErrorKind::Unavailable, why.to_string())),
+        Some(why) if has_view || context.consensus.hears_other_leader() => {
+            Err(CallFailure::new(ErrorKind::Unavailable, why.to_string()))
+        }
         _ => Ok(()),
     }
 }

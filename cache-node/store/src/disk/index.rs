@@ -161,6 +161,12 @@ impl BlockIndex {
         self.held.admits(len.into(), self.room(), Demand::Read)
     }
 
+    /// Reports whether the pinned blocks leave no room for one more that takes `size` bytes.
+    pub(super) fn is_full_of_pins(&self, size: u64) -> bool {
+        let pinned = self.pinned();
+        pinned.bytes + size > self.pin_room() || pinned.files >= self.max_blocks()
+    }
+
     /// Adds a block that has no entry yet, and appends those that give way to `evicted`. Returns
     /// `false` if held blocks leave no room for it.
     pub(super) fn insert(

@@ -48,6 +48,13 @@ impl BlockStore {
         self.inner.memory.would_hold(id, len) || disk.is_some_and(|it| it.would_hold(len))
     }
 
+    /// Reports whether a pinned block of `len` bytes would evict another one from its disk.
+    #[doc(hidden)]
+    pub fn is_full_of_pins(&self, id: &BlockId, len: u32) -> bool {
+        let disk = self.inner.disks.preferred(id);
+        disk.is_some_and(|it| it.is_full_of_pins(len))
+    }
+
     /// Lets loaded blocks take the room of held ones that are not used from now on.
     pub fn begin_load(&self) {
         self.inner.memory.begin_load();

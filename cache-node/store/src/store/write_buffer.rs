@@ -20,7 +20,7 @@ use crate::policy::Demand;
 
 /// Longest wait of a loaded block for room. Its job has no use for it unless it is kept, and a busy
 /// disk may pause for seconds.
-const LOAD_WAIT: Duration = Duration::from_secs(10);
+pub(super) const LOAD_WAIT: Duration = Duration::from_secs(10);
 
 /// Wait of a reader's block for room, after which the buffer is emptied into the page cache.
 const HURRY_AFTER: Duration = Duration::from_millis(100);

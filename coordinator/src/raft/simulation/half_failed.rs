@@ -65,6 +65,7 @@ fn a_healthy_majority_serves_the_nodes_again() {
                 // It still gets the log, so its view is current.
                 NoCallsOut => assert_eq!(unfit, None, "{case}"),
             }
+            assert!(unfit.is_none() || failed.hears_other_leader(), "{case}");
             assert!(hits_leader || first.term() == term, "{case}: an election");
 
             group.heal().await;
