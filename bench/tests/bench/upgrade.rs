@@ -107,6 +107,19 @@ fn coordinators_are_upgraded_one_by_one_while_the_group_works() {
     let status = world.runtime.block_on(world.control.status()).unwrap();
     assert_eq!(status.view.mounts.iter().count(), world.mounts);
 
+    // A change needs only a majority. Once the last one leads, its log has all of them.
+    let addr = world.group.addrs().swap_remove(leader);
+    let members = world.runtime.block_on(world.control.coordinators());
+    let last = members.unwrap().into_iter().find(|it| it.addr == addr);
+    let id = last.unwrap().id;
+    let leads = || {
+        world
+            .runtime
+            .block_on(world.control.transfer_lead(id))
+            .is_ok()
+    };
+    wait_until(PATIENCE, leads).unwrap();
+
     // A coordinator cannot be downgraded once the log contains a command of the new format.
     world.group.kill(leader);
     let refused = format!("{:#}", world.group.restart(leader).unwrap_err());
