@@ -1,6 +1,6 @@
 //! Checks the pinned and held files, which may have changed while the node was down.
 //!
-//! Where they lie in many small directories, a flat listing confirms a thousand with one request. It
+//! A flat listing confirms a thousand files of small directories with one request. It
 //! only ever shows that a file is there, so a server that leaves keys out costs requests and no block.
 
 use std::collections::HashSet;
