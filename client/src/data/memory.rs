@@ -155,7 +155,7 @@ impl LocalMemory {
 
     /// Reserves `bytes` for read-ahead until the result is dropped, and evicts other data to make room. Returns `None`
     /// if reserved memory and data held for streams would exceed [`most_held`](Self::most_held), even after each
-    /// stream has given up what lies far beyond its share.
+    /// stream has given up what it has passed, and what lies far beyond its share.
     pub(crate) fn reserve(self: &Arc<Self>, bytes: u64) -> Option<TierReservation> {
         let mut gone = Vec::new();
         {

@@ -36,7 +36,8 @@ costs! {
     first_two_mib: 30 GETs, 116 MiB, 98 ms;
     safetensors: 142 GETs, 518 MiB, 399 ms;
     from_pretrained: 130 GETs, 390 MiB, 384 ms;
-    from_pretrained_beyond_memory: 172 GETs, 393 MiB, 732 ms;
+    from_pretrained_beyond_memory: 172 GETs, 393 MiB, 700 ms;
+    many_tensors_beyond_memory: 350 GETs, 516 MiB, 945 ms;
     shuffled_tensors: 190 GETs, 456 MiB, 3476 ms;
     weights_under_another_name: 123 GETs, 386 MiB, 793 ms;
     torch_load: 102 GETs, 393 MiB, 412 ms;
@@ -61,6 +62,7 @@ costs! {
     forty_arrays_in_step: 551 GETs, 246 MiB, 2854 ms;
     checkpoint_beside_slow_readers: 35 GETs, 128 MiB, 1384 ms;
     shards_after_a_pause: 40 GETs, 144 MiB, 83 ms;
+    archive_after_its_headers: 226 GETs, 768 MiB, 1106 ms;
     zip_members: 122 GETs, 35 MiB, 1884 ms;
     headers_of_small_files: 200 GETs, 31 MiB, 11800 ms;
 }

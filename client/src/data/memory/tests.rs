@@ -55,6 +55,24 @@ fn a_stream_gives_up_the_far_end_of_what_it_holds_beyond_twice_its_share() {
 }
 
 #[test]
+fn a_stream_gives_up_the_pieces_that_it_has_passed_and_keeps_its_latest() {
+    let memory = LocalMemory::new(32 << 20);
+    let stream = StreamId(1);
+    memory.join(stream);
+    for n in 0..23 {
+        memory.insert(id(n), 0, zeros(MIB), FROM_STORE, Some(stream));
+    }
+    for n in 0..20 {
+        memory.read(&id(n), 0..MIB - 4096).unwrap();
+    }
+    let _room = memory.reserve(16 << 20).unwrap();
+    for n in 100..140 {
+        memory.insert(id(n), 0, zeros(MIB), FROM_STORE, None);
+    }
+    assert!((0..23).all(|n| memory.holds_any(&id(n)) == (n >= 16)));
+}
+
+#[test]
 fn a_stream_holds_what_it_finds_in_memory() {
     let memory = LocalMemory::new(8 << 20);
     memory.insert(id(0), 0, zeros(MIB), FROM_STORE, None);

@@ -87,6 +87,9 @@ const EXTENT_OVERHEAD: u64 = 128;
 /// Most extents of one piece. If there are more, the oldest is evicted.
 const MOST_EXTENTS: usize = 64;
 
+/// Bytes that a stream holds besides its window: the pieces that are being read.
+const BEING_READ: u64 = 2 * TRANSFER;
+
 /// Time without a read after which a stream's data is no longer held.
 // A program may keep a file open without reading on. Its data must not take the memory of active streams.
 const IDLE: Duration = Duration::from_secs(5);
@@ -282,20 +285,44 @@ impl PieceCache {
         }
     }
 
-    /// Ends the claim of each stream to what it holds beyond twice its share. Those entries have
-    /// arrived last, and so lie furthest from its reader. A smaller excess is read soon, and would
-    /// be fetched twice.
+    /// Ends the claim of each stream to what it has passed, and to what it holds beyond twice its
+    /// share. Those entries have arrived last, and so lie furthest from its reader. A smaller excess
+    /// is read soon, and would be fetched twice.
     pub(super) fn trim_to_shares(&mut self) {
         if std::mem::replace(&mut self.is_trimmed, true) {
             return;
         }
+        self.release_passed_entries();
         let mut held: HashMap<StreamId, u64> = HashMap::new();
-        self.release_entries(|tier, holder, weight| {
+        self.release_entries(|tier, holder, entry| {
             let bytes = held.entry(holder).or_default();
-            *bytes += weight;
-            // The piece that is being read is held besides the window.
-            *bytes > 2 * tier.share_of(holder) + 2 * TRANSFER
+            *bytes += entry.weight;
+            *bytes > 2 * tier.share_of(holder) + BEING_READ
         });
+    }
+
+    /// Ends the claim of each stream to the entries that it has read in part, except for the latest
+    /// quarter of its share. A reader never asks for the end of a piece that the kernel has cached.
+    fn release_passed_entries(&mut self) {
+        let mut begun: HashMap<StreamId, u64> = HashMap::new();
+        for entry in self.held_entries().filter(|it| !it.is_awaited) {
+            if let Some(holder) = entry.holder {
+                *begun.entry(holder).or_default() += entry.weight;
+            }
+        }
+        self.release_entries(|tier, holder, entry| {
+            let Some(bytes) = begun.get_mut(&holder).filter(|_| !entry.is_awaited) else {
+                return false;
+            };
+            *bytes -= entry.weight;
+            *bytes >= (tier.share_of(holder) / 4).max(BEING_READ)
+        });
+    }
+
+    /// Returns the held entries, the least recently used first.
+    fn held_entries(&self) -> impl Iterator<Item = &CachedPiece> {
+        let at = |place: u32| self.entries.get(place as usize);
+        std::iter::successors(at(self.held.oldest), move |entry| at(entry.after))
     }
 
     fn share_of(&self, holder: StreamId) -> u64 {
@@ -345,15 +372,15 @@ impl PieceCache {
         self.release_entries(|_, of_entry, _| of_entry == holder);
     }
 
-    /// Moves the held entries that pass `test` to the queue of kept ones. It gets the holder and the
-    /// weight of each, the oldest first.
-    fn release_entries(&mut self, mut test: impl FnMut(&Self, StreamId, u64) -> bool) {
+    /// Moves the held entries that pass `test` to the queue of kept ones. It gets each with its
+    /// holder, the oldest first.
+    fn release_entries(&mut self, mut test: impl FnMut(&Self, StreamId, &CachedPiece) -> bool) {
         let mut place = self.held.oldest;
         while place != NONE {
             let entry = &self.entries[place as usize];
             // This is read first, since the entry gets another successor when it moves to the other queue.
             let next = entry.after;
-            if entry.holder.is_some_and(|it| test(self, it, entry.weight)) {
+            if entry.holder.is_some_and(|it| test(self, it, entry)) {
                 self.entries[place as usize].holder = None;
                 self.unlink(place);
                 self.link(place);

@@ -57,6 +57,17 @@ pub(super) async fn shards_after_a_pause(host: &Host) {
     join_all(shards.iter().map(|it| it.read(8 * MIB..24 * MIB, BUFFERED))).await;
 }
 
+/// Counts a pass over an archive, of which the kernel has kept a page in each 2 MiB from a scan.
+pub(super) async fn archive_after_its_headers(host: &Host) {
+    let file = one_file(host, "tar", 768 * MIB).await;
+    for end in shuffled((1..=384).map(|n| n * 2 * MIB)) {
+        file.read(end - PAGE..end, PAGE).await;
+    }
+    host.fs.services.data.memory.clear();
+    host.begin_count();
+    file.read(0..768 * MIB, BUFFERED).await;
+}
+
 /// Reads 60 images from an archive. The kernel's requests for one reach into the next ones.
 pub(super) async fn zip_members(host: &Host) {
     let images = Weights {

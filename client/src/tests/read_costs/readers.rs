@@ -160,6 +160,16 @@ pub(super) async fn from_pretrained_beyond_memory(host: &Host) {
     from_pretrained(host).await;
 }
 
+/// Has more tensors than pieces in memory. After a visit, the kernel has the end of the piece before it.
+pub(super) async fn many_tensors_beyond_memory(host: &Host) {
+    host.fs.services.data.memory.set_capacity(128 * MIB);
+    let path = "/model.safetensors".to_owned();
+    let weights = files::safetensors(&host.objects, path, &[3; 160]);
+    let file = CachedFile::safe_open(host, &weights.path).await;
+    file.visit(&weights.tensors).await;
+    file.copy(&weights.tensors, 1).await;
+}
+
 /// Copies the tensors of a file in no order, with memory for a third of them.
 pub(super) async fn shuffled_tensors(host: &Host) {
     host.fs.services.data.memory.set_capacity(128 * MIB);
