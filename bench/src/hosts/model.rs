@@ -25,7 +25,7 @@ const FILE: &str = "model.safetensors";
 const LAYER: [usize; 7] = [8, 8, 8, 1, 3, 3, 1];
 
 /// Bytes before the first tensor.
-const HEADER_LEN: usize = 16 << 10;
+const HEADER_LEN: usize = 32 << 10;
 
 /// A safetensors file.
 pub(super) struct Model {
@@ -60,6 +60,10 @@ impl Model {
         let data = SeededFiles::write(dir, FileInfo::single(FILE, size as u64), context.seed)?;
         let mut start = (HEADER_LEN as u64 - 8).to_le_bytes().to_vec();
         serde_json::to_writer(&mut start, &header)?;
+        ensure!(
+            start.len() <= HEADER_LEN,
+            "the header lacks room for {layers} layers"
+        );
         start.resize(HEADER_LEN, b' ');
         File::options()
             .write(true)
