@@ -112,8 +112,7 @@ fn the_disks_of_release_0_6_open_with_all_blocks_and_pins() {
     let coordinator = "coordinator --data-dir /var/lib/millpond/coordinator";
     start(&mut host, home, "coordinator", coordinator);
     host.succeeds("millpond fs cp -r file:///var/lib/millpond/files /data/files");
-    // Otherwise a reader would go to the store if the node stalls.
-    host.succeeds("millpond mounts update /data --option nodes_only=true");
+    host.succeeds("millpond mounts update /data --option metadata_ttl=1h");
     let node = "cd /var/lib/millpond && cache-node --join localhost --data-dir cache-node \
                 --disk first --disk second --disk-capacity 256MiB --memory 64MiB";
     start(&mut host, home, "node", node);
@@ -127,7 +126,8 @@ fn the_disks_of_release_0_6_open_with_all_blocks_and_pins() {
         let report = report.expect("the node has lost blocks");
         assert_eq!(report[0]["pinned_bytes"], pinned_bytes, "{report}");
     }
-    gets(&host, home);
+    // A count of GETs would not do: a reader also asks the store when a node is late.
+    host.succeeds("millpond load /data/files --metadata-only --wait");
+    host.succeeds("pkill millpond-s3-fix; while pgrep millpond-s3-fix; do sleep 0.1; done");
     host.succeeds("millpond fs cp -r /data/files ./read && diff -r read /var/lib/millpond/files");
-    assert_eq!(gets(&host, home), 0, "the node cannot read its blocks");
 }
