@@ -39,7 +39,7 @@ pub(super) fn put(store: &MemoryStore, path: &str, size: u64, head: &[u8], tail:
     store.put(&path[1..], bytes);
 }
 
-/// Stores `count` shards of a data set, and returns their paths.
+/// Stores `count` shards of a dataset, and returns their paths.
 pub(super) fn data_set(store: &MemoryStore, extension: &str, count: u32, size: u64) -> Vec<String> {
     let paths = (0..count).map(|n| format!("/set/train-{n:05}-of-{count:05}.{extension}"));
     paths

@@ -1,4 +1,4 @@
-//! Loaders of data sets that read a part of what they open, or many things at once.
+//! Loaders of datasets that read a part of what they open, or many things at once.
 
 use std::time::Duration;
 
@@ -66,6 +66,38 @@ pub(super) async fn archive_after_its_headers(host: &Host) {
     host.fs.services.data.memory.clear();
     host.begin_count();
     file.read(0..768 * MIB, BUFFERED).await;
+}
+
+/// Counts a pass over an archive, of which the kernel has kept a page in each `spacing` from an
+/// earlier program.
+async fn read_around_cached_pages(host: &Host, spacing: u64) {
+    let size = 256 * MIB;
+    let path = files::data_set(&host.objects, "tar", 1, size).remove(0);
+    let file = CachedFile::open(host, &path).await;
+    for start in shuffled((0..size).step_by(spacing as usize)) {
+        file.read(start..start + PAGE, PAGE).await;
+    }
+    let file = file.reopen(host, &path).await;
+    host.fs.services.data.memory.clear();
+    host.begin_count();
+    file.read(0..size, BUFFERED).await;
+}
+
+pub(super) async fn reopened_archive_of_clips(host: &Host) {
+    read_around_cached_pages(host, 2 * MIB).await;
+}
+
+pub(super) async fn reopened_archive_of_images(host: &Host) {
+    read_around_cached_pages(host, 112 * KIB).await;
+}
+
+/// Reads a long header, and then a page of each record.
+pub(super) async fn one_field_after_a_header(host: &Host) {
+    let file = one_file(host, "bin", 256 * MIB).await;
+    file.read(0..4 * MIB, BUFFERED).await;
+    for start in (4 * MIB..256 * MIB).step_by(256 << 10) {
+        file.read(start..start + PAGE, PAGE).await;
+    }
 }
 
 /// Reads 60 images from an archive. The kernel's requests for one reach into the next ones.
@@ -211,7 +243,7 @@ pub(super) async fn records_beyond_a_full_node(host: &Host) {
     }
 }
 
-/// Counts the sixth epoch over shuffled records of 16 MiB, after a data set that nobody reads any more.
+/// Counts the sixth epoch over shuffled records of 16 MiB, after a dataset that nobody reads any more.
 pub(super) async fn records_of_the_next_data_set(host: &Host) {
     file_in_full_node(host, "/set/old.rec").await;
     let path = files::data_set(&host.objects, "rec", 1, 16 * MIB).remove(0);

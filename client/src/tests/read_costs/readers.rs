@@ -37,6 +37,15 @@ impl CachedFile {
         }
     }
 
+    /// Closes the file at `path` and opens it again. The kernel keeps its pages.
+    pub(super) async fn reopen(self, host: &Host, path: &str) -> Self {
+        drop(self.handle);
+        Self {
+            pages: self.pages,
+            ..Self::open(host, path).await
+        }
+    }
+
     /// Reads the header through one handle and keeps another, as `safe_open` does.
     pub(super) async fn safe_open(host: &Host, path: &str) -> Self {
         let mut file = Self::open(host, path).await;
@@ -266,7 +275,7 @@ pub(super) async fn shuffled_tar_shards(host: &Host) {
     }
 }
 
-/// Reads a data set that has the format of a model.
+/// Reads a dataset that has the format of a model.
 pub(super) async fn every_fourth_shard(host: &Host) {
     let paths = (0..12).map(|n| format!("/set/train-{n:05}-of-00012.safetensors"));
     let paths: Vec<_> = paths
