@@ -30,6 +30,9 @@
 //! - A failing node, or no node at all, costs speed and never an error: every byte can be
 //!   read from the UFS directly. Only a client that holds no credentials needs one node.
 
+// An incremental build can exceed the default while it proves that the deepest futures are `Send`.
+#![recursion_limit = "256"]
+
 mod accounts;
 mod attr;
 mod changing;
