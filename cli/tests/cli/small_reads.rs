@@ -12,7 +12,7 @@ use super::support::process::with_preloaded;
 const FILES: u64 = 300;
 const SIZE: u64 = 112 << 10;
 
-/// The names of the counts, in the order of [`counts`].
+/// The names of the counts, in the order of [`mount_counts`] and [`allocations`].
 const COUNTS: [&str; 6] = [
     "requests to the node",
     "bytes that the mount keeps",
@@ -31,18 +31,36 @@ fn counting(cluster: &Cluster, name: &str) -> Command {
     command
 }
 
-fn counts(cluster: &Cluster) -> Vec<f64> {
+/// Returns the mount's requests, except for those that its timers send, and the bytes that it keeps.
+fn mount_counts(cluster: &Cluster) -> [f64; 2] {
     let metrics = ScrapedMetrics::scrape(cluster.process("host").ready_field("admin")).unwrap();
-    let names = ["peer_requests_total", "cached_bytes"];
-    let mut counts = names
-        .map(|name| metrics.sum(&format!("millpond_client_{name}"), &[]))
-        .to_vec();
+    let requests = |labels: &[&str]| metrics.sum("millpond_client_peer_requests_total", labels);
+    [
+        requests(&[]) - requests(&["op=\"probe\""]) - requests(&["op=\"watch\""]),
+        metrics.sum("millpond_client_cached_bytes", &[]),
+    ]
+}
+
+/// Returns the allocations and the tasks of the mount, and then those of the node.
+fn allocations(cluster: &Cluster) -> Vec<u64> {
+    let mut counts = Vec::new();
     for name in ["host", "node"] {
         let bytes = fs::read(cluster.path(&format!("{name}.counts"))).unwrap();
         let numbers = bytes.as_chunks().0.iter();
-        counts.extend(numbers.map(|number| u64::from_ne_bytes(*number) as f64));
+        counts.extend(numbers.map(|number| u64::from_ne_bytes(*number)));
     }
     counts
+}
+
+/// Returns the median rise of each count from one of the `readings` to the next. A mean would grow on
+/// a busy machine, where more of the timers' work falls into the test.
+fn median_rises(readings: &[Vec<u64>]) -> impl Iterator<Item = f64> {
+    (0..readings[0].len()).map(|count| {
+        let rise = |pair: &[Vec<u64>]| pair[1][count] - pair[0][count];
+        let mut rises: Vec<u64> = readings.windows(2).map(rise).collect();
+        rises.sort_unstable();
+        rises[rises.len() / 2] as f64
+    })
 }
 
 /// Fails if reading a file of a store with `option`, through a mount with `flags`, exceeds `limits`.
@@ -76,16 +94,22 @@ fn assert_costs(option: &str, flags: &[&str], limits: [f64; 6]) {
 
     // The first files make the connections, and have their directories watched.
     assert!((0..FILES).all(|n| read(n) == SIZE));
-    let before = counts(&cluster);
-    assert!((FILES..2 * FILES).all(|n| read(n) == SIZE));
+    let before = mount_counts(&cluster);
+    let mut readings = vec![allocations(&cluster)];
+    for n in FILES..2 * FILES {
+        assert_eq!(read(n), SIZE);
+        readings.push(allocations(&cluster));
+    }
     let each = |(after, before): (f64, f64)| (after - before) / FILES as f64;
-    let costs: Vec<f64> = counts(&cluster).into_iter().zip(before).map(each).collect();
+    let means = mount_counts(&cluster).into_iter().zip(before).map(each);
+    let costs: Vec<f64> = means.chain(median_rises(&readings)).collect();
+    println!("{costs:.1?}");
     let is_cheap = costs.iter().zip(limits).all(|(cost, limit)| *cost <= limit);
     assert!(is_cheap, "{COUNTS:?} for each file: {costs:.1?}");
 }
 
 #[test]
-fn a_file_of_a_data_set_costs_one_request() {
+fn a_file_of_a_dataset_costs_one_request() {
     let limits = [1.2, 4096.0, 120.0, 2.5, 30.0, 0.7];
     assert_costs("cache_profile=dataset", &["--read-only"], limits);
 }
