@@ -78,12 +78,21 @@ pub(super) fn measure(context: &Context) -> Result<Vec<Row>> {
     let figure = Figure::Seconds;
     let results = PeerResult::of_each(figure, SETTINGS, &samples[1..]);
     let best = results[0].better(results[1], figure);
-    let ours = Row::measured(SCENARIO, CASE, figure, &samples[0]);
-    let mut rows = vec![ours.with_limit(best.peer.title(), figure, best.samples)];
+    // CPU time is reported for each GB that the hosts have loaded.
+    let loaded = |samples: &[Sample]| {
+        let mut samples = samples.to_vec();
+        for sample in &mut samples {
+            sample.bytes = (HOSTS * model.size) as u64;
+        }
+        samples
+    };
+    let ours = Row::measured(SCENARIO, CASE, figure, &loaded(&samples[0]));
+    let mut rows = vec![ours.with_limit(best.peer.title(), figure, &loaded(best.samples))];
     rows.extend(store_bytes(CASE, &samples[0]));
     for result in results {
         let case = format!("{CASE}/{}", result.peer.name());
-        rows.push(Row::measured(SCENARIO, &case, figure, result.samples).with_note(result.setting));
+        let time = Row::measured(SCENARIO, &case, figure, &loaded(result.samples));
+        rows.push(time.with_note(result.setting));
         rows.extend(store_bytes(&case, result.samples));
     }
     Ok(rows)

@@ -32,7 +32,7 @@ pub(super) struct Model {
     pub(super) data: SeededFiles,
     /// The bytes of the tensors in the order in which they are copied: shuffled within each layer.
     tensors: Vec<Range<usize>>,
-    size: usize,
+    pub(super) size: usize,
 }
 
 impl Model {
