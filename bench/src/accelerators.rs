@@ -38,10 +38,10 @@ const FIGURE: &str = "accelerators";
 ///
 /// Sample sizes, batch sizes, step times and the number of reader threads are those of the configurations of MLPerf
 /// Storage. An accelerator is busy if it computes for at least 90 % of the time (70 % for CosmoFlow). The result is no
-/// valid submission, because the data set is small. Where it would contain too few samples, they are made smaller, and
+/// valid submission, because the dataset is small. Where it would contain too few samples, they are made smaller, and
 /// step times are shortened accordingly. Accelerators are slowed down until about 16 of them load the machine, so that
 /// differences of a few percent are visible. The figure counts accelerators of full speed. The kernel's pages of a
-/// sample are dropped after each read, both on the mount and on the local disk, because the data sets of real trainings
+/// sample are dropped after each read, both on the mount and on the local disk, because the datasets of real trainings
 /// do not fit into memory. As root, mount and nodes run in a network of their own with packets of 1,500 bytes.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
@@ -56,7 +56,7 @@ pub struct AcceleratorsArgs {
     /// Slow accelerators down by this factor [default: enough for about 16 to be busy]
     #[arg(long, value_name = "FACTOR")]
     pub slowdown: Option<f64>,
-    /// Size of each model's data set [default: 192MiB, with --quick 48MiB]
+    /// Size of each model's dataset [default: 192MiB, with --quick 48MiB]
     #[arg(long, value_name = "SIZE")]
     pub size: Option<Size>,
     /// Read through the client library even if a mount is possible

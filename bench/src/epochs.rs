@@ -1,11 +1,11 @@
-//! `millpond-bench epochs`: training epochs over a cache that is smaller than the data set.
+//! `millpond-bench epochs`: training epochs over a cache that is smaller than the dataset.
 //!
 //! Each epoch reads every sample once. This is the worst case for a cache that keeps the most recent data: if the data
 //! set is only a little larger than the cache, it never has a hit. The best possible result follows from the order of
 //! all reads (Belady). The figure is the share of bytes that came from the cache, over this best possible share.
 //!
 //! - A sample is a file of one block, so the order of samples is the order of blocks.
-//! - The size of the data set follows from the capacity that the nodes report. At 25 %, it has four times as many
+//! - The size of the dataset follows from the capacity that the nodes report. At 25 %, it has four times as many
 //!   blocks as the memory tier can hold.
 //! - The mount has the cache profile `dataset`, which is made for this access pattern.
 //! - Bytes that did not come from the UFS came from the memory tier: each epoch has a new client with the minimum of
@@ -45,9 +45,9 @@ const PERCENT: [u32; 4] = [25, 50, 75, 90];
 const NODE_MEMORY: Size = Size::mib(64);
 const BLOCK_SIZE: Size = Size(256 << 10);
 
-/// Run training epochs over a cache that is smaller than the data set.
+/// Run training epochs over a cache that is smaller than the dataset.
 ///
-/// Cases: shuffled/P and sequential/P, with a memory tier of P % of the data set. The figure is the share of bytes that
+/// Cases: shuffled/P and sequential/P, with a memory tier of P % of the dataset. The figure is the share of bytes that
 /// came from the tier after the first epoch, over the best possible share for the same order of reads (Belady). Every
 /// byte is compared. A run is an epoch: --epochs replaces --runs and --duration.
 #[derive(Debug, Clone, Args)]
@@ -57,7 +57,7 @@ Examples:
   millpond-bench epochs --case shuffled --epochs 6
   millpond-bench epochs --percent 60 --nodes 5 --json")]
 pub struct EpochsArgs {
-    /// Sizes of the memory tier in percent of the data set
+    /// Sizes of the memory tier in percent of the dataset
     #[arg(long, value_name = "P,…", value_delimiter = ',', default_values_t = PERCENT)]
     pub percent: Vec<u32>,
     /// Number of epochs, the first of which fills the tier [default: 6, with --quick 3]
@@ -97,7 +97,7 @@ impl EpochsArgs {
         if self.node_memory > Size::gib(1) {
             let memory = self.node_memory;
             return wrong(format!(
-                "--node-memory {memory} is above 1GiB; the data set would be many times that"
+                "--node-memory {memory} is above 1GiB; the dataset would be many times that"
             ));
         }
         Ok(())
@@ -171,7 +171,7 @@ fn tier_capacity(cluster: &Cluster) -> Result<u64> {
     Ok(sum)
 }
 
-/// Returns how many samples a data set has if `tier_blocks` of them, one in each block, are `percent` percent.
+/// Returns how many samples a dataset has if `tier_blocks` of them, one in each block, are `percent` percent.
 fn samples_for(tier_blocks: u64, percent: u32) -> Result<u32> {
     let samples = (tier_blocks * 100).div_ceil(u64::from(percent));
     u32::try_from(samples).context("too many samples")

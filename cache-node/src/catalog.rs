@@ -441,7 +441,7 @@ mod tests {
         catalog.select(|file, entry| Some((file, entry.clone())))
     }
 
-    /// Returns an image of a data set on S3.
+    /// Returns an image of a dataset on S3.
     fn image(number: u32) -> (FileId, CatalogEntry) {
         let path = format!("train/n{:08}/n01440764_{number:08}.JPEG", number % 97);
         let version = FileVersion::ETag(format!("\"{number:032x}\"").into());

@@ -44,7 +44,7 @@ impl<'a> LookUpCost<'a> {
             ..Usage::default()
         })?;
         Some(format!(
-            "{} keeps attributes only briefly, so most opens in a large data set ask its store, and a \
+            "{} keeps attributes only briefly, so most opens in a large dataset ask its store, and a \
              million of these requests cost at least {price}",
             self.mount.path
         ))

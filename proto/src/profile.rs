@@ -134,7 +134,7 @@ pub enum Profile {
     /// Mixed use: blocks that are read again stay cached.
     #[default]
     Default,
-    /// A data set that is read whole, many times, and does not change, as in training. If it does not fit, the nodes
+    /// A dataset that is read whole, many times, and does not change, as in training. If it does not fit, the nodes
     /// keep a fixed part of it. Its metadata is cached without a time limit unless the mount sets one.
     // Training reads each sample once per epoch. A cache that always admits the newest block evicts what is needed
     // next; one that holds any fixed part hits that part in every epoch.

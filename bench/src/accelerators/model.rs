@@ -1,4 +1,4 @@
-//! The models, and their data sets at a given size. Pure.
+//! The models, and their datasets at a given size. Pure.
 
 use std::sync::Arc;
 
@@ -68,16 +68,16 @@ pub(super) const MODELS: [Model; 3] = [
     },
 ];
 
-/// Minimum number of samples in a data set.
+/// Minimum number of samples in a dataset.
 // With fewer, readers would meet at the same file.
 const LEAST_SAMPLES: u64 = 96;
-/// Minimum number of files in a data set.
+/// Minimum number of files in a dataset.
 const LEAST_FILES: u64 = 16;
 
-/// A model with a data set of limited size.
+/// A model with a dataset of limited size.
 #[derive(Debug)]
 pub(super) struct ScaledModel {
-    /// Files of the data set, in a directory with the model's name.
+    /// Files of the dataset, in a directory with the model's name.
     pub(super) files: Arc<[FileInfo]>,
     samples: Vec<SampleLocation>,
     /// Factor by which the samples are smaller than those of the model.
@@ -99,7 +99,7 @@ pub(super) struct SampleLocation {
 }
 
 impl ScaledModel {
-    /// Creates a data set of `bytes` bytes for `model`, whose accelerators need as many bytes per second as with the
+    /// Creates a dataset of `bytes` bytes for `model`, whose accelerators need as many bytes per second as with the
     /// full one. `seed` determines the sizes of the samples and their order.
     pub(super) fn new(model: &Model, accelerator: Accelerator, bytes: u64, seed: u64) -> Self {
         let shrunk = (model.sample_bytes * LEAST_SAMPLES as f64 / bytes as f64).max(1.0);

@@ -40,7 +40,7 @@ pub(super) fn read_sample(
         } else {
             let file = File::open(&path)?;
             file.read_exact_at(buffer, place.offset)?;
-            // The data set of a real training does not fit into memory, so no epoch finds pages of an earlier one.
+            // The dataset of a real training does not fit into memory, so no epoch finds pages of an earlier one.
             fadvise(
                 &file,
                 place.offset,

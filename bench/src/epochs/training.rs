@@ -1,4 +1,4 @@
-//! Epochs that read a data set through a cluster, whose memory tier can hold a part of it.
+//! Epochs that read a dataset through a cluster, whose memory tier can hold a part of it.
 
 use anyhow::Result;
 use millpond_client::ClientConfig;
@@ -17,7 +17,7 @@ const WORKERS: usize = 4;
 pub(super) struct Training<'a> {
     pub(super) context: &'a Context,
     pub(super) cluster: &'a Cluster,
-    /// Path of the data set in the namespace.
+    /// Path of the dataset in the namespace.
     pub(super) mount: String,
     pub(super) order: EpochOrder,
     /// The samples, each a file of one block.

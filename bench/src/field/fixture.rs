@@ -24,7 +24,7 @@ const DIRS: usize = 20;
 const SMALL: u64 = 128 << 10;
 /// Memory of the mounts that cannot hold all data in it.
 const LITTLE: Size = Size::mib(256);
-/// Time for which mounts trust attributes, as users would set it for reading data sets.
+/// Time for which mounts trust attributes, as users would set it for reading datasets.
 pub(super) const TTL: [&str; 2] = ["--metadata-ttl", "10m"];
 
 /// Files, store and settings that all mounts share.

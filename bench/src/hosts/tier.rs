@@ -14,7 +14,7 @@ use crate::workload::{SeededFiles, total_bytes};
 /// Name of the data in the root of the namespace.
 const DATA: &str = "data";
 
-/// Name of the same data as a data set that does not change.
+/// Name of the same data as a dataset that does not change.
 const DATA_SET: &str = "data-set";
 
 /// The running cluster.
@@ -78,7 +78,7 @@ impl<'a> WarmNode<'a> {
         })
     }
 
-    /// Returns the directory of that data set on `mount`.
+    /// Returns the directory of that dataset on `mount`.
     pub(super) fn data_set_in(mount: &MountProcess) -> PathBuf {
         mount.path().join(DATA_SET)
     }

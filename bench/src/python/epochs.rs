@@ -1,6 +1,6 @@
 //! Epochs of a DataLoader over files of 128 KiB.
 //!
-//! The kernel's pages of the files on a mount and on the local disk are dropped before each epoch, because the data sets
+//! The kernel's pages of the files on a mount and on the local disk are dropped before each epoch, because the datasets
 //! of real trainings do not fit into memory.
 
 use std::fs;

@@ -1,4 +1,4 @@
-//! Cases with a million names: the requests, memory and time that look-ups in a data set cost.
+//! Cases with a million names: the requests, memory and time that look-ups in a dataset cost.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const BUCKET: &str = "names";
 const NODES: usize = 3;
 /// Number of names in a page of the store's listings, and in each of many directories.
 const PAGE: usize = 1000;
-/// Number by which the large data set is a multiple of the small one.
+/// Number by which the large dataset is a multiple of the small one.
 const FACTOR: usize = 10;
 /// An epoch is represented by one of so many files.
 const SAMPLED: usize = 20;
@@ -34,7 +34,7 @@ const HOSTS: usize = 4;
 /// Price of a LIST request at S3, in GET or HEAD requests.
 pub(super) const LIST_PRICE: f64 = 12.5;
 
-/// The files of a data set.
+/// The files of a dataset.
 #[derive(Debug, Clone, Copy)]
 struct DataSet {
     /// Its directory in the bucket.
@@ -45,7 +45,7 @@ struct DataSet {
 }
 
 impl DataSet {
-    /// Returns a large and a small data set.
+    /// Returns a large and a small dataset.
     fn both(context: &Context, per_dir: usize) -> [Self; 2] {
         let files = context.pick(1_000_000, 10_000);
         [("large", files), ("small", files / FACTOR)].map(|(dir, files)| Self {
@@ -156,7 +156,7 @@ impl<'a> NamesFixture<'a> {
         let node_answers = || self.of_nodes("millpond_node_metadata_answers_total");
         let own_memory = || allocator::heap().context("the allocator has no statistics");
 
-        // The small data set comes first, so that connections and the like do not count as names.
+        // The small dataset comes first, so that connections and the like do not count as names.
         self.load(mount, small)?;
         let clients = [self.client()?, self.client()?];
         self.open((&clients[0], mount), small, 1, 0)?;

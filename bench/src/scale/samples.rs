@@ -34,7 +34,7 @@ const PEER_TIME: Duration = Duration::from_secs(10);
 /// The limit of a `find`.
 const EACH_DIRECTORY: &str = "the same with flat_listing=false";
 
-/// Returns the key of a data set's file by its number.
+/// Returns the key of a dataset's file by its number.
 type Layout = fn(usize) -> String;
 
 /// Three directories for ten files, and a thousand directories in each of the next level.
@@ -181,7 +181,7 @@ fn measure_loaded(context: &Context, case: &str) -> Result<Vec<Row>> {
     ])
 }
 
-/// Opens random files of the data set until it `has_ended`, and returns their number.
+/// Opens random files of the dataset until it `has_ended`, and returns their number.
 async fn keep_opening(
     client: &FileSystem,
     files: usize,

@@ -85,7 +85,7 @@ pub(super) fn measure(context: &Context, args: &ScaleArgs) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Measures the share of a loaded data set that an epoch reads from the store while nodes join.
+/// Measures the share of a loaded dataset that an epoch reads from the store while nodes join.
 fn measure_growth(context: &Context, case: &str) -> Result<Vec<Row>> {
     let ([before, after], files) = (GROWTH, context.pick(7000, 1400));
     let (mut cluster, store) = start(context, before, files)?;

@@ -27,7 +27,7 @@ pub struct CommonArgs {
     /// Has no effect: clusters always consist of processes
     #[arg(long, hide = true)]
     pub processes: bool,
-    /// Directory for data sets, caches and mounts, on a real disk [default: the system's directory for temporary files]
+    /// Directory for datasets, caches and mounts, on a real disk [default: the system's directory for temporary files]
     #[arg(long, value_name = "DIR")]
     pub work_dir: Option<PathBuf>,
     /// Use this much memory once before the measurements. A virtual machine can be very slow to provide a page that was

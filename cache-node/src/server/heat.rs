@@ -36,7 +36,7 @@ struct BlockHeat {
 const HALF_LIFE: Duration = Duration::from_secs(4);
 
 /// Recent reads of the whole block at which a second owner serves it. Each further owner needs twice as many. Most
-/// groups of clients that read a data set in parallel, each block once, stay below this. Another copy would not help
+/// groups of clients that read a dataset in parallel, each block once, stay below this. Another copy would not help
 /// them.
 const HOT_READS: f64 = 32.0;
 

@@ -53,7 +53,7 @@ impl NodeService {
     }
 
     /// Tells the tiers of a failed peek if it has the first byte of its block, which is read once in
-    /// each epoch. So the next data set takes the place of an idle one, although nothing is filled.
+    /// each epoch. So the next dataset takes the place of an idle one, although nothing is filled.
     fn count_for_epochs(&self, request: &NodeRequest) {
         if let Some(source) = request
             .source

@@ -1,10 +1,10 @@
-//! Admit, then hold: decides which blocks to keep of a data set that is larger than the cache. Pure, without I/O.
+//! Admit, then hold: decides which blocks to keep of a dataset that is larger than the cache. Pure, without I/O.
 //!
 //! Training reads every sample once per epoch, in a new order each time. A cache that evicts old blocks for new ones
 //! throws away what is read next. This one keeps the blocks that came first and refuses the others. It hits all of them
 //! in every epoch, and Belady's MIN, the optimum, has no more hits.
 //!
-//! Held blocks are evicted when nobody reads them any more, because data sets are replaced and files get new versions.
+//! Held blocks are evicted when nobody reads them any more, because datasets are replaced and files get new versions.
 //! [`idle`] has the rule.
 
 mod idle;

@@ -3,7 +3,7 @@
 use millpond_proto::Profile;
 
 /// Most uses of a block that S3-FIFO counts. A loaded block gets them all, or it would be evicted
-/// before those of an earlier data set.
+/// before those of an earlier dataset.
 pub(crate) const MAX_COUNTED_USES: usize = 3;
 
 /// The treatment of a block by a full tier.
@@ -14,7 +14,7 @@ pub enum Policy {
     /// S3-FIFO: blocks that are used again stay, blocks that are read once are evicted.
     #[default]
     ScanResistant,
-    /// Admit, then hold: the blocks that came first stay for as long as readers return to them. For data sets that are
+    /// Admit, then hold: the blocks that came first stay for as long as readers return to them. For datasets that are
     /// read again and again and do not fit.
     Hold,
     /// The block stays, whatever other policies bring. If pinned blocks alone exceed the room, the least recently used

@@ -11,11 +11,11 @@ use super::support::lake::{Lake, NODES};
 use super::support::mount_fixture::wait_for;
 
 const SEED: u64 = 90;
-/// Number of files in a week's data set.
+/// Number of files in a week's dataset.
 const SHARDS: u64 = 48;
 /// Number of nights for which a checkpoint is kept.
 const KEPT_NIGHTS: u64 = 3;
-/// The mount's quota, which has room for two or three data sets.
+/// The mount's quota, which has room for two or three datasets.
 const QUOTA: u64 = 24 << 20;
 
 /// A cluster, and the files that exist in its store.
@@ -63,7 +63,7 @@ impl History {
         self.files.retain(|key, _| !key.starts_with(prefix));
     }
 
-    /// Brings a new data set into the cache, by a load or by three epochs, and removes an old one.
+    /// Brings a new dataset into the cache, by a load or by three epochs, and removes an old one.
     fn begin_week(&mut self, week: u64) {
         let set = format!("sets/{week:02}");
         for key in (0..SHARDS).map(|n| format!("{set}/{n}")) {

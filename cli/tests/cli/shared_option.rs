@@ -17,7 +17,7 @@ use super::support::supervised::SupervisedMount;
 /// The answer to a request for a lock that another program has: EAGAIN.
 const WOULD_BLOCK: &str = "11";
 
-/// Starts a cluster with a bucket at /data and a data set at /set, and mounts all of it twice.
+/// Starts a cluster with a bucket at /data and a dataset at /set, and mounts all of it twice.
 fn two_hosts(nodes: usize, options: &[&str]) -> Option<Lake> {
     let mut lake = can_mount().then(|| Lake::start(1, nodes, options))?;
     fs::create_dir(lake.path("set")).unwrap();

@@ -1,4 +1,4 @@
-//! The cache follows files that are deleted, replaced and renamed, and data sets that change.
+//! The cache follows files that are deleted, replaced and renamed, and datasets that change.
 
 use std::time::{Duration, Instant};
 use std::{fs, thread};

@@ -1,4 +1,4 @@
-//! The files of a data set, each in the version that was listed.
+//! The files of a dataset, each in the version that was listed.
 //!
 //! Reading them needs no look-up, so a warm epoch sends no request to the store. The list is one block of bytes and no
 //! Python objects, so forked workers share its memory, and spawned ones get it as one string.

@@ -13,7 +13,7 @@
 //! | `identity`, `memory` | what the clients of a process share: a certificate for each cluster; the memory limit |
 //! | `location` | one path at such a client |
 //! | `client` | the operations on URLs |
-//! | `reader`, `writer`, `file_list`, `patterns` | open files; the files of a data set, and patterns for them |
+//! | `reader`, `writer`, `file_list`, `patterns` | open files; the files of a dataset, and patterns for them |
 //! | `saves` | which of two saves of one file stays |
 //! | `buffer`, `memory_view` | Python's memory in Rust; Rust's memory in Python |
 

@@ -1,4 +1,4 @@
-//! The client's patterns, for the files of data sets.
+//! The client's patterns, for the files of datasets.
 
 use std::path::PathBuf;
 

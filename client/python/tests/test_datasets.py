@@ -1,4 +1,4 @@
-"""Data sets, their order, and resuming them."""
+"""Datasets, their order, and resuming them."""
 
 import dataclasses
 import errno
@@ -50,7 +50,7 @@ def tar_of(members: dict[str, bytes], compression: str = "", tar_format: int = t
 
 
 def make(kind: str, directory: str) -> Dataset:
-    """Writes the numbers below SAMPLES as a data set."""
+    """Writes the numbers below SAMPLES as a dataset."""
     if kind == "files":
         for number in range(SAMPLES):
             millpond.write(f"{directory}/{number // 10}/{number}.txt", b"%d" % number)
@@ -73,7 +73,7 @@ def make(kind: str, directory: str) -> Dataset:
 def both(
     request: pytest.FixtureRequest, cluster: LakeCluster, tmp_path_factory: pytest.TempPathFactory
 ) -> list[Dataset]:
-    """The same data set in the cache and on the local disk."""
+    """The same dataset in the cache and on the local disk."""
     return [
         make(request.param, root) for root in (f"{cluster.url}/{request.param}", str(tmp_path_factory.mktemp("set")))
     ]
@@ -207,7 +207,7 @@ def test_a_replaced_file_is_read_anew_but_a_replaced_shard_is_an_error(cluster: 
     cluster.write_to_store(f"{url}/0.tar", new := tar_of({"b.cls": b"2"}))
     millpond.disconnect()
     assert whole[0]["data"] == new
-    with pytest.raises(OSError, match="replaced since the data set was made") as failure:
+    with pytest.raises(OSError, match="replaced since the dataset was made") as failure:
         shards[0]
     assert failure.value.errno == errno.ESTALE
 

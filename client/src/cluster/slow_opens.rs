@@ -17,7 +17,7 @@ const LOOK_UPS_PER_ROUND: u32 = 500;
 /// A look-up that takes less is not worth a word.
 const SLOW_LOOK_UP: Duration = Duration::from_millis(2);
 
-/// TTL from which on somebody has chosen it for a data set.
+/// TTL from which on somebody has chosen it for a dataset.
 const LONG_TTL: Duration = Duration::from_secs(60);
 
 /// Time for which a finding is reported, so that it can still be seen after a short job.

@@ -1,4 +1,4 @@
-"""The life of one data set, in the browser. `cli/tests/cli/jobs.rs` has the same by commands."""
+"""The life of one dataset, in the browser. `cli/tests/cli/jobs.rs` has the same by commands."""
 
 import json
 import os

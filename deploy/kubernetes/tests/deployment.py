@@ -19,7 +19,7 @@ SHARDS, SHARD_BYTES = 24, 1 << 20
 
 
 class Deployment:
-    """A Kubernetes cluster with zones and disks, and a store with a data set. Millpond is not installed yet."""
+    """A Kubernetes cluster with zones and disks, and a store with a dataset. Millpond is not installed yet."""
 
     def __init__(self, cleanup: ExitStack, directory: Path) -> None:
         [chart], [values] = (parse((CHART / name).read_text()) for name in ["Chart.yaml", "values.yaml"])
@@ -118,7 +118,7 @@ class Deployment:
         return self.store.take_reads()
 
     def verify(self) -> None:
-        """Reads the data set with a client that has cached nothing."""
+        """Reads the dataset with a client that has cached nothing."""
         script = f"millpond fs cat /datasets/{{00..{SHARDS - 1}}}.tar | sha256sum"
         assert self.shell("deployment/millpond-csi-controller", script, "millpond").split()[0] == self.checksum
 

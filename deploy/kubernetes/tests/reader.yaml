@@ -1,4 +1,4 @@
-# Verifies the data set again and again, past the page cache. It ends at the first error.
+# Verifies the dataset again and again, past the page cache. It ends at the first error.
 apiVersion: v1
 kind: Pod
 metadata: {name: reader}

@@ -282,7 +282,7 @@ fn first_part(
 }
 
 /// Returns a text within `rest`: the beginning that the last page's keys share, cut short and
-/// raised by one. Digits are preferred, because the keys of data sets mostly differ in them.
+/// raised by one. Digits are preferred, because the keys of datasets mostly differ in them.
 fn split_point(first: &str, rest: &KeyRange) -> Option<String> {
     let shared = first.bytes().zip(rest.after.bytes());
     let shared = shared.take_while(|(a, b)| a == b).map(|(byte, _)| byte);

@@ -505,7 +505,7 @@ mod tests {
             load(&mut index, 1000..1200);
             load(&mut index, 2000..2200);
             assert_eq!(kept(&mut index, 1000..2200), 400);
-            // Only now does an idle data set give way, and other mounts keep their sixty-fourth.
+            // Only now does an idle dataset give way, and other mounts keep their sixty-fourth.
             load(&mut index, 3000..3430);
             let left = [0..640, 1000..1200, 2000..2200, 3000..3430];
             assert_eq!(

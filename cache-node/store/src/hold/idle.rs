@@ -1,7 +1,7 @@
 //! Decides which held blocks nobody reads any more. Pure: time is a count of requests.
 //!
 //! In any order of reading, a whole epoch lies between the first and the third request of a block.
-//! So a block that is missed three times shows that its data set includes no block that was unused
+//! So a block that is missed three times shows that its dataset includes no block that was unused
 //! meanwhile. A load says the same of the time since its start. These blocks are idle, unless
 //! readers have just returned to others of their age: a slower job may still be on its way to them.
 
@@ -23,7 +23,7 @@ pub(super) struct IdleRule {
     clock: u64,
     /// The times of the last two misses of blocks, the earlier first; 0 for none.
     missed: [LinkedHashMap<BlockId, [u64; 2]>; SAMPLES],
-    /// The latest time since which a data set was read completely.
+    /// The latest time since which a dataset was read completely.
     epoch_start: u64,
     load_start: u64,
     /// The hits after which none had a longer reuse distance, oldest first.

@@ -25,7 +25,7 @@ impl BlockStore {
     }
 
     /// Waits until a new block is on disk, and counts a use of it.
-    // S3-FIFO gives blocks that were never used a tenth of a full tier. A loaded data set would evict itself from there.
+    // S3-FIFO gives blocks that were never used a tenth of a full tier. A loaded dataset would evict itself from there.
     pub async fn keep_loaded(&self, id: &BlockId) {
         self.inner.writes.wait_until_written(id).await;
         self.inner.memory.renew(id);

@@ -168,7 +168,7 @@ fn held_blocks_are_still_held_after_a_restart() {
     for id in [held, other] {
         assert_right(&tier.read_blocking(&id, 0, 100).unwrap(), &id, 100_000, 0);
     }
-    // A data set larger than the tier does not evict itself, and is not written again and again.
+    // A dataset larger than the tier does not evict itself, and is not written again and again.
     let writes = (0..200).filter(|n| {
         let id = id(2, *n);
         let block = block(&id, 100_000).with_policy(Policy::Hold);

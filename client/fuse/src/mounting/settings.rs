@@ -46,7 +46,7 @@ millpond_process::settings! {
     /// Use of the kernel's page cache: auto, always or never [default: auto]
     ///
     /// With auto, reads use the page cache, with one exception: once a program has read 128MiB
-    /// sequentially, its reads of files of 1MiB or more bypass it. Use always for a data set that
+    /// sequentially, its reads of files of 1MiB or more bypass it. Use always for a dataset that
     /// fits into the host's memory and is read many times.
     #[arg(long, value_name = "auto|always|never")]
     page_cache: Option<String> => String = "auto".into(),

@@ -8,7 +8,7 @@ Every function also takes local paths, so a program changes over by changing a p
 >>> millpond.read(f"{url}/hello.txt")
 b'Hello\\n'
 
-fsspec knows these URLs once the package is installed, and `millpond.torch` has data sets and checkpoints. In all
+fsspec knows these URLs once the package is installed, and `millpond.torch` has datasets and checkpoints. In all
 examples, ``url`` is a directory such as ``millpond://127.0.0.1:7000/data``.
 """
 

@@ -1,4 +1,4 @@
-"""The files of a data set, in the cache or on a local disk. Both kinds give the same names in the same order."""
+"""The files of a dataset, in the cache or on a local disk. Both kinds give the same names in the same order."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ class CachedFiles(FileList):
         """Returns a whole file that was replaced since it was listed. A range of the new one has other samples."""
         url = self.path(index)
         if (offset, length) != (0, TO_THE_END):
-            raise OSError(errno.ESTALE, "the file was replaced since the data set was made; make it again", url)
+            raise OSError(errno.ESTALE, "the file was replaced since the dataset was made; make it again", url)
         return client_for(self._options).open(url).wait().read_range(0, TO_THE_END).wait()
 
 

@@ -33,7 +33,7 @@ class LoadSummary:
 def load(source: Source, *, progress: bool = False, options: Options | None = None) -> LoadSummary:
     """Makes the cache nodes fetch a file, a directory, the files of a pattern, or a list of files, and waits for that.
 
-    The data does not pass through this process. Hidden files of a directory are left out, as in a data set. Local
+    The data does not pass through this process. Hidden files of a directory are left out, as in a dataset. Local
     files are only counted.
 
     >>> millpond.write(f"{url}/train/a", b"0123456789")

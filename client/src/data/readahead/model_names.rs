@@ -3,7 +3,7 @@
 /// Extensions of files with tensors.
 const EXTENSIONS: [&str; 5] = ["safetensors", "gguf", "pt", "pth", "ckpt"];
 
-/// Words in the names of weights. Data sets have the same formats and numbers, but other names.
+/// Words in the names of weights. Datasets have the same formats and numbers, but other names.
 const WORDS: [&str; 3] = ["model", "weights", "consolidated"];
 
 /// Most shards of a model. Libraries number them with five digits.

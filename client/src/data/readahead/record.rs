@@ -36,7 +36,7 @@ pub(super) enum LoanKind {
     Stream,
     /// The load of files that are named like the weights of a model.
     Weights,
-    /// The load of other files with tensors. Data sets have those, too.
+    /// The load of other files with tensors. Datasets have those, too.
     Tensors,
 }
 

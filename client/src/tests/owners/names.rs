@@ -1,4 +1,4 @@
-//! Names of data sets in a cluster: the requests that they cost the store and the nodes.
+//! Names of datasets in a cluster: the requests that they cost the store and the nodes.
 
 use super::*;
 

@@ -137,7 +137,7 @@ impl Job {
             .await;
     }
 
-    /// Lists the data set, and then the directories in it as `arrange` leaves them.
+    /// Lists the dataset, and then the directories in it as `arrange` leaves them.
     async fn walk(self, arrange: fn(&mut Vec<String>)) {
         let set = format!("{}/set", self.root);
         let entries = self.fs.list(&set).try_concat().await.unwrap();

@@ -191,7 +191,7 @@ impl<T> NameCache<T> {
     }
 
     /// Reports whether a page fits that nobody has asked for, without evicting listings in use.
-    // Otherwise a data set that does not fit would replace a page for each look-up.
+    // Otherwise a dataset that does not fit would replace a page for each look-up.
     pub fn has_room_for_page(&self, now: Instant) -> bool {
         let oldest = self.listings.front();
         self.listing_bytes < self.limits.listings - self.limits.listings / 16

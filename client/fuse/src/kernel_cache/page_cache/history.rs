@@ -36,12 +36,12 @@ fn long_first_request() -> u64 {
 /// The most programs that are remembered.
 const MAX_PROGRAMS: usize = 1024;
 
-/// Number of times that a data set which did not fit is read before it is cached again. It doubles
+/// Number of times that a dataset which did not fit is read before it is cached again. It doubles
 /// with each failure, up to [`MAX_PASSES`].
 const FIRST_PASSES: u64 = 32;
 const MAX_PASSES: u64 = 128;
 
-/// Least size in bytes that is assumed for such a data set.
+/// Least size in bytes that is assumed for such a dataset.
 const MIN_DATA_SET: u64 = 256 << 20;
 
 /// Opens of small files that a mount answers before it leaves opens to the kernel, unless direct
@@ -199,7 +199,7 @@ impl ReadHistory {
             );
             self.passes = (self.passes * 2).min(MAX_PASSES);
         }
-        // Half, because the other files of its data set have about the same distance.
+        // Half, because the other files of its dataset have about the same distance.
         self.reduced.0 = self.reduced.0.min(distance / 2);
     }
 

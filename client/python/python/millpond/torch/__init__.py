@@ -1,4 +1,4 @@
-"""Data sets, samplers and checkpoints for PyTorch.
+"""Datasets, samplers and checkpoints for PyTorch.
 
 All of them take URLs and local paths, and give the same samples in the same order for both.
 

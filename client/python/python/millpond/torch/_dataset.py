@@ -1,4 +1,4 @@
-"""The base of all data sets, and the one whose samples are whole files."""
+"""The base of all datasets, and the one whose samples are whole files."""
 
 import abc
 import dataclasses
@@ -17,7 +17,7 @@ from millpond._raw_files import TO_THE_END
 Sample = dict[str, Any]
 Transform = Callable[[Sample], Any]
 
-# The files of a data set, and the bytes at the start of each, that a saved state has a digest of.
+# The files of a dataset, and the bytes at the start of each, that a saved state has a digest of.
 _PROBED_FILES = 8
 _PROBED_BYTES = 4096
 
@@ -35,7 +35,7 @@ class Groups:
 
 
 class Dataset(torch.utils.data.Dataset[Any], abc.ABC):
-    """A map-style data set whose samples are ranges of files. It reads all samples of a batch at the same time."""
+    """A map-style dataset whose samples are ranges of files. It reads all samples of a batch at the same time."""
 
     def __init__(self, source: Source, files: FileList, transform: Transform | None) -> None:
         self.transform = transform
@@ -110,7 +110,7 @@ class Dataset(torch.utils.data.Dataset[Any], abc.ABC):
 
 
 class FileDataset(Dataset):
-    """A data set with one sample for each file: its ``name`` and ``data``, or what `transform` makes of them.
+    """A dataset with one sample for each file: its ``name`` and ``data``, or what `transform` makes of them.
 
     `source` is a directory with all files below it, a pattern such as ``…/train/**/*.jpg``, or a list of files. The
     first two are sorted by name, without hidden files. The files are listed once, so an epoch needs no look-ups.

@@ -16,7 +16,7 @@ from millpond.torch._subset import AnyDataset
 class DataLoader(torch.utils.data.DataLoader[Any]):
     """PyTorch's DataLoader with a `PrefetchSampler`, and with a state that counts the batches it has delivered.
 
-    `dataset` is a data set of this module, or a `Subset` of one. Each pass is an epoch with another order. All other
+    `dataset` is a dataset of this module, or a `Subset` of one. Each pass is an epoch with another order. All other
     arguments are PyTorch's. The state is the same for all ranks, and holds for any number of ranks and workers.
 
     >>> for number in range(6):
@@ -118,7 +118,7 @@ class DataLoader(torch.utils.data.DataLoader[Any]):
         source, delivered = self._source, self._delivered
         if source._loaded or not delivered:
             return source._loaded or Progress(source.epoch)
-        # The program may have called `set_epoch` of the sampler or data set itself.
+        # The program may have called `set_epoch` of the sampler or dataset itself.
         is_current = self._choices == source._choices if self._is_complete else delivered.epoch == source.epoch
         return delivered if is_current else Progress(source.epoch)
 

@@ -1,4 +1,4 @@
-"""Data sets in Parquet files."""
+"""Datasets in Parquet files."""
 
 import array
 import bisect
@@ -24,7 +24,7 @@ _SUFFIXES = (".parquet", ".parq", ".pq")
 
 
 class ParquetDataset(Dataset):
-    """A data set of the rows of Parquet files: each a dict of its `columns`, or what `transform` makes of it.
+    """A dataset of the rows of Parquet files: each a dict of its `columns`, or what `transform` makes of it.
 
     `source` is a directory, a pattern, or a list of files. As in pyarrow, names that begin with ``_`` or ``.`` are left
     out, and directories such as ``year=2024`` are columns. Only the chosen columns are read. A shuffle mixes the rows

@@ -1,4 +1,4 @@
-"""The iterable form of a data set."""
+"""The iterable form of a dataset."""
 
 import os
 import weakref

@@ -13,7 +13,7 @@ AnyDataset = Dataset | torch.utils.data.Subset[Any]
 
 
 class _Subset(Dataset):
-    """Some samples of another data set."""
+    """Some samples of another dataset."""
 
     def __init__(self, whole: Dataset, indexes: Sequence[int]) -> None:
         self.transform, self._files, self._origin = None, whole._files, whole._origin
@@ -43,12 +43,12 @@ class _Subset(Dataset):
 
 
 def as_dataset(dataset: AnyDataset) -> Dataset:
-    """Returns a data set of this package, or a `Subset` of one, as a data set of this package."""
+    """Returns a dataset of this package, or a `Subset` of one, as a dataset of this package."""
     if isinstance(dataset, Dataset):
         return dataset
     if not isinstance(dataset, torch.utils.data.Subset):
         raise TypeError(
-            f"{type(dataset).__name__} is no map-style data set of millpond.torch; if its samples are files, use "
+            f"{type(dataset).__name__} is no map-style dataset of millpond.torch; if its samples are files, use "
             "PyTorch's DataLoader with sampler=PrefetchSampler(FileDataset(paths))"
         )
     inner: Any = dataset.dataset

@@ -1,4 +1,4 @@
-"""Data sets in tar shards, in the layout of WebDataset."""
+"""Datasets in tar shards, in the layout of WebDataset."""
 
 import bisect
 import io
@@ -22,7 +22,7 @@ _NO_SHARDS = (".json", ".yaml", ".txt", ".md", ".csv", ".parquet", ".idx", "inde
 
 
 class TarDataset(Dataset):
-    """A data set in tar shards. Neighbouring members such as ``7.jpg`` and ``7.cls`` are one sample:
+    """A dataset in tar shards. Neighbouring members such as ``7.jpg`` and ``7.cls`` are one sample:
     ``{"__key__": "7", "jpg": b"…", "cls": b"…"}``, or what `transform` makes of it.
 
     `source` is a directory, a pattern such as ``…/train-{000..127}.tar``, or a list of shards. They are scanned once to

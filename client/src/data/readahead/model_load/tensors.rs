@@ -184,7 +184,7 @@ impl TensorReads {
         });
         // A single file is also mapped whole by those who want a few rows of it.
         let maps_model = self.is_shard && table.is_walking();
-        // In a data set, one tensor is one sample.
+        // In a dataset, one tensor is one sample.
         let begins_copies = is_copied && self.is_weights;
         TensorRead {
             is_visit: !is_copied && table.visited_by(bytes).is_some(),
