@@ -63,8 +63,7 @@ costs! {
     checkpoint_beside_slow_readers: 35 GETs, 128 MiB, 1384 ms;
     shards_after_a_pause: 40 GETs, 144 MiB, 83 ms;
     archive_after_its_headers: 226 GETs, 768 MiB, 1106 ms;
-    reopened_archive_of_clips: 110 GETs, 256 MiB, 667 ms;
-    reopened_archive_of_images: 109 GETs, 256 MiB, 674 ms;
+    reopened_archive: 184 GETs, 243 MiB, 533 ms;
     one_field_after_a_header: 772 GETs, 71 MiB, 828 ms;
     zip_members: 122 GETs, 35 MiB, 1884 ms;
     headers_of_small_files: 200 GETs, 31 MiB, 11800 ms;

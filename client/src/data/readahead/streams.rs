@@ -25,8 +25,8 @@ pub(super) const MAX_STREAMS: usize = 2048;
 /// Most bytes before the end of a stream at which a read still continues it.
 const BACK: u64 = 1 << 20;
 
-/// A gap of this length ends a stream. If such gaps recur, [strides](super::strided) leave them out.
-const WIDE_GAP: u64 = 64 << 10;
+/// A gap of this length ends a stream.
+const WIDE_GAP: u64 = 256 << 10;
 
 /// A single read of this length may be the first part of a longer one.
 const PROMISING: u64 = 64 << 10;
@@ -45,11 +45,10 @@ struct Stream {
     handle: StreamId,
     used: u64,
     begun_at: StreamStart,
-    /// The bytes that were read, apart from short gaps.
+    /// The bytes that were read, except for so many `skipped` ones.
     start: u64,
     end: u64,
-    /// The length of its latest read.
-    read_len: u64,
+    skipped: u64,
     /// True from its second read on.
     was_continued: bool,
     /// The end of its file.
@@ -197,8 +196,8 @@ impl Streams {
 
     /// Returns the end of the stream that `read` continues, or whose last bytes it repeats.
     ///
-    /// The kernel does not ask for pages that it has cached. So a stream goes on across a short gap,
-    /// if the read before or behind it is twice as long. Shuffled records leave longer gaps.
+    /// The kernel does not ask for pages that it has cached. So a stream goes on across a short gap
+    /// within its window, as long as it has read at least half of its bytes.
     fn continued_by(&self, read: &Range<u64>) -> Option<u64> {
         if let Some((&end, stream)) = self.by_end.range(read.start..).next()
             && stream.start <= read.start
@@ -206,9 +205,9 @@ impl Streams {
             return (end - read.start <= BACK).then_some(end);
         }
         let (&end, stream) = self.by_end.range(..read.start).next_back()?;
-        let longer_read = stream.read_len.max(read.end - read.start);
         let gap = read.start - end;
-        (gap < WIDE_GAP && gap <= longer_read / 2).then_some(end)
+        let is_dense = gap < WIDE_GAP && stream.skipped + gap <= stream.len() / 2;
+        (is_dense && read.start < stream.requested).then_some(end)
     }
 
     /// Adds the streams to `stream` whose start it has reached.
@@ -250,7 +249,7 @@ impl Stream {
             },
             start: first.start,
             end: first.end,
-            read_len: first.end - first.start,
+            skipped: 0,
             was_continued: false,
             file_end: step.file_end,
             seems_ended: false,
@@ -279,6 +278,7 @@ impl Stream {
     /// Records a `read` that ends behind the stream.
     fn extend(&mut self, read: &Range<u64>, step: &mut PlanStep<'_>) {
         self.resume(&step.ledger.record);
+        self.skipped += read.start.saturating_sub(self.end);
         if self.has_window() && step.host.is_miss() {
             // Its read-ahead was evicted or cancelled, or it has left out what others had read.
             if step.is_foreseen {
@@ -288,7 +288,6 @@ impl Stream {
             self.requested = self.end;
             self.due = self.end;
         }
-        self.read_len = read.end - read.start;
         self.end = read.end;
         self.was_continued = true;
         self.requested = self.requested.max(page_end(self.end));

@@ -68,27 +68,21 @@ pub(super) async fn archive_after_its_headers(host: &Host) {
     file.read(0..768 * MIB, BUFFERED).await;
 }
 
-/// Counts a pass over an archive, of which the kernel has kept a page in each `spacing` from an
-/// earlier program.
-async fn read_around_cached_pages(host: &Host, spacing: u64) {
+/// Counts a pass over an archive with members of 1 to 3 MiB, whose headers an earlier program has
+/// read with a buffer, as Python's `tarfile` does.
+pub(super) async fn reopened_archive(host: &Host) {
     let size = 256 * MIB;
     let path = files::data_set(&host.objects, "tar", 1, size).remove(0);
     let file = CachedFile::open(host, &path).await;
-    for start in shuffled((0..size).step_by(spacing as usize)) {
-        file.read(start..start + PAGE, PAGE).await;
+    let mut random = StdRng::seed_from_u64(1);
+    let mut header = 0;
+    while header + MIB < size {
+        file.read(header..header + BUFFERED, 2 * BUFFERED).await;
+        header += random.random_range(MIB..3 * MIB);
     }
     let file = file.reopen(host, &path).await;
-    host.fs.services.data.memory.clear();
     host.begin_count();
     file.read(0..size, BUFFERED).await;
-}
-
-pub(super) async fn reopened_archive_of_clips(host: &Host) {
-    read_around_cached_pages(host, 2 * MIB).await;
-}
-
-pub(super) async fn reopened_archive_of_images(host: &Host) {
-    read_around_cached_pages(host, 112 * KIB).await;
 }
 
 /// Reads a long header, and then a page of each record.
