@@ -12,7 +12,8 @@ from servers import LakeCluster
 
 pytest.importorskip("torch")
 
-MANUAL = Path(__file__).parents[3] / "docs/use/python.md"
+DOCS = Path(__file__).parents[3] / "docs"
+MANUAL = DOCS / "use/python.md"
 
 DOCSTRINGS = """
     import doctest, sys
@@ -48,8 +49,9 @@ def test_the_examples_of_the_manual_run_as_typed(cluster: LakeCluster, url: str,
     assert millpond.exists(f"{url}/runs/last.pt")
 
 
-def test_the_manual_has_every_option() -> None:
-    assert [name for name in millpond.Options.__dataclass_fields__ if f"| `{name}` |" not in MANUAL.read_text()] == []
+def test_the_reference_has_every_option() -> None:
+    reference = (DOCS / "reference/python.md").read_text()
+    assert [name for name in millpond.Options.__dataclass_fields__ if f"| `{name}` |" not in reference] == []
 
 
 def test_the_types_of_the_native_module_are_those_that_it_has() -> None:
