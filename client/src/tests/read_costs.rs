@@ -65,6 +65,7 @@ costs! {
     archive_after_its_headers: 226 GETs, 768 MiB, 1106 ms;
     reopened_archive: 184 GETs, 243 MiB, 533 ms;
     one_field_after_a_header: 772 GETs, 71 MiB, 828 ms;
+    one_field_after_a_table: 547 GETs, 131 MiB, 892 ms;
     zip_members: 122 GETs, 35 MiB, 1884 ms;
     headers_of_small_files: 200 GETs, 31 MiB, 11800 ms;
 }

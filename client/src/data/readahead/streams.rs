@@ -28,6 +28,9 @@ const BACK: u64 = 1 << 20;
 /// A gap of this length ends a stream.
 const WIDE_GAP: u64 = 256 << 10;
 
+/// Most bytes that a stream can save up for gaps. So a dense start does not pay for a long, sparse rest.
+const MAX_SKIP: u64 = 4 << 20;
+
 /// A single read of this length may be the first part of a longer one.
 const PROMISING: u64 = 64 << 10;
 
@@ -45,10 +48,11 @@ struct Stream {
     handle: StreamId,
     used: u64,
     begun_at: StreamStart,
-    /// The bytes that were read, except for so many `skipped` ones.
+    /// The bytes that were read, or skipped in short gaps.
     start: u64,
     end: u64,
-    skipped: u64,
+    /// Each byte that is read adds one, up to [`MAX_SKIP`], and each byte of a gap takes one.
+    may_skip: u64,
     /// True from its second read on.
     was_continued: bool,
     /// The end of its file.
@@ -197,7 +201,7 @@ impl Streams {
     /// Returns the end of the stream that `read` continues, or whose last bytes it repeats.
     ///
     /// The kernel does not ask for pages that it has cached. So a stream goes on across a short gap
-    /// within its window, as long as it has read at least half of its bytes.
+    /// within its window, as long as it has lately read more than it skips.
     fn continued_by(&self, read: &Range<u64>) -> Option<u64> {
         if let Some((&end, stream)) = self.by_end.range(read.start..).next()
             && stream.start <= read.start
@@ -206,7 +210,7 @@ impl Streams {
         }
         let (&end, stream) = self.by_end.range(..read.start).next_back()?;
         let gap = read.start - end;
-        let is_dense = gap < WIDE_GAP && stream.skipped + gap <= stream.len() / 2;
+        let is_dense = gap < WIDE_GAP && gap <= stream.may_skip / 2;
         (is_dense && read.start < stream.requested).then_some(end)
     }
 
@@ -219,6 +223,7 @@ impl Streams {
             follower.resume(&step.ledger.record);
             follower.release(step);
             stream.end = end;
+            stream.may_skip = (stream.may_skip + follower.may_skip).min(MAX_SKIP);
             stream.requested = stream.requested.max(follower.requested);
             stream.was_continued = true;
         }
@@ -249,7 +254,7 @@ impl Stream {
             },
             start: first.start,
             end: first.end,
-            skipped: 0,
+            may_skip: (first.end - first.start).min(MAX_SKIP),
             was_continued: false,
             file_end: step.file_end,
             seems_ended: false,
@@ -278,7 +283,9 @@ impl Stream {
     /// Records a `read` that ends behind the stream.
     fn extend(&mut self, read: &Range<u64>, step: &mut PlanStep<'_>) {
         self.resume(&step.ledger.record);
-        self.skipped += read.start.saturating_sub(self.end);
+        let gap = read.start.saturating_sub(self.end);
+        let added = read.end - self.end - gap;
+        self.may_skip = (self.may_skip - gap + added).min(MAX_SKIP);
         if self.has_window() && step.host.is_miss() {
             // Its read-ahead was evicted or cancelled, or it has left out what others had read.
             if step.is_foreseen {

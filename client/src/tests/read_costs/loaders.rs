@@ -87,9 +87,19 @@ pub(super) async fn reopened_archive(host: &Host) {
 
 /// Reads a long header, and then a page of each record.
 pub(super) async fn one_field_after_a_header(host: &Host) {
+    one_field_after(host, 4 * MIB).await;
+}
+
+/// Reads a table whole, and then a page of each record.
+pub(super) async fn one_field_after_a_table(host: &Host) {
+    host.fs.services.data.memory.set_capacity(64 * MIB);
+    one_field_after(host, 96 * MIB).await;
+}
+
+async fn one_field_after(host: &Host, dense: u64) {
     let file = one_file(host, "bin", 256 * MIB).await;
-    file.read(0..4 * MIB, BUFFERED).await;
-    for start in (4 * MIB..256 * MIB).step_by(256 << 10) {
+    file.read(0..dense, BUFFERED).await;
+    for start in (dense..256 * MIB).step_by(256 << 10) {
         file.read(start..start + PAGE, PAGE).await;
     }
 }
