@@ -1,4 +1,4 @@
-//! The README's chart: many hosts, warm reads and cold reads, by Millpond, its peers and plain GETs.
+//! The README's chart: many hosts, warm reads and cold reads, by Millpond, other products and plain GETs.
 
 use anyhow::{Context as _, Result};
 use maud::{Markup, html};
@@ -58,7 +58,7 @@ const SECTIONS: [Section; 3] = [
         ],
     },
     Section {
-        heading: "Warm, in MB/s: over TLS from another host, which has a cache node, or nginx for the peers. MTU 1500",
+        heading: "Warm, in MB/s: over TLS from another host, which has a cache node, or nginx for the others. MTU 1500",
         bars: &[("Millpond", ""), PEERS[0], PEERS[1]],
         panels: &[
             speeds("Long reads by four dd", "mtu-1500*/4"),

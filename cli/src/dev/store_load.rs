@@ -1,4 +1,4 @@
-//! Counts what the nodes and the client ask of the store. Unlike times, the counts hold in any build.
+//! Counts what the nodes and the client ask of the store. Unlike times, the counts hardly depend on the build.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
