@@ -19,9 +19,6 @@ use crate::view::{CurrentView, Placement};
 /// Pause before a call to the coordinators is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Time that a drained node has to fill an empty ring, before the next one does.
-const TURN: Duration = Duration::from_secs(3);
-
 /// Pauses before refused blocks are offered again in the same ring. Their owners may be moving others away.
 const OFFER_PAUSES: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
@@ -80,11 +77,7 @@ impl<'a> MarkedDrain<'a> {
         }
         let stop = self.stop;
         let waiting = async {
-            // If all nodes came back at once, each would see the others and drain again.
-            let placement = self.view.load();
-            let members = placement.view().members.iter();
-            let before = members.filter(|it| it.state == MemberState::Draining && it.id < self.me);
-            let turn = TURN * before.count() as u32;
+            let turn = self.time_to_own_turn();
             if !self.wait_until(turn, |now| self.has_other_node(now)).await {
                 info!("no other node takes blocks: this one serves until another joins");
                 self.take_share_back().await;
@@ -93,6 +86,22 @@ impl<'a> MarkedDrain<'a> {
             }
         };
         stop.run_until_cancelled(waiting).await.is_some()
+    }
+
+    /// Returns the time for which an empty ring is left to the nodes with smaller numbers. If two
+    /// came back at once, each would see the other and drain again.
+    fn time_to_own_turn(&self) -> Duration {
+        if !self.has_announced {
+            return Duration::ZERO;
+        }
+        let placement = self.view.load();
+        let members = placement.view().members.iter();
+        let states = members.filter(|it| it.id < self.me).map(|it| it.state);
+        let drained = states.clone().filter(|it| *it == MemberState::Draining);
+        // A node comes back by leaving and joining, so it looks like one that is gone for good.
+        let may_return = |state| matches!(state, MemberState::Left | MemberState::Joining);
+        let turns = drained.count() + usize::from(states.clone().any(may_return));
+        self.view.timeouts().return_to_ring() * turns as u32
     }
 
     /// Has the coordinators give the node's share to others. Returns false if they have not by `stop`.

@@ -79,14 +79,33 @@ fn while_all_hosts_are_about_to_go_one_node_serves() {
     for name in NODES {
         announce_end(&lake, name);
     }
-    let in_state = |state| states(&lake).iter().filter(|it| **it == state).count();
     wait_for("a node that says so", || {
+        let states = states(&lake);
+        let in_state = |state| states.iter().filter(|it| **it == state).count();
         let says_so =
             |name: &&str| log(&lake, name).contains("this one serves until another joins");
         NODES.iter().any(says_so) && in_state("active") == 1 && in_state("draining") == 2
     });
     assert_eq!(lake.read("/data/set/*").len() as u64, FILES * 10_000);
     assert_eq!(lake.store.counters().gets, 0);
+}
+
+#[test]
+fn a_drained_node_that_learns_late_of_an_empty_ring_leaves_it_to_the_one_that_returns() {
+    let lake = loaded_lake(3);
+    announce_end(&lake, "node-1");
+    announce_end(&lake, "node-2");
+    wait_for("the drains", || {
+        states(&lake) == ["draining", "draining", "active"]
+    });
+    lake.process("node-2").freeze().unwrap();
+    lake.run(&["node", "cordon", "node-3"]);
+    wait_for("the return", || states(&lake)[0] != "draining");
+    lake.process("node-2").resume().unwrap();
+    wait_for("a node that serves", || states(&lake)[0] == "active");
+    assert_eq!(lake.read("/data/set/*").len() as u64, FILES * 10_000);
+    assert_eq!(lake.store.counters().gets, 0);
+    assert!(!log(&lake, "node-2").contains("asking for a share"));
 }
 
 #[test]
