@@ -278,13 +278,13 @@ fn kills(default: u32) -> u32 {
     wanted.map_or(default, |it| it.to_str().unwrap().parse().unwrap())
 }
 
-fn kills_lose_nothing_acknowledged(in_s3: bool) {
+fn kills_lose_nothing_acknowledged(in_s3: bool, kills: u32) {
     let Some(volume) = TestVolume::format(in_s3) else {
         return;
     };
     let (mut mount, mut random) = (volume.mount(), StdRng::seed_from_u64(60));
     let mut writers = Writer::three(&volume.fixture.dir());
-    for _ in 0..kills(50) {
+    for _ in 0..kills {
         write_until(&mut writers, &mut random, || mount.kill().unwrap());
         volume.unmount(mount);
         mount = volume.mount();
@@ -296,13 +296,15 @@ fn kills_lose_nothing_acknowledged(in_s3: bool) {
 
 #[test]
 fn kills_lose_nothing_acknowledged_in_a_local_directory() {
-    kills_lose_nothing_acknowledged(false);
+    kills_lose_nothing_acknowledged(false, kills(10));
 }
 
 #[test]
 #[ignore = "long"]
-fn kills_lose_nothing_acknowledged_in_s3() {
-    kills_lose_nothing_acknowledged(true);
+fn many_kills_lose_nothing_acknowledged_in_a_local_directory_and_in_s3() {
+    for in_s3 in [false, true] {
+        kills_lose_nothing_acknowledged(in_s3, kills(50));
+    }
 }
 
 #[test]

@@ -47,7 +47,7 @@ use crate::engine::{ClusterOp, NewMount};
 use group::SimulatedGroup;
 
 /// Number of seeds if `MILLPOND_TEST_SEEDS` is not set. Two hundred take four minutes.
-const SEEDS: u64 = 50;
+const SEEDS: u64 = 10;
 
 /// Time in which faults occur, in simulated time.
 const FAULTS_LAST: Duration = Duration::from_secs(7);

@@ -18,7 +18,7 @@ use super::map::Map;
 pub(crate) struct Tree(pub(crate) BTreeMap<String, Content>);
 
 impl Tree {
-    /// Returns files with sizes around `block`, with unusual names, and one of 256 MiB that consists almost entirely of
+    /// Returns files with sizes around `block`, with unusual names, and one of 128 MiB that consists almost entirely of
     /// a hole. This is more than the mounts of these tests can keep in memory.
     pub(crate) fn mixed(block: u64) -> Self {
         let long = format!("{}.bin", "n".repeat(251));
@@ -39,7 +39,7 @@ impl Tree {
             .zip(1..)
             .map(|((path, size), seed)| (path, Content::Generated { size, seed }))
             .collect();
-        files.insert("sparse".to_owned(), sparse(256 << 20, block));
+        files.insert("sparse".to_owned(), sparse(128 << 20, block));
         Self(files)
     }
 

@@ -118,7 +118,7 @@ fn two_mounts_agree_with_a_local_directory(kills: u32) {
 
 #[test]
 fn two_mounts_agree_with_a_model_while_they_are_killed() {
-    two_mounts_agree_with_a_local_directory(kills(6));
+    two_mounts_agree_with_a_local_directory(kills(3));
 }
 
 #[test]

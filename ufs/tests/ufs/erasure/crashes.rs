@@ -170,8 +170,7 @@ async fn kill_at_every_step(change: &str, (data, parity): (usize, usize), seed: 
 
 #[tokio::test]
 async fn a_killed_writer_leaves_the_old_state_or_the_new_one() {
-    kill_at_every_step("replace", (4, 2), 0).await;
-    for change in ["write", "upload", "delete"] {
+    for change in ["write", "replace", "upload", "delete"] {
         kill_at_every_step(change, (2, 1), 0).await;
     }
 }

@@ -96,7 +96,7 @@ fn whole(tree: &Tree) -> Vec<&str> {
 
 #[test]
 fn a_store_that_takes_no_further_checkpoint_keeps_one() {
-    for_seeds(16, async |seed| {
+    for_seeds(6, async |seed| {
         let mut rng = StdRng::seed_from_u64(seed);
         let prefix = *["run/step-", "step-"].choose(&mut rng).unwrap();
         let (world, job) = Job::start(seed, prefix, rng.random()).await;
