@@ -206,7 +206,7 @@ fn run_seeds(seeds: Range<u64>) {
     assert_eq!(failed.count(), 0);
 }
 
-// The seeds from 2 to 6 have each choice of `run_seed` at least once.
+// The seeds from 2 to 6 have each workload and each short fault, but only two of the long faults.
 #[test]
 fn each_answer_was_true_during_its_call() {
     run_seeds(2..5);

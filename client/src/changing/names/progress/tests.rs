@@ -188,7 +188,7 @@ impl World {
 
 #[test]
 fn a_late_mount_moves_only_the_files_that_its_rename_began_with() {
-    for seed in 0..5000 {
+    for seed in 0..20_000 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World {
             keeps_etags: random.random(),
