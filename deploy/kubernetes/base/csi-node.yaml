@@ -51,7 +51,7 @@ spec:
       securityContext: {runAsUser: 0, runAsGroup: 0}
       initContainers:
         - name: zone
-          image: "millpond:0.8.0"
+          image: "millpond:0.9.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command: [sh, -c, 'exec millpond kubernetes zone --label="$ZONE_LABELS" "$NODE_NAME" >/run/zone/name']
@@ -71,7 +71,7 @@ spec:
             capabilities: {drop: [ALL]}
       containers:
         - name: driver
-          image: "millpond:0.8.0"
+          image: "millpond:0.9.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command:

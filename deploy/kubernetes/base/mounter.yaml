@@ -40,7 +40,7 @@ spec:
       securityContext: {runAsUser: 0, runAsGroup: 0}
       containers:
         - name: mounter
-          image: "millpond:0.8.0"
+          image: "millpond:0.9.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command: [millpond, csi, mounter, "--socket=/var/lib/millpond/csi/mounter.sock"]
