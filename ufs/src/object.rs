@@ -23,6 +23,7 @@ mod key_probe;
 mod listing_xml;
 mod lookup;
 mod network;
+mod nonce;
 mod notices;
 mod object_calls;
 mod paged_keys;

@@ -21,6 +21,7 @@ mod ufs {
     mod joining;
     mod local;
     mod loopback;
+    mod lost_answers;
     mod providers;
     mod s3;
     mod support;

@@ -14,7 +14,7 @@ use millpond_test_cluster::usual_timeouts;
 use nix::sys::signal::{Signal, kill};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{CWD, FileType, Mode, RenameFlags, mknodat, renameat_with};
 
 use super::support::cluster::Cluster;
 use super::support::lake::Lake;
@@ -176,6 +176,28 @@ fn an_append_in_a_cluster_is_stored_after_a_kill_during_its_upload() {
     log.write_all(b"three").unwrap();
     close(log);
     assert_eq!(Store::get(&lake.store, "log").unwrap(), b"one two three");
+}
+
+#[test]
+fn a_repeated_creation_does_not_take_the_file_of_another_host_for_its_own() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let lake = Lake::start(1, 0, &[]);
+    let flags = lake.store_flags();
+    let flags: Vec<_> = flags.iter().map(String::as_str).collect();
+    let mount = SupervisedMount::start(&fixture, "s3://lake", &flags);
+    let path = fixture.dir().join("lock");
+    let made = std::thread::scope(|scope| {
+        let uploads = lake.store.faults().hold(Some(S3Op::Write));
+        let making = scope.spawn(|| mknodat(CWD, &path, FileType::RegularFile, Mode::RUSR, 0));
+        wait_for("the upload", || uploads.waiting() > 0);
+        Store::put(&lake.store, "lock", b"another host");
+        mount.kill_process();
+        uploads.release();
+        making.join().unwrap()
+    });
+    assert_eq!(made, Err(rustix::io::Errno::EXIST));
 }
 
 #[test]

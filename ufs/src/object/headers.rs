@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use crate::digest::DIGEST;
 use crate::error::UfsError;
 use crate::object::backend::ExtraHeaders;
+use crate::object::nonce::NONCE;
 use crate::object::posix::{self, PosixAttributes};
 use crate::object_call::WRITE_ID;
 use crate::options::OptionSet;
@@ -89,7 +90,7 @@ pub(crate) fn keep_old_headers(
             // The new file has a complete set of attributes of its own.
             name if attributes.are_written() && posix::NAMES.contains(&name) => continue,
             posix::MTIME | posix::CTIME => posix::time_to_text(now),
-            RCLONE_MD5 | DIGEST | WRITE_ID => continue,
+            RCLONE_MD5 | DIGEST | WRITE_ID | NONCE => continue,
             S3CMD => without_sums(&value),
             _ => value,
         };

@@ -11,6 +11,7 @@ use crate::digest::{ContentDigest, DIGEST, is_split};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::EntryKind;
 use crate::object::attributes::MOST_METADATA;
+use crate::object::nonce::NONCE;
 use crate::object::{ObjectMeta, posix};
 use crate::object_call::{AES256, JoinEnd, PartMove, STORAGE_CLASS, STORE_ENCRYPTION, TAG_COUNT};
 use crate::object_call::{
@@ -203,6 +204,7 @@ impl ObjectTree {
             (versions, id) => versions?.describe_version(key, id).await?,
         };
         let (object, mut extra, version_id) = found.ok_or_else(|| self.not_found(op, path))?;
+        extra.user.remove(NONCE);
         if self.writer().has_s3_etags() {
             adopt_etag(&object, &mut extra);
         }

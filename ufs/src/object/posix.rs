@@ -31,6 +31,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode
 use crate::error::UfsError;
 use crate::metadata::{EntryKind, Metadata};
 use crate::object::backend::{ExtraHeaders, ObjectMeta};
+use crate::object::nonce::NONCE;
 use crate::options::OptionSet;
 use crate::write::{AttributeChange, Attributes};
 
@@ -104,6 +105,8 @@ pub(super) fn apply_change(
     change: &AttributeChange,
     now: SystemTime,
 ) {
+    // The nonce has served its write, and must not take the room of attributes.
+    extra.user.remove(NONCE);
     let mut set = |name: &str, value: Option<String>| {
         if let Some(value) = value {
             extra.user.insert(name.to_owned(), value);

@@ -206,6 +206,19 @@ async fn a_blob_with_an_outdated_md5_is_readable() {
     assert_eq!(read(&*ufs, "f").await.unwrap(), "hello");
 }
 
+#[tokio::test]
+async fn after_a_lost_answer_only_the_creator_of_an_empty_blob_succeeds() {
+    let (account, ufs) = mount().await;
+    let none = Attributes::default();
+    for expected in [Ok(()), Err(Some(Refused::Exists))] {
+        account.state.lock().loses_next_answer = true;
+        let put = ufs
+            .put("lock", Bytes::new(), &none, &Condition::Absent)
+            .await;
+        assert_eq!(put.map(drop).map_err(|error| error.refusal()), expected);
+    }
+}
+
 async fn mount() -> (Account, Arc<dyn Ufs>) {
     let account = Account::start().await;
     let ufs = mount_anonymously("abfs://c@account", &account.server.endpoint).await;

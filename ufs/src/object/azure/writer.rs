@@ -21,6 +21,7 @@ use crate::object::azure::upload::AzureUpload;
 use crate::object::backend::StorageFeatures;
 use crate::object::backend::{ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads, TagBackend};
 use crate::object::client::{FailedRequest, SignedClient, StoreAnswer, StoreRequest, content_md5};
+use crate::object::nonce::{self, Authorship};
 use crate::object_call::ObjectTags;
 use crate::object_call::{KeyBatch, KeyQuery};
 use crate::parts::{equal_parts, send_parts};
@@ -318,6 +319,7 @@ impl ObjectWriter for AzureWriter {
         extra: &ExtraHeaders,
         condition: &Condition,
     ) -> Result<ObjectMeta, UfsError> {
+        let extra = &*nonce::for_write(extra, condition);
         // Azure does not support CRC32C. It keeps this MD5 with the blob, and sends it to readers.
         let sum = content_md5(&data);
         let size = data.len() as u64;
@@ -338,9 +340,10 @@ impl ObjectWriter for AzureWriter {
             && *condition != Condition::Any
             && let Ok(Some(answer)) = self.head(op, key).await
             && answer.header(MD5) == Some(&*sum)
+            && let Ok((_, found)) = self.parse_head(op, key, &answer)
+            && Authorship::of(extra, &found) == Authorship::Own
         {
-            // The condition failed because of the blob that an earlier attempt has written. The MD5
-            // identifies it.
+            // The condition failed because of the blob that an earlier attempt has written.
             return self.client.written_object(op, key, size, &answer);
         }
         if let Some(directory) = directory

@@ -16,6 +16,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::name::UNFINISHED;
 use crate::object::backend::{ExtraHeaders, ObjectWriter};
 use crate::object::client::{FailedRequest, StoreAnswer, StoreRequest};
+use crate::object::nonce::{self, Authorship};
 use crate::parts::abort_on_error;
 use crate::write::{Condition, Upload};
 
@@ -55,8 +56,7 @@ impl S3Writer {
     /// target must be absent.
     async fn try_copy(&self, key: &str) -> bool {
         let op = UfsOp::Copy;
-        let dir = &key[..key.rfind('/').map_or(0, |at| at + 1)];
-        let key = &format!("{dir}{UNFINISHED}trial-{:016x}", rand::random::<u64>());
+        let key = &trial_key_beside(key);
         let tried = async {
             let none = ExtraHeaders::default();
             self.put_object(op, key, Bytes::new(), &none, &Condition::Any)
@@ -73,10 +73,55 @@ impl S3Writer {
             Ok::<_, UfsError>(sent.is_err_and(|refused| refused.status == 412))
         };
         let is_checked = tried.await.unwrap_or(false);
+        self.delete_trial(op, key).await;
+        is_checked
+    }
+
+    /// Reports whether the headers `found` at `key` show that the object is not that of the write
+    /// which has `sent` these.
+    pub(super) async fn is_foreign(
+        &self,
+        key: &str,
+        sent: &ExtraHeaders,
+        found: &ExtraHeaders,
+    ) -> bool {
+        match Authorship::of(sent, found) {
+            Authorship::Own => false,
+            Authorship::Foreign => true,
+            Authorship::NonceMissing => !Box::pin(self.drops_nonce(key)).await,
+        }
+    }
+
+    /// Tests whether the store drops the nonce of objects like `key`, with an empty one beside it.
+    /// In doubt it does not: a refused owner is better than two.
+    async fn drops_nonce(&self, key: &str) -> bool {
+        if self.is_known_to_check_conditions() {
+            return false;
+        }
+        let op = UfsOp::Put;
+        // SeaweedFS drops the metadata only of directory markers.
+        let key = &match key.strip_suffix('/') {
+            Some(dir) => trial_key_beside(dir) + "/",
+            None => trial_key_beside(key),
+        };
+        let sent = nonce::with_new(&ExtraHeaders::default());
+        let found = match self
+            .put_object(op, key, Bytes::new(), &sent, &Condition::Any)
+            .await
+        {
+            Ok(_) => self.describe(key).await.ok().flatten(),
+            // A Millpond gateway refuses hidden names, and hides nonces.
+            Err(error) if error.kind() == ErrorKind::Invalid => return true,
+            Err(_) => None,
+        };
+        self.delete_trial(op, key).await;
+        found.is_some_and(|(_, found)| Authorship::of(&sent, &found) == Authorship::NonceMissing)
+    }
+
+    async fn delete_trial(&self, op: UfsOp, key: &str) {
         if let Err(error) = self.delete(op, key).await {
             tracing::debug!(%error, "a trial of the store may have left an empty, hidden object");
         }
-        is_checked
     }
 
     /// Sends a change that may have `If-Match`. If that is refused although the object has this ETag,
@@ -162,6 +207,12 @@ impl S3Writer {
         self.learn(MissingFeature::UploadConditions);
         self.delete(UfsOp::Put, key).await
     }
+}
+
+/// Returns a new key in the directory of `key`, which listings hide.
+fn trial_key_beside(key: &str) -> String {
+    let dir = &key[..key.rfind('/').map_or(0, |at| at + 1)];
+    format!("{dir}{UNFINISHED}trial-{:016x}", rand::random::<u64>())
 }
 
 /// Reports whether a write took place although its condition does not hold.

@@ -119,7 +119,7 @@ impl S3Writer {
         };
         if *condition != Condition::Any {
             if refused.maybe_done
-                && let Some(object) = self.find_copy(op, from, key).await
+                && let Some(object) = self.find_copy(op, from, key, extra).await
             {
                 return Ok(object);
             }
@@ -138,12 +138,18 @@ impl S3Writer {
         self.client.error(ErrorKind::Stale, op, &from.key, cause)
     }
 
-    /// Returns the object at `key` if it is a copy of `from`. Then an earlier attempt, whose answer
-    /// was lost, has created it.
-    async fn find_copy(&self, op: UfsOp, from: &ObjectMeta, key: &str) -> Option<ObjectMeta> {
+    /// Returns the object at `key` if it is a copy of `from` with the headers `sent`. Then an earlier
+    /// attempt, whose answer was lost, has created it.
+    async fn find_copy(
+        &self,
+        op: UfsOp,
+        from: &ObjectMeta,
+        key: &str,
+        sent: &ExtraHeaders,
+    ) -> Option<ObjectMeta> {
         let answer = self.head(op, key).await.ok()??;
-        let (object, _) = self.parse_head(op, key, &answer).ok()?;
-        if object.size != from.size {
+        let (object, found) = self.parse_head(op, key, &answer).ok()?;
+        if object.size != from.size || self.is_foreign(key, sent, &found).await {
             return None;
         }
         if object.version == from.version {

@@ -190,8 +190,10 @@ impl S3Upload {
             return None;
         }
         let answer = self.writer.head(self.op, &self.key).await.ok()??;
-        let found = self.writer.parse_head(self.op, &self.key, &answer);
-        let (object, _) = found.ok()?;
+        let (object, found) = self.writer.parse_head(self.op, &self.key, &answer).ok()?;
+        if self.writer.is_foreign(&self.key, &self.extra, &found).await {
+            return None;
+        }
         if self.consists_of(parts, &answer) {
             return Some(object);
         }

@@ -31,7 +31,7 @@ use crate::object::client::{
 };
 use crate::object::headers::ContentTypes;
 use crate::object::listing_xml::no_token;
-use crate::object::xml;
+use crate::object::{nonce, xml};
 use crate::object_call::{KeyBatch, KeyQuery};
 use crate::write::{Abilities, Condition, PartRules, UnfinishedUpload, Upload};
 
@@ -285,12 +285,18 @@ impl S3Writer {
         sent
     }
 
-    /// Returns the object at `key` if its content is `data`. Then an earlier attempt, whose answer
-    /// was lost, has written it.
-    async fn find_equal(&self, op: UfsOp, key: &str, data: &Bytes) -> Option<ObjectMeta> {
+    /// Returns the object at `key` if an earlier attempt, whose answer was lost, has written it with
+    /// `data` and the headers `sent`.
+    async fn find_written(
+        &self,
+        op: UfsOp,
+        key: &str,
+        data: &Bytes,
+        sent: &ExtraHeaders,
+    ) -> Option<ObjectMeta> {
         let answer = self.head(op, key).await.ok()??;
-        let (object, _) = self.parse_head(op, key, &answer).ok()?;
-        if object.size != data.len() as u64 {
+        let (object, found) = self.parse_head(op, key, &answer).ok()?;
+        if object.size != data.len() as u64 || self.is_foreign(key, sent, &found).await {
             return None;
         }
         if object.version == Some(etag_version(&hex::encode(Md5::digest(data)))) {
@@ -492,6 +498,7 @@ impl ObjectWriter for S3Writer {
         extra: &ExtraHeaders,
         condition: &Condition,
     ) -> Result<ObjectMeta, UfsError> {
+        let extra = &*nonce::for_write(extra, condition);
         let sums = self.body_checksum();
         let put = |sums| self.put_once(op, key, &data, extra, condition, sums);
         let mut sent = put(sums).await?;
@@ -527,7 +534,7 @@ impl ObjectWriter for S3Writer {
             && *condition != Condition::Any
             // The condition may have failed because of the object that an earlier attempt has
             // written.
-            && let Some(object) = self.find_equal(op, key, &data).await
+            && let Some(object) = self.find_written(op, key, &data, extra).await
         {
             return Ok(object);
         }
@@ -590,6 +597,7 @@ impl ObjectWriter for S3Writer {
         key: &str,
         extra: &ExtraHeaders,
     ) -> Result<Box<dyn Upload>, UfsError> {
+        let extra = &nonce::with_new(extra);
         match self.dialect {
             Dialect::Amazon => self.upload(key, extra).await,
             Dialect::Google => self.begin_hidden(key, extra).await,

@@ -39,6 +39,8 @@ pub(crate) struct Stored {
     pub(crate) omits_metadata: bool,
     /// `true` if listings are those of an account without a hierarchical namespace.
     pub(crate) is_flat: bool,
+    /// `true` if the next write of a blob is answered with an error, whatever it has done.
+    pub(crate) loses_next_answer: bool,
     pub(crate) requests: u64,
     puts: u64,
 }
@@ -52,6 +54,8 @@ pub(crate) struct Blob {
     /// `true` if the blob stands for a directory, as in accounts without a hierarchical namespace.
     pub(crate) is_folder: bool,
     pub(crate) e_tag: String,
+    /// The headers of its write that a HEAD returns.
+    pub(crate) headers: HeaderMap,
 }
 
 pub(crate) struct Refusal {
@@ -117,6 +121,13 @@ impl Call<'_> {
         self.headers.get(name)?.to_str().ok()
     }
 
+    fn kept_headers(&self) -> HeaderMap {
+        let all = self.headers.iter();
+        all.filter(|(name, _)| *name == "content-md5" || name.as_str().starts_with("x-ms-meta-"))
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect()
+    }
+
     fn query(&self, name: &str) -> &str {
         self.query.get(name).map_or("", String::as_str)
     }
@@ -154,7 +165,13 @@ impl Stored {
             (&Method::DELETE, _) => self.remove(call.key),
             (_, "block") => self.put_block(call),
             (_, "blocklist") => self.put_blocks(call),
-            _ => self.put_blob(call),
+            _ => {
+                let answer = self.put_blob(call);
+                match std::mem::take(&mut self.loses_next_answer) {
+                    true => Err((500, "InternalError")),
+                    false => answer,
+                }
+            }
         }
     }
 
@@ -173,6 +190,9 @@ impl Stored {
         }
         if let Some(md5) = &blob.md5 {
             head = head.header("x-ms-blob-content-md5", md5);
+        }
+        if call.method == Method::HEAD {
+            head.headers_mut().unwrap().extend(blob.headers.clone());
         }
         let size = blob.data.len();
         let range = call.header("range").or_else(|| call.header("x-ms-range"));
@@ -216,6 +236,7 @@ impl Stored {
         let blob = match call.header("x-ms-copy-source") {
             None => Blob {
                 data: call.body.clone(),
+                headers: call.kept_headers(),
                 ..Blob::default()
             },
             Some(source) => {

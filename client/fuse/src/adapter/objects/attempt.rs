@@ -1,6 +1,6 @@
 //! Finds out by path what the first attempt at a repeated request has done.
 
-use millpond_client::{Attr, ClientError};
+use millpond_client::{Attr, ClientError, FileKind, NewEntry};
 use millpond_proto::Refusal;
 
 use crate::adapter::attempt::{Attempt, announce};
@@ -14,18 +14,30 @@ impl Attempt {
         flags & libc::O_EXCL != 0 && !(self.is_repeated() && mount.fs.draft(path).is_some())
     }
 
-    /// Returns the result of making the entry `path`. For a repeated attempt, an entry that exists
-    /// counts as made.
+    /// Returns the result of making `entry` at `path`; `None` stands for a hard link. For a repeated
+    /// attempt, what exists there counts as made, unless it differs from `entry`.
     pub(super) async fn made(
         self,
         mount: &MountState,
         path: &str,
+        entry: Option<&NewEntry>,
         made: Result<Attr, ClientError>,
     ) -> Result<Attr, ClientError> {
         match made {
             Err(error) if self.is_repeated() && error.refusal() == Some(Refusal::Exists) => {
                 announce(mount, path).await;
-                mount.fs.stat(path).await
+                let found = mount.fs.stat(path).await?;
+                let is_wanted = match entry {
+                    None => true,
+                    Some(NewEntry::Directory) => found.is_dir(),
+                    Some(NewEntry::Symlink(target)) => {
+                        found.kind == FileKind::Symlink
+                            && mount.fs.read_link(path).await? == *target
+                    }
+                    Some(NewEntry::Special(kind)) => found.kind == FileKind::Special(*kind),
+                    Some(_) => found.is_file() && found.size == 0,
+                };
+                is_wanted.then_some(found).ok_or(error)
             }
             made => made,
         }

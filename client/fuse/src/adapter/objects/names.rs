@@ -31,7 +31,11 @@ pub(in crate::adapter) async fn make(
         Wanted::New(_, attributes) => fs.make_file(path, attributes).await,
         Wanted::Link(ino) => link(mount, *ino, target, attempt).await,
     };
-    let attr = attempt.made(mount, path, made).await;
+    let new_entry = match &wanted {
+        Wanted::New(entry, _) => Some(entry),
+        Wanted::Link(_) => None,
+    };
+    let attr = attempt.made(mount, path, new_entry, made).await;
     let attr = attr.map_err(|error| log_failure(op, &error))?;
     mount.note_entry_change(target.parent);
     let valid = fs.look_up_cached(path).map(|found| found.valid);
@@ -57,7 +61,7 @@ async fn link(
     })?;
     open_readers::attach_draft(mount, ino.0).await;
     let made = mount.fs.hard_link(&from, &target.path).await;
-    let attr = attempt.made(mount, &target.path, made).await?;
+    let attr = attempt.made(mount, &target.path, None, made).await?;
     // With the option `copy_on_link`, the new name is a file of its own.
     if !mount.fs.abilities(&from).await?.hard_links {
         return Ok(attr);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{Errno, INodeNo};
-use millpond_client::{Attributes, ClientError, FileHandle, Writer};
+use millpond_client::{Attributes, ClientError, FileHandle, NewEntry, Writer};
 use millpond_proto::Refusal;
 
 use super::version_switch;
@@ -156,7 +156,9 @@ pub(in crate::adapter) async fn create(
     if exclusive && lock_scope::is_cluster_wide(mount, &path) {
         // Programs that share lock files between hosts must know at once who has made one.
         let made = mount.fs.make_file(&path, &attributes).await;
-        let made = attempt.made(mount, &path, made).await;
+        let made = attempt
+            .made(mount, &path, Some(&NewEntry::File), made)
+            .await;
         made.map_err(|error| log_failure("create", &error))?;
         exclusive = false;
     } else if sqlite_wal::is_index_or_log(&path) && lock_scope::is_cluster_wide(mount, &path) {
