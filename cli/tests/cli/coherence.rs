@@ -2,8 +2,8 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -81,6 +81,43 @@ fn a_name_that_was_read_can_become_a_directory_and_a_file_again() {
     fs::remove_dir_all(&name).unwrap();
     fs::write(&name, "new").unwrap();
     assert_eq!(text(&lake, "b/data/run/config"), "new");
+}
+
+/// Lets host `b` know the directory `name`, which host `a` then renames. `make` creates something
+/// else there, and `b` lists it. Returns the paths on both hosts, and what keeps the inode on `b`.
+fn replace_directory(
+    lake: &Lake,
+    name: &str,
+    make: fn(&Path) -> io::Result<()>,
+) -> ([PathBuf; 2], File) {
+    let [on_a, on_b] = ["a", "b"].map(|host| lake.path(&format!("{host}/data/{name}")));
+    fs::create_dir(&on_a).unwrap();
+    let dir = File::open(&on_b).unwrap();
+    fs::rename(&on_a, on_a.with_extension("moved")).unwrap();
+    make(&on_a).unwrap();
+    fs::read_dir(lake.path("b/data")).unwrap().for_each(drop);
+    ([on_a, on_b], dir)
+}
+
+#[test]
+fn a_file_or_link_has_no_attributes_of_the_directory_that_had_its_name() {
+    let Some(lake) = two_hosts("posix_attributes=full") else {
+        return;
+    };
+    let ([on_a, on_b], _dir) = replace_directory(&lake, "file", |path| fs::write(path, ""));
+    let next = on_a.with_extension("next");
+    fs::write(&next, "new").unwrap();
+    fs::set_permissions(&next, fs::Permissions::from_mode(0o640)).unwrap();
+    fs::rename(&next, &on_a).unwrap();
+    let file = fs::symlink_metadata(&on_b).unwrap();
+    assert_eq!((file.mode(), file.len()), (libc::S_IFREG | 0o640, 3));
+
+    let ([_, on_b], _dir) = replace_directory(&lake, "link", |path| symlink("nowhere", path));
+    for _ in 0..2 {
+        assert!(fs::symlink_metadata(&on_b).unwrap().is_symlink());
+        assert_eq!(fs::read_link(&on_b).unwrap(), Path::new("nowhere"));
+        lake.run(&["fs", "refresh", "/data"]);
+    }
 }
 
 #[test]

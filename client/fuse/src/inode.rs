@@ -293,7 +293,10 @@ impl InodeTable {
         let inode = self.inodes.get_mut(&ino)?;
         let pinned_attr = inode.pinned_attr(ino);
         if pinned_attr.is_none() && !version_conflict {
-            inode.kind = kind;
+            if std::mem::replace(&mut inode.kind, kind) != kind {
+                // The kept attributes of a directory would bind a file or link to them.
+                inode.version_attr = None;
+            }
             inode.note_lookup(version, self.binding);
         }
         inode.lookups += 1;
