@@ -226,6 +226,25 @@ fn ranks_that_hold_locks_of_their_own_keep_equal_lines_and_follow_a_rotation() {
 }
 
 #[test]
+fn the_next_holder_sees_what_was_written_through_a_mapping() {
+    let Some(lake) = two_hosts(&["shared=true"]) else {
+        return;
+    };
+    fs::write(lake.path("one/data/f"), "......").unwrap();
+    let mut hosts = ["one/data", "two/data"].map(|dir| Python::start(&lake.path(dir)));
+    for host in &mut hosts {
+        host.run("fd = os.open('f', os.O_RDWR); pages = mmap.mmap(fd, 6)");
+    }
+    for at in 0..6 {
+        let lock = if at < 3 { "flock" } else { "lockf" };
+        hosts[at % 2].run(&format!(
+            "{lock}(fd, LOCK_EX); pages[{at}] = ord('{at}'); {lock}(fd, LOCK_UN)"
+        ));
+    }
+    assert_eq!(lake.read("/data/f"), b"012345");
+}
+
+#[test]
 fn a_flock_does_not_end_with_that_of_the_file_that_was_closed_before() {
     let Some(lake) = two_hosts(&["shared=true"]) else {
         return;

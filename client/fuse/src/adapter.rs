@@ -20,10 +20,8 @@ mod entry;
 mod fallocate;
 mod fsync;
 mod getattr;
-mod getlk;
-mod kept_locks;
-mod lock_request;
 mod locked_appends;
+mod locks;
 mod logged;
 mod lookup;
 mod lookup_by_inode;
@@ -41,7 +39,6 @@ mod rename;
 mod resolve;
 mod setattr;
 mod setid_bits;
-mod setlk;
 mod sqlite_wal;
 mod statfs;
 mod store_outage;
@@ -51,8 +48,8 @@ mod volume;
 mod write;
 mod xattr;
 
-pub(crate) use kept_locks::resume_locks;
 pub(crate) use locked_appends::send_all_locked_appends;
+pub(crate) use locks::resume_locks;
 pub(crate) use objects::resume_switch;
 pub(crate) use volume::follow_open_files;
 pub(crate) use xattr::LOCATION;
@@ -80,10 +77,9 @@ use crate::mount_state::MountState;
 use crate::mounting::session;
 use crate::reply::Reply;
 use crate::takeover::KernelOffer;
-use lock_request::LockRequest;
+use locks::LockRequest;
 use logged::Subject;
 use new_entry::{Wanted, make_entry, new_attributes};
-use objects::unlock_on_close;
 use setattr::{SetattrRequest, requested_time};
 use xattr::XattrMode;
 
@@ -111,7 +107,7 @@ impl Filesystem for Adapter {
             .gets_locks
             .then(|| session::negotiate_locks(config))
         {
-            Some(Err(error)) if mount.open.locks.is_some() => return Err(error),
+            Some(Err(error)) if mount.open.cluster_locks.is_some() => return Err(error),
             Some(Err(_)) => tracing::warn!(
                 "this kernel cannot send lock requests, so locks on volumes hold on this host only"
             ),
@@ -229,24 +225,11 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let (mount, reply) = self.begin(req, "flush", Subject::Inode(ino), reply);
-        let tid = caller::current();
-        kept_locks::note_close(&mount, ino.0, fh);
-        if mount
-            .open
-            .kept_locks
-            .has(ino.0, |owner, _| owner == lock_owner.0)
-        {
-            return kept_locks::flush(&mount, fh, lock_owner.0, tid, reply);
-        }
-        if mount.open.locks.is_some() {
-            let file = (ino, fh);
-            return unlock_on_close::flush(&mount, file, lock_owner.0, tid, reply);
-        }
         if mount.read_only && !mount.open.gets_locks {
             // No file has anything to upload. After ENOSYS the kernel sends no more `flush`.
             return reply.error(Errno::ENOSYS);
         }
-        close::flush(&mount, fh, tid, reply);
+        locks::flush(&mount, ino.0, fh, lock_owner.0, reply);
     }
 
     /// Drops a file handle after its last descriptor was closed.
@@ -267,8 +250,7 @@ impl Filesystem for Adapter {
         if mount.kernel.page_cache.note_release(ino.0) {
             mount.open.handle_cache.remove(ino.0);
         }
-        unlock_on_close::release(&mount, ino, fh);
-        kept_locks::release(&mount, ino, fh, reply);
+        locks::release(&mount, ino.0, fh, reply);
     }
 
     /// Uploads a file and makes it durable.
@@ -420,7 +402,7 @@ impl Filesystem for Adapter {
             pid,
             tid: req.pid(),
         };
-        getlk::getlk(&self.mount, wanted, reply);
+        locks::getlk(&self.mount, wanted, reply);
     }
 
     /// Takes or releases a lock. With `sleep`, waits for it.
@@ -447,7 +429,7 @@ impl Filesystem for Adapter {
             tid: req.pid(),
         };
         let (mount, reply) = self.begin(req, "setlk", Subject::Inode(ino), reply);
-        setlk::setlk(&mount, wanted, sleep, reply);
+        locks::setlk(&mount, wanted, sleep, reply);
     }
 
     /// Refuses every `ioctl` with ENOTTY, except that for a refresh.
@@ -662,7 +644,7 @@ impl Filesystem for Adapter {
         if mount.read_only {
             return read_only::refuse(&mount, reply);
         }
-        if mount.is_lost(fh) || lock_request::is_lost(&mount, ino, fh) {
+        if mount.is_lost(fh) || mount.open.locks.is_lost(ino.0, fh.0) {
             if let Some(draft) = mount.open.files.get(fh.0).and_then(|open| open.draft()) {
                 draft.note_lost_lock();
             }

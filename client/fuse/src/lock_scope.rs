@@ -25,24 +25,22 @@ pub(crate) struct OpenNeeds {
 
 /// Reports whether the coordinators keep new locks of the object `path`.
 pub(crate) fn is_cluster_wide(mount: &MountState, path: &str) -> bool {
-    mount.open.locks_everywhere() || (mount.open.locks.is_some() && mount.fs.is_shared(path))
+    mount.open.locks_everywhere() || (mount.open.has_shared_locks() && mount.fs.is_shared(path))
 }
 
 /// Returns the demands of locks on a new handle of `ino`.
 pub(crate) fn needs_of_open(mount: &MountState, ino: u64) -> OpenNeeds {
-    let Some(locks) = mount.open.shared_locks() else {
+    if !mount.open.has_shared_locks() {
         return OpenNeeds {
             reports_close: mount.open.gets_locks,
             allows_passthrough: true,
         };
-    };
+    }
+    let locks = &mount.open.locks;
     let path = mount.inodes.lock().path(ino);
     let shared = path.filter(|path| mount.fs.is_shared(path));
     OpenNeeds {
-        reports_close: shared.is_some()
-            || mount.volumes.is_used()
-            || mount.open.kept_locks.has(ino, |_, _| true)
-            || locks.locked_path(ino).is_some(),
+        reports_close: shared.is_some() || mount.volumes.is_used() || locks.keeper(ino).is_some(),
         allows_passthrough: shared.is_none_or(|path| !locks.may_have_locked(&path)),
     }
 }
@@ -77,7 +75,7 @@ fn shared_mounts(mount: &MountState) -> Vec<String> {
 pub(crate) fn name(mount: &MountState) -> &'static str {
     if mount.open.locks_everywhere() {
         "cluster"
-    } else if mount.open.locks.is_some() && !shared_mounts(mount).is_empty() {
+    } else if mount.open.cluster_locks.is_some() && !shared_mounts(mount).is_empty() {
         "shared"
     } else {
         "local"
@@ -87,7 +85,7 @@ pub(crate) fn name(mount: &MountState) -> &'static str {
 /// Returns the path of each shared cluster mount whose locks this mount does not share, with a
 /// sentence about it.
 pub(crate) fn caveats(mount: &MountState) -> Vec<(String, String)> {
-    if mount.open.locks.is_some() {
+    if mount.open.cluster_locks.is_some() {
         return Vec::new();
     }
     let why = match mount.fs.config().coordinators.is_empty() {

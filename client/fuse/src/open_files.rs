@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `handles`, `handle_cache` | open handles by number; files that the kernel opened without a request |
 //! | `dir_cursor`, `in_memory_dir` | open directories: streamed from the store, or listed in memory |
-//! | `locks`, `kept_locks` | locks that the coordinators keep; those that the mount or a volume keeps |
+//! | `locks` | the locks that programs hold, whoever keeps them |
 //! | `locked_appends` | the files that were appended to under each lock between hosts |
 //! | `logs`, `recent_appends` | decides which files are logs; the appends of other clients |
 
@@ -12,7 +12,6 @@ pub(crate) mod dir_cursor;
 pub(crate) mod handle_cache;
 pub(crate) mod handles;
 pub(crate) mod in_memory_dir;
-pub(crate) mod kept_locks;
 pub(crate) mod locked_appends;
 pub(crate) mod locks;
 pub(crate) mod logs;
@@ -22,7 +21,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use millpond_client::{Draft, FileHandle, Writer};
+use millpond_client::{ClusterLocks, Draft, FileHandle, Writer};
 
 use crate::callers::writer_processes::WriterProcesses;
 use crate::inode::HandleGroup;
@@ -33,9 +32,8 @@ use dir_cursor::DirCursor;
 use handle_cache::HandleCache;
 use handles::Handles;
 use in_memory_dir::InMemoryDir;
-use kept_locks::KeptLocks;
 use locked_appends::{AppendChecks, LockedAppends};
-use locks::FileLocks;
+use locks::LockTable;
 use logs::LogNames;
 use recent_appends::RecentAppends;
 
@@ -50,10 +48,10 @@ pub(crate) struct OpenFiles {
     pub(crate) handle_cache: HandleCache,
     /// True if the kernel sends lock requests. Otherwise it keeps all locks, for this host.
     pub(crate) gets_locks: bool,
-    /// Locks that the coordinators keep, if they are to keep those of files outside volumes.
-    pub(crate) locks: Option<FileLocks>,
-    /// All other locks that the kernel sends.
-    pub(crate) kept_locks: KeptLocks,
+    /// The way to the coordinators, if they are to keep locks of files outside volumes.
+    pub(crate) cluster_locks: Option<ClusterLocks>,
+    /// The locks that the kernel has sent.
+    pub(crate) locks: LockTable,
     /// The appends that the store must have before a lock passes on.
     pub(crate) locked_appends: LockedAppends,
     /// A random number of this mount. It names files without a path in lock requests, together with
@@ -75,14 +73,13 @@ impl OpenFiles {
     ) -> Self {
         let first_number = saved.map_or(0, SavedState::used_numbers) + 1;
         let records = saved.map(|saved| &saved.records);
-        let locks = options.locks.clone();
         Self {
             files: Handles::new(first_number),
             dirs: Handles::new(first_number),
             handle_cache: HandleCache::new(),
-            gets_locks: locks.is_some() || has_volume,
-            locks: locks.map(|cluster| FileLocks::new(cluster, records.cloned())),
-            kept_locks: KeptLocks::new(records.cloned()),
+            gets_locks: options.locks.is_some() || has_volume,
+            cluster_locks: options.locks.clone(),
+            locks: LockTable::new(records.cloned()),
             locked_appends: LockedAppends::default(),
             unnamed_lock_id: RandomState::new().hash_one(0),
             log_names: options.log_names.clone(),
@@ -92,14 +89,12 @@ impl OpenFiles {
 
     /// Reports whether the coordinators keep the locks of all objects.
     pub(crate) fn locks_everywhere(&self) -> bool {
-        self.locks.is_some() && self.shared_locks().is_none()
+        self.cluster_locks.is_some() && !self.has_shared_locks()
     }
 
-    /// Returns the locks of the coordinators, if they keep only those of shared cluster mounts.
-    pub(crate) fn shared_locks(&self) -> Option<&FileLocks> {
-        self.locks
-            .as_ref()
-            .filter(|it| it.cluster.is_for_shared_mounts())
+    /// Reports whether the coordinators keep only the locks of shared cluster mounts.
+    pub(crate) fn has_shared_locks(&self) -> bool {
+        (self.cluster_locks.as_ref()).is_some_and(ClusterLocks::is_for_shared_mounts)
     }
 }
 

@@ -50,7 +50,7 @@ pub(super) fn flush(mount: &Arc<MountState>, fh: FileHandle, pid: u32, reply: Re
         }
         let finished = update_inode(&task, open.ino, writer, writer.finish()).await;
         // The call returns only now.
-        super::kept_locks::note_close(&task, open.ino, fh);
+        super::locks::note_close(&task, open.ino, fh);
         finished
     });
 }

@@ -67,8 +67,7 @@ pub(super) fn note_append(mount: &MountState, open: &FuseFile, writer: &Writer, 
 /// Returns those of the mount's own locks that the thread `tid` holds. `is_log` tells whether it
 /// writes a plain log.
 fn held_locks(mount: &MountState, tid: u32, is_log: impl Fn() -> bool) -> Vec<GrantedLock> {
-    let mut granted = mount.open.kept_locks.granted();
-    granted.extend(mount.open.locks.iter().flat_map(|locks| locks.granted()));
+    let mut granted = mount.open.locks.granted();
     if granted.is_empty() {
         return granted;
     }
@@ -152,9 +151,9 @@ fn is_plain_log(mount: &MountState, open: &FuseFile, writer: &Writer, tid: u32) 
     *open.append_checks.is_plain_log.get_or_init(find)
 }
 
-/// Puts all unsent appends under all kept locks, because an earlier process knew whose they are.
+/// Puts all unsent appends under all locks, because an earlier process knew whose they are.
 pub(super) fn resume(mount: &MountState) {
-    let mut locks = mount.open.kept_locks.granted();
+    let mut locks = mount.open.locks.granted();
     if locks.is_empty() {
         return;
     }

@@ -6,7 +6,6 @@
 //! |---|---|
 //! | `attempt` | finds out what the first attempt at a repeated request has done |
 //! | `attributes` | `getattr` and `setattr` |
-//! | `cluster_locks`, `unlock_on_close` | the locks that the coordinators keep by path |
 //! | `content` | targets of symbolic links, and making a file durable |
 //! | `hard_links` | files with several names |
 //! | `lookup` | look-ups |
@@ -16,24 +15,20 @@
 //! | `opendir` | `opendir` |
 //! | `read_unopened` | reads of files that the kernel opened by itself |
 //! | `version_switch` | lets open files follow what other clients append |
-//! | `wal_claims` | keeps an SQLite database in WAL mode on one host |
 //! | `xattr` | the sources of extended attributes |
 
 mod attempt;
 mod attributes;
-pub(super) mod cluster_locks;
 mod content;
 mod hard_links;
-mod lock_renewal;
+pub(super) mod lock_renewal;
 mod lookup;
 mod names;
 mod open;
 mod open_readers;
 mod opendir;
 pub(super) mod read_unopened;
-pub(super) mod unlock_on_close;
 mod version_switch;
-mod wal_claims;
 pub(super) mod xattr;
 
 pub(super) use attributes::{getattr, refreshed_size, set_attributes};

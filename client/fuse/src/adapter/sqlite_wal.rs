@@ -10,8 +10,10 @@
 use std::sync::Arc;
 
 use fuser::Errno;
+use millpond_client::AttributeChange;
 use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
 
+use super::getattr::open_attributes;
 use super::locked_appends;
 use crate::mount_state::MountState;
 use crate::open_files::FuseFile;
@@ -33,11 +35,11 @@ pub(super) fn is_index_or_log(path: &str) -> bool {
     is_index(path) || path.ends_with(LOG_SUFFIX)
 }
 
-/// Returns the claim of the inode `ino` on the index `path`. Two inodes of one mount share no
-/// mapping either, so each is an owner of its own.
-pub(super) const fn claim(path: String, ino: u64) -> Lock {
+/// Returns the claim on the index `ino`. Two inodes of one mount share no mapping either, so each
+/// is an owner of its own.
+pub(super) const fn claim(ino: u64) -> Lock {
     Lock {
-        path,
+        path: String::new(),
         family: LockFamily::Fcntl,
         owner: ino,
         pid: 0,
@@ -59,6 +61,25 @@ pub(super) fn refuse(path: &str) -> Errno {
          journal_mode=DELETE"
     );
     Errno::ENOLCK
+}
+
+/// Reports whether `change` gives the open index or log `ino` the owner that it has. SQLite does
+/// that as root, and the store would make another version of a file that another host is writing.
+pub(super) fn keeps_owner(
+    mount: &MountState,
+    ino: u64,
+    path: &str,
+    change: &AttributeChange,
+) -> bool {
+    is_index_or_log(path)
+        && open_attributes(mount, ino).0.is_some_and(|attr| {
+            let same = AttributeChange {
+                uid: Some(attr.uid),
+                gid: Some(attr.gid),
+                ..AttributeChange::default()
+            };
+            *change == same
+        })
 }
 
 /// Returns one handle of each open file that the index `path` guards, with the path of that file.

@@ -32,7 +32,7 @@ pub(crate) struct HandleGroup {
     pub(crate) is_truncating: AtomicBool,
     /// Held while a request decides whether the handles switch to another version.
     pub(crate) switch_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Held while the [kept locks](crate::open_files::kept_locks) of the file are changed or renewed.
+    /// Held while the file's locks are changed on this mount or in a volume, or its claim changes.
     pub(crate) lock_turn: tokio::sync::Mutex<()>,
 }
 

@@ -165,7 +165,7 @@ impl MountedFs {
             Arc::clone(&mount),
             ended.clone(),
         ));
-        if mount.open.locks.is_some() {
+        if mount.open.cluster_locks.is_some() {
             mount.spawn_service(watch_lost_locks(Arc::clone(&mount), ended.clone()));
         }
         if let Some(device) = own.as_ref().map(OwnMount::device) {
@@ -257,11 +257,11 @@ impl MountedFs {
             self.mount.services.close();
             let tasks = futures::future::join(self.mount.tasks.wait(), self.mount.services.wait());
             let _ = tokio::time::timeout(LAZY_END_TIMEOUT, tasks).await;
-            if let Some(locks) = &self.mount.open.locks {
+            if let Some(cluster) = &self.mount.open.cluster_locks {
                 // If the store is too slow for this, the locks end only with the client.
                 let release = async {
                     crate::adapter::send_all_locked_appends(&self.mount).await;
-                    locks.cluster.close().await;
+                    cluster.close().await;
                 };
                 let _ = tokio::time::timeout(END_TIMEOUT, release).await;
             }
@@ -353,10 +353,10 @@ async fn sweep_periodically(mount: Arc<MountState>, mut ended: watch::Receiver<b
 
 /// Logs lost locks until the mount has ended.
 async fn watch_lost_locks(mount: Arc<MountState>, mut ended: watch::Receiver<bool>) {
-    if let Some(locks) = &mount.open.locks {
+    if let Some(cluster) = &mount.open.cluster_locks {
         tokio::select! {
             _ = ended.wait_for(|ended| *ended) => {}
-            () = locks.log_lost_locks() => {}
+            () = mount.open.locks.watch_leases(cluster.clone()) => {}
         }
     }
 }

@@ -19,13 +19,8 @@ pub(crate) struct LockedBytes {
 }
 
 impl LockedBytes {
-    /// Returns all that `owner` may have locked of the file `ino`.
-    pub(crate) const fn whole(ino: u64, owner: u64) -> Self {
-        Self {
-            ino,
-            owner,
-            range: LockRange::WHOLE,
-        }
+    pub(crate) const fn new(ino: u64, owner: u64, range: LockRange) -> Self {
+        Self { ino, owner, range }
     }
 
     fn overlaps(self, other: Self) -> bool {

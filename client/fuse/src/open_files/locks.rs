@@ -1,334 +1,383 @@
-//! The cluster locks that programs on this mount hold, as far as needed to release them when files
-//! are closed.
+//! The locks that programs on this mount hold, whoever keeps them.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `file_locks` | the locks of one file, and the rules by which they change |
+//! | `keeper` | who grants the locks of a file, and for how long |
+//! | `saved` | the locks in the records for the next process |
+
+mod file_locks;
+mod keeper;
+mod saved;
 
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher as _;
-use std::io;
-use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use millpond_client::{ClusterLocks, Record, RecordKind, SharedRecords};
-use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
-use parking_lot::Mutex;
+use millpond_client::{ClusterLocks, Record, RecordId, SharedRecords};
+use millpond_proto::Lock;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 use super::locked_appends::{GrantedLock, LockedBytes, Reach};
 
-/// Locks that the coordinators keep for this mount, by inode.
-///
-/// A file is locked by the path that it has when its first lock is requested. If it is renamed, its
-/// holders keep their locks under the old path.
-#[derive(Debug)]
-pub(crate) struct FileLocks {
-    /// The client's connection to the coordinators' lock service.
-    pub(crate) cluster: ClusterLocks,
-    holders: Mutex<HashMap<u64, Vec<LockHolder>>>,
-    /// The owners and paths of closed files whose locks are yet to be released.
-    closing: Mutex<Vec<(u64, String)>>,
-    /// Signals that such locks are released.
-    released: Notify,
+pub(crate) use file_locks::{Families, FileLocks, LockChange};
+pub(crate) use keeper::{ClusterFile, Keeper, Lease};
+pub(crate) use saved::SavedLocks;
+
+/// The locks of all files, by inode.
+#[derive(Debug, Default)]
+pub(crate) struct LockTable {
+    state: Mutex<State>,
+    /// False until the first request, so that writes and closes need not look.
+    is_used: AtomicBool,
+    changed: Notify,
     records: Option<Arc<SharedRecords>>,
-    /// The records of holders that have got a lock, by inode and owner. They tell the next process
-    /// whose locks were lost with this one.
-    saved: Mutex<HashMap<(u64, u64), Record>>,
-    /// Hashes of the paths that were ever locked. They are short, which bounds their number.
-    ever_locked: Mutex<HashSet<u16>>,
-    /// The claims on indexes of SQLite, by inode. They are changed only under its `lock_turn`.
-    pub(crate) wal_claims: Mutex<HashMap<u64, Arc<WalClaim>>>,
 }
 
-/// The lock by which this mount keeps others from locking an index of SQLite. Each request for a
-/// lock on the index has a reference to it.
+#[derive(Debug, Default)]
+struct State {
+    files: HashMap<u64, LockedFile>,
+    /// The handles whose locks are lost, with the record that says so to the next process.
+    lost: HashMap<u64, Arc<Option<Record>>>,
+    /// By owner, the file and the `fcntl` lock that it waits for, unless coordinators keep that.
+    waiting: HashMap<u64, (u64, Lock)>,
+    departures: Vec<Arc<Departure>>,
+    /// Hashes of all paths that coordinators were asked for. They are short, and so are few.
+    ever_locked: HashSet<u16>,
+}
+
+/// A file on which locks are held or requested.
+#[derive(Debug, Default)]
+struct LockedFile {
+    keeper: Keeper,
+    held: FileLocks,
+    /// Present while the file has locks between hosts.
+    lease: Option<Lease>,
+    record: Option<Record>,
+}
+
+/// Owners that have closed a file, and whose locks are yet to be released.
 #[derive(Debug)]
-pub(crate) struct WalClaim {
-    pub(crate) lock: Lock,
-    /// The lease under which it was granted. `None` while it may or may not be.
-    pub(crate) lease: Option<u64>,
+pub(crate) struct Departure {
+    ino: u64,
+    pub(crate) keeper: Keeper,
+    pub(crate) owners: Vec<u64>,
 }
 
-/// A holder in the shared records: inode, owner, file handle and path.
-type SavedHolder = (u64, u64, u64, String);
-
-/// Stands for the lease of an earlier process, which ended with it.
-const EARLIER_LEASE: u64 = u64::MAX;
-
-/// The families in which a holder takes its locks. Both, if it could not be seen whether the
-/// program called `flock` or `fcntl`: its lock then excludes locks of either kind, on all mounts.
-pub(crate) type LockFamilies = &'static [LockFamily];
-
-pub(crate) const FLOCK: LockFamilies = &[LockFamily::Flock];
-pub(crate) const FCNTL: LockFamilies = &[LockFamily::Fcntl];
-/// `fcntl` comes first: waiting for it detects deadlocks, and keeps the lock that is being
-/// converted.
-pub(crate) const BOTH: LockFamilies = &[LockFamily::Fcntl, LockFamily::Flock];
-
-/// An owner of locks on one file that has not released all of them.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LockHolder {
-    /// The path by which the file is locked.
-    pub(crate) path: String,
-    /// The families in which the locks were taken.
-    pub(crate) families: LockFamilies,
-    /// The kind of the lock on the whole file. `None` if only ranges are locked.
-    pub(crate) whole_file: Option<LockKind>,
-    /// The kernel's number of the owner: a process for `fcntl`, an open file for `flock`.
-    pub(crate) owner: u64,
-    /// The file handle through which the lock was requested.
-    pub(crate) fh: u64,
-    /// The lease under which the last lock was taken; 0 before the first one.
-    pub(crate) lease: u64,
-    /// The process that took the last lock; 0 if that cannot be seen.
-    pub(crate) pid: u32,
-    /// The bytes that are locked.
-    pub(crate) ranges: Vec<LockRange>,
-}
-
-impl LockHolder {
-    /// Records that `range` is locked.
-    pub(crate) fn add_range(&mut self, range: LockRange) {
-        let joined = self.ranges.extract_if(.., |held| held.touches(range));
-        let joined = joined.fold(range, LockRange::union);
-        self.ranges.push(joined);
-    }
-
-    /// Records that `range` is not locked any more.
-    pub(crate) fn remove_range(&mut self, range: LockRange) {
-        let rests = self.ranges.iter().flat_map(|held| held.subtract(range));
-        self.ranges = rests.flatten().collect();
-    }
-}
-
-impl FileLocks {
-    /// Starts without any holder.
-    pub(crate) fn new(cluster: ClusterLocks, records: Option<Arc<SharedRecords>>) -> Self {
+impl LockTable {
+    pub(crate) fn new(records: Option<Arc<SharedRecords>>) -> Self {
         Self {
-            cluster,
-            holders: Mutex::default(),
-            closing: Mutex::default(),
-            released: Notify::new(),
             records,
-            saved: Mutex::default(),
-            ever_locked: Mutex::default(),
-            wal_claims: Mutex::default(),
+            ..Self::default()
         }
     }
 
-    /// Adds the holders of an earlier process, whose locks are lost.
+    /// Continues the locks of an earlier process, which are in the record `id`.
+    pub(crate) fn resume(&self, id: RecordId, saved: &SavedLocks) {
+        self.is_used.store(true, Ordering::Relaxed);
+        let file = saved.restore(self.records.as_ref().map(|records| records.adopt(id)));
+        let mut state = self.state.lock();
+        match file.is_lost() {
+            true => state.note_lost(saved, file.record),
+            false => drop(state.files.insert(saved.ino(), file)),
+        }
+    }
+
+    /// Reports whether a lock was ever requested.
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+
+    /// Returns the keeper of `ino`, if locks on it are held or requested.
+    pub(crate) fn keeper(&self, ino: u64) -> Option<Keeper> {
+        Some(self.state_of(ino).files.get(&ino)?.keeper.clone())
+    }
+
+    /// Returns the lease of the locks of `ino`, if it has any that hold between hosts.
+    pub(crate) fn lease(&self, ino: u64) -> Option<Lease> {
+        self.state_of(ino).files.get(&ino)?.lease.clone()
+    }
+
+    /// Returns what `look` finds in the locks of `ino`.
+    pub(crate) fn read<T>(&self, ino: u64, look: impl FnOnce(&FileLocks) -> T) -> T {
+        match self.state_of(ino).files.get(&ino) {
+            Some(file) => look(&file.held),
+            None => look(&FileLocks::default()),
+        }
+    }
+
+    /// Applies `edit`, which adds no lock, to the locks of `ino`, and saves them with their lease.
+    pub(crate) fn edit<T>(&self, ino: u64, edit: impl FnOnce(&mut FileLocks) -> T) -> Option<T> {
+        let mut state = self.state_of(ino);
+        let result = edit(&mut state.files.get_mut(&ino)?.held);
+        self.finish_change(&mut state, ino);
+        Some(result)
+    }
+
+    /// Records a request before it goes to a keeper, so that closing the file releases the lock
+    /// whatever becomes of the request. Returns the file's keeper: `new`, unless it has one.
     ///
-    /// # Errors
-    /// If their records cannot be read.
-    pub(crate) fn restore(&self, records: &Arc<SharedRecords>) -> io::Result<()> {
-        for (id, (ino, owner, fh, path)) in records.read_all::<SavedHolder>(RecordKind::Lock)? {
-            tracing::error!(
-                path,
-                "a lock was lost with the mount's process; locks and writes fail with EIO until the file is opened again"
-            );
-            let holder = LockHolder {
-                path,
-                families: &[],
-                whole_file: None,
-                owner,
-                fh,
-                lease: EARLIER_LEASE,
-                pid: 0,
-                ranges: Vec::new(),
-            };
-            self.add_holder(ino, holder);
-            self.saved.lock().insert((ino, owner), records.adopt(id));
+    /// The kernel gives the number of an owner that is gone to the next one, whose lock would end
+    /// with those of the first. So this waits for their departure.
+    pub(crate) async fn register(&self, ino: u64, new: &Keeper, wanted: &mut LockChange) -> Keeper {
+        self.is_used.store(true, Ordering::Relaxed);
+        let owner = wanted.owner;
+        let is_in_the_way = |it: &Arc<Departure>| {
+            let is_same_path = new.path().is_some() && it.keeper.path() == new.path();
+            (it.ino == ino || is_same_path) && it.owners.contains(&owner)
+        };
+        loop {
+            let changed = self.changed();
+            {
+                let mut state = self.state_of(ino);
+                if !state.departures.iter().any(is_in_the_way) {
+                    let file = state.file(ino, new);
+                    file.held.register(wanted);
+                    return file.keeper.clone();
+                }
+            }
+            changed.await;
         }
-        Ok(())
     }
 
-    /// Returns the path of a file on which a lock is held, if there is one.
-    pub(crate) fn any_held(&self) -> Option<String> {
-        let files = self.holders.lock();
-        let mut holders = files.values().flatten();
-        let held = holders.find(|holder| holder.lease > 0 && !self.lease_ended(holder));
-        held.map(|holder| holder.path.clone())
+    /// Records that `keeper` has granted `lock` under `lease`. Returns `false`, and does nothing,
+    /// if that lease is over.
+    pub(crate) fn grant(
+        &self,
+        ino: u64,
+        keeper: &Keeper,
+        lease: Option<Lease>,
+        lock: LockChange,
+    ) -> bool {
+        let mut state = self.state_of(ino);
+        if lease.as_ref().is_some_and(Lease::is_over) {
+            return false;
+        }
+        let file = state.file(ino, keeper);
+        file.lease = lease;
+        file.held.apply(lock);
+        self.finish_change(&mut state, ino);
+        true
     }
 
-    /// Returns the locks on all files.
+    /// Returns a future that ends with the next change of any lock.
+    pub(crate) fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
+    /// Returns the locks of all files.
     pub(crate) fn granted(&self) -> Vec<GrantedLock> {
         let mut granted = Vec::new();
-        for (&ino, holders) in self.holders.lock().iter() {
-            for holder in holders {
-                let owner = holder.owner;
-                granted.extend(holder.ranges.iter().map(|&range| GrantedLock {
-                    bytes: LockedBytes { ino, owner, range },
-                    pid: holder.pid,
-                    fh: holder.fh,
-                    reach: Reach::AllHosts,
+        for (&ino, file) in &self.state.lock().files {
+            for (owner, fh) in file.held.holders() {
+                granted.extend(file.held.locks_of(owner).map(|lock| GrantedLock {
+                    bytes: LockedBytes::new(ino, owner, lock.range),
+                    pid: lock.pid,
+                    fh,
+                    reach: match file.lease {
+                        Some(_) => Reach::AllHosts,
+                        None => Reach::ThisHost(lock.kind),
+                    },
                 }));
             }
         }
         granted
     }
 
-    /// Reports whether any bytes of the file `ino` are locked.
-    pub(crate) fn is_locked(&self, ino: u64) -> bool {
-        let files = self.holders.lock();
-        let mut holders = files.get(&ino).into_iter().flatten();
-        holders.any(|holder| !holder.ranges.is_empty() && !self.lease_ended(holder))
+    /// Returns a path on which the coordinators keep a lock of this mount, if there is one.
+    pub(crate) fn any_cluster_path(&self) -> Option<String> {
+        let state = self.state.lock();
+        let mut locked = (state.files.values()).filter(|it| it.lease.is_some() && !it.is_lost());
+        locked.find_map(|file| file.keeper.path().map(str::to_owned))
     }
 
-    /// Returns the record of `owner` for the file `ino`.
-    pub(crate) fn holder(&self, ino: u64, owner: u64) -> Option<LockHolder> {
-        let files = self.holders.lock();
-        let mut holders = files.get(&ino)?.iter();
-        holders.find(|holder| holder.owner == owner).cloned()
-    }
-
-    /// Returns the path by which the file `ino` is locked, if it is.
-    pub(crate) fn locked_path(&self, ino: u64) -> Option<String> {
-        let files = self.holders.lock();
-        // All holders use the path of the first one: locks under different paths would not exclude
-        // each other.
-        Some(files.get(&ino)?.first()?.path.clone())
-    }
-
-    /// Reports whether a lock on `path` was ever requested here. May err towards `true`.
+    /// Reports whether coordinators were ever asked for a lock on `path`. May err towards `true`.
     pub(crate) fn may_have_locked(&self, path: &str) -> bool {
-        let hashes = self.ever_locked.lock();
-        hashes.contains(&(hashes.hasher().hash_one(path) as u16))
+        let state = self.state.lock();
+        state.ever_locked.contains(&state.short_hash(path))
     }
 
-    fn note_locked(&self, path: &str) {
-        let mut hashes = self.ever_locked.lock();
-        let hash = hashes.hasher().hash_one(path) as u16;
-        hashes.insert(hash);
-    }
-
-    /// Records a holder before its lock is requested, so that the lock is released with the file
-    /// whatever the answer is.
-    pub(crate) fn add_holder(&self, ino: u64, holder: LockHolder) {
-        self.note_locked(&holder.path);
-        let mut files = self.holders.lock();
-        let holders = files.entry(ino).or_default();
-        if !holders.iter().any(|known| known.owner == holder.owner) {
-            holders.push(holder);
-        }
-    }
-
-    /// Applies `change` to the record of `owner`, if there is one.
-    pub(crate) fn update_holder(&self, ino: u64, owner: u64, change: impl Fn(&mut LockHolder)) {
-        let mut files = self.holders.lock();
-        let holders = files.get_mut(&ino).into_iter().flatten();
-        for holder in holders.filter(|holder| holder.owner == owner) {
-            change(holder);
-            if let Some(records) = self.records.as_ref().filter(|_| holder.lease > 0) {
-                let mut saved = self.saved.lock();
-                let record = saved
-                    .entry((ino, owner))
-                    .or_insert_with(|| records.empty_record());
-                record.save(RecordKind::Lock, &(ino, owner, holder.fh, &holder.path));
-            }
-        }
-    }
-
-    /// Reports whether a lock that was taken through the handle `fh` is lost because its lease has
-    /// ended.
+    /// Reports whether a lock that was taken through the handle `fh` of `ino` is lost. Others may
+    /// hold it by now, so nothing may be written or locked through the handle.
     pub(crate) fn is_lost(&self, ino: u64, fh: u64) -> bool {
-        let files = self.holders.lock();
-        let mut holders = files.get(&ino).into_iter().flatten();
-        holders.any(|holder| holder.fh == fh && self.lease_ended(holder))
+        self.is_used() && self.state_of(ino).lost.contains_key(&fh)
     }
 
-    /// Reports whether the lease of the holder's locks has ended.
-    pub(crate) fn lease_ended(&self, holder: &LockHolder) -> bool {
-        holder.lease == EARLIER_LEASE || (holder.lease > 0 && self.cluster.is_over(holder.lease))
+    /// Gives up the locks of `ino`, because it is unknown which ones its volume has.
+    pub(crate) fn lose(&self, ino: u64) {
+        if let Some(Lease::Volume(lease)) = self.lease(ino) {
+            lease.time.move_end(Duration::ZERO);
+        }
+        drop(self.state_of(ino));
     }
 
-    /// Removes the holders of the file `ino` for which `goes` returns true, and returns them.
-    pub(crate) fn remove_holders(
+    /// Notices the end of each lease of `cluster` at once, so that the log names its files.
+    pub(crate) async fn watch_leases(&self, mut cluster: ClusterLocks) {
+        while cluster.next_end().await.is_some() {
+            let inodes: Vec<u64> = self.state.lock().files.keys().copied().collect();
+            inodes.into_iter().for_each(|ino| drop(self.state_of(ino)));
+        }
+    }
+
+    /// Records that the locks of `ino` that were taken through `fh` may end `within` this time.
+    pub(crate) fn note_closing(&self, ino: u64, fh: u64, within: Duration) {
+        if self.is_used()
+            && let Some(file) = self.state.lock().files.get_mut(&ino)
+        {
+            file.held.note_closing(fh, within);
+        }
+    }
+
+    /// Records that the owners that `goes` accepts, given the owner and its handle, have closed
+    /// `ino`. Returns `None` if there are none.
+    pub(crate) fn begin_departure(
         &self,
         ino: u64,
-        goes: impl Fn(&LockHolder) -> bool,
-    ) -> Vec<LockHolder> {
-        let mut files = self.holders.lock();
-        let Some(holders) = files.get_mut(&ino) else {
-            return Vec::new();
+        goes: impl Fn(u64, u64) -> bool,
+    ) -> Option<Arc<Departure>> {
+        let mut state = self.is_used().then(|| self.state.lock())?;
+        let file = state.files.get(&ino)?;
+        let owners = file.held.owners().filter(|(owner, fh)| goes(*owner, *fh));
+        let owners: Vec<u64> = owners.map(|(owner, _)| owner).collect();
+        let departure = Arc::new(Departure {
+            ino,
+            keeper: (!owners.is_empty()).then(|| file.keeper.clone())?,
+            owners,
+        });
+        state.departures.push(Arc::clone(&departure));
+        Some(departure)
+    }
+
+    pub(crate) fn end_departure(&self, departure: &Arc<Departure>) {
+        (self.state.lock().departures).retain(|it| !Arc::ptr_eq(it, departure));
+        self.changed.notify_waiters();
+    }
+
+    /// Forgets that the handle `fh`, which is closed, has lost a lock.
+    pub(crate) fn forget_handle(&self, fh: u64) {
+        if self.is_used() {
+            self.state.lock().lost.remove(&fh);
+        }
+    }
+
+    /// Records that the owner of `lock` waits for it on `ino`. Returns `false` if that would be a
+    /// deadlock among the programs of this mount.
+    pub(crate) fn begin_wait(&self, ino: u64, lock: &Lock) -> bool {
+        let mut state = self.state.lock();
+        let mut wanted = (ino, lock);
+        for _ in 0..=state.waiting.len() {
+            let file = state.files.get(&wanted.0);
+            let Some(holder) = file.and_then(|file| file.held.conflict(wanted.1)) else {
+                break;
+            };
+            if holder.owner == lock.owner {
+                return false;
+            }
+            let Some((next, lock)) = state.waiting.get(&holder.owner) else {
+                break;
+            };
+            wanted = (*next, lock);
+        }
+        state.waiting.insert(lock.owner, (ino, lock.clone()));
+        true
+    }
+
+    pub(crate) fn end_wait(&self, owner: u64) {
+        self.state.lock().waiting.remove(&owner);
+    }
+
+    /// Locks the state. First takes the locks of `ino` away if their lease is over.
+    fn state_of(&self, ino: u64) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        if let Some(file) = state.files.get_mut(&ino).filter(|file| file.is_lost()) {
+            let saved = SavedLocks::write(ino, file, self.records.as_ref());
+            let record = file.record.take();
+            file.held.lose_locks();
+            state.note_lost(&saved, record);
+            self.finish_change(&mut state, ino);
+        }
+        state
+    }
+
+    /// Saves the changed locks of `ino`, drops what they no longer need, and wakes all waiters.
+    fn finish_change(&self, state: &mut State, ino: u64) {
+        let Some(file) = state.files.get_mut(&ino) else {
+            return;
         };
-        let gone: Vec<LockHolder> = holders.extract_if(.., |holder| goes(holder)).collect();
-        for holder in &gone {
-            self.saved.lock().remove(&(ino, holder.owner));
-        }
-        if holders.is_empty() {
-            files.remove(&ino);
-        }
-        gone
-    }
-
-    /// Does the same as [`remove_holders`](Self::remove_holders) for those that have closed the file.
-    /// The caller must pass them to [`release_all`](Self::release_all).
-    pub(crate) fn remove_closed(
-        &self,
-        ino: u64,
-        goes: impl Fn(&LockHolder) -> bool,
-    ) -> Vec<LockHolder> {
-        let mut closing = self.closing.lock();
-        let gone = self.remove_holders(ino, goes);
-        closing.extend(gone.iter().map(|it| (it.owner, it.path.clone())));
-        gone
-    }
-
-    /// Releases all locks of `holders`, which have closed their file.
-    pub(crate) async fn release_all(&self, holders: &[LockHolder]) {
-        for holder in holders {
-            for family in holder.families {
-                let (path, owner, all) = (&holder.path, holder.owner, LockRange::WHOLE);
-                // Releasing everything cannot split a lock, so it never exceeds the limit on locks.
-                let _ = self.cluster.release(path, *family, owner, all).await;
+        if file.held.locks().is_empty() {
+            file.record = None;
+            if let Some(Lease::Volume(lease)) = file.lease.take() {
+                lease.finish();
             }
-            let mut closing = self.closing.lock();
-            let is_its =
-                |(owner, path): &(u64, String)| *owner == holder.owner && *path == holder.path;
-            if let Some(at) = closing.iter().position(is_its) {
-                closing.swap_remove(at);
-            }
-            self.released.notify_waiters();
+        } else if self.records.is_some() {
+            SavedLocks::write(ino, file, self.records.as_ref());
         }
-    }
-
-    /// Waits until the locks of an earlier `owner` of the same number on `path` are released. The
-    /// kernel gives that of a closed file to the next one, `fh`, whose lock would end with them.
-    pub(crate) async fn wait_for_earlier_owner(&self, ino: u64, path: &str, owner: u64, fh: u64) {
-        loop {
-            let mut released = pin!(self.released.notified());
-            released.as_mut().enable();
-            // The kernel reports the end of an open file only after its `close` has returned.
-            let is_closed = |holder: LockHolder| holder.families == FLOCK && holder.fh != fh;
-            let is_earlier = |it: &(u64, String)| it.0 == owner && it.1 == path;
-            if !self.holder(ino, owner).is_some_and(is_closed)
-                && !self.closing.lock().iter().any(is_earlier)
-            {
-                return;
-            }
-            released.await;
+        if file.held.is_unused() {
+            state.files.remove(&ino);
         }
-    }
-
-    /// Logs the files whose locks are lost, each time a lease ends.
-    pub(crate) async fn log_lost_locks(&self) {
-        // A clone, because waiting for the next end needs exclusive access.
-        let mut cluster = self.cluster.clone();
-        while let Some(lease) = cluster.next_end().await {
-            let holders = self.holders.lock();
-            let all = holders.values().flatten();
-            let lost = all.filter(|holder| holder.lease == lease);
-            let mut files: Vec<&str> = lost.map(|holder| &*holder.path).collect();
-            files.sort_unstable();
-            files.dedup();
-            if !files.is_empty() {
-                tracing::error!(
-                    count = files.len(),
-                    files = ?&files[..files.len().min(MAX_LOGGED_FILES)],
-                    "locks are lost: no coordinator renewed them in time, and other mounts may hold them \
-                     now; locks and writes fail with EIO until the file is opened again"
-                );
-            }
-        }
+        self.changed.notify_waiters();
     }
 }
 
-/// The most files that one log line names.
-const MAX_LOGGED_FILES: usize = 10;
+impl State {
+    /// Returns the file `ino`. If it is new, `keeper` gets its locks.
+    fn file(&mut self, ino: u64, keeper: &Keeper) -> &mut LockedFile {
+        if let Some(path) = keeper.path() {
+            self.ever_locked.insert(self.short_hash(path));
+        }
+        self.files.entry(ino).or_insert_with(|| LockedFile {
+            keeper: keeper.clone(),
+            ..LockedFile::default()
+        })
+    }
+
+    fn short_hash(&self, path: &str) -> u16 {
+        self.ever_locked.hasher().hash_one(path) as u16
+    }
+
+    fn note_lost(&mut self, locks: &SavedLocks, record: Option<Record>) {
+        tracing::error!(
+            inode = locks.ino(),
+            path = locks.path(),
+            "locks are lost: their lease has ended, and other mounts may hold them now; locks and \
+             writes fail with EIO until the file is opened again"
+        );
+        let record = Arc::new(record);
+        (self.lost).extend(locks.handles().map(|fh| (fh, Arc::clone(&record))));
+    }
+}
+
+impl LockedFile {
+    fn is_lost(&self) -> bool {
+        self.lease.as_ref().is_some_and(Lease::is_over)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::file_locks::tests::whole;
+    use super::*;
+
+    #[test]
+    fn a_cycle_of_waits_is_refused_and_an_ended_lease_loses_the_locks() {
+        let table = LockTable::default();
+        let of = |owner| whole(owner, Families::FCNTL);
+        for ino in [1, 2] {
+            (table.register(ino, &Keeper::Volume, &mut of(ino))).now_or_never();
+            let lease = Lease::of_volume(ino, Duration::MAX);
+            assert!(table.grant(ino, &Keeper::Volume, Some(lease), of(ino)));
+        }
+        let waits = |ino, owner| table.begin_wait(ino, &of(owner).locks()[0]);
+        assert!(waits(2, 1) && !waits(1, 2));
+        let lease = table.lease(1);
+        table.lose(1);
+        assert!(table.is_lost(1, of(1).fh) && !table.is_lost(2, of(2).fh));
+        assert!(!table.grant(1, &Keeper::Volume, lease, of(3)));
+    }
+}

@@ -91,7 +91,7 @@ fn check(mount: &MountState) -> Result<bool, HandoverRefused> {
     if !saved.records.is_complete() {
         return Err(HandoverRefused::Incomplete);
     }
-    if let Some(path) = mount.open.locks.as_ref().and_then(|locks| locks.any_held()) {
+    if let Some(path) = mount.open.locks.any_cluster_path() {
         return Err(HandoverRefused::Locked { path });
     }
     if let Some(path) = mount.fs.drafts_bound_to_process().pop() {

@@ -24,6 +24,7 @@ use crate::mount_state::MountState;
 use crate::mounting::mounted::{self, MountError, MountedFs, SessionThread};
 use crate::mounting::options::MountOptions;
 use crate::mounting::own_mount::OwnMount;
+use crate::open_files::locks::SavedLocks;
 
 /// A mount whose process has ended, and which this one can continue.
 #[derive(Debug)]
@@ -156,10 +157,7 @@ async fn restore(mount: &Arc<MountState>) -> io::Result<()> {
     };
     let open_inodes = mount.inodes.lock().restore(&saved.records)?;
     saved.restore_dirs()?;
-    if let Some(locks) = &mount.open.locks {
-        locks.restore(&saved.records)?;
-    }
-    let kept_locks = saved.records.read_all(RecordKind::KeptLocks)?;
+    let locks = SavedLocks::read_all(&saved.records)?;
     let mut handles = Vec::new();
     for (id, handle) in saved
         .records
@@ -195,7 +193,7 @@ async fn restore(mount: &Arc<MountState>) -> io::Result<()> {
             files::report(mount, ino, Event::NameLost);
         }
     }
-    adapter::resume_locks(mount, kept_locks);
+    adapter::resume_locks(mount, locks);
     for inode in open_inodes {
         if let Some(end) = inode.next_end {
             adapter::resume_switch(mount, inode.ino, end);

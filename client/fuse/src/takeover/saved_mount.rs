@@ -85,7 +85,7 @@ impl SavedState {
             subtree: options.subtree.clone(),
             started: self.started,
             takeovers: 0,
-            has_shared_locks: mount.open.shared_locks().is_some(),
+            has_shared_locks: mount.open.has_shared_locks(),
         };
         self.update_mount(&saved);
         second_descriptor(connection, saved.resend)

@@ -12,7 +12,7 @@ use super::{hard_links, open, open_readers, version_switch};
 use crate::adapter::getattr::{STORE_WAIT, open_attributes, send};
 use crate::adapter::resolve::ObjectIno;
 use crate::adapter::setattr::SetattrRequest;
-use crate::adapter::{entry, setid_bits, store_outage};
+use crate::adapter::{entry, setid_bits, sqlite_wal, store_outage};
 use crate::callers::caller::CallingUser;
 use crate::inode::Event;
 use crate::kernel_cache::files;
@@ -218,7 +218,7 @@ pub(in crate::adapter) async fn set_attributes(
     let path = mount.inodes.lock().current_path(ino.0);
     let path = path.ok_or(Errno::ESTALE)?;
     let change = &wanted.attributes;
-    if !change.is_empty() && !super::wal_claims::keeps_owner(mount, ino.0, &path, change) {
+    if !change.is_empty() && !sqlite_wal::keeps_owner(mount, ino.0, &path, change) {
         open_readers::attach_draft(mount, ino.0).await;
         let set = mount.fs.set_attributes(&path, change).await;
         let attr = set.map_err(failed)?;

@@ -6,6 +6,8 @@ use fuser::Errno;
 use millpond_client::ClientError;
 use millpond_proto::{ErrorKind, FileId};
 
+use super::hard_links;
+use crate::adapter::resolve::{self, Stored};
 use crate::adapter::volume;
 use crate::inode::Event;
 use crate::kernel_cache::files;
@@ -13,7 +15,7 @@ use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 
 /// Lets `open`, which was just locked as `path`, show what earlier holders have written.
-pub(super) async fn renew(
+pub(in crate::adapter) async fn renew(
     mount: &Arc<MountState>,
     open: &FuseFile,
     path: &str,
@@ -80,5 +82,24 @@ async fn switch_to_stored_version(
     files::report(mount, open.ino, Event::Locked(draft.version()))
         .done()
         .await;
+    Ok(())
+}
+
+/// Uploads what was written through the file, and merges it with what other lock holders wrote.
+pub(in crate::adapter) async fn share_written(
+    mount: &Arc<MountState>,
+    open: &FuseFile,
+) -> Result<(), ClientError> {
+    let Some(draft) = open.draft() else {
+        return Ok(());
+    };
+    let is_sent = draft.is_changed();
+    let others = draft.share().await?;
+    if is_sent && let Stored::Object(object) = resolve::stored(mount, open.ino) {
+        hard_links::link_after_upload(mount, object).await;
+    }
+    // The kernel's pages lack what others wrote.
+    let version = draft.version().filter(|_| !others);
+    files::report(mount, open.ino, Event::Unlocking(version));
     Ok(())
 }

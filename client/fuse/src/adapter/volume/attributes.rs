@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, FileAttr, FileHandle, FileType, INodeNo};
+use fuser::{Errno, FileAttr, FileHandle, FileType};
 use millpond_client::{Attr, AttributeChange, Draft, FileRef, LocationReport, Writer};
 use millpond_proto::ErrorKind;
 use tokio::time::timeout;
@@ -13,7 +13,7 @@ use super::versions::catch_up;
 use super::{is_in_cluster, stale_names};
 use crate::adapter::getattr::{STORE_WAIT, open_attributes};
 use crate::adapter::store_outage::RETRY_AFTER;
-use crate::adapter::{lock_request, setid_bits, xattr};
+use crate::adapter::{setid_bits, xattr};
 use crate::attr::file_type;
 use crate::inode::InodeTable;
 use crate::mount_state::{MountState, log_failure};
@@ -116,8 +116,7 @@ pub(in crate::adapter) async fn set_attributes(
         (false, None) => file.stat().await.map_err(failed)?.0,
     };
     if let Some(size) = size {
-        if fh.is_some_and(|fh| mount.is_lost(fh) || lock_request::is_lost(mount, INodeNo(ino), fh))
-        {
+        if fh.is_some_and(|fh| mount.is_lost(fh) || mount.open.locks.is_lost(ino, fh.0)) {
             return Err(Errno::EIO);
         }
         let writer = match &draft {

@@ -1,0 +1,193 @@
+//! Asks the coordinators for locks. They know a file by its path and settle all conflicts, also
+//! those between the programs of this mount. The table only records their answers.
+//!
+//! The [claim](sqlite_wal) on an index begins before its first lock, and ends with an unlock that
+//! leaves neither locks nor requests. Both happen under its `lock_turn`.
+
+use std::future::Ready;
+use std::sync::Arc;
+
+use fuser::Errno;
+use futures::TryFutureExt as _;
+use futures::future::{OptionFuture, join_all};
+use millpond_client::{LockError, LockGrant};
+use millpond_proto::{Lock, LockRange};
+
+use super::kept_file::{KeptFile, Patience};
+use crate::adapter::objects::lock_renewal;
+use crate::adapter::sqlite_wal;
+use crate::errno::errno_of_lock;
+use crate::lock_scope;
+use crate::mount_state::MountState;
+use crate::open_files::locks::{ClusterFile, Lease, LockChange};
+
+/// The patience of a call that does not wait.
+const AT_ONCE: Option<Ready<()>> = None;
+
+/// Returns the object `ino` as the coordinators get it, if they keep its locks. A removed file gets
+/// a name that is unique to this mount, because nobody else can open it.
+pub(super) fn file(mount: &MountState, ino: u64) -> Option<Arc<ClusterFile>> {
+    let cluster = mount.open.cluster_locks.as_ref()?;
+    let inodes = mount.inodes.lock();
+    let is_removed = inodes.draft(ino).is_some_and(|it| it.path().is_none());
+    let path = inodes.path(ino);
+    drop(inodes);
+    if !mount.open.locks_everywhere() && !mount.fs.is_shared(path.as_ref()?) {
+        return None;
+    }
+    let unique = || format!("#{ino}.{:x}", mount.open.unnamed_lock_id);
+    Some(Arc::new(ClusterFile {
+        cluster: cluster.clone(),
+        path: path.filter(|_| !is_removed).unwrap_or_else(unique),
+        requests: Default::default(),
+    }))
+}
+
+/// Returns a lock that is in the way of `lock`, and whether a program on this mount holds it.
+pub(super) async fn test(
+    file: &KeptFile<'_>,
+    at: &ClusterFile,
+    lock: Lock,
+) -> Result<Option<(Lock, bool)>, Errno> {
+    let test = |lock| (at.cluster.test(with_path(at, lock))).map_err(|it| errno_of_lock(&it));
+    let is_unclaimed = sqlite_wal::is_index(&at.path) && file.table.lease(file.ino).is_none();
+    if is_unclaimed && test(sqlite_wal::claim(file.ino)).await?.is_some() {
+        return Err(sqlite_wal::refuse(&at.path));
+    }
+    test(lock).await
+}
+
+/// Takes the `wanted` lock in all its families or in none, and records it. Fails with EINTR when
+/// `patience` ends.
+pub(super) async fn take(
+    file: &KeptFile<'_>,
+    at: &Arc<ClusterFile>,
+    wanted: LockChange,
+    patience: Patience,
+) -> Result<(), Errno> {
+    let _request = at.requests.read().await;
+    decide_family(file, at, wanted).await;
+    let mut lease = Box::pin(claim(file, at)).await?;
+    let locks = wanted.locks();
+    let mut others = false;
+    for (done, lock) in locks.iter().enumerate() {
+        let end = (!patience.is_over()).then(|| patience.end());
+        let (error, taken) = match at.cluster.take(with_path(at, lock.clone()), end).await {
+            Ok(grant) if *lease.get_or_insert(grant.lease) == grant.lease => {
+                others |= grant.others;
+                continue;
+            }
+            // What was taken before has ended with its lease.
+            Ok(_) => (LockError::Ended, &locks[done..=done]),
+            Err(error) => (error, &locks[..done]),
+        };
+        undo(file, at, taken).await;
+        return Err(refusal(at, &error));
+    }
+    let lease = lease.map(|number| Lease::Cluster(Arc::clone(at), number));
+    if !file.table.grant(file.ino, &file.keeper, lease, wanted) {
+        return Err(refusal(at, &LockError::Ended));
+    }
+    if others {
+        lock_scope::see_changes_of_others(file.mount).await;
+    }
+    Ok(())
+}
+
+/// Claims the file if it is an index, and returns the lease of the claim.
+async fn claim(file: &KeptFile<'_>, at: &ClusterFile) -> Result<Option<u64>, Errno> {
+    if !sqlite_wal::is_index(&at.path) {
+        return Ok(None);
+    }
+    let _turn = file.open.group.lock_turn.lock().await;
+    if let Some(Lease::Cluster(_, lease)) = file.table.lease(file.ino) {
+        return Ok(Some(lease));
+    }
+    let claim = with_path(at, sqlite_wal::claim(file.ino));
+    let LockGrant { lease, others } = match at.cluster.take(claim, AT_ONCE).await {
+        Err(LockError::Held { .. }) => return Err(sqlite_wal::refuse(&at.path)),
+        taken => taken.map_err(|error| refusal(at, &error))?,
+    };
+    if others {
+        lock_scope::see_changes_of_others(file.mount).await;
+    }
+    // SQLite has opened them before, maybe while another host still wrote them.
+    for (guarded, path) in sqlite_wal::guarded_files(file.mount, &at.path) {
+        Box::pin(lock_renewal::renew(file.mount, &guarded, &path)).await?;
+    }
+    Ok(Some(lease))
+}
+
+/// Replaces the `taken` locks of a request that has failed by what their owner had before.
+async fn undo(file: &KeptFile<'_>, at: &ClusterFile, taken: &[Lock]) {
+    let held = file.table.read(file.ino, Clone::clone);
+    for lock in taken {
+        let before = held
+            .locks_of(lock.owner)
+            .find(|it| it.family == lock.family);
+        let undone = match before.map(|before| with_path(at, before.clone())) {
+            // It is never stronger than the lock that is undone, so nobody can be in the way.
+            Some(before) => at.cluster.take(before, AT_ONCE).await.map(drop),
+            None => {
+                (at.cluster
+                    .release(&at.path, lock.family, lock.owner, lock.range))
+                .await
+            }
+        };
+        if let Err(error) = undone {
+            tracing::warn!(path = at.path, %error, "cannot undo a lock: it ends with its file");
+        }
+    }
+}
+
+pub(super) async fn release(
+    file: &KeptFile<'_>,
+    at: &ClusterFile,
+    unlock: LockChange,
+) -> Result<(), Errno> {
+    decide_family(file, at, unlock).await;
+    let is_index = sqlite_wal::is_index(&at.path);
+    let mut turn = OptionFuture::from(is_index.then(|| file.open.group.lock_turn.lock())).await;
+    let release = |family, owner, range| at.cluster.release(&at.path, family, owner, range);
+    // The table changes first, and all calls are queued at once. So it never lacks a lock that the
+    // same owner takes meanwhile, and a request that is dropped leaves none behind.
+    let mut calls = Vec::new();
+    file.table.edit(file.ino, |held| {
+        let asked = (unlock.families.iter()).filter(|it| held.has_asked(unlock.owner, *it));
+        calls.extend(asked.map(|family| release(family, unlock.owner, unlock.range)));
+        held.apply(unlock);
+        let is_last = !calls.is_empty() && held.locks().is_empty();
+        if is_index && is_last && at.requests.try_write().is_ok() {
+            let claim = sqlite_wal::claim(file.ino);
+            calls.push(release(claim.family, claim.owner, claim.range));
+        } else {
+            turn.take();
+        }
+    });
+    let released: Result<(), _> = join_all(calls).await.into_iter().collect();
+    released.map_err(|error| errno_of_lock(&error))
+}
+
+/// Releases the lock that an owner has got in the other family, if `change` shows which it uses.
+async fn decide_family(file: &KeptFile<'_>, at: &ClusterFile, change: LockChange) {
+    if let Some(Some(other)) = file.table.edit(file.ino, |held| held.decide(change)) {
+        let released = (at.cluster).release(&at.path, other, change.owner, LockRange::WHOLE);
+        // Releasing everything cannot split a lock, so it never exceeds the limit on locks.
+        let _ = released.await;
+    }
+}
+
+/// Logs why a lock was not granted, and returns the errno for that.
+fn refusal(at: &ClusterFile, error: &LockError) -> Errno {
+    let errno = errno_of_lock(error);
+    match errno {
+        Errno::ENOLCK => tracing::warn!(path = at.path, %error, "a file was not locked"),
+        _ => tracing::debug!(path = at.path, %error, "a file was not locked"),
+    }
+    errno
+}
+
+fn with_path(at: &ClusterFile, lock: Lock) -> Lock {
+    let path = at.path.clone();
+    Lock { path, ..lock }
+}
