@@ -18,17 +18,18 @@ mod pending;
 mod standing;
 mod trees;
 mod turns;
+mod unlinks;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_names::{NameLimits, NameState, UnlinkLog, UnlinkNote, instant_before};
+use millpond_names::{NameLimits, NameState, UnlinkLog};
 use millpond_net::clock::{self, BootTime};
 use millpond_proto::change::parent;
 use millpond_proto::lease::{RENEWAL, WatchedPaths};
 use millpond_proto::timeouts::Timeouts;
 use millpond_proto::wire::query::{LeaseAnswer, WatchAnswer, WatchPosition};
-use millpond_proto::{FileId, MountId, PathChange};
+use millpond_proto::{MountId, PathChange};
 use millpond_store::BlockStore;
 use millpond_ufs::info_cache::InfoCache;
 use millpond_ufs::{Metadata, Ufs};
@@ -286,20 +287,6 @@ impl NodeMetadata {
         drop(coherence);
         self.hear_unlinks(&ended, Duration::ZERO);
         self.publish(&ended, origin);
-    }
-
-    /// Records the notes among `changes`, whose calls may go on for `time_left`.
-    fn hear_unlinks(&self, changes: &[PathChange], time_left: Duration) {
-        for note in changes.iter().filter_map(UnlinkNote::parse) {
-            self.unlinks.lock().hear(note, clock::now(), time_left);
-        }
-    }
-
-    /// Reports whether the file that had `version` at `path` `age_ms` ago is known to have lost
-    /// that name.
-    pub(crate) fn was_unlinked(&self, path: &str, version: FileId, age_ms: u64) -> bool {
-        let opened = instant_before(age_ms, clock::now());
-        self.unlinks.lock().was_unlinked(path, version, opened)
     }
 
     /// Reports whether a client is changing the path `below` of `mount` right now.

@@ -38,7 +38,7 @@ pub(crate) mod remote_changes;
 pub(crate) mod seen;
 mod stalls;
 pub(crate) mod turns;
-mod unlinks;
+pub(crate) mod unlinks;
 mod watched_paths;
 
 use std::sync::Arc;

@@ -40,11 +40,11 @@ impl NodeService {
             }
             Added::WasUnlinked(call, to) => {
                 check_path_access(caller, &call.path)?;
-                to.encode(
-                    &self
-                        .metadata
-                        .was_unlinked(&call.path, call.version, call.age_ms),
-                )
+                to.encode(&self.metadata.was_unlinked(&call))
+            }
+            Added::AskFate(call, to) => {
+                check_path_access(caller, &call.path)?;
+                to.encode(&self.metadata.fate(&call))
             }
         }?)
     }

@@ -140,7 +140,7 @@ fn calls_about_trees_keep_their_bytes_and_senders() {
 fn added_calls_keep_their_bytes() {
     for wire in variants::<AddedCall>("AddedCall") {
         let (call, _) = Added::from_wire(wire.clone()).unwrap();
-        let sent = check_answer!(call, Added in added: Begin AwaitTurn WasUnlinked);
+        let sent = check_answer!(call, Added in added: Begin AwaitTurn WasUnlinked AskFate);
         let query = PathQuery::Store {
             mount: MountId(0),
             call: encode(&wire).unwrap(),

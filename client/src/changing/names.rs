@@ -80,7 +80,9 @@ impl ChangeService {
     ) -> Result<T, ClientError> {
         let (seq, begun) = (self.metadata.coherence.seq(), clock::now());
         let limited = self.within_deadline(action, target, call);
-        let done = self.run_change(turn, changes, limited).await?;
+        let done = self
+            .run_change(turn, changes, limited, |_| Vec::new())
+            .await?;
         // The commit of a volume returns the changed inodes, for which the kernel asks next.
         for PathChange { path, .. } in changes {
             if let Some(volume) = target.ufs.inodes()
@@ -129,36 +131,32 @@ impl ChangeService {
         changes: &[PathChange],
         call: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
-        self.run_change(Turn::Exclusive, changes, call).await
+        self.run_change(Turn::Exclusive, changes, call, |_| Vec::new())
+            .await
     }
 
-    /// Makes `changes` by `call` in this kind of `turn`, and draws this client's conclusions.
+    /// Makes `changes` by `call` in this kind of `turn`, and draws this client's conclusions. `report`
+    /// returns the notes that tell other clients what has become of the names that the call takes.
     async fn run_change<T>(
         self: &Arc<Self>,
         turn: Turn,
         changes: &[PathChange],
         call: impl Future<Output = Result<T, ClientError>>,
+        report: impl FnOnce(&Result<T, ClientError>) -> Vec<PathChange>,
     ) -> Result<T, ClientError> {
-        let result = self.metadata.change(changes, turn, Box::pin(call)).await;
+        let changing = (self.metadata).change_and_report(changes, turn, Box::pin(call), report);
+        let result = changing.await;
         // A program that uses a mount sees only `ENOTEMPTY`, for a directory that lists as empty.
         if let Err(ClientError::Ufs(error)) = &result
             && remove::hides_data(error)
         {
             tracing::warn!("{error}");
         }
-        match result {
-            Ok(_) => self.metadata.hear_own_unlinks(changes),
+        if result.is_err() {
             // The cached listing that allowed the change may be outdated.
-            Err(_) => self.metadata.forget_here(changes),
+            self.metadata.forget_here(changes);
         }
         result
-    }
-
-    /// Returns the changes to announce when the file at `target` is removed.
-    fn removal_changes(&self, target: &Target) -> Vec<PathChange> {
-        let mut changes = entry_changes(target);
-        changes.extend(self.metadata.unlink_note(target));
-        changes
     }
 }
 

@@ -70,6 +70,19 @@ impl FileSystem {
         Box::pin(self.services.changing.open_for_writing(path, truncate))
     }
 
+    /// Opens another handle on `draft`, whose base is the version that the normalized `path` has now.
+    ///
+    /// # Errors
+    /// Refused as `ReadOnly`. `Stale` if that is another file.
+    #[doc(hidden)]
+    pub fn reopen_for_writing<'a>(
+        &'a self,
+        path: &'a str,
+        draft: &'a Arc<Draft>,
+    ) -> BoxFuture<'a, Result<Writer, ClientError>> {
+        Box::pin(self.services.changing.reopen(path, draft))
+    }
+
     /// Cuts the file `path` to `size`, or extends it with zeros. The store has the new size when this returns, unless
     /// an object is open for writing: then it changes when that handle is flushed.
     ///

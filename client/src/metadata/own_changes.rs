@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::FutureExt as _;
 use millpond_net::clock::Age as _;
 use millpond_proto::change::{is_below, parent};
 use millpond_proto::lease::LEASE;
@@ -67,10 +68,24 @@ impl MetadataService {
         turn: Turn,
         call: impl Future<Output = T>,
     ) -> T {
+        self.change_and_report(changes, turn, call, |_| Vec::new())
+            .await
+    }
+
+    /// Does the same for a call that takes names. Before its turn ends, announces the
+    /// [notes](super::unlinks) that `report` makes of its outcome.
+    pub(crate) async fn change_and_report<T>(
+        self: &Arc<Self>,
+        changes: &[PathChange],
+        turn: Turn,
+        call: impl Future<Output = T>,
+        report: impl FnOnce(&T) -> Vec<PathChange>,
+    ) -> T {
         let own = OwnChange::begin(self, changes);
         if self.cluster.peers.is_none() {
             return call.await;
         }
+        self.hear_own_unlinks(changes);
         let timeouts = self.cluster.timeouts();
         let mut node_returns = self.announcements.node_returns();
         let rounds = self.request_turn(own.number, changes, turn);
@@ -97,13 +112,20 @@ impl MetadataService {
                 renewed = renewal => confirmed = renewed.confirmation,
             }
         };
+        let mut notes = report(&outcome);
+        if !notes.is_empty() {
+            self.hear_own_unlinks(&notes);
+            // Nodes wait for the clients that watch the changed paths, and nobody watches a note's.
+            notes.extend_from_slice(changes);
+            self.begin_at_nodes(own.number, &notes, None).boxed().await;
+        }
         let arrivals = self.node_arrivals();
         let has_held = confirmed.is_some_and(|it| {
             it.arrivals == arrivals
                 && it.asked.into_std().age() + timeouts.writer_patience() < timeouts.pending()
         });
         if !has_held {
-            Box::pin(self.forget_at_nodes(changes)).await;
+            self.forget_at_nodes(changes).boxed().await;
         }
         outcome
     }

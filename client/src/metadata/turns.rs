@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use futures::FutureExt as _;
 use millpond_names::TurnRequest;
 use millpond_net::clock::BootTime;
 use millpond_proto::{PathChange, StoreKind};
@@ -64,11 +65,8 @@ impl MetadataService {
     ) -> Option<TurnRounds> {
         let snapshot = self.cluster.snapshot();
         let (mount, _) = snapshot.view().mounts.resolve(&changes.first()?.path)?;
-        // The database of a volume and the log of write-back order changes themselves.
-        if turn == Turn::Needless
-            || StoreKind::of(&mount.ufs) == StoreKind::Volume
-            || self.cluster.writes_back(mount.id)
-        {
+        // The database of a volume orders changes itself.
+        if turn == Turn::Needless || StoreKind::of(&mount.ufs) == StoreKind::Volume {
             return None;
         }
         let is_note = |change: &PathChange| change.path.contains(UNFINISHED);
@@ -118,7 +116,7 @@ impl MetadataService {
     pub(super) async fn take_turn(self: &Arc<Self>, rounds: &TurnRounds, mut must_wait: bool) {
         while must_wait {
             rounds.round.fetch_add(1, Ordering::Relaxed);
-            must_wait = Box::pin(self.await_turn_at_nodes(rounds.request())).await;
+            must_wait = self.await_turn_at_nodes(rounds.request()).boxed().await;
         }
         rounds.round.store(TurnRequest::RUNNING, Ordering::Relaxed);
     }

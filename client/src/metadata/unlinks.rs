@@ -1,21 +1,29 @@
 //! Finds out whether an open file still has its name, from the
 //! [notes](millpond_names::UnlinkNote) of those who remove or rename files.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
-use millpond_names::calls::added::WasUnlinked;
-use millpond_names::{UnlinkLog, UnlinkNote};
+use millpond_names::calls::added::{AskFate, WasUnlinked};
+use millpond_names::{NameFate, Sighting, UnlinkId, UnlinkLog, UnlinkNote, UnlinkOutcome};
+use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::parent;
 use millpond_proto::wire::query::LeaseAnswer;
-use millpond_proto::{FileId, PathChange};
+use millpond_proto::{ErrorKind, FileId, PathChange};
 use parking_lot::Mutex;
 
 use crate::cluster::target::Target;
 use crate::coherence::reader::Scope;
 use crate::metadata::MetadataService;
+
+/// Longest time of a question to a node whose answer is believed at once. The question gives the
+/// age of a file, so it misses calls that came within that time after the file was opened.
+const QUICK_ANSWER: Duration = Duration::from_millis(2);
+
+/// Pause between two questions while a call that may take the name is running.
+const SETTLE_PAUSE: Duration = Duration::from_millis(5);
 
 /// The notes that a client knows.
 #[derive(Debug, Default)]
@@ -25,55 +33,39 @@ pub(super) struct Unlinks {
 }
 
 impl MetadataService {
-    /// Returns the note for a call that takes the name of `target` from its file or directory.
-    pub(crate) fn unlink_note(&self, target: &Target) -> Option<PathChange> {
+    /// Returns the first note of a call that takes the name of `target` from its file or directory.
+    pub(crate) fn unlink_note<'a>(&self, target: &'a Target) -> Option<UnlinkNote<'a>> {
         // The files of a volume have inodes.
         let is_needed = self.cluster.peers.is_some() && target.ufs.inodes().is_none();
-        is_needed.then(|| {
-            let note = UnlinkNote {
-                path: &target.path,
-                id: rand::random(),
-                successor: None,
-            };
-            note.to_change()
+        is_needed.then(|| UnlinkNote {
+            path: &target.path,
+            id: UnlinkId::new(self.announcements.turn_id(), rand::random()),
+            outcome: None,
         })
     }
 
-    /// Follows the note `first` of a rename that has ended, and has given the name to `successor`.
-    /// Whoever opens the name after this has returned knows that it is the new file.
-    pub(crate) async fn announce_successor(
-        self: &Arc<Self>,
-        first: &PathChange,
-        successor: Option<FileId>,
-    ) {
-        if let Some(first) = UnlinkNote::parse(first) {
-            let second = UnlinkNote {
-                successor: Some(successor),
-                ..first
-            };
-            self.announce(&[second.to_change()]).await;
-        }
-    }
-
-    /// Records the notes among `changes`, which this client has just made.
-    pub(crate) fn hear_own_unlinks(&self, changes: &[PathChange]) {
+    /// Records the notes among `changes`, which this client announces.
+    pub(super) fn hear_own_unlinks(&self, changes: &[PathChange]) {
         for note in changes.iter().filter_map(UnlinkNote::parse) {
-            let mut own = self.unlinks.own.lock();
-            own.hear(note, clock::now(), Duration::ZERO);
+            let time_left = self.cluster.timeouts().pending();
+            self.unlinks.own.lock().hear(note, clock::now(), time_left);
         }
     }
 
     /// Records the notes that come with a lease. Must be called before the reader takes `answer`.
     pub(super) fn hear_unlinks(&self, answer: &LeaseAnswer) {
+        // Without a lease, writers have not waited for this client. Their notes come late, and would
+        // seem to follow the next open. So do those of directories that it does not watch.
+        let is_timely = self.coherence.is_cache_usable();
         let reader = self.coherence.reader();
         let mut log = self.unlinks.others.lock();
-        let changes = answer.news.changes.iter().flatten();
-        let is_unbroken = reader.lease().is_some() && answer.news.changes.is_some();
-        if !is_unbroken || changes.clone().any(|it| *it == PathChange::everything()) {
-            log.note_gap(clock::now());
-        }
+        let Some(changes) = answer.news.changes.as_ref().filter(|_| is_timely) else {
+            return log.note_gap(clock::now());
+        };
         for change in changes {
-            // The notes of other directories come late, and would seem to follow the next open.
+            if *change == PathChange::everything() {
+                log.note_gap(clock::now());
+            }
             if let Some(note) = UnlinkNote::parse(change).filter(|it| reader.watches_near(it.path))
             {
                 let time_left = match answer.pending.contains(change) {
@@ -85,39 +77,118 @@ impl MetadataService {
         }
     }
 
-    /// Reports whether this client has taken the name `path` from the file that had `version` when it
-    /// was `opened`.
-    pub(crate) fn was_unlinked_here(&self, path: &str, version: FileId, opened: Instant) -> bool {
-        self.unlinks.own.lock().was_unlinked(path, version, opened)
+    /// Has the writers of `path` wait until this client has heard their notes.
+    pub(crate) async fn watch_name(&self, path: &str) {
+        self.watch(entries_beside(path)).await;
     }
 
-    /// Reports the same of other clients. Asks the nodes if this client may have missed their notes.
-    pub(crate) async fn was_unlinked_by_others(
-        &self,
-        path: &str,
-        version: FileId,
-        opened: Instant,
-    ) -> bool {
-        let dir = Scope::Entries(parent(path).unwrap_or(path));
-        let is_listening = self.coherence.ticket(dir).is_valid;
-        {
-            let log = self.unlinks.others.lock();
-            let is_heard = log.was_unlinked(path, version, opened);
-            if is_heard || (is_listening && log.is_complete_since(opened)) {
-                return is_heard;
+    /// Returns what this client has done to the name of the file that was `seen` at `path`.
+    pub(crate) fn own_fate(&self, path: &str, seen: Sighting) -> NameFate {
+        let log = self.unlinks.own.lock();
+        log.fate(path, seen, clock::now(), |_| true)
+    }
+
+    /// Returns what other clients have done to it; `None` if this one may have missed their notes.
+    pub(crate) fn heard_fate(&self, path: &str, seen: Sighting) -> Option<NameFate> {
+        if self.cluster.peers.is_none() {
+            return Some(NameFate::Kept);
+        }
+        let is_listening = self.coherence.ticket(entries_beside(path)).is_valid;
+        let log = self.unlinks.others.lock();
+        let is_complete = is_listening && log.is_complete_since(seen.asked);
+        is_complete.then(|| log.fate(path, seen, clock::now(), |_| true))
+    }
+
+    /// Does the same, and asks the nodes if need be. If none has heard of a call, the name is kept:
+    /// otherwise the restart of a node would fail every open file.
+    ///
+    /// Moves `seen` to the present once the nodes have confirmed it, so that they are asked only once.
+    pub(crate) async fn fate(&self, path: &str, seen: &mut Sighting) -> NameFate {
+        match self.heard_fate(path, *seen) {
+            Some(fate) => fate,
+            None => self.ask_nodes_for_fate(path, seen).boxed().await,
+        }
+    }
+
+    async fn ask_nodes_for_fate(&self, path: &str, seen: &mut Sighting) -> NameFate {
+        self.watch_name(path).await;
+        let asked = clock::now();
+        let nodes = self.answering_nodes();
+        let questions = nodes.iter().map(|node| self.ask_fate(node, path, *seen));
+        let answers = join_all(questions).await;
+        let heard = (self.unlinks.others.lock()).fate(path, *seen, clock::now(), |_| true);
+        let fate = answers.iter().flatten().copied().fold(heard, NameFate::max);
+        if fate == NameFate::Kept && !nodes.is_empty() && answers.iter().all(Option::is_some) {
+            *seen = Sighting::at(asked, seen.version);
+        }
+        fate
+    }
+
+    /// Does the same as [`fate`](Self::fate), and waits for the outcome of running calls. Must be
+    /// called after the version at `path` was looked up, since a call is announced before it is made.
+    pub(crate) async fn settled_fate(&self, path: &str, seen: &mut Sighting) -> NameFate {
+        let deadline = clock::now() + self.cluster.timeouts().pending();
+        loop {
+            match self.fate(path, seen).await {
+                // It is this client's turn, and the others wait for it.
+                NameFate::Changing if self.is_changing(path) => return NameFate::Kept,
+                NameFate::Changing if clock::now() >= deadline => return NameFate::Unsure,
+                NameFate::Changing => tokio::time::sleep(SETTLE_PAUSE).await,
+                fate => return fate,
             }
         }
-        let call = WasUnlinked {
-            path: path.to_owned(),
-            version,
-            age_ms: opened.age().as_millis() as u64,
-        };
-        let deadline = clock::now() + self.cluster.timeouts().hint();
-        let nodes = self.answering_nodes();
-        let questions = nodes
-            .iter()
-            .map(|node| self.ask_node(node, call.clone(), deadline));
-        let answers = join_all(questions).await;
-        answers.into_iter().any(|it| matches!(it, Ok(true)))
     }
+
+    /// Reports whether this client is making a change of `path`.
+    pub(crate) fn is_changing(&self, path: &str) -> bool {
+        self.coherence.reader().is_changing(path)
+    }
+
+    /// Asks `node` for the fate of the file that was `seen` at `path`; `None` if it does not answer.
+    async fn ask_fate(&self, node: &PeerAddr, path: &str, seen: Sighting) -> Option<NameFate> {
+        let began = clock::now();
+        let deadline = began + self.cluster.timeouts().hint();
+        let ask = || {
+            let call = AskFate {
+                path: path.to_owned(),
+                version: seen.version,
+                asked_age_us: seen.asked.age().as_micros() as u64,
+                answered_age_us: seen.answered.age().as_micros() as u64,
+                client: self.announcements.turn_id(),
+            };
+            self.ask_node(node, call, deadline)
+        };
+        match ask().await {
+            // The first question may have had to wait for a connection.
+            Ok(fate) if began.age() > QUICK_ANSWER => {
+                Some(ask().await.map_or(fate, |it| it.max(fate)))
+            }
+            Ok(fate) => Some(fate),
+            // A node of release 0.8.0 knows no outcomes.
+            Err(error) if error.kind() == ErrorKind::Invalid => {
+                let call = WasUnlinked {
+                    path: path.to_owned(),
+                    version: seen.version.unwrap_or(FileId([0; 16])),
+                    age_ms: seen.asked.age().as_millis() as u64,
+                };
+                Some(match self.ask_node(node, call, deadline).await.ok()? {
+                    true => NameFate::Unsure,
+                    false => NameFate::Kept,
+                })
+            }
+            Err(_) => None,
+        }
+    }
+}
+
+/// Returns the change that announces `outcome` for the call whose first note is `first`.
+pub(crate) fn outcome_note(
+    first: Option<UnlinkNote<'_>>,
+    outcome: UnlinkOutcome,
+) -> Option<PathChange> {
+    first.map(|note| note.with_outcome(outcome).to_change())
+}
+
+fn entries_beside(path: &str) -> Scope<'_> {
+    Scope::Entries(parent(path).unwrap_or(path))
 }

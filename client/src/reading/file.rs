@@ -11,6 +11,7 @@ use std::sync::atomic::AtomicU64;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_names::{NameFate, Sighting};
 use millpond_proto::{FileId, FileVersion};
 use millpond_ufs::held::HeldVersion;
 use millpond_ufs::inodes::VersionHold;
@@ -44,7 +45,7 @@ pub struct FileHandle {
     file: Arc<OpenFile>,
     attr: Arc<Attr>,
     /// Removals and renames of its path after this time concern its file.
-    pub(super) opened_at: std::time::Instant,
+    pub(super) opened_at: Mutex<std::time::Instant>,
     ahead: Mutex<HandleReadAhead>,
     /// End of the last [`read_into`](Self::read_into) that had to fetch bytes; `u64::MAX` before the first.
     fetched_to: AtomicU64,
@@ -73,23 +74,37 @@ impl FileHandle {
             service,
             file,
             attr,
-            opened_at: millpond_net::clock::now(),
+            opened_at: Mutex::new(millpond_net::clock::now()),
             fetched_to: AtomicU64::new(u64::MAX),
             _reader: reader,
             _hold: hold,
         }
     }
 
-    /// Reports whether a client of the cluster has removed, renamed or replaced the file, whose name is
-    /// `path`, since it was opened. Another version at that path is then another file.
+    /// Reports whether a client of the cluster has removed, renamed or replaced the file since it was
+    /// opened. The version `present`, which was just found at its `path`, is then of another file.
     #[doc(hidden)]
-    pub async fn was_unlinked(&self, path: &str) -> bool {
+    pub async fn was_unlinked(&self, path: &str, present: FileId) -> bool {
         let metadata = &self.service.metadata;
-        let version = self.file_id();
-        // Otherwise this client has moved the file itself to where another one has lost its name.
-        let has_stayed = self.file.path == path;
-        (has_stayed && metadata.was_unlinked_here(path, version, self.opened_at))
-            || Box::pin(metadata.was_unlinked_by_others(path, version, self.opened_at)).await
+        let is_same_version = present == self.file_id();
+        let mut seen = Sighting::at(*self.opened_at.lock(), Some(self.file_id()));
+        let own = match self.file.path == path {
+            true => metadata.own_fate(path, seen),
+            // This client has moved the file itself to where another one has lost its name.
+            false => NameFate::Kept,
+        };
+        let others = match is_same_version {
+            true => metadata.fate(path, &mut seen).await,
+            false => metadata.settled_fate(path, &mut seen).await,
+        };
+        match own.max(others) {
+            NameFate::Kept => {
+                *self.opened_at.lock() = seen.asked;
+                false
+            }
+            NameFate::Changing | NameFate::Unsure => !is_same_version,
+            _ => true,
+        }
     }
 
     /// Returns the attributes as of `open`.

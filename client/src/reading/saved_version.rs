@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use millpond_net::clock::{self, Age as _, BootTime};
 use millpond_proto::wire::query::PathAttr;
@@ -39,7 +39,16 @@ pub struct SavedOpenTime(Option<Duration>);
 impl SavedOpenTime {
     /// Returns the time of `file`, if there is one.
     pub fn of(file: Option<&FileHandle>) -> Self {
-        Self(file.map(|file| BootTime::now().0.saturating_sub(file.opened_at.age())))
+        Self::from_time(file.map(|file| *file.opened_at.lock()))
+    }
+
+    pub(crate) fn from_time(time: Option<Instant>) -> Self {
+        Self(time.map(|time| BootTime::now().0.saturating_sub(time.age())))
+    }
+
+    /// Returns the time by the clock of this process.
+    pub(crate) fn time(self) -> Option<Instant> {
+        clock::now().checked_sub(BootTime::now().0.saturating_sub(self.0?))
     }
 
     /// Reports whether there is nothing to save.
@@ -49,9 +58,8 @@ impl SavedOpenTime {
 
     /// Gives the time to `file`, which was opened again, so that renames since then still concern it.
     pub fn restore(self, mut file: FileHandle) -> FileHandle {
-        let age = self.0.map(|at| BootTime::now().0.saturating_sub(at));
-        if let Some(opened_at) = age.and_then(|age| clock::now().checked_sub(age)) {
-            file.opened_at = opened_at;
+        if let Some(opened_at) = self.time() {
+            *file.opened_at.get_mut() = opened_at;
         }
         file
     }

@@ -50,5 +50,5 @@ pub use tree_calls::{
 #[doc(hidden)]
 pub use turns::{TurnQueue, TurnRequest};
 #[doc(hidden)]
-pub use unlinks::{UnlinkLog, UnlinkNote};
+pub use unlinks::{NameFate, Sighting, UnlinkId, UnlinkLog, UnlinkNote, UnlinkOutcome};
 pub use wire::{LookUpAnswer, NameState, SharedPage, age_in_ms, instant_before, lacks_version};

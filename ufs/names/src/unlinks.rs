@@ -1,135 +1,204 @@
 //! Tells a file that was written in place from another file of the same name. Stores show only a
 //! new version for both.
 //!
-//! A call that removes, renames or replaces a name announces a note with its changes. Files that were
-//! opened before its end count as the old ones. A rename then adds a second note, which names the new
-//! one, and returns only when all have heard of its end.
+//! A call that removes, renames or replaces a name announces a note with its changes, and a second
+//! one with its outcome before its turn ends. So whoever has the next turn knows what has become of
+//! the file, and no other file gets the name before that is known.
 //!
 //! A note is the change of a path below that name which no file can have, so nodes of every release pass it on.
+
+mod note;
 
 use std::time::{Duration, Instant};
 
 use hashlink::LinkedHashMap;
+use millpond_proto::FileId;
 use millpond_proto::change::parent;
-use millpond_proto::{FileId, PathChange};
-use millpond_ufs::name::UNFINISHED;
+use serde::{Deserialize, Serialize};
+
+pub use note::{UnlinkId, UnlinkNote, UnlinkOutcome};
 
 /// Most bytes that one log takes.
 const MAX_BYTES: usize = 8 << 20;
 
-/// Bytes that an entry takes beside its path.
-const ENTRY_BYTES: usize = 256;
+/// Bytes that a name takes beside its path and its calls.
+const NAME_BYTES: usize = 128;
 
-/// Says that the file or directory at `path` loses its name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UnlinkNote<'a> {
-    /// The name.
-    pub path: &'a str,
-    /// A random number, by which the end of a call is told from the beginning of the next.
-    pub id: u64,
-    /// `Some` in the second note of a rename: the version that has got the name, if that is known.
-    pub successor: Option<Option<FileId>>,
+/// Bytes that a call takes.
+const CALL_BYTES: usize = 128;
+
+/// Most ended calls of one name that are kept apart. Earlier ones are merged.
+const MAX_CALLS: usize = 8;
+
+/// A look-up that has found a file under its name, or found the name free for a new one.
+#[derive(Debug, Clone, Copy)]
+pub struct Sighting {
+    /// When the look-up began.
+    pub asked: Instant,
+    /// When it had its answer.
+    pub answered: Instant,
+    /// The version that it found; `None` if the store had no file.
+    pub version: Option<FileId>,
 }
 
-impl<'a> UnlinkNote<'a> {
-    /// Returns the change as which the note is announced.
-    pub fn to_change(self) -> PathChange {
-        let successor = match self.successor {
-            None => String::new(),
-            Some(None) => "-".to_owned(),
-            Some(Some(version)) => format!("-{version}"),
-        };
-        PathChange {
-            path: format!("{}/{UNFINISHED}unlink/{}{successor}", self.path, self.id),
-            recursive: false,
-        }
-    }
-
-    /// Returns the note that `change` is, if it is one.
-    pub fn parse(change: &'a PathChange) -> Option<Self> {
-        let (dir, fields) = change.path.rsplit_once('/')?;
-        let path = dir.strip_suffix("unlink")?.strip_suffix(UNFINISHED)?;
-        let mut fields = fields.split('-');
-        Some(Self {
-            path: path.strip_suffix('/')?,
-            id: fields.next()?.parse().ok()?,
-            successor: fields.next().map(|version| version.parse().ok()),
-        })
-    }
+/// What has become of a file's name since a [`Sighting`]. Of two answers, the greater one holds.
+// The order of the variants also numbers them in the answers of nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum NameFate {
+    /// No call is known to have taken it.
+    Kept,
+    /// A call that may take it is running, or waits for its turn.
+    Changing,
+    /// A call may have taken it. Only the store's version can tell.
+    Unsure,
+    /// The file was removed or replaced, and exists no more.
+    Removed,
+    /// The file has lost the name, and may live on under another one.
+    Moved,
 }
 
 /// The names that a node or a client has heard notes of.
 #[derive(Debug, Default)]
 pub struct UnlinkLog {
-    /// The least recently heard first.
-    by_path: LinkedHashMap<Box<str>, Unlinks>,
+    /// The calls of each name in the order of their beginning. The least recently heard name first.
+    by_path: LinkedHashMap<Box<str>, Vec<Call>>,
     bytes: usize,
     /// The time up to which notes may be missing.
     gap_end: Option<Instant>,
 }
 
-/// The calls that have taken one name.
-#[derive(Debug)]
-struct Unlinks {
-    /// The ids of the running calls, each with the time at which its client counts as dead.
-    running: Vec<(u64, Instant)>,
-    /// The last time at which one began, and at which one ended.
+/// A call that takes a name, with the times at which its notes were heard.
+#[derive(Debug, Clone, Copy)]
+struct Call {
+    id: UnlinkId,
     began: Instant,
+    /// While it runs, the time at which its client counts as dead.
     ended: Instant,
-    /// The id of the one that has ended last, and the version to which it has given the name.
-    last_id: Option<u64>,
-    successor: Option<FileId>,
+    /// `None` while it runs.
+    outcome: Option<UnlinkOutcome>,
 }
 
-impl Unlinks {
-    fn hear(&mut self, note: UnlinkNote<'_>, now: Instant, time_left: Duration) {
-        if self.last_id == Some(note.id) {
-            self.successor = self.successor.or_else(|| note.successor.flatten());
-        } else if note.successor.is_none() {
-            if self.running.iter().all(|(id, _)| *id != note.id) {
-                self.began = now;
-            }
-            self.running
-                .retain(|(id, end)| *id != note.id && now < *end);
-            if time_left.is_zero() {
+impl Sighting {
+    /// Returns the sighting of `version` at one instant.
+    pub const fn at(now: Instant, version: Option<FileId>) -> Self {
+        Self {
+            asked: now,
+            answered: now,
+            version,
+        }
+    }
+}
+
+impl Call {
+    /// Records a further note of the call, which may go on for `time_left`.
+    fn hear(&mut self, outcome: Option<UnlinkOutcome>, now: Instant, time_left: Duration) {
+        // Others may have used the name since its client counted as dead.
+        let has_lapsed = self.outcome == Some(UnlinkOutcome::Unknown) || self.ended <= now;
+        match (self.outcome, outcome) {
+            (None, None) if !has_lapsed && !time_left.is_zero() => self.ended = now + time_left,
+            (None, Some(outcome)) if !has_lapsed => self.end(outcome, now),
+            (None, _) => self.end(UnlinkOutcome::Unknown, now),
+            // It may have taken effect only now.
+            (Some(UnlinkOutcome::Unknown), Some(outcome)) if outcome != UnlinkOutcome::Unknown => {
                 self.ended = now;
-                self.last_id = Some(note.id);
-                self.successor = None;
-            } else {
-                self.running.push((note.id, now + time_left));
             }
+            (Some(_), _) => {}
         }
     }
 
-    /// Reports whether a file that had `version` when it was `opened` may have lost the name since.
-    fn concern(&self, version: FileId, opened: Instant) -> bool {
-        opened < self.began
-            || self.running.iter().any(|(_, end)| opened < *end)
-            || (opened < self.ended && self.successor != Some(version))
+    const fn end(&mut self, outcome: UnlinkOutcome, now: Instant) {
+        self.outcome = Some(outcome);
+        self.ended = now;
+    }
+
+    /// Returns what the call has done to the file that was `seen`. `is_own_name` is false if it has
+    /// taken the name of a directory above the file.
+    fn fate_of(&self, seen: Sighting, is_own_name: bool, now: Instant) -> NameFate {
+        if self.ended <= seen.asked {
+            return NameFate::Kept;
+        }
+        let fate = match self.outcome {
+            None if now < self.ended => return NameFate::Changing,
+            None | Some(UnlinkOutcome::Unknown) => return NameFate::Unsure,
+            Some(UnlinkOutcome::Failed) => return NameFate::Kept,
+            // No other host can rename a file that no store has. It has renamed one of its own.
+            Some(UnlinkOutcome::Renamed) if is_own_name && seen.version.is_none() => {
+                return NameFate::Kept;
+            }
+            Some(UnlinkOutcome::Renamed) => NameFate::Moved,
+            Some(UnlinkOutcome::TreeRemoved) => NameFate::Removed,
+            Some(UnlinkOutcome::Removed | UnlinkOutcome::Replaced(_)) => match is_own_name {
+                true => NameFate::Removed,
+                false => return NameFate::Kept,
+            },
+        };
+        if seen.answered < self.began {
+            return fate;
+        }
+        // The file was looked up while the call ran.
+        match (seen.version, self.outcome) {
+            // A file cannot be made in a directory that has just been renamed away.
+            (None, _) if fate == NameFate::Moved => fate,
+            (None, _) => NameFate::Kept,
+            (version, Some(UnlinkOutcome::Replaced(new))) if version == new => NameFate::Kept,
+            (_, Some(UnlinkOutcome::Replaced(None))) => NameFate::Unsure,
+            _ if seen.answered < self.ended => fate,
+            _ => NameFate::Unsure,
+        }
+    }
+
+    /// Lets this call also stand for the `earlier` one. Unless both have removed a file, or had the
+    /// same outcome, no file counts as removed by them.
+    fn absorb(&mut self, earlier: Self) {
+        use UnlinkOutcome::{Failed, Removed, Renamed, Replaced, Unknown};
+        match (earlier.outcome, self.outcome) {
+            (_, Some(Failed)) => *self = earlier,
+            (Some(Failed), _) | (Some(Removed | Replaced(_)), Some(Removed | Replaced(_))) => {}
+            (first, second) if first == second => {}
+            (Some(Renamed), _) | (_, Some(Renamed)) => self.outcome = Some(Renamed),
+            _ => self.outcome = Some(Unknown),
+        }
     }
 }
 
 impl UnlinkLog {
-    /// Records `note`, whose call may go on for `time_left`.
+    /// Records `note`, whose call may go on for `time_left`. An outcome counts only if the beginning
+    /// of its call was heard before: a file that was opened in between could be either one.
     pub fn hear(&mut self, note: UnlinkNote<'_>, now: Instant, time_left: Duration) {
-        if let Some(unlinks) = self.by_path.to_back(note.path) {
-            return unlinks.hear(note, now, time_left);
+        if self.by_path.to_back(note.path).is_none() {
+            self.by_path.insert(note.path.into(), Vec::with_capacity(1));
+            self.bytes += note.path.len() + NAME_BYTES;
         }
-        let mut unlinks = Unlinks {
-            running: Vec::new(),
-            began: now,
-            ended: now,
-            last_id: None,
-            successor: None,
+        let Some(calls) = self.by_path.get_mut(note.path) else {
+            return;
         };
-        unlinks.hear(note, now, time_left);
-        self.by_path.insert(note.path.into(), unlinks);
-        self.bytes += note.path.len() + ENTRY_BYTES;
+        if let Some(call) = calls.iter_mut().find(|call| call.id == note.id) {
+            return call.hear(note.outcome, now, time_left);
+        }
+        let mut call = Call {
+            id: note.id,
+            began: now,
+            ended: now + time_left,
+            outcome: None,
+        };
+        match note.outcome {
+            None if !time_left.is_zero() => {}
+            Some(UnlinkOutcome::Failed) => call.end(UnlinkOutcome::Failed, now),
+            _ => call.end(UnlinkOutcome::Unknown, now),
+        }
+        calls.push(call);
+        self.bytes += CALL_BYTES;
+        while calls.len() > MAX_CALLS && calls[..2].iter().all(|call| call.ended <= now) {
+            let earlier = calls.remove(0);
+            calls[0].absorb(earlier);
+            self.bytes -= CALL_BYTES;
+        }
         while self.bytes > MAX_BYTES
-            && let Some((path, dropped)) = self.by_path.pop_front()
+            && let Some((path, calls)) = self.by_path.pop_front()
         {
-            self.bytes -= path.len() + ENTRY_BYTES;
-            self.note_gap(dropped.ended.max(dropped.began));
+            self.bytes -= path.len() + NAME_BYTES + calls.len() * CALL_BYTES;
+            self.gap_end = (self.gap_end).max(calls.iter().map(|call| call.ended).max());
         }
     }
 
@@ -143,81 +212,35 @@ impl UnlinkLog {
         self.gap_end < Some(time)
     }
 
-    /// Reports whether the file that had `version` at `path` when it was `opened` has lost that name.
-    pub fn was_unlinked(&self, path: &str, version: FileId, opened: Instant) -> bool {
-        let names = std::iter::successors(Some(path), |it| parent(it));
-        let mut heard = names.filter_map(|name| self.by_path.get(name));
-        heard.any(|unlinks| unlinks.concern(version, opened))
+    /// Returns what the calls that `counts` accepts have done to the file that was `seen` at `path`.
+    /// The first one that has taken its name decides: later ones concern other files.
+    pub fn fate(
+        &self,
+        path: &str,
+        seen: Sighting,
+        now: Instant,
+        counts: impl Fn(UnlinkId) -> bool,
+    ) -> NameFate {
+        let mut first: Option<(Instant, NameFate)> = None;
+        let mut greatest = NameFate::Kept;
+        for name in std::iter::successors(Some(path), |it| parent(it)) {
+            let calls = self.by_path.get(name).into_iter().flatten();
+            for call in calls.filter(|call| counts(call.id)) {
+                let fate = call.fate_of(seen, name == path, now);
+                greatest = greatest.max(fate);
+                if fate > NameFate::Changing && first.is_none_or(|(ended, _)| call.ended < ended) {
+                    first = Some((call.ended, fate));
+                }
+            }
+        }
+        match first {
+            // The name is gone in any case, but the first call may have been a rename.
+            Some((_, NameFate::Unsure)) if greatest > NameFate::Unsure => NameFate::Moved,
+            Some((_, fate)) => fate,
+            None => greatest,
+        }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SECOND: Duration = Duration::from_secs(1);
-    const OLD: FileId = FileId([1; 16]);
-    const NEW: FileId = FileId([2; 16]);
-
-    fn note(path: &str) -> UnlinkNote<'_> {
-        UnlinkNote {
-            path,
-            id: 7,
-            successor: None,
-        }
-    }
-
-    #[test]
-    fn a_note_is_read_as_it_was_written() {
-        for successor in [None, Some(None), Some(Some(NEW))] {
-            let note = UnlinkNote {
-                successor,
-                ..note("/a-b/unlink")
-            };
-            assert_eq!(UnlinkNote::parse(&note.to_change()), Some(note));
-        }
-        let plain = PathChange {
-            path: "/unlink/1-".to_owned(),
-            recursive: false,
-        };
-        assert_eq!(UnlinkNote::parse(&plain), None);
-    }
-
-    #[test]
-    fn a_note_concerns_the_files_that_were_opened_before_the_store_changed() {
-        let start = Instant::now();
-        let mut log = UnlinkLog::default();
-        log.hear(note("/d/f"), start + SECOND, 10 * SECOND);
-        log.hear(note("/d/f"), start + 3 * SECOND, Duration::ZERO);
-        let second = UnlinkNote {
-            successor: Some(Some(NEW)),
-            ..note("/d/f")
-        };
-        log.hear(second, start + 3 * SECOND, 10 * SECOND);
-        let verdicts = |path, version| {
-            [0, 2, 4].map(|at| log.was_unlinked(path, version, start + at * SECOND))
-        };
-        assert_eq!(verdicts("/d/f", OLD), [true, true, false]);
-        assert_eq!(verdicts("/d/f", NEW), [true, false, false]);
-        assert_eq!(verdicts("/d/f/below", OLD), [true, true, false]);
-        assert_eq!(verdicts("/d/ff", OLD), [false; 3]);
-    }
-
-    #[test]
-    fn a_full_log_knows_that_it_is_incomplete() {
-        let start = Instant::now();
-        let mut log = UnlinkLog::default();
-        for id in 0..(MAX_BYTES / ENTRY_BYTES) as u64 {
-            let note = UnlinkNote {
-                id,
-                ..note("/journal")
-            };
-            log.hear(note, start + SECOND, Duration::ZERO);
-        }
-        assert!(log.is_complete_since(start));
-        for n in 0..MAX_BYTES / ENTRY_BYTES {
-            log.hear(note(&format!("/{n}")), start + SECOND, Duration::ZERO);
-        }
-        assert!(!log.is_complete_since(start) && log.is_complete_since(start + 2 * SECOND));
-    }
-}
+mod tests;

@@ -89,7 +89,7 @@ pub(super) async fn update_inode(
     let had_changes = draft.is_changed() || draft.is_log();
     let result = call.await;
     files::report_foreign_changes(mount, ino, draft).await;
-    if !detach_if_given_up(mount, ino, draft).await && had_changes && result.is_ok() {
+    if !detach_if_nameless(mount, ino, draft).await && had_changes && result.is_ok() {
         match resolve::stored(mount, ino) {
             Stored::Object(object) => objects::link_after_upload(mount, object).await,
             // Its names stay one file.
@@ -103,12 +103,17 @@ pub(super) async fn update_inode(
     result
 }
 
-/// Takes the name from the inode `ino` if its draft was given up, and reports whether that is so.
-async fn detach_if_given_up(mount: &Arc<MountState>, ino: u64, draft: &Draft) -> bool {
-    if !draft.is_given_up() {
+/// Takes the name from the inode `ino` if its draft was given up, or another host has unlinked its
+/// file. Reports whether that is so.
+async fn detach_if_nameless(mount: &Arc<MountState>, ino: u64, draft: &Draft) -> bool {
+    if !draft.is_given_up() && !draft.is_unlinked() {
         return false;
     }
     // The kernel's pages have the draft's bytes, so the store's version needs another inode.
+    let had_name = mount.inodes.lock().current_path(ino).is_some();
+    if !had_name && !draft.is_given_up() {
+        return true;
+    }
     mount.inodes.lock().detach(ino);
     files::report(mount, ino, Event::NameLost).done().await;
     true
@@ -128,7 +133,7 @@ pub(super) fn release(mount: &Arc<MountState>, fh: FileHandle, reply: ReplyEmpty
         let task = Arc::clone(mount);
         mount.spawn(async move {
             draft.settle().await;
-            detach_if_given_up(&task, ino, &draft).await;
+            detach_if_nameless(&task, ino, &draft).await;
         });
     }
     timer.finish(FuseOutcome::Hit);

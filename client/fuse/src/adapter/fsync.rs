@@ -50,6 +50,8 @@ pub(super) async fn make_durable(
         },
     };
     if let Some(draft) = draft {
+        // Without changes, no upload finds out that the path has no file to make durable.
+        draft.check_name().await;
         close::update_inode(mount, ino, &draft, draft.flush()).await?;
     }
     match file {

@@ -68,7 +68,7 @@ pub(super) fn open_attributes(mount: &MountState, ino: u64) -> (Option<FileAttr>
     match (pinned_attr, draft) {
         (None, Some(draft)) => {
             // Only the draft knows the attributes of a removed file: no store has it any more.
-            let is_written = draft.is_changed() || draft.path().is_none();
+            let is_written = draft.is_changed() || draft.is_removed();
             (
                 Some(mount.attr_defaults.file_attr(ino, &draft.attr())),
                 is_written,

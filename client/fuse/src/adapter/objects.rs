@@ -14,6 +14,7 @@
 //! | `open_readers` | keeps open files readable when their names or attributes change |
 //! | `opendir` | `opendir` |
 //! | `read_unopened` | reads of files that the kernel opened by itself |
+//! | `same_file` | keeps the inode of a file that other hosts write, and frees the name of one that they unlink |
 //! | `version_switch` | lets open files follow what other clients append |
 //! | `xattr` | the sources of extended attributes |
 
@@ -28,6 +29,7 @@ mod open;
 mod open_readers;
 mod opendir;
 pub(super) mod read_unopened;
+mod same_file;
 mod version_switch;
 pub(super) mod xattr;
 

@@ -30,6 +30,8 @@ pub(crate) struct HandleGroup {
     pub(crate) is_condemned: AtomicBool,
     /// True while the kernel may lack the size that a `setattr` has set. Only the table sets it.
     pub(crate) is_truncating: AtomicBool,
+    /// True if one of the handles has taken a lock that the coordinators keep.
+    pub(crate) was_locked: AtomicBool,
     /// Held while a request decides whether the handles switch to another version.
     pub(crate) switch_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held while the file's locks are changed on this mount or in a volume, or its claim changes.

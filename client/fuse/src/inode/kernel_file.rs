@@ -65,10 +65,8 @@ pub(crate) enum Event {
     DropIsLate,
     /// A write has arrived.
     Written,
-    /// A lock was granted, and reads return this version.
-    Locked(Option<FileId>),
-    /// Others may get a lock next. The pages are those of this version.
-    Unlocking(Option<FileId>),
+    /// A lock was granted, and reads return a draft with this [stamp](millpond_client::Draft::stamp).
+    Locked(Option<u64>),
     /// The thread `tid`, or an unknown one for 0, asks for another size.
     TruncationAsked { tid: u32 },
     /// The size is set, and the answer is about to be sent.
@@ -141,10 +139,9 @@ pub(super) struct CachedPages {
     version: Option<FileId>,
     /// True once the kernel has certainly dropped the pages of earlier versions.
     are_confirmed: bool,
-    /// The version that the pages belonged to when the file was last locked or unlocked.
-    locked_version: Option<FileId>,
-    /// True if pages may have missed a write since the file was last locked.
-    has_missed_write: bool,
+    /// The stamp of the draft when a lock last dropped the pages; `None` if they may have missed a
+    /// write since.
+    locked_stamp: Option<u64>,
     handles: u32,
     /// Number of [`Event::PagesRenewed`] that are due.
     renewals: u32,
@@ -263,19 +260,18 @@ impl KernelFile<'_> {
             Event::WrittenPastPages { offset, len } => {
                 actions.steps.push(Step::DropPages { offset, len });
             }
-            Event::DropIsLate => self.pages.has_missed_write = true,
+            Event::DropIsLate => self.pages.locked_stamp = None,
             // The kernel sends no write until it has the size.
             Event::Written => {
                 self.pages.truncation = self.pages.truncation.filter(|it| !it.is_done)
             }
-            Event::Locked(version) => {
-                let before = std::mem::replace(&mut self.pages.locked_version, version);
-                let has_missed_write = std::mem::take(&mut self.pages.has_missed_write);
-                if version.is_none() || before != version || has_missed_write {
+            Event::Locked(stamp) => {
+                let before = std::mem::replace(&mut self.pages.locked_stamp, stamp);
+                // The lock that has recorded the stamp may still wait for its pages to go.
+                if stamp.is_none() || before != stamp || self.pages.renewals > 0 {
                     actions.steps = vec![DROP_ALL_PAGES, self.begin_renewal()];
                 }
             }
-            Event::Unlocking(version) => self.pages.locked_version = version,
             Event::TruncationAsked { tid } => {
                 self.pages.truncations = self.pages.truncations.wrapping_add(1);
                 self.pages.truncation = Some(Truncation {

@@ -104,7 +104,7 @@ impl Inode {
     pub(super) fn join_draft(&mut self, draft: &Arc<Draft>, binding: InodeBinding) -> bool {
         let opens = self.opens.get_or_insert_default();
         let may_join =
-            (opens.is_closed() || opens.matches_open_version(draft)) && !draft.shows_former_file();
+            (opens.is_closed() || opens.matches_open_version(draft)) && !is_other_file(draft);
         if may_join {
             self.switch_to_draft(draft, binding);
         }
@@ -116,13 +116,26 @@ impl Inode {
         let opens = self.opens.get_or_insert_default();
         let before = opens.group.draft();
         let is_first = before.is_none();
-        if !opens.is_closed() && before.is_none_or(|it| !Arc::ptr_eq(&it, draft)) {
-            draft.note_readers();
+        if before.is_none_or(|it| !Arc::ptr_eq(&it, draft)) {
+            draft.note_view();
+            if !opens.is_closed() {
+                draft.note_readers();
+            }
         }
         opens.group.set_draft(Some(Arc::clone(draft)));
         if is_first {
             self.on(Event::ContentChosen(draft.below()), binding);
         }
+    }
+
+    /// Counts the handle of an open, which is this `event`.
+    pub(super) fn on_open(&mut self, event: Event, binding: InodeBinding) -> Actions {
+        let draft = self.opens.as_ref().and_then(|opens| opens.group.draft());
+        // What was written through another inode has passed these pages by.
+        if draft.is_some_and(|draft| draft.stamp().is_none()) {
+            self.on(Event::ContentChosen(None), binding);
+        }
+        self.on(event, binding)
     }
 
     /// Takes a closed handle off the count of open ones. After the last one, also drops the draft.
@@ -133,6 +146,7 @@ impl Inode {
         };
         opens.previous = None;
         opens.group.is_direct.store(false, Ordering::Relaxed);
+        opens.group.was_locked.store(false, Ordering::Relaxed);
         opens.group.has_filled_pages.store(false, Ordering::Relaxed);
         opens.group.page_fills.forget();
         opens.group.set_successor(None);
@@ -141,10 +155,16 @@ impl Inode {
             opens.group.set_draft(None);
             // A draft that was not uploaded has no version yet, so its pages cannot be
             // identified later.
-            let version = draft.version().filter(|_| !draft.take_foreign_changes());
+            let has_its_pages = !draft.take_foreign_changes() && draft.stamp().is_some();
+            let version = draft.version().filter(|_| has_its_pages);
             self.on(Event::DraftClosed(version), binding);
         }
     }
+}
+
+/// Reports whether `draft` shows another file than its path holds, whatever their versions are.
+fn is_other_file(draft: &Draft) -> bool {
+    draft.is_unlinked() || draft.shows_former_file()
 }
 
 impl InodeOpens {
@@ -164,9 +184,8 @@ impl InodeOpens {
         match self.group.draft() {
             Some(open) => {
                 Arc::ptr_eq(&open, draft)
-                    || open
-                        .version()
-                        .is_some_and(|version| draft.below() == Some(version))
+                    || (open.version()).is_some_and(|version| draft.below() == Some(version))
+                        && !open.is_unlinked()
             }
             None => self.pages.version().is_some() && self.pages.version() == draft.below(),
         }
@@ -181,7 +200,7 @@ impl InodeOpens {
             return None;
         }
         match self.group.draft() {
-            Some(draft) if draft.shows_former_file() => Some(NO_VERSION),
+            Some(draft) if is_other_file(&draft) => Some(NO_VERSION),
             Some(draft) => draft.version(),
             None => self.pages.version(),
         }

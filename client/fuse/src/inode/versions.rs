@@ -168,7 +168,7 @@ impl InodeTable {
             return Err(Replaced);
         }
         inode.choose_version(version, attr, self.binding);
-        Ok(inode.on(Event::Opened(Some(version)), self.binding))
+        Ok(inode.on_open(Event::Opened(Some(version)), self.binding))
     }
 
     /// Counts an open of `draft` on `ino`. All open handles read the draft from now on. `event` is
@@ -191,7 +191,7 @@ impl InodeTable {
             self.detach_version(ino);
             return Err(Replaced);
         }
-        Ok(inode.on(event(draft.version()), self.binding))
+        Ok(inode.on_open(event(draft.version()), self.binding))
     }
 
     /// Lets the open handles of `ino` read `draft`, if it was written over the version that they

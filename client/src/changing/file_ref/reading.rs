@@ -229,7 +229,12 @@ impl FileRef {
                 .await?;
             let place = self.place_in(Some(target))?;
             self.service
-                .open_existing(&place.target, attr, Purpose::Shared)
+                .open_existing(
+                    &place.target,
+                    attr,
+                    Purpose::Shared,
+                    self.service.open_start(),
+                )
                 .await
         })
     }
@@ -238,9 +243,12 @@ impl FileRef {
     pub fn follow(&self, attr: Arc<Attr>) -> BoxFuture<'_, Result<Arc<Draft>, ClientError>> {
         Box::pin(async move {
             let place = self.place().await?;
-            let writer = self
-                .service
-                .open_existing(&place.target, attr, Purpose::Shared);
+            let writer = self.service.open_existing(
+                &place.target,
+                attr,
+                Purpose::Shared,
+                self.service.open_start(),
+            );
             Ok(Arc::clone(writer.await?.draft()))
         })
     }

@@ -124,19 +124,25 @@ impl ChangeService {
         target: &Target,
         change: &AttributeChange,
     ) -> Result<Attr, ClientError> {
-        let is_outdated = match self.drafts.get(&target.path) {
-            Some(draft) => draft.is_outdated().await,
-            None => false,
-        };
+        // An object store tells itself which version it has copied.
+        let draft = (self.drafts.get(&target.path)).filter(|_| target.is_file_system());
         let changes = [change_of(&target.path)];
         let begun = self.metadata.coherence.seq();
         let seen = self.metadata.seen(&target.path);
         let call = async {
-            match seen.as_ref().and_then(SeenEntry::current) {
+            let before = match draft {
+                Some(_) => target.ufs.stat(&target.below).await?.version,
+                None => None,
+            };
+            let changing = match seen.as_ref().and_then(SeenEntry::current) {
                 Some(seen) => target.ufs.set_attributes_seen(&target.below, seen, change),
                 None => target.ufs.set_attributes(&target.below, change),
+            };
+            let after = changing.await?;
+            if let (Some(draft), Some(old), Some(new)) = (&draft, &before, &after.version) {
+                draft.note_copy(old, Some(new)).await;
             }
-            .await
+            Ok(after)
         };
         let metadata = Box::pin(self.change_beside_content(
             "changing the attributes of",
@@ -150,9 +156,7 @@ impl ChangeService {
             self.metadata
                 .cache_written(&target.path, Arc::clone(&attr), begun);
         }
-        if !is_outdated {
-            self.rebase_draft(target, &attr).await;
-        }
+        self.rebase_draft(target, &attr).await;
         Ok((*attr).clone())
     }
 }

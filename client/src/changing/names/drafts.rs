@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::wire::manage::Rename;
+use millpond_proto::{ErrorKind, MountId, Refusal};
 use millpond_ufs::{AttributeChange, Attributes, RenameMode};
 
 use crate::attr::Attr;
@@ -75,10 +76,23 @@ impl ChangeService {
         paths.sort_unstable();
         let mut held = Vec::new();
         for path in paths {
-            let drafts = self.lock_drafts(path).await?;
-            held.push(drafts.exempt_outdated().await);
+            held.push(self.lock_drafts(path).await?);
         }
         Ok(held)
+    }
+
+    /// Tells the drafts of these files, and the nodes, which versions the store has copied in `mount`.
+    pub(super) async fn report_renames(&self, mount: MountId, renames: Vec<Rename>) {
+        let view = Arc::clone(self.cluster.snapshot().view());
+        for Rename { from, file, .. } in &renames {
+            let Some((file, mount)) = file.as_ref().zip(view.mounts.by_id(mount)) else {
+                continue;
+            };
+            for draft in self.drafts.at_and_below(&mount.path.join(from)) {
+                Box::pin(draft.note_copy(&file.old, file.new.as_ref())).await;
+            }
+        }
+        self.metadata.report_renames(mount, renames).await;
     }
 
     /// Gives the drafts at and below `from` their new paths, and unlocks them.
@@ -125,15 +139,15 @@ impl ChangeService {
         Ok(draft.attributes_changed(change).then(|| draft.attr()))
     }
 
-    /// Makes the store's new version of `target` the base version of its draft. `attr` are its attributes; it has the
-    /// same bytes as the last one.
+    /// Makes the store's new version of `target` the base version of its draft, if it has the same bytes. `attr` are
+    /// its attributes.
     pub(super) async fn rebase_draft(self: &Arc<Self>, target: &Target, attr: &Arc<Attr>) {
         let Some(draft) = self.drafts.get(&target.path) else {
             return;
         };
         let _lock = draft.lock().await;
         if let Ok(file) = self.reading.open_target(target, Arc::clone(attr)) {
-            draft.update_base(file);
+            Box::pin(draft.update_base(file)).await;
         }
     }
 

@@ -15,6 +15,9 @@ use crate::cluster::namespace::MountedPath;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::metadata::change_of;
+use crate::metadata::turns::Turn;
+use crate::metadata::unlinks::outcome_note;
+use millpond_names::{UnlinkNote, UnlinkOutcome};
 
 /// A line of a note.
 #[derive(Debug, Serialize, Deserialize)]
@@ -286,8 +289,7 @@ impl ChangeService {
                 Stage::Unbegun => Resumed::Unbegun,
                 Stage::Claimed | Stage::Unclaimed => {
                     let needed = (entry.stage == Stage::Claimed).then_some(&claim);
-                    let moving =
-                        move_tree::resume(&self.metadata, &source, &target, rename, needed);
+                    let moving = move_tree::resume(self, &source, &target, rename, needed);
                     let lifetime = self.cluster.timeouts().pending();
                     let obstacle = claim.keep_during(lifetime, Box::pin(moving)).await?;
                     obstacle.map_or(Resumed::Finished, Resumed::Dropped)
@@ -297,8 +299,17 @@ impl ChangeService {
             Ok(resumed)
         };
         let mut changes = rename_changes(&source, &target, true);
-        changes.extend(self.metadata.unlink_note(&source));
+        let note = self.metadata.unlink_note(&source);
+        changes.extend(note.map(UnlinkNote::to_change));
         changes.push(change_of(&claim_path(&target.path)));
-        self.make_long_change(&changes, resuming).await
+        let report = |resumed: &Result<Resumed, ClientError>| {
+            let outcome = match resumed {
+                Ok(Resumed::Finished) => UnlinkOutcome::Renamed,
+                _ => UnlinkOutcome::Unknown,
+            };
+            Vec::from_iter(outcome_note(note, outcome))
+        };
+        self.run_change(Turn::Exclusive, &changes, resuming, report)
+            .await
     }
 }

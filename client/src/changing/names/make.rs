@@ -145,7 +145,6 @@ impl ChangeService {
         }
         self.check_no_draft("link", to)?;
         let held = self.lock_drafts(from).await?;
-        let held = held.exempt_outdated().await;
         let mut changes = entry_changes(&target);
         changes.push(change_of(from));
         let call = target.ufs.hard_link(&source.below, &target.below);

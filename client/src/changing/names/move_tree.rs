@@ -33,7 +33,6 @@ use super::rename::renamed_file;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
-use crate::metadata::MetadataService;
 
 /// Requests that one rename has in flight.
 const PARALLEL: usize = 32;
@@ -96,7 +95,7 @@ impl ChangeService {
             if !top_is_new && mode == RenameMode::NoReplace {
                 return Err(target.refusal("rename", Refusal::Exists));
             }
-            let moving = TreeMove::new(&self.metadata, source, target);
+            let moving = TreeMove::new(self, source, target);
             let replaced = match top_is_new {
                 true => None,
                 false => moving.prepare_replacing().await?,
@@ -130,13 +129,13 @@ impl ChangeService {
     /// Continues a rename whose turn may have ended, as the next mount would after a crash: what the
     /// old path has by now may be another run's.
     async fn resume_lapsed(
-        &self,
+        self: &Arc<Self>,
         source: &Target,
         target: &Target,
         note: &mut JournaledRename,
         claim: Option<&NameClaim<'_>>,
     ) -> Result<(), ClientError> {
-        let Some(obstacle) = resume(&self.metadata, source, target, note, claim).await? else {
+        let Some(obstacle) = resume(self, source, target, note, claim).await? else {
             return Ok(());
         };
         let old = list_tree(&*source.ufs, &source.below, u64::MAX).await?;
@@ -168,13 +167,13 @@ pub(super) async fn check_replaceable(target: &Target) -> Result<bool, ClientErr
 /// Finishes the rename in `note`, whose client has died, if it still has the `claim` that it needs.
 /// Returns the reason if both paths have to stay as they are.
 pub(super) async fn resume(
-    metadata: &Arc<MetadataService>,
+    service: &Arc<ChangeService>,
     source: &Target,
     target: &Target,
     note: &mut JournaledRename,
     claim: Option<&NameClaim<'_>>,
 ) -> Result<Option<Obstacle>, ClientError> {
-    let moving = TreeMove::new(metadata, source, target);
+    let moving = TreeMove::new(service, source, target);
     let mut is_copied = !note.progress().is_copying();
     let mut has_hidden = false;
     for _ in 0..ROUNDS {
@@ -257,7 +256,7 @@ async fn list_tree(ufs: &dyn Ufs, dir: &str, limit: u64) -> Result<Option<Member
 
 /// A directory that is being moved.
 struct TreeMove {
-    metadata: Arc<MetadataService>,
+    service: Arc<ChangeService>,
     mount: MountId,
     ufs: Arc<dyn Ufs>,
     from: String,
@@ -269,9 +268,9 @@ struct TreeMove {
 
 impl TreeMove {
     /// Returns the move of `source` to `target`.
-    fn new(metadata: &Arc<MetadataService>, source: &Target, target: &Target) -> Self {
+    fn new(service: &Arc<ChangeService>, source: &Target, target: &Target) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
+            service: Arc::clone(service),
             mount: source.mount,
             ufs: Arc::clone(&source.ufs),
             from: source.below.clone(),
@@ -420,7 +419,7 @@ impl TreeMove {
                 file: Some(file),
             })
             .collect();
-        self.metadata.report_renames(self.mount, renames).await;
+        self.service.report_renames(self.mount, renames).await;
     }
 
     /// Copies `members` to the new directory, and adds each copy that exists to `copied`, also if the call fails.

@@ -7,6 +7,7 @@ use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::uri::is_on_own_disks;
 
 use super::entry_changes;
+use super::remove::Removed;
 use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
@@ -27,13 +28,13 @@ impl ChangeService {
         }
         let target = self.existing_target("change", path).await?;
         let change = target.ufs.object_call(&target.below, call);
-        let changes = match call {
-            ObjectCall::RemoveIf(_) => self.removal_changes(&target),
-            _ => entry_changes(&target),
+        let answer = match call {
+            ObjectCall::RemoveIf(_) => self.make_removal(&target, Removed::File, change).await?,
+            _ => {
+                let changes = entry_changes(&target);
+                (self.make_change("changing", &target, &changes, change)).await?
+            }
         };
-        let answer = self
-            .make_change("changing", &target, &changes, change)
-            .await?;
         match call {
             ObjectCall::RemoveMarker => {
                 self.marked.remove(path);
@@ -51,9 +52,8 @@ impl ChangeService {
     pub(crate) async fn remove_object(self: &Arc<Self>, path: &str) -> Result<(), ClientError> {
         let path = namespace::normalize(path)?;
         let target = self.existing_target("remove", path).await?;
-        let changes = self.removal_changes(&target);
         let call = target.ufs.remove_member(&target.below);
-        let removal = self.make_change("removing", &target, &changes, call);
+        let removal = self.make_removal(&target, Removed::File, call);
         self.remove_with_draft(path, removal).await?;
         self.announce_parents(&target, true).await;
         Ok(())

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millpond_names::UnlinkOutcome;
 use millpond_proto::{ErrorKind, PathChange, Refusal, change};
 use millpond_ufs::move_file::{ignore_missing, may_have_happened};
 use millpond_ufs::name::UNFINISHED;
@@ -14,6 +15,14 @@ use crate::cluster::target::Target;
 use crate::coherence::reader::{Scope, Ticket};
 use crate::error::ClientError;
 use crate::metadata::seen::SeenEntry;
+use crate::metadata::turns::Turn;
+
+/// The kind of entry that a call removes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Removed {
+    File,
+    Directory,
+}
 
 impl ChangeService {
     /// Removes the file or link `path`. If it is being written, its open handles stay usable.
@@ -36,9 +45,8 @@ impl ChangeService {
             Ok(())
         };
         let call = remove_checked(removal, || target.ufs.stat(&target.below));
-        let changes = self.removal_changes(&target);
-        let removal = self.make_change("removing", &target, &changes, call);
-        self.remove_with_draft(path, removal).await?;
+        self.remove_with_draft(path, self.make_removal(&target, Removed::File, call))
+            .await?;
         self.keep_empty_parent(&target, ticket).await;
         Ok(())
     }
@@ -60,11 +68,44 @@ impl ChangeService {
                 false => call.await,
             }
         };
-        self.make_change("removing", &target, &entry_changes(&target), call)
-            .await?;
+        self.make_removal(&target, Removed::Directory, call).await?;
         self.marked.remove(path);
         self.keep_empty_parent(&target, ticket).await;
         Ok(())
+    }
+
+    /// Removes `target` by `call`, and tells other clients what has become of the files that they have
+    /// open there.
+    pub(super) async fn make_removal<T>(
+        self: &Arc<Self>,
+        target: &Target,
+        kind: Removed,
+        call: impl Future<Output = Result<T, UfsError>>,
+    ) -> Result<T, ClientError> {
+        let (mut changes, call) = (entry_changes(target), Box::pin(call));
+        let Some(note) = self.metadata.unlink_note(target) else {
+            return self.make_change("removing", target, &changes, call).await;
+        };
+        // Programs try to remove directories that are in use, and release 0.8.0 believes a first note.
+        if kind == Removed::File {
+            changes.push(note.to_change());
+        }
+        let report = |removed: &Result<T, ClientError>| {
+            let has_failed =
+                matches!(removed, Err(ClientError::Ufs(error)) if !may_have_happened(error));
+            let outcome = match kind {
+                Removed::Directory if has_failed => return Vec::new(),
+                Removed::File if has_failed => UnlinkOutcome::Failed,
+                Removed::File if removed.is_ok() => UnlinkOutcome::Removed,
+                // A directory may have new files that only their hosts know. On a local disk, `rm -r`
+                // would have removed them, and `rmdir` would have failed.
+                Removed::File | Removed::Directory => UnlinkOutcome::Unknown,
+            };
+            vec![note.with_outcome(outcome).to_change()]
+        };
+        let limited = self.within_deadline("removing", target, call);
+        self.run_change(Turn::Exclusive, &changes, limited, report)
+            .await
     }
 
     /// Returns the ticket by which a removal of `entry` finds other changes in its directory; `None`

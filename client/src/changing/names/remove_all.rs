@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use millpond_names::{UnlinkNote, UnlinkOutcome};
 use millpond_proto::{ErrorKind, PathChange, Refusal};
 use millpond_ufs::move_file::{ignore_missing, remove_surely};
 use millpond_ufs::object_call::ObjectCall;
@@ -18,6 +19,7 @@ use crate::changing::ChangeService;
 use crate::cluster::namespace;
 use crate::error::ClientError;
 use crate::metadata::turns::Turn;
+use crate::metadata::unlinks::outcome_note;
 
 /// The outcome for one entry that was to be removed.
 #[derive(Debug)]
@@ -68,14 +70,21 @@ impl ChangeService {
             path: path.to_owned(),
             recursive: true,
         });
-        changes.extend(self.metadata.unlink_note(&target));
+        let note = self.metadata.unlink_note(&target);
+        changes.extend(note.map(UnlinkNote::to_change));
         let removing = async {
             removal.remove_files().await;
             removal.remove_dirs().await;
         };
-        let removing = Box::pin(removing);
+        let report = |(): &()| {
+            let outcome = match removal.failed.load(Ordering::Relaxed) {
+                true => UnlinkOutcome::Unknown,
+                false => UnlinkOutcome::TreeRemoved,
+            };
+            Vec::from_iter(outcome_note(note, outcome))
+        };
         self.metadata
-            .change(&changes, Turn::Exclusive, removing)
+            .change_and_report(&changes, Turn::Exclusive, Box::pin(removing), report)
             .await;
         self.marked.remove(path);
         self.keep_empty_parent(&target, None).await;

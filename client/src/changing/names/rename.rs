@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use millpond_names::{UnlinkNote, UnlinkOutcome};
 use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, change};
 use millpond_ufs::move_file::{FileMove, may_have_happened};
@@ -18,6 +19,8 @@ use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::metadata::change_of;
+use crate::metadata::turns::Turn;
+use crate::metadata::unlinks::outcome_note;
 
 /// The action in error messages.
 const ACTION: &str = "rename";
@@ -68,6 +71,12 @@ impl ChangeService {
         }
         let held = self.lock_for_rename(from, to, mode).await?;
         let is_logged = self.cluster.writes_back(source.mount);
+        if is_logged {
+            // Shipping gives a file another version, which only its old path can trace back.
+            for drafts in &held {
+                Box::pin(drafts.rebase(self)).await;
+            }
+        }
         match source.abilities.atomic_rename {
             _ if is_logged => Box::pin(self.rename_in_log(&source, &target, mode)).await,
             true => self.rename_at_once(&source, &target, mode).await,
@@ -123,7 +132,7 @@ impl ChangeService {
             if let Some(peers) = &self.cluster.peers {
                 renames.extend(peers.write_back.logged_renames(source.mount, &target.below));
             }
-            self.metadata.report_renames(source.mount, renames).await;
+            self.report_renames(source.mount, renames).await;
             Ok(None)
         };
         match self
@@ -338,18 +347,39 @@ impl ChangeService {
             RenameMode::Replace => !changes.iter().any(|change| change.recursive),
             RenameMode::Exchange => true,
         };
-        let replaced = self.metadata.unlink_note(target).filter(|_| replaces);
-        changes.extend(self.metadata.unlink_note(source));
-        changes.extend(replaced.clone());
+        let old_name = self.metadata.unlink_note(source);
+        let new_name = self.metadata.unlink_note(target).filter(|_| replaces);
+        changes.extend(
+            old_name
+                .into_iter()
+                .chain(new_name)
+                .map(UnlinkNote::to_change),
+        );
+        let report = |moved: &Result<Option<Attr>, ClientError>| {
+            let (of_old, of_new) = match moved {
+                Ok(_) if mode == RenameMode::Exchange => {
+                    (UnlinkOutcome::Renamed, UnlinkOutcome::Renamed)
+                }
+                Ok(attr) => {
+                    let successor = attr.as_ref().and_then(|attr| attr.file_id);
+                    (UnlinkOutcome::Renamed, UnlinkOutcome::Replaced(successor))
+                }
+                Err(error) if has_changed_nothing(error) => {
+                    (UnlinkOutcome::Failed, UnlinkOutcome::Failed)
+                }
+                Err(_) => (UnlinkOutcome::Unknown, UnlinkOutcome::Unknown),
+            };
+            let notes = [
+                outcome_note(old_name, of_old),
+                outcome_note(new_name, of_new),
+            ];
+            notes.into_iter().flatten().collect()
+        };
         let begun = self.metadata.coherence.seq();
-        let moved = self.make_long_change(&changes, moving).await?;
-        let successor = moved.as_ref().and_then(|attr| attr.file_id);
-        if let Some(attr) = moved {
+        let moved = self.run_change(Turn::Exclusive, &changes, moving, report);
+        if let Some(attr) = moved.await? {
             self.metadata
                 .cache_written(&target.path, Arc::new(attr), begun);
-        }
-        if let Some(note) = replaced {
-            Box::pin(self.metadata.announce_successor(&note, successor)).await;
         }
         Ok(())
     }
@@ -361,7 +391,7 @@ impl ChangeService {
             to: target.below.clone(),
             file,
         };
-        Box::pin(self.metadata.report_renames(source.mount, [rename])).await;
+        Box::pin(self.report_renames(source.mount, vec![rename])).await;
     }
 }
 
@@ -385,6 +415,21 @@ fn conflict(is_dir: bool, there: &Metadata, mode: RenameMode) -> Option<Refusal>
         (false, true) => Some(Refusal::IsADirectory),
         (true, false) => Some(Refusal::NotADirectory),
         (false, false) | (true, true) => None,
+    }
+}
+
+/// Reports whether a rename that has failed with `error` has left both names as they were.
+fn has_changed_nothing(error: &ClientError) -> bool {
+    match error.refusal() {
+        _ if matches!(error, ClientError::TooManyToRename { .. }) => true,
+        Some(refusal) => matches!(
+            refusal,
+            Refusal::Exists | Refusal::IsADirectory | Refusal::NotADirectory | Refusal::NotEmpty
+        ),
+        None => matches!(
+            error.kind(),
+            ErrorKind::NotFound | ErrorKind::Stale | ErrorKind::Unsupported
+        ),
     }
 }
 

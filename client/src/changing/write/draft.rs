@@ -8,6 +8,8 @@
 //! | `early_parts`, `changed_parts` | sends parts while it is written; changes of parts that were sent |
 //! | `reading`, `changing`, `local_write` | reads; changes; writes that do not wait for a store |
 //! | `size_limits`, `room` | the sizes that a file may have; room in the staging directory |
+//! | `identity` | answers whether its file still has its path |
+//! | `copied` | the versions that renames and changes of attributes make of its base |
 //! | `other_writers` | decides what happens if other clients write the file too: pure |
 //! | `sharing`, `appending` | files that several clients write under locks; that they append to |
 //! | `host_locks` | appends under locks that other hosts cannot see |
@@ -21,11 +23,13 @@ mod appending;
 mod cache_fill;
 mod changed_parts;
 mod changing;
+mod copied;
 mod early_parts;
 mod ending;
 mod flush;
 mod former;
 mod host_locks;
+pub(super) mod identity;
 mod inode;
 pub(super) mod life;
 mod local_write;
@@ -43,12 +47,12 @@ mod size_limits;
 use std::fmt;
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 use futures::future::BoxFuture;
-use millpond_net::clock;
-use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal};
+use millpond_proto::{ErrorKind, FileId, Refusal};
 use millpond_ufs::{Abilities, AttributeChange, Attributes, Metadata};
 use millpond_write_back::is_saved_version;
 use tokio::sync::Notify;
@@ -64,6 +68,8 @@ use super::content::ContentMap;
 use super::recovery::note::RecoveredNote;
 use super::staging::staged::{Staged, StagedFile};
 use super::upload::early_upload::UploadState;
+use copied::BaseCopy;
+use identity::Identity;
 use life::{Event, Life, Purpose};
 use other_writers::{OtherWriters, Placement};
 pub use resume::ResumedDraft;
@@ -88,6 +94,8 @@ pub struct Draft {
     /// Wakes callers when a part in flight has ended.
     ended: Notify,
     me: OnceLock<Weak<Self>>,
+    /// The number of inodes of a mount that have shown the draft.
+    views: AtomicU32,
 }
 
 /// The state of a draft.
@@ -96,12 +104,19 @@ struct DraftState {
     /// The normalized path in the namespace; `None` if the file has no name any more. In a volume it
     /// is the last one known, and `None` only if the draft was discarded.
     path: Option<Box<str>>,
+    identity: Identity,
     content: ContentMap,
+    /// A random number that changes whenever the draft gets bytes that were not written to it.
+    stamp: u64,
+    /// The `stamp` at the last call of [`Draft::share`].
+    shared_stamp: u64,
     /// The number of truncations and moves of appended bytes, by which a read notices that one has overtaken it.
     truncations: u64,
     staged: Staged,
     /// The base version; `None` if no store has the file yet.
     base: Option<Arc<FileHandle>>,
+    /// What the running rename or change of attributes has made of it.
+    base_copy: Option<Box<BaseCopy>>,
     /// Attributes of a new file.
     attributes: Attributes,
     /// Changes of attributes since the base version.
@@ -117,8 +132,6 @@ struct DraftState {
     former: Option<Arc<Draft>>,
     /// The number of the last change in the cluster when the file was opened or sent.
     known_change: u64,
-    /// The time since which the draft has been without a base version, if it has none.
-    new_since: Instant,
     /// The abilities of the store when the file was opened.
     abilities: Abilities,
     /// The upload of the parts that are sent while the file is written.
@@ -168,7 +181,9 @@ impl Draft {
         let shown = base.attr().clone();
         let content = ContentMap::of_base(shown.size);
         let mut draft = Self::new(service, target, content, shown);
-        draft.state.get_mut().base = Some(Arc::new(base));
+        let state = draft.state.get_mut();
+        state.base = Some(Arc::new(base));
+        state.confirm_name();
         draft
     }
 
@@ -210,7 +225,9 @@ impl Draft {
         content: ContentMap,
         shown: Attr,
     ) -> Self {
+        let stamp = rand::random();
         Self {
+            views: AtomicU32::new(0),
             service: Arc::clone(service),
             change_lock: Arc::default(),
             ended: Notify::new(),
@@ -219,9 +236,13 @@ impl Draft {
             state: SavingLock::new(DraftState {
                 truncations: 0,
                 path: Some(target.path.as_str().into()),
+                identity: Identity::named_now(None),
                 content,
+                stamp,
+                shared_stamp: stamp,
                 staged: Staged::new(),
                 base: None,
+                base_copy: None,
                 attributes: Attributes::default(),
                 change: AttributeChange::default(),
                 modified: SystemTime::now(),
@@ -230,7 +251,6 @@ impl Draft {
                 host_locks: Vec::new(),
                 former: None,
                 known_change: service.metadata.coherence.seq(),
-                new_since: clock::now(),
                 abilities: target.abilities,
                 upload: UploadState::None,
                 life: Life::default(),
@@ -395,7 +415,7 @@ impl Draft {
         attr.mode = change.mode.or(initial.mode).or(attr.mode);
         attr.uid = change.uid.or(initial.uid).or(attr.uid);
         attr.gid = change.gid.or(initial.gid).or(attr.gid);
-        if state.path.is_none() {
+        if state.path.is_none() || state.is_removed_elsewhere() {
             attr.nlink = Some(0);
         }
         if state.content.is_changed() {
@@ -419,10 +439,19 @@ impl Draft {
     /// caller has to make the change in the store.
     pub fn attributes_changed(&self, change: &AttributeChange) -> bool {
         let mut state = self.state.lock();
-        if !state.content.is_changed() && state.path.is_some() {
+        let is_stored = !state.content.is_changed() && state.path.is_some();
+        if is_stored && !state.is_removed_elsewhere() {
             return false;
         }
-        if state.abilities.attributes {
+        if is_stored && state.abilities.attributes {
+            // No flush must follow from this: it would end the draft, whose appends may follow the path.
+            let shown = &mut state.shown;
+            shown.mode = change.mode.or(shown.mode);
+            shown.uid = change.uid.or(shown.uid);
+            shown.gid = change.gid.or(shown.gid);
+            shown.mtime = change.mtime.or(shown.mtime);
+            shown.atime = change.atime.or(shown.atime);
+        } else if state.abilities.attributes {
             let merged = &mut state.change;
             merged.mode = change.mode.or(merged.mode);
             merged.uid = change.uid.or(merged.uid);
@@ -436,64 +465,6 @@ impl Draft {
         true
     }
 
-    /// Reports whether the path is known to hold another content than the base version.
-    pub(crate) async fn is_outdated(&self) -> bool {
-        let Some(base) = self.state().base.clone() else {
-            return false;
-        };
-        let Some(path) = self.path() else {
-            return false;
-        };
-        let Ok(now) = Box::pin(self.service.metadata.look_up(&path)).await else {
-            return false;
-        };
-        let local = |attr: &Attr| match attr.version {
-            Some(FileVersion::Local { mtime_ns, ino, .. }) => Some((mtime_ns, ino)),
-            _ => None,
-        };
-        // A flush may have ended during the look-up.
-        let base = self.state().base.clone().unwrap_or(base);
-        let is_other_version = match local(&now) {
-            Some(content) => local(base.attr()) != Some(content),
-            None => now.file_id != Some(base.file_id()),
-        };
-        // With write-back, a content gets the store's version when the log releases its record.
-        if is_other_version && self.service.cluster.writes_back(base.source().mount) {
-            return !matches!(Box::pin(self.has_bytes_of(&path, &base)).await, Ok(true));
-        }
-        is_other_version
-    }
-
-    /// Reports whether the stored file at `path` has the same bytes as `base`.
-    async fn has_bytes_of(&self, path: &str, base: &FileHandle) -> Result<bool, ClientError> {
-        let (file, attr) = self.service.reading.open_file(path).await?;
-        if attr.size != base.attr().size {
-            return Ok(false);
-        }
-        let stored = self.service.reading.handle(file, attr);
-        for step in appending::steps(0..base.attr().size) {
-            let len = (step.end - step.start) as u32;
-            if base.read(step.start, len).await? != stored.read(step.start, len).await? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Replaces the base version, if there is one, by `base`, which has the same bytes with other attributes or at
-    /// another path.
-    pub(crate) fn update_base(&self, base: FileHandle) {
-        let mut state = self.state.lock();
-        let has_same_bytes = match state.patches() {
-            true => base.attr().version == state.shown.version,
-            false => base.attr().size == state.shown.size,
-        };
-        if state.base.is_some() && has_same_bytes {
-            state.shown = base.attr().clone();
-            state.base = Some(Arc::new(base));
-        }
-    }
-
     /// Sets the path; `None` if the file has no name any more. Its early upload then ends, unless bytes exist only
     /// there.
     pub(crate) fn set_path(&self, path: Option<String>) {
@@ -501,8 +472,9 @@ impl Draft {
         {
             let mut state = self.state.lock();
             state.path = path.map(String::into_boxed_str);
-            if is_gone {
-                state.note(Event::Removed);
+            match is_gone {
+                true => state.note(Event::Removed),
+                false => state.confirm_name(),
             }
             if is_gone && !state.content.has_released() {
                 state.upload.abort();

@@ -13,8 +13,6 @@ use super::draft::Draft;
 #[derive(Debug)]
 pub(crate) struct LockedDrafts {
     held: Vec<(Arc<Draft>, OwnedMutexGuard<()>)>,
-    /// The locks of drafts that keep their base version.
-    outdated: Vec<OwnedMutexGuard<()>>,
 }
 
 impl ChangeService {
@@ -28,14 +26,14 @@ impl ChangeService {
         let mut held = Vec::new();
         // Always in the order of their paths, so that two callers cannot block each other.
         for draft in self.drafts.at_and_below(path) {
-            let lock = draft.lock().await;
-            draft.flush_locked().await?;
-            held.push((draft, lock));
+            draft.check_name().await;
+            if draft.belongs_to_path() {
+                let lock = draft.lock().await;
+                draft.flush_locked().await?;
+                held.push((draft, lock));
+            }
         }
-        Ok(LockedDrafts {
-            held,
-            outdated: Vec::new(),
-        })
+        Ok(LockedDrafts { held })
     }
 
     /// Flushes the draft of the file that a volume has at `path`, if there is one.
@@ -51,32 +49,23 @@ impl ChangeService {
 }
 
 impl LockedDrafts {
-    /// Exempts the drafts whose files another client has replaced from the rebase, after which
-    /// their staged bytes would pass for that client's. Must be called before the store is changed.
-    pub(crate) async fn exempt_outdated(mut self) -> Self {
-        for (draft, lock) in std::mem::take(&mut self.held) {
-            match draft.is_outdated().await {
-                true => self.outdated.push(lock),
-                false => self.held.push((draft, lock)),
-            }
-        }
-        self
-    }
-
-    /// Makes the store's present versions the base of the drafts, and unlocks them. Must be called when the files have
-    /// changed in the store without their bytes: they have new paths, or another number of names.
-    pub(crate) async fn rebase_and_unlock(self, service: &Arc<ChangeService>) {
-        for (draft, _lock) in self.held {
+    /// Makes the store's present version the base of each draft whose bytes it has.
+    pub(crate) async fn rebase(&self, service: &Arc<ChangeService>) {
+        for (draft, _) in &self.held {
             let Some(path) = draft.path() else { continue };
             match service.reading.open_file(&path).await {
-                Ok((file, attr)) => {
-                    draft.update_base(service.reading.handle(file, attr));
-                }
+                Ok((file, attr)) => draft.update_base(service.reading.handle(file, attr)).await,
                 // The next read from the base version reports this.
                 Err(error) => {
                     tracing::debug!(path, %error, "a file is missing at its path after a change of its names")
                 }
             }
         }
+    }
+
+    /// [Rebases](Self::rebase) the drafts, and unlocks them. Must be called when the files have changed in the store
+    /// without their bytes: they have new paths, or another number of names.
+    pub(crate) async fn rebase_and_unlock(self, service: &Arc<ChangeService>) {
+        self.rebase(service).await;
     }
 }

@@ -24,7 +24,8 @@ type InodeKey = (u64, u64, usize);
 /// The files that are being written in this client.
 ///
 /// - The draft of an object is here by its path, while it has a handle and a name.
-/// - A path has at most one draft. A draft that lost its path to another one remains usable without a name.
+/// - A path leads to at most one draft. Others that were opened there are *unlisted*: a later version has got
+///   a draft of its own, or another host has [unlinked](super::draft::identity) their file.
 /// - The draft of a file that a volume has is here by its inode, so no change of names concerns it.
 #[derive(Debug, Default)]
 pub(crate) struct Drafts {
@@ -35,7 +36,6 @@ pub(crate) struct Drafts {
     by_inode: Mutex<BTreeMap<InodeKey, Weak<Draft>>>,
     /// False while `by_inode` is empty.
     has_inodes: AtomicBool,
-    /// The drafts that append to a path, but show a former file.
     unlisted: Mutex<Vec<Weak<Draft>>>,
     /// True if the client is shutting down.
     ending: AtomicBool,
@@ -54,15 +54,35 @@ impl Drafts {
 
     /// Keeps `draft` among [all](Self::all) drafts, but lets `path` no longer lead to it.
     pub(crate) fn unlist(&self, path: &str, draft: &Arc<Draft>) {
+        self.add_unlisted(draft);
+        self.forget_path(path, draft);
+    }
+
+    fn add_unlisted(&self, draft: &Arc<Draft>) {
         let weak = Arc::downgrade(draft);
         let mut unlisted = self.unlisted.lock();
         unlisted.retain(|it| it.strong_count() > 0 && !it.ptr_eq(&weak));
         unlisted.push(weak);
-        drop(unlisted);
-        self.forget_path(path, draft);
     }
 
-    /// Returns the unlisted drafts at `path` and below it, with their paths.
+    /// Lets `path` lead to `draft`, unless it leads to one with changes.
+    pub(crate) fn list(&self, path: &str, draft: &Arc<Draft>) {
+        if self
+            .get(path)
+            .is_none_or(|there| !Arc::ptr_eq(&there, draft) && !there.is_changed())
+        {
+            self.insert(path, draft);
+        }
+    }
+
+    /// Keeps `displaced` as an unlisted draft, so that it still follows this client's renames and removals.
+    fn keep_displaced(&self, displaced: Option<Arc<Draft>>) {
+        if let Some(draft) = displaced.filter(|draft| !draft.is_private()) {
+            self.add_unlisted(&draft);
+        }
+    }
+
+    /// Returns the unlisted drafts that belong to `path` or to one below it, with their paths.
     fn unlisted_in(&self, path: &str) -> Vec<(String, Arc<Draft>)> {
         // No draft may be dropped under the lock.
         let unlisted = self.unlisted.lock().clone();
@@ -71,6 +91,10 @@ impl Drafts {
             .filter_map(Weak::upgrade)
             .filter_map(|draft| Some((draft.path()?, draft)))
             .filter(|(at, _)| at == path || is_below(at, path))
+            .filter(|(_, draft)| {
+                draft.check_heard_name();
+                draft.belongs_to_path()
+            })
             .collect()
     }
 
@@ -78,7 +102,13 @@ impl Drafts {
     /// and its lines would otherwise overtake theirs.
     pub(crate) async fn flush_unlisted(&self, path: &str) -> Result<(), ClientError> {
         for (_, draft) in self.unlisted_in(path) {
-            draft.flush().await?;
+            if draft.has_moving_appends()
+                && let Err(error) = draft.flush().await
+                // Its bytes are kept, and its own handles get the error.
+                && !draft.is_given_up()
+            {
+                return Err(error);
+            }
         }
         Ok(())
     }
@@ -192,7 +222,8 @@ impl Drafts {
         if self.is_empty() {
             return None;
         }
-        self.by_path.lock().get(path)?.upgrade()
+        let draft = self.by_path.lock().get(path)?.upgrade();
+        draft.filter(|draft| has_name(draft))
     }
 
     /// Returns the draft of `path`, if it has changes that the store does not have.
@@ -208,10 +239,13 @@ impl Drafts {
         let first = below_key(dir);
         let by_path = self.by_path.lock();
         let range = by_path.range::<str, _>((Bound::Excluded(&*first), Bound::Unbounded));
-        range
+        let mut drafts: Vec<_> = range
             .take_while(|(path, _)| path.starts_with(&*first))
             .filter_map(|(path, draft)| Some((path.clone(), draft.upgrade()?)))
-            .collect()
+            .collect();
+        drop(by_path);
+        drafts.retain(|(_, draft)| has_name(draft));
+        drafts
     }
 
     /// Returns the draft at `path` and those below it, in the order of their paths.
@@ -250,6 +284,7 @@ impl Drafts {
         by_path.insert(path.into(), Arc::downgrade(&draft));
         self.count.store(by_path.len(), Ordering::Relaxed);
         drop(by_path);
+        self.keep_displaced(there);
         draft
     }
 
@@ -264,15 +299,21 @@ impl Drafts {
             return self.forget_path(path, draft);
         }
         let mut by_path = self.by_path.lock();
-        by_path.insert(path.into(), Arc::downgrade(draft));
+        let there = by_path.insert(path.into(), Arc::downgrade(draft));
         self.count.store(by_path.len(), Ordering::Relaxed);
+        drop(by_path);
+        self.keep_displaced(there.as_ref().and_then(Weak::upgrade));
+        self.forget_unlisted(draft);
+    }
+
+    fn forget_unlisted(&self, draft: &Draft) {
+        let mut unlisted = self.unlisted.lock();
+        unlisted.retain(|it| !std::ptr::eq(it.as_ptr(), draft));
     }
 
     /// Removes `draft`, whose path is `path`. Other drafts and the file stay as they are.
     pub(crate) fn forget(&self, path: &str, draft: &Draft) {
-        self.unlisted
-            .lock()
-            .retain(|it| !std::ptr::eq(it.as_ptr(), draft));
+        self.forget_unlisted(draft);
         if let Some(id) = draft.inode_id() {
             let mut by_inode = self.by_inode.lock();
             by_inode.remove(&key_of(id, draft));
@@ -353,6 +394,13 @@ impl Drafts {
             draft.set_path(None);
         }
     }
+}
+
+/// Reports whether the file of a listed `draft` has its name, as far as this client has heard.
+/// Otherwise the draft unlists itself, so the caller must hold no lock of [`Drafts`].
+fn has_name(draft: &Draft) -> bool {
+    draft.check_heard_name();
+    !draft.is_unlinked()
 }
 
 fn key_of((mount, number): InodeId, draft: &Draft) -> InodeKey {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millpond_net::clock;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::Attributes;
 
@@ -14,6 +15,7 @@ use crate::error::ClientError;
 use crate::metadata::cache::PathState;
 
 use super::draft::Draft;
+use super::draft::identity::OpenStart;
 use super::draft::life::Purpose;
 use super::writer::Writer;
 
@@ -32,7 +34,7 @@ impl ChangeService {
             .writable_target("create", namespace::normalize(path)?)
             .await?;
         check_name(&target).await?;
-        self.drafts.flush_unlisted(&target.path).await?;
+        let start = self.begin_open(&target.path).await?;
         if self.drafts.changed(&target.path).is_some() && exclusive {
             return Err(target.refusal("create", Refusal::Exists));
         }
@@ -40,12 +42,14 @@ impl ChangeService {
         if exclusive {
             self.check_absent(&target).await?;
         } else if let Some(attr) = self.find_existing(&target.path).await? {
-            return self.open_existing(&target, attr, purpose).await;
+            return self.open_existing(&target, attr, purpose, start).await;
         }
         let parent = self.parent_of(&target.path).await?;
         self.note_parent_exists(&target);
         let attributes = inherit(&parent, &attributes, false);
-        let draft = Draft::new_file(self, &target, attributes, exclusive).with_purpose(purpose);
+        let draft = Draft::new_file(self, &target, attributes, exclusive);
+        let draft = draft.with_purpose(purpose).opened_since(start);
+        self.check_draft_name(&target.path).await;
         let mut is_taken = false;
         let joined = self.drafts.join_or_insert(&target.path, draft, |there| {
             is_taken = there.is_changed();
@@ -69,7 +73,7 @@ impl ChangeService {
             .cluster
             .writable_target("write", namespace::normalize(path)?)
             .await?;
-        self.drafts.flush_unlisted(&target.path).await?;
+        let start = self.begin_open(&target.path).await?;
         let writer = match self
             .drafts
             .changed(&target.path)
@@ -78,13 +82,54 @@ impl ChangeService {
             Some(draft) => Writer::of(draft),
             None => {
                 let attr = self.reading.look_up_for_open(&target.path).await?;
-                self.open_existing(&target, attr, Purpose::Shared).await?
+                self.open_existing(&target, attr, Purpose::Shared, start)
+                    .await?
             }
         };
         if truncate {
             writer.truncate(0).await?;
         }
         Ok(writer)
+    }
+
+    /// Opens another handle on `draft`, whose base is the version that `path` has now.
+    pub(crate) async fn reopen(
+        &self,
+        path: &str,
+        draft: &Arc<Draft>,
+    ) -> Result<Writer, ClientError> {
+        self.cluster.writable_target("write", path).await?;
+        self.begin_open(path).await?;
+        if draft.is_unlinked() {
+            return Err(ClientError::Stale {
+                path: path.to_owned(),
+            });
+        }
+        self.drafts.list(path, draft);
+        Ok(Writer::reopen(draft))
+    }
+
+    /// Prepares the open of the normalized `path` for writing, before the file is looked up.
+    async fn begin_open(&self, path: &str) -> Result<OpenStart, ClientError> {
+        self.metadata.watch_name(path).await;
+        self.check_draft_name(path).await;
+        self.drafts.flush_unlisted(path).await?;
+        Ok(self.open_start())
+    }
+
+    /// Returns the present moment. What other hosts do from then on may have escaped a look-up.
+    pub(crate) fn open_start(&self) -> OpenStart {
+        OpenStart {
+            time: clock::now(),
+            known_change: self.metadata.coherence.seq(),
+        }
+    }
+
+    /// Lets the normalized `path` lead to no draft whose file another host has unlinked.
+    pub(crate) async fn check_draft_name(&self, path: &str) {
+        if let Some(draft) = self.drafts.get(path) {
+            draft.check_name().await;
+        }
     }
 
     /// Cuts the file `path` to `size`, or extends it with zeros. Sends it, unless it is an object that
@@ -133,12 +178,13 @@ impl ChangeService {
         }
     }
 
-    /// Opens the existing file at `target`, whose attributes are `attr`.
+    /// Opens the existing file at `target`, whose attributes `attr` were looked up after `start`.
     pub(crate) async fn open_existing(
         self: &Arc<Self>,
         target: &Target,
         attr: Arc<Attr>,
         purpose: Purpose,
+        start: OpenStart,
     ) -> Result<Writer, ClientError> {
         match attr.kind {
             FileKind::File => {}
@@ -152,12 +198,15 @@ impl ChangeService {
         self.note_parent_exists(target);
         let base = self.reading.open_target(target, Arc::clone(&attr))?;
         let id = base.file_id();
-        let draft = Draft::with_base(self, target, base).with_purpose(purpose);
+        let draft = Draft::with_base(self, target, base);
+        let draft = draft.with_purpose(purpose).opened_since(start);
         if let Some(inode) = attr.inode_id() {
             let writer = Writer::of(self.drafts.join_inode(inode, draft));
             writer.advance(attr).await?;
             return Ok(writer);
         }
+        // A new file can have the version of one that was removed during the look-up.
+        self.check_draft_name(&target.path).await;
         let is_same = |there: &Draft| {
             may_share(there, purpose) && (there.is_changed() || there.version() == Some(id))
         };

@@ -5,9 +5,11 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_net::clock;
 use millpond_proto::ErrorKind;
+use millpond_proto::change::parent;
 
 use crate::attr::{Attr, DirEntry};
 use crate::changing::ChangeService;
@@ -30,6 +32,7 @@ impl ChangeService {
     /// Looks up `path`, drafts included. A missing path is an answer, and no error.
     pub(crate) async fn look_up(&self, path: &str) -> Result<LookupAnswer, ClientError> {
         let path = namespace::normalize(path)?;
+        self.check_draft_name(path).await;
         match self.draft_answer(path) {
             Some(drafted) => Ok(drafted),
             None => {
@@ -44,6 +47,7 @@ impl ChangeService {
     /// Does the same as [`look_up`](Self::look_up), but may presume that a directory still exists.
     pub(crate) async fn look_up_on_path(&self, path: &str) -> Result<LookupAnswer, ClientError> {
         let path = namespace::normalize(path)?;
+        self.check_draft_name(path).await;
         match self.draft_answer(path) {
             Some(drafted) => Ok(drafted),
             None => {
@@ -58,6 +62,13 @@ impl ChangeService {
     /// Looks up `path`, drafts included, from memory alone; `None` if the store would have to be asked.
     pub(crate) fn look_up_cached(&self, path: &str) -> Option<LookupAnswer> {
         let path = namespace::normalize(path).ok()?;
+        if self
+            .drafts
+            .get(path)
+            .is_some_and(|draft| !draft.check_heard_name())
+        {
+            return None;
+        }
         let drafted = self.draft_answer(path);
         drafted.or_else(|| Some(self.with_own_changes(path, self.metadata.cached(path)?.into())))
     }
@@ -80,20 +91,34 @@ impl ChangeService {
     /// Does the same as [`pages`](Self::pages). For a walk that `began` at a given time, also takes
     /// a listing that was valid then.
     pub(crate) fn pages_valid_at(self: &Arc<Self>, path: &str, began: Option<Instant>) -> Pages {
-        match namespace::normalize(path) {
-            Ok(path) => {
-                let drafted = self.draft_entries(path);
-                let mut pages = listing::list(Arc::clone(&self.metadata), path.to_owned(), began);
-                if self.emptied.get(path).is_some() {
-                    let is_gone = |error: &ClientError| error.kind() == ErrorKind::NotFound;
-                    pages = pages
-                        .filter(move |page| ready(!page.as_ref().is_err_and(is_gone)))
-                        .boxed();
-                }
-                add_drafts(self.with_inode_drafts(pages), drafted)
-            }
-            Err(error) => stream::iter([Err(error)]).boxed(),
+        let path = match namespace::normalize(path) {
+            Ok(path) => path,
+            Err(error) => return stream::iter([Err(error)]).boxed(),
+        };
+        let mut unchecked = self.drafts.in_tree(path);
+        unchecked.retain(|(at, draft)| parent(at) == Some(path) && !draft.check_heard_name());
+        if unchecked.is_empty() {
+            return self.pages_with_drafts(path, began);
         }
+        let (service, path) = (Arc::clone(self), path.to_owned());
+        let checking = async move {
+            join_all(unchecked.iter().map(|(_, draft)| draft.check_name())).await;
+            service.pages_with_drafts(&path, began)
+        };
+        stream::once(checking).flatten().boxed()
+    }
+
+    /// Does the same for a normalized `path` whose drafts have their names.
+    fn pages_with_drafts(self: &Arc<Self>, path: &str, began: Option<Instant>) -> Pages {
+        let drafted = self.draft_entries(path);
+        let mut pages = listing::list(Arc::clone(&self.metadata), path.to_owned(), began);
+        if self.emptied.get(path).is_some() {
+            let is_gone = |error: &ClientError| error.kind() == ErrorKind::NotFound;
+            pages = pages
+                .filter(move |page| ready(!page.as_ref().is_err_and(is_gone)))
+                .boxed();
+        }
+        add_drafts(self.with_inode_drafts(pages), drafted)
     }
 
     /// Returns the changed draft of the file in a volume that has the attributes `stored`.

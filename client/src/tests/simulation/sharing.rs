@@ -215,7 +215,8 @@ fn a_lock_renews_a_file_across_writes_and_not_across_a_rename_or_a_removal() {
             let stored = cluster.store.get("a/db").unwrap();
             let expected = match change {
                 "write" => ("new", None, "Oew"),
-                _ => ("one", Some(ErrorKind::Stale), "new"),
+                "rename of the directory" => ("one", Some(ErrorKind::Stale), "new"),
+                _ => ("one", None, "new"),
             };
             let expected = (Bytes::from(expected.0), expected.1, Bytes::from(expected.2));
             assert_eq!((shown, sent, stored), expected, "{change}, {meanwhile:?}");

@@ -4,6 +4,7 @@ use millpond_proto::{FileId, PathChange};
 use serde::{Deserialize, Serialize};
 
 use crate::turns::TurnRequest;
+use crate::unlinks::NameFate;
 
 /// An added call, as it travels. New variants go to the end, because their order numbers them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +22,13 @@ pub enum AddedCall {
         version: FileId,
         age_ms: u64,
     },
+    AskFate {
+        path: String,
+        version: Option<FileId>,
+        asked_age_us: u64,
+        answered_age_us: u64,
+        client: u64,
+    },
 }
 
 calls! {
@@ -36,6 +44,12 @@ calls! {
     AwaitTurn { turn: TurnRequest } -> Vec<u64>,
         from All, as [AddedCall::AwaitTurn(turn)];
     /// Asks whether a file that was opened in `version`, `age_ms` ago, has lost its name since.
+    /// Clients send it only to nodes that refuse [`AskFate`].
     WasUnlinked { path: String, version: FileId, age_ms: u64 } -> bool,
         from All, as [AddedCall::WasUnlinked { path, version, age_ms }];
+    /// Asks what others than `client` have done to the name of a file, since the look-up of these
+    /// ages that found `version` at `path`.
+    AskFate { path: String, version: Option<FileId>, asked_age_us: u64, answered_age_us: u64, client: u64 }
+        -> NameFate,
+        from All, as [AddedCall::AskFate { path, version, asked_age_us, answered_age_us, client }];
 }

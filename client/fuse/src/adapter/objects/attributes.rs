@@ -8,7 +8,7 @@ use millpond_client::{ClientError, Draft, Writer};
 use tracing::Instrument;
 
 use super::lookup::look_up_path;
-use super::{hard_links, open, open_readers, version_switch};
+use super::{hard_links, open, open_readers, same_file, version_switch};
 use crate::adapter::getattr::{STORE_WAIT, open_attributes, send};
 use crate::adapter::resolve::ObjectIno;
 use crate::adapter::setattr::SetattrRequest;
@@ -208,7 +208,10 @@ pub(in crate::adapter) async fn set_attributes(
         };
         wanted.attributes.mode = mode.and_then(setid_bits::remaining);
     }
-    let own = draft.filter(|draft| draft.is_changed() || draft.path().is_none());
+    if let Some(draft) = &draft {
+        same_file::detach_unlinked_draft(mount, ino.0, draft).await;
+    }
+    let own = draft.filter(|draft| draft.is_changed() || draft.is_removed());
     if let Some(draft) = own
         && draft.attributes_changed(&wanted.attributes)
     {

@@ -1,14 +1,14 @@
 //! Brings a file up to date when a program has got a cluster lock on it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use fuser::Errno;
 use millpond_client::ClientError;
-use millpond_proto::{ErrorKind, FileId};
+use millpond_proto::FileId;
 
-use super::hard_links;
-use crate::adapter::resolve::{self, Stored};
-use crate::adapter::volume;
+use super::same_file;
+use crate::adapter::{close, volume};
 use crate::inode::Event;
 use crate::kernel_cache::files;
 use crate::mount_state::{MountState, log_failure};
@@ -54,32 +54,27 @@ async fn switch_to_stored_version(
     mount: &Arc<MountState>,
     open: &FuseFile,
 ) -> Result<(), ClientError> {
+    open.group.was_locked.store(true, Ordering::Relaxed);
+    // Until a running switch has ended, the kernel gets the old size.
+    let _switching = open.group.switch_lock.lock().await;
     let draft = match (open.draft(), &open.file) {
         (Some(draft), _) => draft,
         (None, Some(file)) => {
             let Some(path) = mount.inodes.lock().path(open.ino) else {
                 return Ok(());
             };
-            let found = mount.fs.look_up(&path).await?;
-            let version = found.attr.and_then(|attr| attr.file_id);
-            if version.is_none_or(|version| version == file.file_id()) {
+            let Some(draft) = same_file::later_version(mount, file, &path).await? else {
                 return Ok(());
-            }
-            let draft = match mount.fs.follow(&path).await {
-                Ok(draft) => draft,
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-                Err(error) => return Err(error),
             };
-            if file.was_unlinked(&path).await {
-                return Ok(());
-            }
             mount.inodes.lock().switch_to_draft(open.ino, &draft);
+            // The pages are of the earlier version, also if the rest fails.
+            files::report(mount, open.ino, Event::Locked(None));
             draft
         }
         (None, None) => return Ok(()),
     };
     draft.renew().await?;
-    files::report(mount, open.ino, Event::Locked(draft.version()))
+    files::report(mount, open.ino, Event::Locked(draft.stamp()))
         .done()
         .await;
     Ok(())
@@ -93,13 +88,6 @@ pub(in crate::adapter) async fn share_written(
     let Some(draft) = open.draft() else {
         return Ok(());
     };
-    let is_sent = draft.is_changed();
-    let others = draft.share().await?;
-    if is_sent && let Stored::Object(object) = resolve::stored(mount, open.ino) {
-        hard_links::link_after_upload(mount, object).await;
-    }
-    // The kernel's pages lack what others wrote.
-    let version = draft.version().filter(|_| !others);
-    files::report(mount, open.ino, Event::Unlocking(version));
-    Ok(())
+    let sharing = async { draft.share().await.map(drop) };
+    Box::pin(close::update_inode(mount, open.ino, &draft, sharing)).await
 }

@@ -7,7 +7,7 @@ use fuser::{Errno, INodeNo};
 use millpond_client::{Attributes, ClientError, FileHandle, NewEntry, Writer};
 use millpond_proto::Refusal;
 
-use super::version_switch;
+use super::{same_file, version_switch};
 use crate::adapter::attempt::Attempt;
 use crate::adapter::entry::{self, KernelEntry};
 use crate::adapter::open::{open_draft, open_stored, register_draft_open, undo_open};
@@ -38,7 +38,15 @@ pub(in crate::adapter) async fn open_for_reading(
         )
     };
     if let Some(draft) = &written {
+        if Box::pin(same_file::detach_unlinked_draft(mount, ino.0, draft)).await {
+            return Err(Errno::ESTALE);
+        }
         files::report_foreign_changes(mount, ino.0, draft).await;
+    } else if lock_scope::is_cluster_wide(mount, &path)
+        && same_file::detach_unlinked_readers(mount, ino.0, &path).await
+    {
+        // A lock of this reader would move the earlier ones too.
+        return Err(Errno::ESTALE);
     }
     let written = written.filter(|draft| draft.is_changed());
     let written = written.or_else(|| mount.fs.draft(&path));
@@ -107,13 +115,31 @@ pub(super) async fn open_writer(mount: &Arc<MountState>, ino: INodeNo) -> Result
         let inodes = mount.inodes.lock();
         (inodes.path(ino.0), inodes.draft(ino.0))
     };
-    // A file that was removed or replaced while it is open can still be written.
-    if let Some(draft) = open.filter(|draft| draft.is_changed() || draft.path().is_none()) {
-        return Ok(Writer::reopen(&draft));
-    }
+    let failed = |error| log_failure("open", &error);
     let path = path.ok_or(Errno::ESTALE)?;
+    let is_unlinked = match &open {
+        Some(draft) => same_file::detach_unlinked_draft(mount, ino.0, draft).await,
+        None => same_file::detach_unlinked_readers(mount, ino.0, &path).await,
+    };
+    if is_unlinked {
+        return Err(Errno::ESTALE);
+    }
+    if let Some(draft) = open {
+        // A file that was removed or replaced while it is open can still be written.
+        if draft.is_changed() || draft.path().is_none() {
+            return Ok(Writer::reopen(&draft));
+        }
+        // The draft comes up to date first. A later version would get a draft of its own otherwise.
+        let found = open_latest(mount, &path, || mount.fs.look_up(&path)).await;
+        if let Some(version) = found.map_err(failed)?.attr.and_then(|attr| attr.file_id)
+            && version_switch::switch_or_detach(mount, ino.0, version).await
+            && mount.inodes.lock().current_path(ino.0) == draft.path()
+        {
+            return (mount.fs.reopen_for_writing(&path, &draft).await).map_err(failed);
+        }
+    }
     let opened = open_latest(mount, &path, || mount.fs.open_for_writing(&path, false)).await;
-    opened.map_err(|error| log_failure("open", &error))
+    opened.map_err(failed)
 }
 
 /// Runs `open`, which looks `path` up, and once more if a change of the path has overtaken it. That

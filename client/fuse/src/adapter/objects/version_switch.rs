@@ -4,7 +4,7 @@
 //! replacement. If the [evidence](old_version) says append, the file switches to the new version,
 //! and its readers find more behind what they have read. The inode keeps its number, by which
 //! `tail -F` recognises the file. Otherwise the readers keep the version that they opened, and the
-//! name gets a new inode.
+//! name gets a new inode, unless they [use locks](same_file).
 
 mod old_version;
 
@@ -18,6 +18,7 @@ use millpond_proto::backoff::Backoff;
 use millpond_proto::{ErrorKind, FileId};
 
 use self::old_version::{MAX_READ, OldVersion};
+use super::same_file;
 use crate::inode::{Event, NewContent, VersionEnd};
 use crate::kernel_cache::files;
 use crate::mount_state::MountState;
@@ -154,7 +155,25 @@ async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) -> bool
     let Some(path) = path else {
         return false;
     };
-    let switched = until_decided(|| try_switch(mount, ino, &path)).await;
+    let draft = mount.inodes.lock().draft(ino);
+    if let Some(draft) = draft
+        && same_file::detach_unlinked_draft(mount, ino, &draft).await
+    {
+        return false;
+    }
+    // The kernel reads this file from the disk tier itself, and cannot be given another one.
+    let switched = if mount.kernel.passthrough.is_passed_through(ino) {
+        Ok(None)
+    } else if same_file::follows_writes(mount, ino, &path).await {
+        match Box::pin(same_file::follow_writes(mount, ino, &path)).await {
+            Ok(true) => return true,
+            Ok(false) => Ok(None),
+            // The next look-up tries again.
+            Err(_) => return false,
+        }
+    } else {
+        until_decided(|| try_switch(mount, ino, &path)).await
+    };
     let mut inodes = mount.inodes.lock();
     inodes.finish_switch(ino);
     // The next `stat` compares them again. A new inode would end a program that follows the file.
@@ -217,10 +236,6 @@ async fn try_switch(
     ino: u64,
     path: &str,
 ) -> Result<Option<Switched>, ClientError> {
-    // The kernel reads this file from the disk tier itself, and cannot be given another one.
-    if mount.kernel.passthrough.is_passed_through(ino) {
-        return Ok(None);
-    }
     let Some(old) = OldVersion::of_inode(mount, ino) else {
         return Ok(None);
     };

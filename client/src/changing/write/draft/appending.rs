@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::sync::{Arc, Once};
 
 use bytes::Bytes;
-use millpond_net::clock;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::{AttributeChange, Attributes};
 
@@ -58,6 +57,12 @@ impl Draft {
             state.others.on_write(placement, is_first);
         }
         Ok(())
+    }
+
+    /// Reports whether the draft has changes, and they belong at the end of whatever its path has.
+    pub(crate) fn has_moving_appends(&self) -> bool {
+        let state = self.state();
+        state.only_appends() && state.content.is_changed()
     }
 
     /// Reports whether the draft has bytes that the store lacks, and all were appended.
@@ -140,7 +145,8 @@ impl Draft {
             if stored.is_some() && stored.as_ref().map(FileHandle::file_id) == self.below() {
                 return Ok(CaughtUp::ToSend);
             }
-            self.check_name(&target.path).await;
+            self.is_same_file(stored.as_ref().map(FileHandle::file_id))
+                .await;
             let examining = async {
                 let conflict = self.compare_appends(&target.path, stored.as_ref()).await?;
                 let compared = self
@@ -232,7 +238,7 @@ impl Draft {
                 state.change = AttributeChange::default();
             }
             state.others.on_moved(content.is_changed());
-            state.new_since = clock::now();
+            state.stamp = rand::random();
             state.base = base.map(Arc::new);
             state.content = content;
             state.truncations += 1;
@@ -240,6 +246,7 @@ impl Draft {
             state.staged = staged;
             old
         };
+        self.regain_name();
         if let Some(draft) = self.shared_ref().filter(|it| it.shows_former_file()) {
             self.service.drafts.unlist(&target.path, &draft);
         }
@@ -264,6 +271,7 @@ impl Draft {
             stored_len: stored.map(|stored| stored.attr().size),
             equal_end: appended.start,
             may_share_lock: self.may_share_lock(path),
+            was_unlinked: self.is_unlinked(),
             was_rotated: false,
         };
         let base = self.state().base.clone();

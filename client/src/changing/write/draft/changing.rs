@@ -360,8 +360,8 @@ impl Draft {
     /// `size` on is cut off.
     pub(super) fn needs_copy_up(&self, range: &Range<u64>, size: u64) -> bool {
         let state = self.state.lock();
-        // Appends can do without the base version, so only the first one tries to get it.
-        if state.only_appends() && state.content.is_changed() {
+        // Appends and removed files can do without the base version, so only the first change tries to get it.
+        if (state.only_appends() || state.is_removed_elsewhere()) && state.content.is_changed() {
             return false;
         }
         let kept = state.content.base().min(size);
@@ -377,13 +377,19 @@ impl Draft {
     /// changes of other clients if it was replaced.
     async fn copy_up(&self, range: &Range<u64>, size: u64) -> Result<(), ClientError> {
         loop {
-            match self.copy_up_once(range, size).await {
-                Err(error) if error.kind() == ErrorKind::Stale && self.state().only_appends() => {
-                    return Ok(());
+            let error = match self.copy_up_once(range, size).await {
+                Err(error) if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) => {
+                    error
                 }
-                Err(error) if self.can_be_merged(&error) => self.merge_locked().await?,
                 copied => return copied,
+            };
+            if self.state().only_appends() || Box::pin(self.was_removed()).await {
+                return Ok(());
             }
+            if !self.can_be_merged(&error) {
+                return Err(error);
+            }
+            self.merge_locked().await?;
         }
     }
 

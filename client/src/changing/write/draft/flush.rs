@@ -25,6 +25,7 @@ use crate::metadata::turns::Turn;
 use crate::reading::file::FileHandle;
 
 use super::appending::CaughtUp;
+use super::identity::UploadRight;
 use super::other_writers::News;
 use super::reading::DraftBytes;
 use super::{Draft, DraftState, SendProgress, cache_fill};
@@ -107,10 +108,17 @@ impl DraftState {
     /// Returns the condition of an upload. `store_checks` says that a condition costs no request.
     pub(super) fn condition(&self, store_checks: bool, news: News) -> Condition {
         let is_careful = (self.others).needs_condition(self.only_appends(), store_checks, news);
+        match is_careful || self.exclusive {
+            true => self.base_condition(),
+            false => Condition::Any,
+        }
+    }
+
+    /// Returns the condition that the store still has the base version, or still no file.
+    fn base_condition(&self) -> Condition {
         match &self.base {
-            None if is_careful || self.exclusive => Condition::Absent,
-            Some(base) if is_careful => Condition::Version(base.source().version.clone()),
-            _ => Condition::Any,
+            Some(base) => Condition::Version(base.source().version.clone()),
+            None => Condition::Absent,
         }
     }
 
@@ -208,6 +216,11 @@ impl Draft {
         if inode.is_some_and(|(mount, _)| mount != target.mount) {
             return Err(ClientError::Stale { path });
         }
+        // No other client need hear of an upload that is known not to happen.
+        self.check_heard_name();
+        if self.is_unlinked() && Box::pin(self.upload_right()).await? == UploadRight::None {
+            return Ok(());
+        }
         let metadata = &self.service.metadata;
         // Without a base version there is no note, and readers would take the append for a replacement.
         if self.below().is_none()
@@ -243,10 +256,8 @@ impl Draft {
         let begun = metadata.coherence.seq();
         self.state().progress.begin();
         let turn = Turn::of_upload(&self.state().condition(true, News::Incomplete));
-        let change = Box::pin(metadata.change(&changes, turn, Box::pin(sending)));
-        // Another client may have moved or removed the directory since the file was opened.
-        let sent = self.service.with_new_parents(&target, change).await;
-        {
+        let change = Box::pin(async {
+            let sent = metadata.change(&changes, turn, Box::pin(sending)).await;
             let known_change = metadata.coherence.seq();
             let mut state = self.state();
             state.progress.end();
@@ -254,7 +265,10 @@ impl Draft {
             if state.content.is_changed() {
                 state.others.on_news_lost();
             }
-        }
+            sent
+        });
+        // Another client may have moved or removed the directory since the file was opened.
+        let sent = self.service.with_new_parents(&target, change).await;
         // A new file in a volume has got its inode.
         if self.inode_id() != inode
             && let Some(shared) = self.shared_ref()
@@ -273,13 +287,18 @@ impl Draft {
     }
 
     /// Makes attempts until the store has the draft. If other clients share the file and were
-    /// faster, merges their changes. Returns `None` if their version has everything.
+    /// faster, merges their changes. Returns `None` if their version has everything, or they have
+    /// removed the file.
     async fn store(
         &self,
         target: &Target,
         mut seen: Option<SeenEntry<'_>>,
         mut edit: Option<Edit>,
     ) -> Result<Option<Stored>, ClientError> {
+        let right = Box::pin(self.upload_right()).await?;
+        if right == UploadRight::None {
+            return Ok(None);
+        }
         // A patch extends the file to the end of its ranges.
         if let (Some(Edit::Punch(hole)), Some(volume), Some(inode)) =
             (&mut edit, target.ufs.inodes(), self.inode())
@@ -316,7 +335,10 @@ impl Draft {
                 true => self.news_of(&target.path),
                 false => News::Incomplete,
             };
-            let condition = self.state().condition(store_checks, news);
+            let condition = match right {
+                UploadRight::OverBase => self.state().base_condition(),
+                _ => self.state().condition(store_checks, news),
+            };
             let plan = self
                 .state()
                 .plan_flush(&abilities, condition, edit.as_ref());
@@ -364,6 +386,10 @@ impl Draft {
                         && self.service.has_all_bytes(self, target).await?
                     {
                         return Ok(Some(Stored::Object(target.ufs.stat(&target.below).await?)));
+                    }
+                    if right == UploadRight::OverBase && !self.state().exclusive {
+                        self.strand();
+                        return Err(self.stale());
                     }
                     let may_merge = merges < MAX_MERGES && self.can_be_merged(&error);
                     if !may_merge || groundless == MAX_GROUNDLESS_REFUSALS {
@@ -433,6 +459,8 @@ impl Draft {
         state.exclusive = false;
         state.others.on_stored();
         state.upload = UploadState::None;
+        drop(state);
+        self.regain_name();
     }
 }
 

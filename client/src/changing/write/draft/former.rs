@@ -43,7 +43,9 @@ pub(super) struct Comparison {
 impl DraftState {
     /// Reports whether programs rely on the bytes of the base version.
     pub(super) const fn has_readers_of_base(&self) -> bool {
-        self.others.protects_readers() && self.former.is_none()
+        // Under a lock they expect the writes of others, but no other file.
+        let expect_writes = self.others.is_locked() && self.identity.unlinked().is_none();
+        self.others.has_readers() && !expect_writes && self.former.is_none()
     }
 
     /// Moves the content to a former file. The caller has to set a new content.

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | has only appends | they move behind that version, or begin a new file |
 //! | the same, under a lock that the other host has granted too | those that the store has at their offset stay there |
-//! | is written under a cluster lock | its written ranges are laid over that version, if that is the same file |
+//! | is written under a cluster lock | its written ranges are laid over that version, if that is the [same file](super::identity) |
 //! | otherwise | it replaces that version; with `if_match` it fails |
 //!
 //! Whatever would store a byte twice, or mix two files, fails with `Stale` and keeps the data.
@@ -31,16 +31,10 @@ pub(super) struct OtherWriters {
     are_seen: bool,
     /// True if programs read the draft.
     has_readers: bool,
-    /// True if the base version is known to have lost its name.
-    is_unlinked: bool,
     /// True once the store has taken an upload of the draft.
     has_stored: bool,
     /// True if the appends were last found to have no place.
     is_stuck: bool,
-    /// True if the next upload needs no condition despite the lock: see `place_writes`.
-    replaces: bool,
-    /// True if changes of others were merged under a lock, and nobody has asked since.
-    has_merged: bool,
     /// True if the base version has got changes of others, and nobody has asked since.
     has_foreign_changes: bool,
 }
@@ -101,6 +95,8 @@ pub(super) struct Conflict {
     pub(super) equal_end: u64,
     /// False if the other writers are known to hold none of the writer's locks of this host.
     pub(super) may_share_lock: bool,
+    /// True if the file of the base version is known to have lost its name.
+    pub(super) was_unlinked: bool,
     /// True if exactly the base version is known to have got another file name.
     pub(super) was_rotated: bool,
 }
@@ -112,16 +108,6 @@ pub(super) enum AppendAction {
     MoveFrom(u64),
     /// The store has them all, and more. The draft stays as it is, so that later ones keep their offsets.
     Stay,
-    Fail,
-}
-
-/// The resolution of a conflict between changes in place under a lock and the store's version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum WriteAction {
-    /// The changes are laid over that version.
-    Merge,
-    /// The draft replaces that version.
-    Replace,
     Fail,
 }
 
@@ -153,10 +139,6 @@ impl OtherWriters {
 
     pub(super) const fn is_locked(&self) -> bool {
         self.is_locked
-    }
-
-    pub(super) const fn is_unlinked(&self) -> bool {
-        self.is_unlinked
     }
 
     pub(super) const fn is_stuck(&self) -> bool {
@@ -225,34 +207,11 @@ impl OtherWriters {
         self.is_locked = true;
     }
 
-    /// Reports whether changes of others were merged under a lock since the last call.
-    pub(super) fn take_merged(&mut self) -> bool {
-        std::mem::take(&mut self.has_merged)
-    }
-
-    /// Records that the base version has lost its name, so that the path holds another file or none.
-    pub(super) const fn on_unlinked(&mut self) {
-        self.is_unlinked = true;
-    }
-
-    /// Reports whether the path's present version may take the place of the base version for readers,
-    /// although it has other bytes. Under a lock they expect the writes of others, but no other file.
-    pub(super) const fn may_renew(&self) -> bool {
-        self.is_locked && !self.is_unlinked
-    }
-
-    /// Reports whether readers must keep the base version unless the next one continues it.
-    pub(super) const fn protects_readers(&self) -> bool {
-        self.has_readers && !self.may_renew()
-    }
-
     /// Reports whether an upload may replace only the base version. That costs a request if the store
     /// does not check conditions itself, so appends then do without until there is a sign of others.
     pub(super) fn needs_condition(&self, moves: bool, store_checks: bool, news: News) -> bool {
         let may_have_company = self.are_seen || news != News::Unchanged;
-        (self.is_locked && !self.replaces)
-            || self.is_strict
-            || (moves && (store_checks || may_have_company))
+        self.is_locked || self.is_strict || (moves && (store_checks || may_have_company))
     }
 
     /// Records that `size` bytes are about to be uploaded. Returns `false` unless that puts more
@@ -282,10 +241,8 @@ impl OtherWriters {
     /// Records that the store has taken the draft as the new base version.
     pub(super) fn on_stored(&mut self) {
         self.appends = None;
-        self.is_unlinked = false;
         self.has_stored = true;
         self.is_stuck = false;
-        self.replaces = false;
     }
 
     /// Returns the offset up to which a draft of `len` bytes has to be compared with the store's
@@ -318,15 +275,17 @@ impl OtherWriters {
         }
         let stored_len = conflict.stored_len.unwrap_or(0);
         let is_duplicated = self.purpose == AppendPurpose::Duplicated;
+        let may_be_duplicated = is_duplicated || conflict.may_share_lock;
         let is_log = match stored_len.cmp(&conflict.base_len) {
             // Nobody else has written the file, so its renamer has not finished the same download.
             _ if conflict.was_rotated && self.has_stored && !is_duplicated => true,
             // The rest of a download must not pass for the whole.
-            Ordering::Less => return Some(AppendAction::Fail),
+            Ordering::Less if may_be_duplicated => return Some(AppendAction::Fail),
+            Ordering::Less => true,
             Ordering::Equal => return Some(AppendAction::MoveFrom(stored_len)),
             Ordering::Greater => {
                 let has_other_bytes = conflict.equal_end < conflict.len.min(stored_len);
-                has_other_bytes || !(is_duplicated || conflict.may_share_lock)
+                has_other_bytes || !may_be_duplicated
             }
         };
         if is_log {
@@ -349,7 +308,7 @@ impl OtherWriters {
             _ if conflict.was_rotated => AppendAction::MoveFrom(base_len),
             Some(size) => AppendAction::MoveFrom(*size),
             // The file that was moved away may have got the bytes.
-            None if in_doubt.count() > 0 && (is_cut || self.is_unlinked) => AppendAction::Fail,
+            None if in_doubt.count() > 0 && (is_cut || conflict.was_unlinked) => AppendAction::Fail,
             None => AppendAction::MoveFrom(base_len),
         }
     }
@@ -358,30 +317,12 @@ impl OtherWriters {
     pub(super) fn on_moved(&mut self, has_rest: bool) {
         self.appends = has_rest.then(Appends::default);
         self.are_seen = true;
-        self.is_unlinked = false;
-        self.on_merged(true);
+        self.on_merged();
     }
 
-    /// Decides what becomes of changes under a lock. `base_len` is the number of bytes of the base
-    /// version that the draft has not cut off.
-    pub(super) const fn place_writes(&mut self, base_len: u64) -> WriteAction {
-        if self.may_renew() {
-            return WriteAction::Merge;
-        }
-        if base_len > 0 || self.is_strict {
-            return WriteAction::Fail;
-        }
-        // It owes nothing to the old file, as with a lock file that was removed and made again. So the
-        // last close wins, as it does without a lock.
-        self.replaces = true;
-        WriteAction::Replace
-    }
-
-    /// Records that the base version has got changes of others. `is_unannounced` says that the kernel
-    /// has yet to learn of that.
-    pub(super) const fn on_merged(&mut self, is_unannounced: bool) {
-        self.has_merged = self.is_locked;
-        self.has_foreign_changes |= is_unannounced;
+    /// Records that the base version has got changes of others.
+    pub(super) const fn on_merged(&mut self) {
+        self.has_foreign_changes = true;
     }
 
     /// Reports whether the base version has got changes of others since the last call.

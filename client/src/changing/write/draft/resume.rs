@@ -3,9 +3,11 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 
+use crate::LockLease;
 use crate::changing::ChangeService;
 use crate::changing::names::entry_changes;
 use crate::changing::write::content::ContentMap;
@@ -20,9 +22,11 @@ use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 use crate::records::{RecordId, RecordKind, SharedRecords};
 
+use super::identity::Identity;
 use super::life::{Life, SavedLife};
 use super::retained;
 use super::saved::{DraftRecord, SavedDraft, SendProgress};
+use super::sharing::HeldLock;
 use super::{Draft, log_timer};
 
 /// A draft of an earlier process that this one continues.
@@ -76,7 +80,6 @@ impl ChangeService {
                 Some(base) => self.reading.reopen(base).await?,
                 None => None,
             };
-            let base = base.map(|base| saved.sharing.base_opened.restore(base));
             found.push((id, saved, target, base));
         }
         let mut resumed = Vec::with_capacity(found.len());
@@ -130,6 +133,12 @@ impl ChangeService {
         state.modified = saved.modified;
         state.life = life;
         state.exclusive = saved.exclusive;
+        let version = state.base.as_ref().map(|base| base.file_id());
+        state.identity = Identity::resume(&saved.sharing, version);
+        if saved.shared && state.content.is_changed() && !state.patches() {
+            // The coordinators' locks have ended with the earlier process.
+            state.lock_lease = Some(HeldLock::Until(Arc::new(LockLease::until(Duration::ZERO))));
+        }
         state
             .others
             .resume(saved.sharing.unsent.clone(), saved.shared);
@@ -158,7 +167,9 @@ impl ChangeService {
             draft.state().log_timer = log_timer::start(&draft);
         }
         match saved.has_name {
-            true if draft.shows_former_file() => self.drafts.unlist(&saved.path, &draft),
+            true if draft.shows_former_file() || draft.is_unlinked() => {
+                self.drafts.unlist(&saved.path, &draft)
+            }
             true => self.drafts.insert(&saved.path, &draft),
             false => draft.disown_staging_file(),
         }

@@ -20,6 +20,7 @@ use crate::reading::file::FileHandle;
 use crate::reading::saved_version::{SavedOpenTime, SavedVersion};
 use crate::records::{RecordId, RecordKind, SharedRecords, read_if_there, saved_time};
 
+use super::identity::Unlinked;
 use super::life::Event;
 use super::other_writers::Appends;
 use super::{Draft, DraftState};
@@ -72,7 +73,11 @@ pub(super) struct SavedSharing {
     /// Releases up to 0.7.0 neither write nor read the fields from here on.
     #[serde(deserialize_with = "read_if_there")]
     pub(super) keeps_offsets: bool,
-    pub(super) base_opened: SavedOpenTime,
+    /// The time at which the file was last known to have its name.
+    pub(super) named_at: SavedOpenTime,
+    /// Releases up to 0.8.0 neither write nor read this.
+    #[serde(deserialize_with = "read_if_there")]
+    pub(super) unlinked: Option<Unlinked>,
 }
 
 impl SavedSharing {
@@ -80,7 +85,8 @@ impl SavedSharing {
         self.unsent.is_none()
             && self.former_size.is_none()
             && !self.keeps_offsets
-            && self.base_opened.is_none()
+            && self.named_at.is_none()
+            && self.unlinked.is_none()
     }
 }
 
@@ -323,7 +329,8 @@ impl DraftRecord {
                 unsent: state.others.appends().cloned(),
                 former_size: state.former.as_ref().map(|former| former.size()),
                 keeps_offsets: state.others.keeps_offsets(),
-                base_opened: SavedOpenTime::of(state.base.as_deref()),
+                named_at: SavedOpenTime::from_time(state.identity.named_at()),
+                unlinked: state.identity.unlinked(),
             },
         };
         if let SendProgress::Stored(version) = &state.progress {
@@ -331,7 +338,8 @@ impl DraftRecord {
             content.mark_committed();
             saved.content = Some(Cow::Owned(content.copy_for_note()));
             saved.base = Some(version.saved_version());
-            saved.sharing.base_opened = SavedOpenTime::of(Some(version));
+            saved.sharing.named_at = SavedOpenTime::of(Some(version));
+            saved.sharing.unlinked = None;
             saved.retained_note = None;
             saved.sharing.unsent = None;
             (saved.attributes, saved.change) = Default::default();

@@ -1,6 +1,7 @@
 //! Files that several clients write, each while it holds a lock.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, FileId, Refusal};
@@ -17,14 +18,13 @@ use crate::{ClusterLocks, LockLease};
 
 use super::appending::CaughtUp;
 use super::life::Purpose;
-use super::other_writers::WriteAction;
 use super::{Draft, DraftState};
 
 /// The lease under which a file was locked.
 #[derive(Debug)]
 pub(super) enum HeldLock {
     Cluster(Box<ClusterLocks>, u64),
-    Volume(Arc<LockLease>),
+    Until(Arc<LockLease>),
 }
 
 impl ChangeService {
@@ -37,22 +37,50 @@ impl ChangeService {
             .find_target(path)
             .await?
             .ok_or_else(not_a_file)?;
+        let start = self.open_start();
         let attr = self.metadata.look_up(path).await?;
-        let writer = self.open_existing(&target, attr, Purpose::Shared).await?;
+        let writer = self
+            .open_existing(&target, attr, Purpose::Shared, start)
+            .await?;
         Ok(Arc::clone(writer.draft()))
     }
 }
 
 impl Draft {
-    /// Notes that the file is written under a lock with this `lease`. After its end, a volume takes the
-    /// changes only if nobody else has written the file.
+    /// Notes that the file is written under a lock with this `lease`. After its end, the store takes
+    /// the changes only if nobody else has written the file.
     pub fn note_lock(&self, locks: &ClusterLocks, lease: u64) {
         self.state().lock_lease = Some(HeldLock::Cluster(Box::new(locks.clone()), lease));
     }
 
     /// Does the same as [`note_lock`](Self::note_lock) for a lock that the volume keeps.
     pub fn note_lease(&self, lease: &Arc<LockLease>) {
-        self.state().lock_lease = Some(HeldLock::Volume(Arc::clone(lease)));
+        self.state().lock_lease = Some(HeldLock::Until(Arc::clone(lease)));
+    }
+
+    /// Reports whether the file was ever locked between hosts through this draft.
+    #[doc(hidden)]
+    pub fn is_locked(&self) -> bool {
+        self.state().others.is_locked()
+    }
+
+    /// Reports whether a handle may write the draft.
+    #[doc(hidden)]
+    pub fn has_writers(&self) -> bool {
+        self.life().handles() > 0
+    }
+
+    /// Records that one more inode shows the draft.
+    #[doc(hidden)]
+    pub fn note_view(&self) {
+        self.views.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns a number that stays the same while all changes of the bytes pass through the one inode
+    /// that shows the draft; `None` if several do.
+    #[doc(hidden)]
+    pub fn stamp(&self) -> Option<u64> {
+        (self.views.load(Ordering::Relaxed) <= 1).then(|| self.state().stamp)
     }
 
     /// Reports whether the file is written under a lock, and others cannot hold that by now.
@@ -60,7 +88,7 @@ impl Draft {
         let state = self.state();
         let is_lost = match &state.lock_lease {
             Some(HeldLock::Cluster(locks, lease)) => locks.is_over(*lease),
-            Some(HeldLock::Volume(lease)) => lease.is_over(),
+            Some(HeldLock::Until(lease)) => lease.is_over(),
             None => false,
         };
         state.others.is_locked() && !is_lost
@@ -76,12 +104,15 @@ impl Draft {
             let _lock = self.lock().await;
             self.state().others.on_lock();
             self.flush_locked().await?;
-            Ok(self.state().others.take_merged())
+            let mut state = self.state();
+            let stamp = state.stamp;
+            Ok(std::mem::replace(&mut state.shared_stamp, stamp) != stamp)
         })
     }
 
-    /// Makes the store's present version the base, if the draft has no changes of its own. If the file was removed,
-    /// renamed or replaced, the draft stays as it is.
+    /// Makes the store's present version the base. Changes of the draft are merged with it if the file is
+    /// [shared](Self::share). The draft stays as it is if it has other changes, or if the file was removed, renamed or
+    /// replaced.
     ///
     /// # Errors
     /// An error of the store.
@@ -91,7 +122,7 @@ impl Draft {
                 return self.advance(file.stat_fresh().await?).await;
             }
             let _lock = self.lock().await;
-            let is_own = self.is_changed() || self.shows_former_file();
+            let is_own = (self.is_changed() && !self.is_locked()) || self.shows_former_file();
             let Some(path) = self.path().filter(|_| !is_own) else {
                 return Ok(());
             };
@@ -100,30 +131,17 @@ impl Draft {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
                 Err(error) => return Err(error),
             };
-            if self.below() != Some(file.id) && self.check_name(&path).await {
-                let base = self.service.reading.handle(file, attr);
-                self.state().replace_base(Arc::new(base));
+            if self.below() == Some(file.id) || !self.is_same_file(Some(file.id)).await {
+                return Ok(());
             }
+            if self.is_changed() {
+                // Another program on this host has written under a lock of its own.
+                return Box::pin(self.merge_present()).await;
+            }
+            let base = self.service.reading.handle(file, attr);
+            self.state().replace_base(Arc::new(base));
             Ok(())
         })
-    }
-
-    /// Reports whether the draft's file still has the name `path`, and records it if not. Must be
-    /// called after the version there was looked up, since a rename is announced before it is made.
-    pub(super) async fn check_name(&self, path: &str) -> bool {
-        let metadata = &self.service.metadata;
-        let base = self.state().base.clone();
-        let since = self.state().new_since;
-        let was_unlinked = match base {
-            _ if self.inode().is_some() => false,
-            Some(base) => base.was_unlinked(path).await,
-            None => Box::pin(metadata.was_unlinked_by_others(path, FileId([0; 16]), since)).await,
-        };
-        let mut state = self.state();
-        if was_unlinked {
-            state.others.on_unlinked();
-        }
-        !state.others.is_unlinked()
     }
 
     /// Makes exactly the version `to` the base, if that is still `from` and the draft has no changes of its own.
@@ -155,15 +173,8 @@ impl Draft {
     /// Merges the changes of other clients, for a caller that has locked the draft and found bytes of the base version
     /// gone.
     pub(super) async fn merge_locked(&self) -> Result<(), ClientError> {
-        let path = self.path().ok_or_else(|| self.stale())?;
-        let target = self
-            .service
-            .cluster
-            .find_target(&path)
-            .await?
-            .ok_or_else(|| self.stale())?;
         let before = self.below();
-        self.merge(&target).await?;
+        self.merge_present().await?;
         // If the version is the same, the missing bytes will not come back.
         match self.below() != before {
             true => Ok(()),
@@ -171,28 +182,42 @@ impl Draft {
         }
     }
 
+    /// Does the same as [`merge`](Self::merge) outside an upload, as far as the changes allow it.
+    async fn merge_present(&self) -> Result<(), ClientError> {
+        if self.state().content.has_released() {
+            return Ok(());
+        }
+        let path = self.path().ok_or_else(|| self.stale())?;
+        let target = self.service.cluster.find_target(&path).await?;
+        self.merge(&target.ok_or_else(|| self.stale())?).await?;
+        Ok(())
+    }
+
     /// Fetches the store's present version, and puts the bytes written here behind it or over it.
-    /// Returns `None` if they have no place, because the file was removed or is another one.
+    /// Returns `None` if they have no place, because the file was removed or is another one, or their
+    /// lock is lost.
     pub(super) async fn merge(&self, target: &Target) -> Result<Option<CaughtUp>, ClientError> {
         if self.state().only_appends() && self.is_changed() {
             return Box::pin(self.catch_up(target)).await.map(Some);
         }
-        let stored = target.stat(self.inode()).await?;
-        self.check_name(&target.path).await;
-        let action = {
-            let mut state = self.state();
-            let base_len = state.content.base();
-            state.others.place_writes(base_len)
+        let stored = match target.stat(self.inode()).await? {
+            Some(metadata) => Some(self.open_stored(target, metadata)?.1),
+            None => None,
         };
-        match (action, stored) {
-            // Clients that hold locks on different ranges write at the same time, while stores only
-            // take whole objects. So each lays its own ranges over the version of the others.
-            (WriteAction::Merge, Some(stored)) => {
-                self.rebase_onto(self.open_stored(target, stored)?.1)
-            }
-            (WriteAction::Replace, _) => return Ok(Some(CaughtUp::ToSend)),
-            (WriteAction::Merge, None) | (WriteAction::Fail, _) => return Ok(None),
+        let is_same = self
+            .is_same_file(stored.as_ref().map(FileHandle::file_id))
+            .await;
+        let Some(stored) = stored.filter(|_| is_same) else {
+            return Ok(None);
+        };
+        // Asked after the store, so that its version cannot be that of the lock's next holder.
+        if self.is_changed() && !self.holds_lock() && self.below() != Some(stored.file_id()) {
+            self.strand();
+            return Ok(None);
         }
+        // Clients that hold locks on different ranges write at the same time, while stores only take
+        // whole objects. So each lays its own ranges over the version of the others.
+        self.rebase_onto(stored);
         if let Some(begun) = self.first_line().await? {
             self.note(begun).await;
         }
@@ -215,8 +240,9 @@ impl Draft {
         }
         state.shown = base.attr().clone();
         state.base = Some(Arc::new(base));
-        let is_unannounced = state.patches();
-        state.others.on_merged(is_unannounced);
+        state.confirm_name();
+        state.stamp = rand::random();
+        state.others.on_merged();
         state.upload.abort();
     }
 }
@@ -228,6 +254,7 @@ impl DraftState {
         self.content = ContentMap::of_base(self.shown.size);
         self.staged = Staged::new();
         self.base = Some(base);
+        self.stamp = rand::random();
         self.upload = UploadState::None;
     }
 }

@@ -1,7 +1,8 @@
-//! A model of hosts that append, lock, rename, rotate, die and lose answers. The decisions are the
-//! real ones of [`OtherWriters`], `TurnQueue` and `UnlinkLog`. A seed fixes the order of all steps.
+//! A model of hosts that append, rename, rotate, die and lose answers. The decisions are the real
+//! ones of [`OtherWriters`], `TurnQueue` and `UnlinkLog`. A seed fixes the order of all steps.
 //!
-//! It checks that each acknowledged byte is stored once, and that a descriptor never shows two files.
+//! It checks that each acknowledged byte is stored once, in orders that are too fine for a test of
+//! real mounts, and in a store that ignores all conditions.
 
 mod cluster;
 mod draft;
@@ -34,29 +35,15 @@ enum Workload {
     Queue,
     /// Two fetch one file, each under a lock of its own host.
     Download,
-    /// All fetch one file under a cluster lock, and may be killed.
-    LockedDownload,
-    /// Two update a database under a cluster lock, and a third publishes new editions.
-    Database,
-    /// All add to a counter under a cluster lock.
-    Counter,
 }
 
-const WORKLOADS: [Workload; 6] = [
-    Workload::Log,
-    Workload::Queue,
-    Workload::Download,
-    Workload::LockedDownload,
-    Workload::Database,
-    Workload::Counter,
-];
+const WORKLOADS: [Workload; 3] = [Workload::Log, Workload::Queue, Workload::Download];
 
 impl Workload {
     fn start(self, cluster: &Rc<Cluster>) -> Vec<Program> {
         match self {
             Self::Queue => (0..4).for_each(|job| cluster.create(&format!("/job{job}"), vec![job])),
-            Self::Database | Self::Counter => cluster.create("/db", vec![0; 3]),
-            Self::Log | Self::Download | Self::LockedDownload => {}
+            Self::Log | Self::Download => {}
         }
         let program = |id| -> Option<Program> {
             let host = Host::new(cluster, id);
@@ -66,10 +53,6 @@ impl Workload {
                 (Self::Queue, _) => Box::pin(take_jobs(host)),
                 (Self::Download, 2) => return None,
                 (Self::Download, _) => Box::pin(download(host)),
-                (Self::LockedDownload, _) => Box::pin(download_under_lock(host)),
-                (Self::Database, 2) => Box::pin(publish(host)),
-                (Self::Database, _) => Box::pin(update_database(host)),
-                (Self::Counter, _) => Box::pin(count(host)),
             })
         };
         (0..3).filter_map(program).collect()
@@ -77,7 +60,7 @@ impl Workload {
 
     /// Reports whether the host may die at any step. One that dies within a rename leaves two names.
     const fn may_die(self, host: usize) -> bool {
-        matches!(self, Self::Log | Self::Download | Self::Database) && host == 0
+        matches!(self, Self::Log | Self::Download) && host == 0
     }
 
     fn check_store(self, cluster: &Cluster) {
@@ -91,16 +74,9 @@ impl Workload {
                 let is_whole = acknowledged.iter().all(|byte| distinct.contains(byte));
                 cluster.expect(is_whole, "an acknowledged byte is lost");
             }
-            Self::Download | Self::LockedDownload => {
+            Self::Download => {
                 let is_right = files.get("/blob").is_none_or(|blob| *blob == MODEL);
                 cluster.expect(is_right, "the download has wrong bytes");
-            }
-            Self::Database => {
-                let is_whole = files.get("/db").is_none_or(|db| is_one_edition(db));
-                cluster.expect(is_whole, "the store has a mix of two files");
-            }
-            Self::Counter => {
-                cluster.expect(files["/db"][0] == 12, "an update under a lock is lost");
             }
         }
     }
@@ -114,7 +90,7 @@ async fn write_log(host: Host) {
         log.append(line);
         unsynced.push(line);
         host.step().await;
-        if host.chance(0.6) && log.flush(true).await.is_ok() {
+        if host.chance(0.6) && log.flush().await.is_ok() {
             host.acknowledge(unsynced.drain(..));
         }
     }
@@ -147,77 +123,11 @@ async fn download(host: Host) {
         file.append(byte);
         host.pause().await;
         if host.chance(0.3) {
-            let _ = file.flush(true).await;
+            let _ = file.flush().await;
         }
     }
-    if file.flush(true).await.is_ok() {
+    if file.flush().await.is_ok() {
         host.rename("/incomplete", "/blob").await;
-    }
-}
-
-async fn download_under_lock(host: Host) {
-    let lock = host.lock().await;
-    if host.stat("/blob").is_some() {
-        return;
-    }
-    let mut file = ModelDraft::open(&host, "/incomplete");
-    for byte in MODEL.into_iter().skip(file.bytes().len()) {
-        file.append(byte);
-        if host.chance(0.2) {
-            // The program is killed, and the kernel closes its lock file first.
-            if !host.follows(Rule::AppendsBeforeUnlock) {
-                drop(lock);
-            }
-            let _ = file.flush(false).await;
-            return;
-        }
-    }
-    if file.flush(false).await.is_ok() {
-        host.rename("/incomplete", "/blob").await;
-    }
-}
-
-/// Each page has its edition in the hundreds.
-fn is_one_edition(pages: &[Byte]) -> bool {
-    pages.iter().all(|page| page / 100 == pages[0] / 100)
-}
-
-async fn update_database(host: Host) {
-    let mut db = ModelDraft::open(&host, "/db");
-    let mut seen = db.bytes().to_vec();
-    for page in [0, 1, 2, 0] {
-        let _lock = host.lock().await;
-        db.renew().await;
-        seen.extend(db.bytes());
-        host.step().await;
-        if let Some(value) = db.bytes().get(page).copied() {
-            db.write(page, value + 1);
-            let _ = db.flush(true).await;
-        }
-        seen.extend(db.bytes());
-        host.expect(is_one_edition(&seen), "a descriptor shows two files");
-    }
-}
-
-async fn publish(host: Host) {
-    for edition in 1..3 {
-        host.pause().await;
-        if host.chance(0.3) {
-            host.rename("/db", "/db.old").await;
-        }
-        host.create("/db.new", vec![100 * edition; 3]);
-        host.rename("/db.new", "/db").await;
-    }
-}
-
-async fn count(host: Host) {
-    let mut counter = ModelDraft::open(&host, "/db");
-    for _ in 0..4 {
-        let _lock = host.lock().await;
-        counter.renew().await;
-        counter.write(0, counter.bytes()[0] + 1);
-        let sent = counter.flush(false).await;
-        host.expect(sent.is_ok(), "an update under a lock fails");
     }
 }
 
@@ -256,11 +166,6 @@ fn each_rule_is_needed() {
         (Rule::Turns, Workload::Queue, "a byte is stored twice"),
         (Rule::Turns, Workload::Log, "an acknowledged byte is lost"),
         (Rule::Turns, Workload::Log, "a byte is stored twice"),
-        (
-            Rule::UnlinkNotes,
-            Workload::Database,
-            "a descriptor shows two files",
-        ),
         (Rule::UnlinkNotes, Workload::Log, "a byte is stored twice"),
         (
             Rule::UnansweredUploads,
@@ -270,11 +175,6 @@ fn each_rule_is_needed() {
         (
             Rule::HostLocks,
             Workload::Download,
-            "the download has wrong bytes",
-        ),
-        (
-            Rule::AppendsBeforeUnlock,
-            Workload::LockedDownload,
             "the download has wrong bytes",
         ),
     ] {

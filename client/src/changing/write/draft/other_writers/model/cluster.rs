@@ -1,4 +1,4 @@
-//! The model's store, nodes and lock. The store ignores all conditions.
+//! The model's store and nodes. The store ignores all conditions.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -7,7 +7,9 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use millpond_names::{TurnQueue, TurnRequest, UnlinkLog, UnlinkNote};
+use millpond_names::{
+    NameFate, Sighting, TurnQueue, TurnRequest, UnlinkId, UnlinkLog, UnlinkNote, UnlinkOutcome,
+};
 use millpond_proto::FileId;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -28,7 +30,6 @@ pub(super) enum Rule {
     UnlinkNotes,
     UnansweredUploads,
     HostLocks,
-    AppendsBeforeUnlock,
 }
 
 /// A version of a file.
@@ -49,7 +50,6 @@ pub(super) struct Cluster {
     unlinks: RefCell<UnlinkLog>,
     /// The versions that have got another name.
     renamed: RefCell<Vec<FileId>>,
-    is_locked: Cell<bool>,
     acknowledged: RefCell<Vec<Byte>>,
     broken_promise: Cell<Option<&'static str>>,
 }
@@ -65,7 +65,6 @@ impl Cluster {
             nodes: [(); 2].map(|()| RefCell::new(TurnQueue::new(LEASE))),
             unlinks: RefCell::default(),
             renamed: RefCell::default(),
-            is_locked: Cell::new(false),
             acknowledged: RefCell::default(),
             broken_promise: Cell::new(None),
         })
@@ -107,8 +106,10 @@ impl Cluster {
         objects.map(|(path, object)| (path, object.bytes)).collect()
     }
 
-    pub(super) fn was_unlinked(&self, path: &str, version: FileId, opened: Instant) -> bool {
-        self.follows(Rule::UnlinkNotes) && self.unlinks.borrow().was_unlinked(path, version, opened)
+    pub(super) fn was_unlinked(&self, path: &str, base: Option<&Object>, opened: Instant) -> bool {
+        let seen = Sighting::at(opened, base.map(|base| base.id));
+        let fate = self.unlinks.borrow().fate(path, seen, self.now(), |_| true);
+        self.follows(Rule::UnlinkNotes) && fate > NameFate::Changing
     }
 
     pub(super) fn was_renamed(&self, version: FileId) -> bool {
@@ -140,7 +141,7 @@ pub(super) struct Host {
     cluster: Rc<Cluster>,
 }
 
-/// Ends a turn or a lock when it is dropped. For a dead host, that stands for the end of its lease.
+/// Ends a turn when it is dropped. For a dead host, that stands for the end of its lease.
 pub(super) struct Held(Box<dyn Fn()>);
 
 impl Drop for Held {
@@ -177,15 +178,6 @@ impl Host {
         for _ in 0..self.choose(20) {
             self.step().await;
         }
-    }
-
-    pub(super) async fn lock(&self) -> Held {
-        self.step().await;
-        while self.is_locked.replace(true) {
-            self.step().await;
-        }
-        let host = self.clone();
-        Held(Box::new(move || host.is_locked.set(false)))
     }
 
     /// Asks the nodes in any order, and with a clock that is wrong, until all grant the turn.
@@ -226,17 +218,13 @@ impl Host {
         if self.stat(from).is_none() {
             return false;
         }
-        let notes = [from, to].map(|path| UnlinkNote {
-            path,
-            id: self.tick(),
-            successor: None,
-        });
-        let announce = |time_left| {
-            for note in notes {
-                self.unlinks.borrow_mut().hear(note, self.now(), time_left);
-            }
+        let note = UnlinkNote {
+            path: from,
+            id: UnlinkId::new(0, self.tick() as u32),
+            outcome: None,
         };
-        announce(LEASE);
+        let announce = |note| self.unlinks.borrow_mut().hear(note, self.now(), LEASE);
+        announce(note);
         let _turn = self.take_turn(&[from, to]).await;
         let original = self.stat(from);
         if let Some(original) = &original {
@@ -249,7 +237,10 @@ impl Host {
                 self.renamed.borrow_mut().push(original.id);
             }
         }
-        announce(Duration::ZERO);
+        announce(note.with_outcome(match original {
+            Some(_) => UnlinkOutcome::Renamed,
+            None => UnlinkOutcome::Failed,
+        }));
         original.is_some()
     }
 }

@@ -1,0 +1,137 @@
+//! Gives a name another inode exactly when it holds another file.
+//!
+//! The client [knows](millpond_client::Draft::check_name) whether another host has removed, replaced
+//! or renamed an open file, also if the new one has the same bytes. Until then it is the same file,
+//! and keeps its inode for programs that take turns with other hosts under locks. Other readers
+//! must keep their version, and so [lose the name](super::version_switch) when it is rewritten.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use millpond_client::{ClientError, Draft, FileHandle};
+use millpond_proto::ErrorKind;
+
+use crate::adapter::getattr::open_attributes;
+use crate::inode::VersionEnd;
+use crate::kernel_cache::files;
+use crate::lock_scope;
+use crate::mount_state::MountState;
+
+/// The first bytes of an SQLite database.
+const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
+
+/// Takes the name from `ino` if another host has unlinked the file of its `draft`. Reports whether
+/// that is so.
+pub(super) async fn detach_unlinked_draft(mount: &MountState, ino: u64, draft: &Draft) -> bool {
+    draft.check_name().await;
+    let is_unlinked = draft.is_unlinked();
+    if is_unlinked {
+        mount.inodes.lock().detach(ino);
+    }
+    is_unlinked
+}
+
+/// Takes the name `path` from `ino` if its handles read a stored version whose file was unlinked,
+/// so that they do not see what is written to the next one. Reports whether that is so.
+pub(super) async fn detach_unlinked_readers(mount: &MountState, ino: u64, path: &str) -> bool {
+    let Some(file) = stored_version(mount, ino) else {
+        return false;
+    };
+    let is_unlinked = Box::pin(file.was_unlinked(path, file.file_id())).await;
+    if is_unlinked {
+        mount.inodes.lock().detach(ino);
+    }
+    is_unlinked
+}
+
+/// Reports whether the handles of `ino` follow what other hosts write in place to the file `path`:
+/// because one of them has taken a lock that holds between hosts, or is certain to.
+pub(super) async fn follows_writes(mount: &MountState, ino: u64, path: &str) -> bool {
+    let (group, draft) = {
+        let mut inodes = mount.inodes.lock();
+        (inodes.handle_group(ino), inodes.draft(ino))
+    };
+    if group.was_locked.load(Ordering::Relaxed) || draft.as_ref().is_some_and(|it| it.is_locked()) {
+        return true;
+    }
+    // SQLite notes the inode number when it opens a database, and locks only at the first query.
+    // It never writes again if the number has changed by then.
+    let may_lock = |it: &Arc<Draft>| it.has_writers() && lock_scope::is_cluster_wide(mount, path);
+    let Some(draft) = draft.filter(may_lock) else {
+        return false;
+    };
+    let len = SQLITE_HEADER.len() as u32;
+    let header = match draft.try_read(0, len) {
+        Some(header) => Ok(header),
+        None => async { mount.fs.open(path).await?.read(0, len).await }.await,
+    };
+    header.is_ok_and(|header| header == SQLITE_HEADER)
+}
+
+/// Moves the handles of `ino` to the version that `path` has now, and has the kernel drop their
+/// pages. Returns `false`, and leaves them as they are, if that is another file.
+pub(super) async fn follow_writes(
+    mount: &Arc<MountState>,
+    ino: u64,
+    path: &str,
+) -> Result<bool, ClientError> {
+    let (shown, _) = open_attributes(mount, ino);
+    let (left, open) = {
+        let inodes = mount.inodes.lock();
+        (inodes.pinned_version(ino), inodes.draft(ino))
+    };
+    let draft = match (open, stored_version(mount, ino)) {
+        (Some(draft), _) => Some(draft),
+        (None, Some(file)) => later_version(mount, &file, path).await?,
+        (None, None) => None,
+    };
+    let (Some(draft), Some(left), Some(shown)) = (draft, left, shown) else {
+        return Ok(false);
+    };
+    {
+        // The kernel fills the last page with zeros, and has to drop it before it learns a new size.
+        let mut inodes = mount.inodes.lock();
+        inodes.begin_switch(ino, &draft, left, shown);
+        inodes.expect_end(ino, VersionEnd::new(left, &[]));
+    }
+    let renewed = draft.renew().await;
+    if draft.below() != Some(left) {
+        files::report_rewrite(mount, ino, &draft, shown.size).await;
+    }
+    mount.inodes.lock().finish_switch(ino);
+    renewed.map(|()| !draft.is_unlinked() && !draft.is_removed() && !draft.shows_former_file())
+}
+
+/// Returns a draft of the version that `path` has now, if that is a later one of the open `file`.
+pub(super) async fn later_version(
+    mount: &MountState,
+    file: &FileHandle,
+    path: &str,
+) -> Result<Option<Arc<Draft>>, ClientError> {
+    let found = mount.fs.look_up(path).await?;
+    // A changed draft on this host has no version, and may be over a later one.
+    if found
+        .attr
+        .is_none_or(|attr| !attr.is_file() || attr.file_id == Some(file.file_id()))
+    {
+        return Ok(None);
+    }
+    let draft = match mount.fs.follow(path).await {
+        Ok(draft) => draft,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let Some(present) = draft.below() else {
+        return Ok(None);
+    };
+    Ok((!file.was_unlinked(path, present).await).then_some(draft))
+}
+
+/// Returns the stored version that the handles of `ino` read; `None` if it is closed or has a draft.
+fn stored_version(mount: &MountState, ino: u64) -> Option<Arc<FileHandle>> {
+    if !mount.inodes.lock().reads_stored_version(ino) {
+        return None;
+    }
+    let mut handles = mount.open.files.all().into_iter();
+    handles.find(|open| open.ino == ino)?.file.clone()
+}
