@@ -59,6 +59,9 @@ pub(super) async fn take(
     };
     let taken = taken.await;
     file.table.end_wait(wanted.owner);
+    if taken.is_err() {
+        (file.table).edit(file.ino, |held| held.forget_unless_holder(wanted.owner));
+    }
     taken
 }
 

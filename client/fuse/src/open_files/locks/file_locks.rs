@@ -179,8 +179,8 @@ impl FileLocks {
         for family in change.families.iter() {
             self.cut(change.owner, family, change.range);
         }
-        if change.kind.is_none() && change.range == LockRange::WHOLE && !self.holds(change.owner) {
-            self.owners.remove(&change.owner);
+        if change.kind.is_none() && change.range == LockRange::WHOLE {
+            self.forget_unless_holder(change.owner);
         }
         for mut lock in change.locks() {
             let joins = |held: &mut Lock| {
@@ -190,6 +190,12 @@ impl FileLocks {
             let joined = self.locks.extract_if(.., joins);
             lock.range = joined.fold(change.range, |all, held| all.union(held.range));
             self.locks.push(lock);
+        }
+    }
+
+    pub(crate) fn forget_unless_holder(&mut self, owner: u64) {
+        if !self.holds(owner) {
+            self.owners.remove(&owner);
         }
     }
 
