@@ -1,0 +1,66 @@
+"""The sentences of the manual that allow more than one result. A test finds each in its page."""
+
+from enum import Enum
+
+SEMANTICS = "reference/semantics.md"
+CALLS = "reference/system-calls.md"
+GATEWAY = "reference/s3-api.md"
+VOLUMES = "optional/volumes.md"
+VOLUME_RULES = "reference/volumes.md"
+
+
+class Allowance(Enum):
+    # Files that are open while another host changes them.
+    OLD_VERSION_IS_GONE = SEMANTICS, "the old version as far as it is cached, and then gets `ESTALE`"
+    DELETED_VERSION_IS_GONE = SEMANTICS, "as far as it is cached, and then gets `ESTALE` or `ENOENT`"
+    FOLLOWS_GROWTH = SEMANTICS, "and the new file begins with those bytes"
+    FOLLOWS_LOCKED_FILE = CALLS, "The new holder sees that also through a descriptor that was open all the time"
+    OWN_LINES_MOVE = SEMANTICS, "it sees that host's new lines right behind the version that the host knows"
+    OWN_DATA_OR_THEIRS = SEMANTICS, "it sees written data at once, through any descriptor or mapping"
+    RENAMED_WHILE_WRITTEN = SEMANTICS, "or its `fsync` or `close` fails with `ESTALE`"
+    NOBODY_HAS_HEARD = SEMANTICS, "if neither the mount's process nor any running cache node has heard of it"
+    FILE_IN_DOUBT = SEMANTICS, "in doubt"
+    WHOLE_FILE_OR_RANGES = SEMANTICS, "the last `close` wins, with its whole file"
+    PUT_REPLACES = SEMANTICS, "a file is removed or replaced while it is open for writing"
+    NEW_FILE_IS_NOT_STORED = CALLS, "a new file reaches the store only when it is closed"
+    PREFIX_DISAPPEARS = GATEWAY, "a prefix disappears with its last object"
+
+    # The moment of an upload.
+    ANY_CLOSE_UPLOADS = CALLS, "A `close` uploads a file only if its process has opened the file or written to it"
+    RENAME_UPLOADS = SEMANTICS, "It never drops data for which `close`, `fsync` or `rename` has succeeded"
+    LOCK_UPLOADS = CALLS, "Before the lock passes on, the store gets everything that was written to the locked file"
+    APPENDS_UNDER_LOCK = CALLS, "is stored before the lock ends or changes"
+    LOG_UPLOADS = SEMANTICS, "is uploaded every `--log-interval` while it changes"
+    TRUNCATE_IS_STAGED = SEMANTICS, "unless the file is open for writing on this mount"
+    AFTER_A_FAILURE = SEMANTICS, "the file has to be opened again"
+
+    # Appends.
+    APPENDS_FOLLOW_PATH = SEMANTICS, "Each upload puts the host's new bytes at the end of the file that the path has"
+    SAME_DOWNLOAD = SEMANTICS, "bytes that the store already has at the same offset are not sent again"
+    DOWNLOAD_WAS_RENAMED = SEMANTICS, "has renamed the file meanwhile, the other gets `ESTALE` or `ENOENT`"
+    EQUAL_BYTES_KEPT_ONCE = SEMANTICS, "another host has put exactly the same bytes at the same place"
+    PLACE_IS_UNKNOWN = SEMANTICS, "If a host cannot tell where its bytes belong"
+
+    # Locks.
+    LOCK_ENDS_LATE = CALLS, "A lock ends** when its file is closed or its process dies"
+    LOCK_STAYS_AT_PATH = CALLS, "A cluster lock belongs to a path"
+    LEASE_HAS_ENDED = CALLS, "If the mount dies or loses all coordinators, its locks end after a lease"
+    LOST_LOCK_STOPS_WRITES = CALLS, "A mount that has lost a lock stops the program from writing on"
+    NO_COORDINATOR = CALLS, "While no coordinator answers**, new locks fail with `ENOLCK`"
+
+    # Volumes.
+    VOLUME_FLUSHES = VOLUMES, "Open files are also stored about every 5 s"
+    VOLUME_READ_MIXES = VOLUMES, "A read during another host's flush can return a mix of old and new bytes"
+    VOLUME_APPENDS_COLLIDE = VOLUMES, "Two hosts that append to a file can overwrite each other's data"
+    VOLUME_SESSION_ENDS = VOLUME_RULES, "counts as dead, and the blocks of its unfinished writes are deleted"
+
+    # After these, the model stops comparing. Hosts must still agree with the store at rest.
+    RENAME_IS_NOT_ATOMIC = CALLS, "Others see both directories incomplete meanwhile"
+    DIRECTORY_HIDES_FILE = CALLS, "only the directory `a`. It hides the object `a`"
+    CHANGED_OUTSIDE = SEMANTICS, "By default, you see it after a time to live (TTL) of one second"
+    MAPPINGS_WRITE_PAGES = SEMANTICS, "Data that you write through `mmap`"
+    OPEN_DIRECTORY = SEMANTICS, "A descriptor of a directory stays with its path"
+
+    def __init__(self, page: str, sentence: str) -> None:
+        self.page = page
+        self.sentence = sentence

@@ -1,0 +1,228 @@
+"""The names of an object store: those that it has, and the new files that only one host shows."""
+
+from functools import cached_property
+
+from model.allowances import Allowance
+from model.choices import Undecided
+from model.copies import Copy
+from model.files import Change, Node, is_within, moved
+from model.names import NameRules
+from model.uploads import UploadRules
+from steps import Answer
+
+
+class ObjectNameRules(UploadRules, NameRules[Copy]):
+    @cached_property
+    def drafts(self) -> dict[str, Copy | None]:
+        """The answers of `draft_at`, which stay the same during one call."""
+        return {}
+
+    def own_copies(self) -> list[Copy]:
+        return [copy for copy in self.world.files() if copy.host == self.host and not copy.is_abandoned]
+
+    def draft_at(self, path: str) -> Copy | None:
+        """Returns the copy with unsent changes that this host shows at `path`."""
+        if path not in self.drafts:
+            self.drafts[path] = self.choose_draft(path)
+        return self.drafts[path]
+
+    def choose_draft(self, path: str) -> Copy | None:
+        dirty = [copy for copy in self.own_copies() if copy.is_dirty and not copy.is_removed_here]
+        for copy in sorted(dirty, key=lambda copy: not copy.is_current):
+            if copy.path == path:
+                self.may_be_unaware(copy)
+            if copy.place == path and copy.is_current:
+                return copy
+            # The promise that all hosts see a change contradicts the one that a mount shows its own writes.
+            is_candidate = copy.place == path or (copy.path == path and copy.only_appends)
+            if is_candidate and self.choices.may(Allowance.OWN_DATA_OR_THEIRS):
+                return self.may_follow(copy)
+        return None
+
+    def may_be_unaware(self, copy: Copy) -> None:
+        """Lets a host that was not told of a removal or rename take the path for its file."""
+        is_gone = copy.place != copy.path and not copy.is_removed_here
+        if is_gone and self.world.may_be_untold and self.choices.may(Allowance.NOBODY_HAS_HEARD):
+            copy.place = copy.path
+            copy.is_moved_elsewhere = False
+            self.outdate(copy)
+
+    def may_follow(self, copy: Copy) -> Copy:
+        """Moves an outdated copy to the stored version, where the manual allows that."""
+        stored = self.world.names.get(copy.place or "")
+        if stored is None or stored.kind != "file" or copy.is_abandoned or not self.is_behind(copy):
+            return copy
+        has_grown = stored.data.startswith(copy.base or "")
+        if copy.has_unprotected_changes and stored.data != copy.base:
+            return copy
+        if copy.has_tried_lock:
+            allowance = Allowance.FOLLOWS_LOCKED_FILE
+        elif copy.only_appends and not (copy.is_common_download and self.step.verb in ("append", "fsync", "close")):
+            allowance = Allowance.OWN_LINES_MOVE
+        elif has_grown and not copy.is_dirty and not copy.is_common_download:
+            allowance = Allowance.FOLLOWS_GROWTH
+        else:
+            return copy
+        return self.follow(copy, stored) if self.choices.may(allowance) else copy
+
+    def is_behind(self, copy: Copy) -> bool:
+        """Tells whether the store or another copy of the same host has more of the file."""
+        return copy.is_outdated or bool(self.twins(copy))
+
+    def twins(self, copy: Copy) -> list[Copy]:
+        others = (other for other in self.copies_at(copy.place or "") if other is not copy)
+        return [other for other in others if other.host == copy.host and not other.is_outdated]
+
+    def follow(self, copy: Copy, stored: Node) -> Copy:
+        """Moves `copy` to the stored version, and joins it with the host's other copy of that."""
+        if copy.is_outdated and any(change.kind == "map-write" for change in copy.changes):
+            raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
+        for twin in self.twins(copy):
+            copy.changes += twin.changes
+            copy.has_appender |= twin.has_appender
+            copy.was_locked |= twin.was_locked
+            copy.has_tried_lock |= twin.has_tried_lock
+            copy.append_locks |= twin.append_locks
+            for descriptor in self.world.descriptors_of(twin):
+                descriptor.file = copy
+        copy.rebase(stored)
+        return copy
+
+    def entry(self, path: str) -> Node | None:
+        stored = self.world.names.get(path)
+        draft = self.draft_at(path)
+        if draft and stored and stored.kind != "file":
+            raise Undecided(Allowance.DIRECTORY_HIDES_FILE)
+        return draft.node if draft else stored
+
+    def paths(self) -> set[str]:
+        own = (path for copy in self.own_copies() for path in (copy.path, copy.place) if path)
+        return {*self.world.names, *own}
+
+    def inode_at(self, path: str) -> int | None:
+        """Returns the number that `path` must have on this host, because a descriptor has it."""
+        for descriptor in self.world.descriptors.values():
+            copy = descriptor.file
+            if copy.host == self.host and copy.place == path and copy.is_in_place and descriptor.keeps_inode:
+                return descriptor.inode
+        return None
+
+    def describe(self, path: str, node: Node) -> Answer:
+        return Answer(kind="file", size=len(node.data), mode=node.mode, time=node.time, inode=self.inode_at(path))
+
+    def copy_to_change(self, path: str) -> Copy | None:
+        """Returns the copy that a new descriptor of `path` shares."""
+        current = (copy for copy in self.own_copies() if copy.place == path and copy.is_current)
+        return self.draft_at(path) or next(current, None)
+
+    def truncate(self, path: str, node: Node) -> None:
+        change = Change("resize", self.step.length)
+        copy = self.copy_to_change(path) or self.outdated_writer(path)
+        if copy is None:
+            self.store(path, Node("file", change.apply(node.data), node.mode, time=None), None)
+            return
+        if not copy.is_current:
+            self.choices.may_fail(Allowance.OLD_VERSION_IS_GONE, "ESTALE")
+        self.stage(copy, change)
+        if not (self.is_written(copy) and self.choices.may(Allowance.TRUNCATE_IS_STAGED)):
+            self.upload(copy)
+
+    def is_written(self, copy: Copy) -> bool:
+        return any(descriptor.is_writable for descriptor in self.world.descriptors_of(copy))
+
+    def outdated_writer(self, path: str) -> Copy | None:
+        for copy in self.own_copies():
+            if copy.place == path and self.is_written(copy) and self.choices.may(Allowance.TRUNCATE_IS_STAGED):
+                return self.may_follow(copy)
+        return None
+
+    def stage(self, copy: Copy, change: Change) -> None:
+        # A truncation that keeps the length need not count as a write.
+        is_idle = change.kind == "resize" and change.offset == len(copy.node.data)
+        if is_idle and self.choices.may(Allowance.WHOLE_FILE_OR_RANGES):
+            copy.node.time = None
+        else:
+            copy.add(change)
+
+    def set_attribute(self, path: str, node: Node) -> None:
+        draft = self.draft_at(path)
+        if draft and not draft.is_current and self.setup.keeps_attributes:
+            self.choices.may_fail(Allowance.OLD_VERSION_IS_GONE, "ESTALE")
+        stored = self.world.names.get(path)
+        for target in filter(None, (node, stored)):
+            self.apply_attribute(target, is_certain=target is node or draft is None or draft.is_current)
+        for copy in self.copies_at(path):
+            if copy is draft:
+                continue
+            self.apply_attribute(copy.node, is_certain=copy.is_current and not copy.is_dirty)
+            # With write-back, new attributes count as a replacement.
+            if self.setup.is_write_back and copy.host != self.host:
+                copy.node.mode = None
+                self.outdate(copy)
+        if draft and self.choices.may(Allowance.RENAME_UPLOADS):
+            self.upload(draft)
+
+    def apply_attribute(self, node: Node, is_certain: bool) -> None:
+        if self.step.verb == "utime":
+            node.time = self.step.time if is_certain and self.setup.keeps_attributes else None
+        elif self.setup.keeps_attributes:
+            node.mode = self.step.mode if is_certain else None
+
+    def add(self, path: str, node: Node) -> None:
+        if self.copies_at(path):
+            raise Undecided(Allowance.DIRECTORY_HIDES_FILE)
+        super().add(path, node)
+
+    def put(self, path: str, text: str) -> None:
+        if self.copies_at(path) and path in self.world.names and self.choices.may(Allowance.PUT_REPLACES):
+            self.remove(path)
+        self.store(path, Node("file", text), None)
+
+    def remove(self, path: str) -> None:
+        super().remove(path)
+        for copy in self.world.files():
+            if self.goes_with(copy, path):
+                copy.is_removed_here = True
+            if self.is_affected(copy, path, is_rename=False):
+                copy.place = None
+
+    def move(self, old: str, new: str) -> None:
+        for copy in self.own_copies():
+            if copy.is_dirty and is_within(copy.path, old) and self.choices.may(Allowance.RENAME_UPLOADS):
+                self.upload(copy)
+        super().move(old, new)
+        for copy in self.world.files():
+            goes_along = self.goes_with(copy, old)
+            if self.is_affected(copy, old, is_rename=True):
+                copy.old_names += (copy.place or "",)
+                copy.place = moved(copy.place or "", old, new)
+                copy.is_moved_elsewhere |= not goes_along
+                if not goes_along:
+                    self.renumber(copy)
+            if goes_along:
+                copy.old_names += (copy.path,)
+                copy.path = moved(copy.path, old, new)
+
+    def is_affected(self, copy: Copy, path: str, is_rename: bool) -> bool:
+        """Tells whether a removal or rename of `path` takes the file of `copy` along."""
+        if not is_within(copy.place, path):
+            return False
+        if copy.host == self.host:
+            return True
+        copy.is_in_doubt |= self.situation.is_disturbed or self.world.may_be_untold
+        if copy.base is not None or (is_rename and copy.place != path):
+            return True
+        # The calling host has not seen this new file.
+        if copy.place != path:
+            copy.is_in_doubt = True
+            return False
+        return not self.choices.may(Allowance.NEW_FILE_IS_NOT_STORED)
+
+    def goes_with(self, copy: Copy, path: str) -> bool:
+        """Tells whether the calling host's removal or rename of `path` changes its name for `copy`."""
+        if copy.host != self.host or copy.is_removed_here or not is_within(copy.path, path):
+            return False
+        if copy.place == copy.path and not (copy.has_appender and copy.is_outdated):
+            return True
+        # The path may have another file by now, which an appender follows.
+        return copy.has_appender and self.choices.may(Allowance.APPENDS_FOLLOW_PATH)

@@ -1,0 +1,161 @@
+"""The descriptors of a mount whose files are objects, with or without write-back."""
+
+from dataclasses import replace
+
+from model.allowances import Allowance
+from model.calls import CallRules
+from model.choices import Refusal
+from model.copies import Copy
+from model.files import Change, Node
+from model.locks import range_bits
+from model.object_names import ObjectNameRules
+from model.world import Descriptor
+from steps import Answer
+
+
+class ObjectRules(ObjectNameRules, CallRules[Copy]):
+    def open(self) -> Answer:
+        path = self.step.path
+        for log in self.own_copies():
+            is_overtaken = log.path == path and log.only_appends and log.is_dirty and not log.is_current
+            if is_overtaken and self.choices.may(Allowance.LOG_UPLOADS):
+                self.upload(log)
+        node = self.find_to_open()
+        inode = self.inode_at(path) if node else None
+        copy = self.copy_to_change(path) if node else None
+        if copy is None:
+            shown = replace(node) if node else Node("file")
+            copy = Copy(self.situation.number, self.host, path, path, shown, base=node.data if node else None)
+            copy.is_exclusive = self.step.has("excl")
+            copy.rival_locks = shown.append_locks
+        self.add_descriptor(copy).keeps_inode = copy.is_current
+        copy.is_in_doubt |= self.situation.meets_rename
+        copy.has_appender |= self.step.has("append")
+        if self.step.has("trunc"):
+            self.stage(copy, Change("resize", 0))
+        if copy.is_exclusive and self.setup.locks_between_hosts:
+            self.upload(copy)
+        self.note_append_locks(copy)
+        return Answer(inode=inode)
+
+    def note_append_locks(self, copy: Copy) -> None:
+        if copy.has_appender and not self.setup.locks_between_hosts:
+            held = self.world.locks.of_process(self.step.actor)
+            copy.append_locks |= {lock.path for lock in held if lock.is_exclusive}
+
+    def before_use(self, descriptor: Descriptor[Copy]) -> None:
+        self.may_be_unaware(descriptor.file)
+        self.may_follow(descriptor.file)
+
+    def may_lack_base(self, copy: Copy) -> None:
+        """Lets a call fail that needs a version which the store no longer has."""
+        if copy.is_abandoned:
+            self.choices.may_fail(Allowance.AFTER_A_FAILURE, "ESTALE", "EIO", "ENOENT")
+        if not copy.needs_base:
+            return
+        is_lost = copy.place is None and not copy.is_removed_here
+        if is_lost or (copy.is_moved_elsewhere and self.world.may_be_untold):
+            self.choices.may_fail(Allowance.DELETED_VERSION_IS_GONE, "ESTALE", "ENOENT")
+        elif copy.is_outdated:
+            self.choices.may_fail(Allowance.OLD_VERSION_IS_GONE, "ESTALE", "ENOENT")
+
+    def is_protected(self, descriptor: Descriptor[Copy], offset: int, length: int) -> bool:
+        is_locked = self.holds_lock(descriptor, range_bits(offset, length), exclusively=False)
+        return is_locked and descriptor.file.is_in_place and not self.world.may_be_untold
+
+    def read(self, descriptor: Descriptor[Copy], offset: int, length: int) -> str:
+        copy = descriptor.file
+        if not self.is_protected(descriptor, offset, length):
+            self.may_lack_base(copy)
+        if copy.is_abandoned:
+            return self.situation.seen.text or ""
+        return copy.node.data[offset : offset + length]
+
+    def fstat(self, descriptor: Descriptor[Copy]) -> Answer:
+        copy = descriptor.file
+        if copy.is_abandoned:
+            return self.situation.seen
+        return Answer(
+            kind="file",
+            size=len(copy.node.data),
+            mode=None if copy.is_outdated else copy.node.mode,
+            time=copy.node.time,
+            inode=descriptor.inode,
+        )
+
+    def change(self, descriptor: Descriptor[Copy], change: Change) -> None:
+        copy = descriptor.file
+        if copy.has_lost_lock and self.choices.may(Allowance.LOST_LOCK_STOPS_WRITES):
+            self.refuse_write(descriptor)
+        if self.may_refuse(copy, change) and self.choices.may(Allowance.OLD_VERSION_IS_GONE):
+            self.fail(copy, "ESTALE", "ENOENT", *(["EIO"] if copy.is_abandoned else []))
+        self.stage(copy, change)
+        self.note_append_locks(copy)
+        if change.kind == "append" and any(lock.is_exclusive for lock in self.world.locks.of_process(self.step.actor)):
+            copy.locked_appenders |= {self.step.actor}
+
+    def may_refuse(self, copy: Copy, change: Change) -> bool:
+        """Tells whether a change may fail for lack of the version that it changes."""
+        if copy.is_abandoned:
+            return True
+        has_base = any(earlier.kind != "append" for earlier in copy.changes)
+        if change.kind == "append" or has_base:
+            return False
+        if copy.place is None and not copy.has_appender and change.kind != "map-write":
+            return copy.is_outdated or self.world.may_be_untold
+        return not copy.is_current and not (change.is_locked and copy.is_in_place and not self.world.may_be_untold)
+
+    def refuse_write(self, descriptor: Descriptor[Copy]) -> None:
+        descriptor.file.is_abandoned |= self.choices.may(Allowance.LOST_LOCK_STOPS_WRITES)
+        raise Refusal("EIO")
+
+    def sync(self, descriptor: Descriptor[Copy]) -> None:
+        self.upload(descriptor.file)
+
+    def lock_keys(self, descriptor: Descriptor[Copy]) -> tuple[str, ...]:
+        if not self.setup.locks_between_hosts:
+            return (f"{self.host}{descriptor.inode}",)
+        copy = descriptor.file
+        if copy.is_in_place and not copy.old_names:
+            return (copy.path,)
+        return (copy.path, *copy.old_names, copy.place or copy.path)
+
+    def before_lock_changes(self, descriptor: Descriptor[Copy], passes_on: bool) -> None:
+        own = descriptor.file
+        own.has_tried_lock = True
+        for copy in self.own_copies():
+            if copy is not own and copy.is_dirty and (copy.has_appender or copy.place == own.place):
+                allowance = Allowance.APPENDS_UNDER_LOCK if copy.has_appender else Allowance.LOCK_UPLOADS
+                is_last_lock = passes_on and not self.world.locks.of_process(self.step.actor)
+                is_due = is_last_lock and self.step.actor in copy.locked_appenders
+                if is_due or self.choices.may(allowance):
+                    self.upload(copy)
+        if passes_on or self.choices.may(Allowance.LOCK_UPLOADS):
+            self.upload(own)
+
+    def after_grant(self, descriptor: Descriptor[Copy]) -> None:
+        locked = descriptor.file
+        # The process must see the same through its other descriptors of the file.
+        for other in self.world.descriptors.values():
+            copy = other.file
+            is_same_file = copy is locked or (copy.place == locked.place and locked.is_in_place)
+            if other.opening.actor == self.step.actor and is_same_file:
+                copy.was_locked = copy.has_tried_lock = True
+                self.catch_up(copy)
+
+    def catch_up(self, copy: Copy) -> None:
+        stored = self.world.names.get(copy.path)
+        if stored is None or not copy.is_in_place or not self.is_behind(copy):
+            return
+        if copy.has_unprotected_changes and stored.data != copy.base:
+            copy.is_abandoned = True
+            return
+        # A file that was written without a lock still wins as a whole.
+        is_unlocked = any(not change.is_locked and change.kind != "append" for change in copy.changes)
+        if not (is_unlocked and self.choices.may(Allowance.WHOLE_FILE_OR_RANGES)):
+            self.follow(copy, stored)
+
+    def after_loss(self, descriptor: Descriptor[Copy]) -> None:
+        descriptor.file.has_lost_lock = True
+        descriptor.file.has_unprotected_changes = bool(descriptor.file.changes)
+        self.renumber(descriptor.file)

@@ -1,0 +1,149 @@
+"""What an upload puts into an object store, and what that means for the other hosts."""
+
+from dataclasses import replace
+from typing import NoReturn
+
+from model.allowances import Allowance
+from model.choices import Refusal, Undecided
+from model.copies import Copy
+from model.files import Node, ancestors_of, apply_all, new_directory
+from model.rules import Rules
+
+
+class UploadRules(Rules[Copy]):
+    def copies_at(self, path: str) -> list[Copy]:
+        return [copy for copy in self.world.files() if copy.place == path and not copy.is_abandoned]
+
+    def upload(self, copy: Copy) -> None:
+        if copy.is_abandoned:
+            self.choices.may_fail(Allowance.AFTER_A_FAILURE, "ESTALE", "EIO", "EEXIST", "ENOENT")
+            return
+        # Only a changed file excuses the loss of what was written before the lock was lost.
+        may_refuse = copy.has_lost_lock and not (copy.is_current and copy.is_dirty)
+        if may_refuse and self.choices.may(Allowance.LOST_LOCK_STOPS_WRITES):
+            self.fail(copy, "ESTALE", "EIO")
+        if not copy.is_dirty or copy.is_removed_here:
+            return
+        if copy.is_exclusive and copy.path in self.world.names and self.is_taken(copy):
+            self.fail(copy, "EEXIST")
+        if copy.only_appends and (copy.changes or self.choices.may(Allowance.APPENDS_FOLLOW_PATH)):
+            self.upload_appends(copy)
+            return
+        if copy.is_in_doubt and self.choices.may(Allowance.FILE_IN_DOUBT):
+            stored = self.world.names.get(copy.path)
+            if (stored.data if stored else None) != copy.base:
+                self.fail(copy, "ESTALE")
+            copy.place = copy.path
+            copy.is_moved_elsewhere = False
+        if copy.is_moved_elsewhere and self.choices.may(Allowance.RENAMED_WHILE_WRITTEN):
+            self.fail(copy, "ESTALE")
+        if copy.place is not None:
+            self.upload_file(copy, copy.place)
+
+    def is_taken(self, copy: Copy) -> bool:
+        return copy.place == copy.path or self.choices.may(Allowance.PUT_REPLACES)
+
+    def fail(self, copy: Copy, *errors: str) -> NoReturn:
+        copy.is_abandoned = "EEXIST" in errors or self.choices.may(Allowance.AFTER_A_FAILURE)
+        raise Refusal(self.choices.pick(Allowance.AFTER_A_FAILURE, errors))
+
+    def upload_file(self, copy: Copy, path: str) -> None:
+        stored = self.world.names.get(path)
+        if copy.is_exclusive and stored:
+            self.fail(copy, "EEXIST")
+        if stored and copy.is_outdated and copy.has_unprotected_changes and stored.data != copy.base:
+            self.fail(copy, "ESTALE", "EIO")
+        if stored and not copy.changes:
+            # A file that was only created leaves that of another host as it is.
+            copy.mark_stored()
+            return
+        if stored and copy.is_outdated and self.merges(copy):
+            copy.rebase(stored)
+        self.store(path, copy.node, copy)
+        copy.mark_stored()
+        copy.is_outdated = False
+
+    def merges(self, copy: Copy) -> bool:
+        """Tells whether the changes of an outdated copy are applied to the stored file, or replace it."""
+        if not copy.has_tried_lock:
+            return False
+        if any(change.kind == "map-write" for change in copy.changes):
+            raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
+        if all(change.is_locked and change.kind != "resize" for change in copy.changes):
+            return True
+        return self.choices.may(Allowance.WHOLE_FILE_OR_RANGES)
+
+    def upload_appends(self, copy: Copy) -> None:
+        stored = self.world.names.get(copy.path)
+        if not copy.is_current and self.situation.is_disturbed and self.choices.may(Allowance.PLACE_IS_UNKNOWN):
+            # The request without an answer may have taken effect.
+            raise Undecided(Allowance.PLACE_IS_UNKNOWN)
+        old = stored.data if stored else ""
+        data = apply_all(copy.changes, old) if copy.is_current else self.place_appends(copy, old)
+        if stored is None or data != old:
+            locks = copy.append_locks
+            self.store(copy.path, replace(copy.node, data=data, append_locks=locks), copy, is_append=True)
+        if not copy.is_in_place or data != copy.node.data:
+            self.outdate(copy)
+        copy.mark_stored()
+        copy.place = copy.path
+        copy.is_moved_elsewhere = False
+
+    def place_appends(self, copy: Copy, old: str) -> str:
+        """Returns the file with the appends of a copy that another host has overtaken."""
+        if not copy.is_common_download and not (self.world.may_be_untold and copy.append_locks):
+            return apply_all(copy.changes, old)
+        own = copy.node.data
+        has_shrunk = len(old) < len(copy.base or "")
+        if old.startswith(own) or (own.startswith(old) and not has_shrunk):
+            is_certain = copy.place == copy.path and self.must_be_download(copy)
+            if is_certain or self.choices.may(Allowance.SAME_DOWNLOAD):
+                return max(old, own, key=len)
+        if copy.place != copy.path or has_shrunk:
+            # Its tail alone would be a wrong file.
+            is_tail = copy.is_moved_elsewhere and bool(copy.base) and self.must_be_download(copy)
+            if is_tail or self.choices.may(Allowance.DOWNLOAD_WAS_RENAMED):
+                self.fail(copy, "ESTALE", "ENOENT")
+        copy.has_diverged = True
+        return apply_all(copy.changes, old)
+
+    def must_be_download(self, copy: Copy) -> bool:
+        """Tells whether all conditions of a common download hold for certain."""
+        stored = self.world.names.get(copy.place or "")
+        held = {lock.path for lock in self.world.locks.of_process(self.step.actor) if lock.is_exclusive}
+        common = copy.append_locks & held & (stored.append_locks if stored else frozenset())
+        is_plain = len(self.world.descriptors_of(copy)) == 1 and not self.world.may_be_untold
+        return is_plain and not copy.has_diverged and bool(common - {copy.path})
+
+    def store(self, path: str, node: Node, writer: Copy | None, is_append: bool = False) -> None:
+        """Saves `node` at `path`, in place of the file that is there."""
+        names = self.world.names
+        old = names.get(path)
+        parents = [names.setdefault(ancestor, new_directory()) for ancestor in ancestors_of(path)]
+        if (old and old.kind != node.kind) or any(parent.kind != "dir" for parent in parents):
+            raise Undecided(Allowance.DIRECTORY_HIDES_FILE)
+        names[path] = replace(node, append_locks=node.append_locks if is_append else frozenset())
+        if old and old.mode != node.mode:
+            names[path].mode = node.mode = None
+
+        for copy in self.copies_at(path):
+            if copy is writer:
+                continue
+            if copy.host != self.host:
+                copy.rival_locks |= names[path].append_locks
+            is_told = is_append and old is not None and not self.world.may_be_untold
+            if is_told and copy.is_current and not copy.is_dirty and not copy.has_appender:
+                copy.rebase(names[path])
+            else:
+                self.outdate(copy)
+
+    def outdate(self, copy: Copy) -> None:
+        copy.is_outdated = True
+        copy.node.time = None
+        if not copy.was_locked or self.world.may_be_untold:
+            self.renumber(copy)
+
+    def renumber(self, copy: Copy) -> None:
+        """Lets the path show another inode number than the descriptors of `copy`."""
+        for descriptor in self.world.descriptors_of(copy):
+            descriptor.keeps_inode = False

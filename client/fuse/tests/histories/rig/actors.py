@@ -1,0 +1,32 @@
+"""The tester's end of the worker processes."""
+
+import json
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+from steps import Answer, Step
+
+
+class Actor:
+    """A worker process on the mount at `mount_point`."""
+
+    def __init__(self, mount_point: Path) -> None:
+        self.mount_point = mount_point
+        self.child = subprocess.Popen(
+            [sys.executable, "-m", "rig.worker"],
+            cwd=Path(__file__).parent.parent,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+
+    def call(self, directory: str, unit: int, step: Step) -> Answer:
+        assert self.child.stdin and self.child.stdout
+        print(json.dumps([str(self.mount_point / directory), unit, str(step)]), file=self.child.stdin, flush=True)
+        return Answer(**json.loads(self.child.stdout.readline()))
+
+    def interrupt(self) -> None:
+        """Ends the wait for a lock."""
+        self.child.send_signal(signal.SIGUSR1)
