@@ -47,6 +47,7 @@ mod cli {
     mod replaced_files;
     mod retention;
     mod s3_server;
+    mod same_file;
     mod shared_option;
     mod small_changes;
     mod small_reads;

@@ -25,6 +25,7 @@ pub(crate) mod key_answers;
 mod last_known;
 mod late_owner;
 pub(crate) mod listing;
+pub(crate) mod lock_notes;
 pub(crate) mod lookup;
 pub(crate) mod name_search;
 mod new_keys;
@@ -87,6 +88,7 @@ pub(crate) struct MetadataService {
     /// Held while the node is told of watched paths, so that callers share the next message.
     watch_turn: tokio::sync::Mutex<()>,
     unlinks: unlinks::Unlinks,
+    pub(crate) lock_notes: lock_notes::LockNotes,
 }
 
 shareable!(MetadataService {
@@ -106,7 +108,8 @@ shareable!(MetadataService {
     outages,
     first_lease,
     watch_turn,
-    unlinks
+    unlinks,
+    lock_notes
 });
 
 impl MetadataService {
@@ -141,6 +144,7 @@ impl MetadataService {
             first_lease: CancellationToken::new(),
             watch_turn: tokio::sync::Mutex::default(),
             unlinks: unlinks::Unlinks::default(),
+            lock_notes: lock_notes::LockNotes::default(),
             cluster,
         })
     }

@@ -192,6 +192,13 @@ fn a_download_that_waits_for_its_first_bytes_keeps_its_offset() {
     slow.run("os.stat('part'); os.fstat(file.fileno()); file.write(b'bc'); file.close()");
     assert_eq!(lake.read("/data/part"), b"abc");
 
+    // What a faster host has stored does not come back after that has renamed it.
+    slow.run("behind = open('behind', 'ab', 0); behind.write(b'a')");
+    fast.run("ahead = open('behind', 'ab', 0); ahead.write(b'ab'); ahead.close()");
+    slow.run("os.fsync(behind)");
+    fast.run("os.rename('behind', 'done')");
+    slow.run("behind.close(); assert not os.path.exists('behind')");
+
     // The rest of a download does not begin a new file.
     slow.run("file = open('part', 'ab', 0)");
     fast.run("file.close(); os.rename('part', 'part.bad')");
@@ -242,6 +249,25 @@ fn the_next_holder_sees_what_was_written_through_a_mapping() {
         ));
     }
     assert_eq!(lake.read("/data/f"), b"012345");
+}
+
+#[test]
+fn a_job_under_a_lock_keeps_its_lines_when_another_host_empties_or_removes_its_log() {
+    let Some(lake) = two_hosts(&[]) else { return };
+    let [mut job, mut other] = ["one/data", "two/data"].map(|dir| Python::start(&lake.path(dir)));
+    job.run("lock = open('job.lock', 'w'); flock(lock, LOCK_EX)");
+    let rotations = [
+        "os.truncate('f', 0)",
+        "os.rename('f', 'f.1'); os.unlink('f.1')",
+    ];
+    for first_step in ["pass", "file.write(b'1'); os.fsync(file)"] {
+        for rotation in rotations {
+            job.run(&format!("file = open('f', 'ab', 0); file.write(b'0'); file.close(); file = open('f', 'ab', 0); {first_step}"));
+            other.run(rotation);
+            job.run("file.write(b'2'); file.close()");
+            assert_eq!(lake.read("/data/f"), b"2", "{first_step}, {rotation}");
+        }
+    }
 }
 
 #[test]

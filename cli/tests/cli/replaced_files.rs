@@ -53,7 +53,7 @@ fn a_lock_shows_what_was_written_in_place_and_not_what_has_taken_the_name() {
     // Bytes that were written under a lock do not get into the next file.
     near.run("fd = os.open('f', os.O_RDWR); flock(fd, LOCK_EX); os.pwrite(fd, b'N', 0)");
     far.run("save('tmp', 'next'); os.replace('tmp', 'f')");
-    assert_eq!(near.ask("os.close(fd)"), "ESTALE");
+    near.run("os.close(fd)");
     assert_eq!(lake.read("/data/f"), b"next");
 
     // A lock file that is emptied when it is opened may be removed and made again meanwhile.

@@ -77,7 +77,7 @@ pub(crate) async fn follow(service: Weak<MetadataService>) {
 /// Gives the reader `event`, and carries out its actions. Breaks if it suspends the client.
 async fn take_event(service: &Arc<MetadataService>, event: Event) -> ControlFlow<WatchedPaths> {
     if let Event::Granted { answer, .. } = &event {
-        service.hear_unlinks(answer);
+        service.hear_notes(answer);
     }
     let mut flow = ControlFlow::Continue(());
     for action in service.coherence.on(event) {

@@ -53,19 +53,20 @@ impl MetadataService {
     }
 
     /// Records the notes that come with a lease. Must be called before the reader takes `answer`.
-    pub(super) fn hear_unlinks(&self, answer: &LeaseAnswer) {
+    pub(super) fn hear_notes(&self, answer: &LeaseAnswer) {
         // Without a lease, writers have not waited for this client. Their notes come late, and would
         // seem to follow the next open. So do those of directories that it does not watch.
         let is_timely = self.coherence.is_cache_usable();
+        let changes = answer.news.changes.as_deref().filter(|_| is_timely);
         let reader = self.coherence.reader();
         let mut log = self.unlinks.others.lock();
-        let Some(changes) = answer.news.changes.as_ref().filter(|_| is_timely) else {
-            return log.note_gap(clock::now());
-        };
+        if changes.is_none_or(|changes| changes.contains(&PathChange::everything())) {
+            log.note_gap(clock::now());
+            self.lock_notes.note_gap();
+        }
+        let changes = changes.unwrap_or_default();
+        self.lock_notes.hear(changes);
         for change in changes {
-            if *change == PathChange::everything() {
-                log.note_gap(clock::now());
-            }
             if let Some(note) = UnlinkNote::parse(change).filter(|it| reader.watches_near(it.path))
             {
                 let time_left = match answer.pending.contains(change) {

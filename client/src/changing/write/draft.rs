@@ -49,9 +49,10 @@ use std::io;
 use std::ops::Range;
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use futures::future::BoxFuture;
+use millpond_net::clock;
 use millpond_proto::{ErrorKind, FileId, Refusal};
 use millpond_ufs::{Abilities, AttributeChange, Attributes, Metadata};
 use millpond_write_back::is_saved_version;
@@ -132,6 +133,8 @@ struct DraftState {
     former: Option<Arc<Draft>>,
     /// The number of the last change in the cluster when the file was opened or sent.
     known_change: u64,
+    /// When the file was opened, or the store last had all of its changes.
+    in_step_at: Instant,
     /// The abilities of the store when the file was opened.
     abilities: Abilities,
     /// The upload of the parts that are sent while the file is written.
@@ -251,6 +254,7 @@ impl Draft {
                 host_locks: Vec::new(),
                 former: None,
                 known_change: service.metadata.coherence.seq(),
+                in_step_at: clock::now(),
                 abilities: target.abilities,
                 upload: UploadState::None,
                 life: Life::default(),

@@ -21,6 +21,7 @@ use crate::metadata::change_of;
 use crate::reading::file::FileHandle;
 
 use super::former::Comparison;
+use super::identity::Identity;
 use super::other_writers::{AppendAction, Conflict, News, Placement};
 use super::{Draft, DraftState, usize_of};
 
@@ -172,7 +173,12 @@ impl Draft {
                 self.move_appends(target, from..conflict.len, stored, compared)
                     .await?;
             }
-            AppendAction::Stay => return Ok(CaughtUp::Stored),
+            AppendAction::Stay => {
+                // From now on, a rename of the faster host's file concerns this one too.
+                let version = stored.map(|stored| stored.file_id());
+                self.state().identity = Identity::named_now(version);
+                return Ok(CaughtUp::Stored);
+            }
             AppendAction::Fail => {
                 tracing::warn!(
                     path = target.path,
@@ -270,7 +276,7 @@ impl Draft {
             len: appended.end,
             stored_len: stored.map(|stored| stored.attr().size),
             equal_end: appended.start,
-            may_share_lock: self.may_share_lock(path),
+            same_lock: self.same_lock(path),
             was_unlinked: self.is_unlinked(),
             was_rotated: false,
         };

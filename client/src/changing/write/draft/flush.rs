@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use millpond_net::clock;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, Metadata};
 use tokio::time::{Instant, sleep};
@@ -210,6 +211,10 @@ impl Draft {
         let Some(path) = self.path().filter(|_| edit.is_some() || self.is_changed()) else {
             return Ok(());
         };
+        let size = self.size();
+        if self.state().others.is_behind(size) {
+            return Ok(());
+        }
         let target = self.service.cluster.writable_target("write", &path).await?;
         let inode = self.inode_id();
         // The same number means another file in another volume.
@@ -262,8 +267,8 @@ impl Draft {
             let mut state = self.state();
             state.progress.end();
             state.known_change = known_change;
-            if state.content.is_changed() {
-                state.others.on_news_lost();
+            if !state.content.is_changed() {
+                state.in_step_at = clock::now();
             }
             sent
         });

@@ -2,16 +2,16 @@
 //!
 //! Two hosts that have both granted one lock run the same work twice. Writers that hold different
 //! locks, such as those of their own PID files, write a common log. Each upload announces the locks
-//! as notes: changes of paths below the file that no file can have.
+//! as [notes](crate::metadata::lock_notes).
 
 use millpond_proto::change::parent;
 use millpond_proto::{FileId, FileVersion, PathChange};
-use millpond_ufs::name::UNFINISHED;
 
 use crate::coherence::reader::Scope;
-use crate::metadata::change_of;
+use crate::metadata::lock_notes::lock_note;
 
 use super::Draft;
+use super::other_writers::SameLock;
 
 /// Most locks of one draft that are announced. With more, any other writer may share one.
 const MAX_LOCKS: usize = 16;
@@ -45,40 +45,41 @@ impl Draft {
     /// Returns the notes for an upload to `path`.
     pub(super) fn lock_notes(&self, path: &str) -> Vec<PathChange> {
         let state = self.state();
-        state.host_locks.iter().map(|it| note(path, *it)).collect()
+        state
+            .host_locks
+            .iter()
+            .map(|it| lock_note(path, *it))
+            .collect()
     }
 
-    /// Reports whether another host may have written `path` under one of the draft's locks, since the
-    /// draft was opened or sent.
-    pub(super) fn may_share_lock(&self, path: &str) -> bool {
+    /// Returns whether another host has written `path` under one of the draft's locks.
+    pub(super) fn same_lock(&self, path: &str) -> SameLock {
         let mut notes = self.lock_notes(path);
         let appended = self.state().content.beyond_base();
         if !notes.is_empty() && (1..=MAX_RECORD).contains(&(appended.end - appended.start)) {
-            let own = note(path, hash_of(path));
+            let own = lock_note(path, hash_of(path));
             notes.retain(|it| *it != own);
             if notes.is_empty() {
-                return false;
+                return SameLock::Never;
             }
         }
-        let known = self.state().known_change;
-        let coherence = &self.service.metadata.coherence;
+        let (metadata, since) = (&self.service.metadata, self.state().in_step_at);
         let dir = Scope::Entries(parent(path).unwrap_or(path));
-        let hears_all = self.service.cluster.peers.is_some() && coherence.ticket(dir).is_valid;
-        if !hears_all || notes.is_empty() || self.state().host_locks.len() == MAX_LOCKS {
-            return true;
+        let hears_all =
+            self.service.cluster.peers.is_some() && metadata.coherence.ticket(dir).is_valid;
+        let is_recent = |note: &PathChange| {
+            metadata.lock_notes.may_have_come_since(note, since)
+                || metadata.coherence.is_changed_by_others(&note.path)
+        };
+        let knows_locks = !notes.is_empty() && self.state().host_locks.len() < MAX_LOCKS;
+        if !hears_all || !knows_locks || notes.iter().any(is_recent) {
+            SameLock::Meanwhile
+        } else if notes.iter().any(|note| metadata.lock_notes.was_heard(note)) {
+            SameLock::Earlier
+        } else {
+            SameLock::Never
         }
-        notes.iter().any(|note| {
-            // The note of this upload is logged when it begins. A new lease concerns every path.
-            let own = usize::from(coherence.reader().is_changing(&note.path));
-            let heard = coherence.count_changes(known, &note.path);
-            heard.is_none_or(|heard| heard > own) || coherence.is_changed_by_others(&note.path)
-        })
     }
-}
-
-/// Returns the note that the file `path` is written under the `lock` with this hash.
-fn note(path: &str, lock: FileId) -> PathChange {
-    change_of(&format!("{path}/{UNFINISHED}lock/{lock}"))
 }
 
 /// Returns what stands for `path` in a note, where it may be too long itself.

@@ -117,6 +117,7 @@ impl Draft {
     pub(crate) fn opened_since(mut self, start: OpenStart) -> Self {
         let state = self.state.get_mut();
         state.known_change = start.known_change;
+        state.in_step_at = start.time;
         if let Identity::Named(seen) = &mut state.identity {
             seen.asked = start.time;
         }

@@ -33,8 +33,7 @@ pub(super) struct OtherWriters {
     has_readers: bool,
     /// True once the store has taken an upload of the draft.
     has_stored: bool,
-    /// True if the appends were last found to have no place.
-    is_stuck: bool,
+    standing: Standing,
     /// True if the base version has got changes of others, and nobody has asked since.
     has_foreign_changes: bool,
 }
@@ -45,6 +44,18 @@ pub(super) struct Appends {
     /// The sizes of the uploads that the store may have taken, in ascending order. It has taken at
     /// most one, since all had the same condition.
     unanswered: Vec<u64>,
+}
+
+/// The last result of comparing the appends with another version.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Standing {
+    /// They have a place, or there was no conflict.
+    #[default]
+    Placed,
+    /// The store has this length of the draft, and more from a faster host.
+    Behind(u64),
+    /// They have no place.
+    Stuck,
 }
 
 /// The known purpose of the appends, which decides whether they may move.
@@ -81,6 +92,16 @@ pub(super) enum News {
     Incomplete,
 }
 
+/// When another host has written the file under a lock that the writer holds on this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SameLock {
+    Never,
+    /// Before the draft was opened or sent.
+    Earlier,
+    /// Since then, or this client cannot tell.
+    Meanwhile,
+}
+
 /// A draft with appends, beside the other version that the store has.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Conflict {
@@ -93,8 +114,7 @@ pub(super) struct Conflict {
     /// The offset up to which that has the appended bytes, as far as they were
     /// [compared](OtherWriters::compared_end).
     pub(super) equal_end: u64,
-    /// False if the other writers are known to hold none of the writer's locks of this host.
-    pub(super) may_share_lock: bool,
+    pub(super) same_lock: SameLock,
     /// True if the file of the base version is known to have lost its name.
     pub(super) was_unlinked: bool,
     /// True if exactly the base version is known to have got another file name.
@@ -141,8 +161,14 @@ impl OtherWriters {
         self.is_locked
     }
 
-    pub(super) const fn is_stuck(&self) -> bool {
-        self.is_stuck
+    pub(super) fn is_stuck(&self) -> bool {
+        self.standing == Standing::Stuck
+    }
+
+    /// Reports whether a faster host has stored all `len` bytes of the draft. They are not sent again,
+    /// whatever has become of that file.
+    pub(super) fn is_behind(&self, len: u64) -> bool {
+        self.appends.is_some() && self.standing == Standing::Behind(len)
     }
 
     pub(super) const fn has_readers(&self) -> bool {
@@ -195,7 +221,7 @@ impl OtherWriters {
         self.purpose = AppendPurpose::Log;
     }
 
-    /// Records that what was heard of other writers is forgotten, although the draft is not stored.
+    /// Records that what an earlier process has heard of other writers is lost.
     pub(super) fn on_news_lost(&mut self) {
         if self.purpose == AppendPurpose::Exclusive {
             self.purpose = AppendPurpose::Duplicated;
@@ -242,7 +268,7 @@ impl OtherWriters {
     pub(super) fn on_stored(&mut self) {
         self.appends = None;
         self.has_stored = true;
-        self.is_stuck = false;
+        self.standing = Standing::Placed;
     }
 
     /// Returns the offset up to which a draft of `len` bytes has to be compared with the store's
@@ -264,7 +290,11 @@ impl OtherWriters {
         let action = self
             .place_at_offsets(conflict)
             .unwrap_or_else(|| self.place_at_end(conflict));
-        self.is_stuck = action == AppendAction::Fail;
+        self.standing = match action {
+            AppendAction::MoveFrom(_) => Standing::Placed,
+            AppendAction::Stay => Standing::Behind(conflict.len),
+            AppendAction::Fail => Standing::Stuck,
+        };
         action
     }
 
@@ -275,12 +305,15 @@ impl OtherWriters {
         }
         let stored_len = conflict.stored_len.unwrap_or(0);
         let is_duplicated = self.purpose == AppendPurpose::Duplicated;
-        let may_be_duplicated = is_duplicated || conflict.may_share_lock;
+        let may_be_duplicated = is_duplicated || conflict.same_lock == SameLock::Meanwhile;
+        let resumes_other = !self.has_stored && conflict.same_lock == SameLock::Earlier;
         let is_log = match stored_len.cmp(&conflict.base_len) {
             // Nobody else has written the file, so its renamer has not finished the same download.
             _ if conflict.was_rotated && self.has_stored && !is_duplicated => true,
             // The rest of a download must not pass for the whole.
-            Ordering::Less if may_be_duplicated => return Some(AppendAction::Fail),
+            Ordering::Less if may_be_duplicated || resumes_other => {
+                return Some(AppendAction::Fail);
+            }
             Ordering::Less => true,
             Ordering::Equal => return Some(AppendAction::MoveFrom(stored_len)),
             Ordering::Greater => {

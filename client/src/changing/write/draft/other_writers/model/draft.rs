@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::super::{AppendAction, Conflict, News, OtherWriters, Placement};
+use super::super::{AppendAction, Conflict, News, OtherWriters, Placement, SameLock};
 use super::cluster::{Byte, Host, Object, Rule};
 
 /// The error of a flush. The draft keeps its changes.
@@ -88,7 +88,7 @@ impl ModelDraft {
             len: own.len() as u64,
             stored_len: stored.as_ref().map(|_| theirs.len() as u64),
             equal_end: (base_len + equal.count()) as u64,
-            may_share_lock: true,
+            same_lock: SameLock::Meanwhile,
             was_unlinked: (self.host).was_unlinked(self.path, self.base.as_ref(), self.opened),
             was_rotated: (self.base.as_ref()).is_some_and(|base| self.host.was_renamed(base.id)),
         };
