@@ -188,15 +188,18 @@ fn a_repeated_creation_does_not_take_the_file_of_another_host_for_its_own() {
     let flags: Vec<_> = flags.iter().map(String::as_str).collect();
     let mount = SupervisedMount::start(&fixture, "s3://lake", &flags);
     let path = fixture.dir().join("lock");
+    let process = mount.process();
     let made = std::thread::scope(|scope| {
         let uploads = lake.store.faults().hold(Some(S3Op::Write));
         let making = scope.spawn(|| mknodat(CWD, &path, FileType::RegularFile, Mode::RUSR, 0));
         wait_for("the upload", || uploads.waiting() > 0);
         Store::put(&lake.store, "lock", b"another host");
-        mount.kill_process();
+        // The successor cannot be awaited yet: the call has locked the directory.
+        kill(process, Signal::SIGKILL).unwrap();
         uploads.release();
         making.join().unwrap()
     });
+    mount.wait_for_successor(process);
     assert_eq!(made, Err(rustix::io::Errno::EXIST));
 }
 
