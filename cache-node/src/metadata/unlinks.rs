@@ -34,6 +34,7 @@ impl NodeMetadata {
             asked: before(call.asked_age_us),
             answered: before(call.answered_age_us),
             version: call.version,
+            is_blank: call.is_blank,
         };
         let log = self.unlinks.lock();
         log.fate(&call.path, seen, now, |id| !id.is_of(call.client))

@@ -153,6 +153,7 @@ impl MetadataService {
             let call = AskFate {
                 path: path.to_owned(),
                 version: seen.version,
+                is_blank: seen.is_blank,
                 asked_age_us: seen.asked.age().as_micros() as u64,
                 answered_age_us: seen.answered.age().as_micros() as u64,
                 client: self.announcements.turn_id(),

@@ -39,6 +39,8 @@ pub struct Sighting {
     pub answered: Instant,
     /// The version that it found; `None` if the store had no file.
     pub version: Option<FileId>,
+    /// True if the opener keeps none of its bytes, and so might as well have made a new file.
+    pub is_blank: bool,
 }
 
 /// What has become of a file's name since a [`Sighting`]. Of two answers, the greater one holds.
@@ -86,6 +88,7 @@ impl Sighting {
             asked: now,
             answered: now,
             version,
+            is_blank: false,
         }
     }
 }
@@ -137,9 +140,9 @@ impl Call {
             return fate;
         }
         // The file was looked up while the call ran.
-        match (seen.version, self.outcome) {
+        match (seen.version.filter(|_| !seen.is_blank), self.outcome) {
             // A file cannot be made in a directory that has just been renamed away.
-            (None, _) if fate == NameFate::Moved => fate,
+            (None, _) if fate == NameFate::Moved && !is_own_name => fate,
             (None, _) => NameFate::Kept,
             (version, Some(UnlinkOutcome::Replaced(new))) if version == new => NameFate::Kept,
             (_, Some(UnlinkOutcome::Replaced(None))) => NameFate::Unsure,

@@ -232,6 +232,7 @@ impl ChangeService {
         };
         let is_recent = self.metadata.hears_others()
             && self.metadata.trust_of(&target.path).presence() <= MAX_TARGET_AGE;
+        let asked = self.metadata.coherence.seq();
         let new = self.metadata.seen(&target.path).filter(|_| is_recent);
         let there = match &new {
             Some(new) => new.found.clone(),
@@ -245,7 +246,8 @@ impl ChangeService {
                 let path = source.path.clone();
                 return Err(ClientError::Stale { path });
             }
-            self.move_file(source, target, mode, before, there.is_none())
+            let is_new_name = self.check_target(target, mode, there.is_none(), asked);
+            self.move_file(source, target, mode, before, is_new_name.await?)
                 .await
         };
         let changes = rename_changes(source, target, false);
@@ -270,6 +272,7 @@ impl ChangeService {
         target: &Target,
         mode: RenameMode,
     ) -> Result<(), ClientError> {
+        let asked = self.metadata.coherence.seq();
         let (there, before) = futures::join!(target.stat(None), source.stat(None));
         let (there, Some(before)) = (there?, before?) else {
             Box::pin(self.forget_if_outdated(source, None)).await;
@@ -285,7 +288,11 @@ impl ChangeService {
         }
         let mut changes = rename_changes(source, target, is_dir);
         if !is_dir {
-            let moving = self.move_file(source, target, mode, before, there.is_none());
+            let moving = async {
+                let is_new_name = self.check_target(target, mode, there.is_none(), asked);
+                self.move_file(source, target, mode, before, is_new_name.await?)
+                    .await
+            };
             return self
                 .make_rename(source, target, mode, changes, moving)
                 .await;
@@ -299,6 +306,29 @@ impl ChangeService {
         result?;
         self.marked.insert(&target.path);
         Ok(())
+    }
+
+    /// Checks in its turn that a file may still get the name of `target`, and reports whether that is
+    /// free. `was_free` was found after the change with the number `asked`.
+    async fn check_target(
+        &self,
+        target: &Target,
+        mode: RenameMode,
+        was_free: bool,
+        asked: u64,
+    ) -> Result<bool, ClientError> {
+        if self.metadata.has_other_change(&target.path, asked) != Some(true) {
+            return Ok(was_free);
+        }
+        // No condition refuses a copy beside a directory, which would hide it.
+        let there = Box::pin(target.stat(None)).await?;
+        match there
+            .as_ref()
+            .and_then(|there| conflict(false, there, mode))
+        {
+            Some(why) => Err(target.refusal(ACTION, why)),
+            None => Ok(there.is_none()),
+        }
     }
 
     /// Moves the file that was last seen as `before`. Returns its new attributes, if they are known.

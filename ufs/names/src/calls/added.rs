@@ -25,6 +25,7 @@ pub enum AddedCall {
     AskFate {
         path: String,
         version: Option<FileId>,
+        is_blank: bool,
         asked_age_us: u64,
         answered_age_us: u64,
         client: u64,
@@ -49,7 +50,7 @@ calls! {
         from All, as [AddedCall::WasUnlinked { path, version, age_ms }];
     /// Asks what others than `client` have done to the name of a file, since the look-up of these
     /// ages that found `version` at `path`.
-    AskFate { path: String, version: Option<FileId>, asked_age_us: u64, answered_age_us: u64, client: u64 }
+    AskFate { path: String, version: Option<FileId>, is_blank: bool, asked_age_us: u64, answered_age_us: u64, client: u64 }
         -> NameFate,
-        from All, as [AddedCall::AskFate { path, version, asked_age_us, answered_age_us, client }];
+        from All, as [AddedCall::AskFate { path, version, is_blank, asked_age_us, answered_age_us, client }];
 }

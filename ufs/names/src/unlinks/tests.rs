@@ -7,6 +7,8 @@ use super::*;
 const GONE: NameFate = NameFate::Removed;
 const OLD: Option<FileId> = Some(FileId([1; 16]));
 const NEW: Option<FileId> = Some(FileId([2; 16]));
+/// The version of a file that was emptied when it was opened.
+const BLANK: Option<FileId> = Some(FileId([3; 16]));
 const PENDING: Duration = Duration::from_secs(10);
 
 /// A log whose times are seconds since its start.
@@ -49,6 +51,7 @@ impl Timeline {
             asked,
             answered,
             version,
+            is_blank: version == BLANK,
         };
         self.log.fate(path, seen, self.at(now), |_| true)
     }
@@ -104,6 +107,8 @@ fn a_call_concerns_the_files_that_had_the_name_before_it() {
         (Replaced(None), "/d", NEW, [GONE, Unsure, Unsure, Kept]),
         (Renamed, "/d", OLD, [Moved, Moved, Unsure, Kept]),
         (Renamed, "/d", None, [Kept; 4]),
+        (Renamed, "/d", BLANK, [Moved, Kept, Kept, Kept]),
+        (Removed, "/d", BLANK, [GONE, Kept, Kept, Kept]),
         (Renamed, "/d/below", None, [Moved, Moved, Moved, Kept]),
         (Failed, "/d", OLD, [Kept; 4]),
         (Unknown, "/d", OLD, [Unsure, Unsure, Unsure, Kept]),

@@ -262,8 +262,14 @@ async fn truncate(
         return Ok(Arc::clone(writer.draft()));
     }
     // `O_TRUNC` comes without the handle that was just opened. Its draft is meant, even if another
-    // host has replaced the file since: a draft of its own would store an empty file.
+    // host has rewritten the file since: a draft of its own would store an empty file.
     let opened = mount.inodes.lock().draft(ino.0);
+    if let Some(draft) = &opened
+        && same_file::detach_unlinked_draft(mount, ino.0, draft).await
+    {
+        // The kernel begins the call again, and makes a new file if the program has asked for that.
+        return Err(Errno::ESTALE);
+    }
     let writer = match opened
         .map(|draft| Writer::reopen(&draft))
         .filter(Writer::is_shared)

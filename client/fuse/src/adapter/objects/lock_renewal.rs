@@ -8,6 +8,7 @@ use millpond_client::ClientError;
 use millpond_proto::FileId;
 
 use super::same_file;
+use crate::adapter::getattr::open_attributes;
 use crate::adapter::{close, volume};
 use crate::inode::Event;
 use crate::kernel_cache::files;
@@ -57,6 +58,9 @@ async fn switch_to_stored_version(
     open.group.was_locked.store(true, Ordering::Relaxed);
     // Until a running switch has ended, the kernel gets the old size.
     let _switching = open.group.switch_lock.lock().await;
+    let known_size = open_attributes(mount, open.ino)
+        .0
+        .map_or(0, |attr| attr.size);
     let draft = match (open.draft(), &open.file) {
         (Some(draft), _) => draft,
         (None, Some(file)) => {
@@ -77,6 +81,12 @@ async fn switch_to_stored_version(
     files::report(mount, open.ino, Event::Locked(draft.stamp()))
         .done()
         .await;
+    // The kernel asks for the size before a read, but not before it fills a mapping.
+    if draft.has_foreign_changes() {
+        files::report_foreign_changes(mount, open.ino, &draft).await;
+    } else if draft.size() > known_size {
+        Box::pin(files::report_rewrite(mount, open.ino, &draft, known_size)).await;
+    }
     Ok(())
 }
 

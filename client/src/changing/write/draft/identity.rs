@@ -95,8 +95,11 @@ impl DraftState {
     /// Returns the path and the last sighting there, if notes can still concern the draft.
     fn sighting(&self) -> Option<(&str, Sighting)> {
         let is_concerned = !self.patches() && !self.life.is_private();
+        let is_blank = self.content.base() == 0 && !self.others.has_stored();
         match (self.identity, &self.path) {
-            (Identity::Named(seen), Some(path)) if is_concerned => Some((path, seen)),
+            (Identity::Named(seen), Some(path)) if is_concerned => {
+                Some((path, Sighting { is_blank, ..seen }))
+            }
             _ => None,
         }
     }

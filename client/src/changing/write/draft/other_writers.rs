@@ -161,6 +161,10 @@ impl OtherWriters {
         self.is_locked
     }
 
+    pub(super) const fn has_stored(&self) -> bool {
+        self.has_stored
+    }
+
     pub(super) fn is_stuck(&self) -> bool {
         self.standing == Standing::Stuck
     }

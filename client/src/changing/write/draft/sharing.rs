@@ -204,20 +204,24 @@ impl Draft {
             Some(metadata) => Some(self.open_stored(target, metadata)?.1),
             None => None,
         };
-        let is_same = self
-            .is_same_file(stored.as_ref().map(FileHandle::file_id))
-            .await;
-        let Some(stored) = stored.filter(|_| is_same) else {
+        let present = stored.as_ref().map(FileHandle::file_id);
+        if !self.is_same_file(present).await {
             return Ok(None);
-        };
+        }
         // Asked after the store, so that its version cannot be that of the lock's next holder.
-        if self.is_changed() && !self.holds_lock() && self.below() != Some(stored.file_id()) {
+        if self.is_changed() && !self.holds_lock() && self.below() != present {
             self.strand();
             return Ok(None);
         }
-        // Clients that hold locks on different ranges write at the same time, while stores only take
-        // whole objects. So each lays its own ranges over the version of the others.
-        self.rebase_onto(stored);
+        let is_blank = self.is_changed() && self.state().content.base() == 0;
+        match stored {
+            // Clients that hold locks on different ranges write at the same time, while stores only
+            // take whole objects. So each lays its own ranges over the version of the others.
+            Some(stored) => self.rebase_onto(stored),
+            // It owes nothing to the old file, as with a lock file that was opened during its removal.
+            None if is_blank && self.inode().is_none() => self.state().base = None,
+            None => return Ok(None),
+        }
         if let Some(begun) = self.first_line().await? {
             self.note(begun).await;
         }

@@ -51,10 +51,9 @@ impl ModelDraft {
         let stored = host.stat(self.path);
         let moves = self.others.only_appends();
         let has_condition = self.others.needs_condition(moves, false, News::Incomplete);
-        if self.is_changed && has_condition && (stored != self.base || stored.is_none()) {
-            if !self.catch_up(stored)? {
-                return Ok(());
-            }
+        let is_refused = has_condition && (stored != self.base || stored.is_none());
+        if self.is_changed && is_refused && !self.catch_up(stored)? {
+            return Ok(());
         }
         if !self.is_changed {
             return Ok(());
