@@ -32,9 +32,9 @@ CASES = {
     ),
     "a renamed file does not come back": (
         "default",
-        f"{OPEN_BOTH}; A1 write f 0 Y; B1 rename a b; A1 close f; store look",
-        Answer(text="b=YX"),
-        Answer(text="a=YX b=XX"),
+        f"{OPEN_BOTH}; A1 write f 0 Y; B1 rename a b; A1 close f",
+        Answer("ESTALE"),
+        Answer(),
     ),
     "equal lines are both kept": (
         "default",

@@ -133,7 +133,7 @@ class Schedule:
             self.advance(process)
             return
         trap = self.choose_trap(process)
-        if not trap.has("change") and self.random.random() < 0.5:
+        if not trap.has("change") and self.random.random() < 0.3:
             # A lookup reaches the store only if no cache has the answer.
             self.play(Step("cluster", "refresh"))
         self.play(trap)

@@ -14,15 +14,13 @@ class Allowance(Enum):
     OLD_VERSION_IS_GONE = SEMANTICS, "the old version as far as it is cached, and then gets `ESTALE`"
     DELETED_VERSION_IS_GONE = SEMANTICS, "as far as it is cached, and then gets `ESTALE` or `ENOENT`"
     FOLLOWS_GROWTH = SEMANTICS, "and the new file begins with those bytes"
-    FOLLOWS_LOCKED_FILE = CALLS, "The new holder sees that also through a descriptor that was open all the time"
+    FOLLOWS_LOCKED_FILE = CALLS, "follows what other hosts write in place also between locks"
     OWN_LINES_MOVE = SEMANTICS, "it sees that host's new lines right behind the version that the host knows"
     OWN_DATA_OR_THEIRS = SEMANTICS, "it sees written data at once, through any descriptor or mapping"
-    RENAMED_WHILE_WRITTEN = SEMANTICS, "or its `fsync` or `close` fails with `ESTALE`"
-    NOBODY_HAS_HEARD = SEMANTICS, "if neither the mount's process nor any running cache node has heard of it"
-    FILE_IN_DOUBT = SEMANTICS, "in doubt"
+    NOBODY_HAS_HEARD = SEMANTICS, "if neither the mount's process nor any running cache node remembers it"
+    FILE_IN_DOUBT = SEMANTICS, "are uploaded if the store still has the version that was opened or last uploaded"
     WHOLE_FILE_OR_RANGES = SEMANTICS, "the last `close` wins, with its whole file"
-    PUT_REPLACES = SEMANTICS, "a file is removed or replaced while it is open for writing"
-    NEW_FILE_IS_NOT_STORED = CALLS, "a new file reaches the store only when it is closed"
+    NEW_FILE_IS_NOT_STORED = SEMANTICS, "Other hosts cannot see a new file before its first upload"
     PREFIX_DISAPPEARS = GATEWAY, "a prefix disappears with its last object"
 
     # The moment of an upload.
@@ -31,6 +29,8 @@ class Allowance(Enum):
     LOCK_UPLOADS = CALLS, "Before the lock passes on, the store gets everything that was written to the locked file"
     APPENDS_UNDER_LOCK = CALLS, "is stored before the lock ends or changes"
     LOG_UPLOADS = SEMANTICS, "is uploaded every `--log-interval` while it changes"
+    MAPPING_ENDS = SEMANTICS, "is uploaded when the mapping ends"
+    ATTRIBUTES_ARE_STAGED = SEMANTICS, "A mount collects what you write on its own host"
     TRUNCATE_IS_STAGED = SEMANTICS, "unless the file is open for writing on this mount"
     AFTER_A_FAILURE = SEMANTICS, "the file has to be opened again"
 

@@ -35,6 +35,9 @@ class CallRules(NameRules[File], LockRules[File]):
     @abstractmethod
     def put(self, path: str, text: str) -> None: ...
 
+    def before_step(self) -> None:
+        """Applies what mounts may have done in the background."""
+
     def answer(self) -> Answer:
         try:
             return self.dispatch()
@@ -44,6 +47,7 @@ class CallRules(NameRules[File], LockRules[File]):
 
     def dispatch(self) -> Answer:
         step = self.step
+        self.before_step()
         if step.verb == "look":
             return self.survey(with_modes=False)
         if step.actor in ("store", "cluster"):
@@ -66,7 +70,7 @@ class CallRules(NameRules[File], LockRules[File]):
         if self.step.verb == "put":
             self.put(self.step.path, self.step.text)
             return Answer()
-        if node and node.kind != "dir":
+        if node is None or node.kind != "dir":
             self.remove(self.step.path)
         parent = parent_of(self.step.path)
         is_empty = parent in self.world.names and self.world.names[parent].kind == "dir" and not self.children(parent)

@@ -44,6 +44,9 @@ class Copy:
     has_diverged: bool = False
     # The processes that have unsent appends from a time when they held a lock between hosts.
     locked_appenders: frozenset[str] = frozenset()
+    # The number of appends that are uploaded in the background, before the lock on `late_lock` ends.
+    late_appends: int = 0
+    late_lock: str | None = None
 
     @property
     def is_dirty(self) -> bool:
@@ -60,6 +63,10 @@ class Copy:
     @property
     def only_appends(self) -> bool:
         return self.has_appender and all(change.kind == "append" for change in self.changes)
+
+    @property
+    def has_mapped_writes(self) -> bool:
+        return any(change.kind == "map-write" for change in self.changes)
 
     @property
     def needs_base(self) -> bool:
@@ -87,5 +94,7 @@ class Copy:
         self.base = self.node.data
         self.changes = []
         self.is_exclusive = False
+        self.late_appends = 0
+        self.late_lock = None
         self.locked_appenders = frozenset()
         self.has_unprotected_changes = False

@@ -17,9 +17,6 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         """The answers of `draft_at`, which stay the same during one call."""
         return {}
 
-    def own_copies(self) -> list[Copy]:
-        return [copy for copy in self.world.files() if copy.host == self.host and not copy.is_abandoned]
-
     def draft_at(self, path: str) -> Copy | None:
         """Returns the copy with unsent changes that this host shows at `path`."""
         if path not in self.drafts:
@@ -38,55 +35,6 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
             if is_candidate and self.choices.may(Allowance.OWN_DATA_OR_THEIRS):
                 return self.may_follow(copy)
         return None
-
-    def may_be_unaware(self, copy: Copy) -> None:
-        """Lets a host that was not told of a removal or rename take the path for its file."""
-        is_gone = copy.place != copy.path and not copy.is_removed_here
-        if is_gone and self.world.may_be_untold and self.choices.may(Allowance.NOBODY_HAS_HEARD):
-            copy.place = copy.path
-            copy.is_moved_elsewhere = False
-            self.outdate(copy)
-
-    def may_follow(self, copy: Copy) -> Copy:
-        """Moves an outdated copy to the stored version, where the manual allows that."""
-        stored = self.world.names.get(copy.place or "")
-        if stored is None or stored.kind != "file" or copy.is_abandoned or not self.is_behind(copy):
-            return copy
-        has_grown = stored.data.startswith(copy.base or "")
-        if copy.has_unprotected_changes and stored.data != copy.base:
-            return copy
-        if copy.has_tried_lock:
-            allowance = Allowance.FOLLOWS_LOCKED_FILE
-        elif copy.only_appends and not (copy.is_common_download and self.step.verb in ("append", "fsync", "close")):
-            allowance = Allowance.OWN_LINES_MOVE
-        elif has_grown and not copy.is_dirty and not copy.is_common_download:
-            allowance = Allowance.FOLLOWS_GROWTH
-        else:
-            return copy
-        return self.follow(copy, stored) if self.choices.may(allowance) else copy
-
-    def is_behind(self, copy: Copy) -> bool:
-        """Tells whether the store or another copy of the same host has more of the file."""
-        return copy.is_outdated or bool(self.twins(copy))
-
-    def twins(self, copy: Copy) -> list[Copy]:
-        others = (other for other in self.copies_at(copy.place or "") if other is not copy)
-        return [other for other in others if other.host == copy.host and not other.is_outdated]
-
-    def follow(self, copy: Copy, stored: Node) -> Copy:
-        """Moves `copy` to the stored version, and joins it with the host's other copy of that."""
-        if copy.is_outdated and any(change.kind == "map-write" for change in copy.changes):
-            raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
-        for twin in self.twins(copy):
-            copy.changes += twin.changes
-            copy.has_appender |= twin.has_appender
-            copy.was_locked |= twin.was_locked
-            copy.has_tried_lock |= twin.has_tried_lock
-            copy.append_locks |= twin.append_locks
-            for descriptor in self.world.descriptors_of(twin):
-                descriptor.file = copy
-        copy.rebase(stored)
-        return copy
 
     def entry(self, path: str) -> Node | None:
         stored = self.world.names.get(path)
@@ -148,9 +96,15 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         draft = self.draft_at(path)
         if draft and not draft.is_current and self.setup.keeps_attributes:
             self.choices.may_fail(Allowance.OLD_VERSION_IS_GONE, "ESTALE")
-        stored = self.world.names.get(path)
-        for target in filter(None, (node, stored)):
-            self.apply_attribute(target, is_certain=target is node or draft is None or draft.is_current)
+        self.apply_attribute(node, is_certain=True)
+        if draft is None or not self.choices.may(Allowance.ATTRIBUTES_ARE_STAGED):
+            self.store_attribute(path, draft)
+        if draft:
+            self.may_upload(draft, Allowance.RENAME_UPLOADS)
+
+    def store_attribute(self, path: str, draft: Copy | None) -> None:
+        if stored := self.world.names.get(path):
+            self.apply_attribute(stored, is_certain=draft is None or draft.is_current)
         for copy in self.copies_at(path):
             if copy is draft:
                 continue
@@ -159,8 +113,6 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
             if self.setup.is_write_back and copy.host != self.host:
                 copy.node.mode = None
                 self.outdate(copy)
-        if draft and self.choices.may(Allowance.RENAME_UPLOADS):
-            self.upload(draft)
 
     def apply_attribute(self, node: Node, is_certain: bool) -> None:
         if self.step.verb == "utime":
@@ -174,22 +126,24 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         super().add(path, node)
 
     def put(self, path: str, text: str) -> None:
-        if self.copies_at(path) and path in self.world.names and self.choices.may(Allowance.PUT_REPLACES):
-            self.remove(path)
         self.store(path, Node("file", text), None)
 
     def remove(self, path: str) -> None:
-        super().remove(path)
+        self.before_version_goes(path)
         for copy in self.world.files():
             if self.goes_with(copy, path):
                 copy.is_removed_here = True
             if self.is_affected(copy, path, is_rename=False):
                 copy.place = None
+        super().remove(path)
+
+    def rename(self, old: str, new: str) -> None:
+        for copy in self.own_copies():
+            if is_within(copy.path, old):
+                self.may_upload(copy, Allowance.RENAME_UPLOADS)
+        super().rename(old, new)
 
     def move(self, old: str, new: str) -> None:
-        for copy in self.own_copies():
-            if copy.is_dirty and is_within(copy.path, old) and self.choices.may(Allowance.RENAME_UPLOADS):
-                self.upload(copy)
         super().move(old, new)
         for copy in self.world.files():
             goes_along = self.goes_with(copy, old)
@@ -216,13 +170,16 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         if copy.place != path:
             copy.is_in_doubt = True
             return False
-        return not self.choices.may(Allowance.NEW_FILE_IS_NOT_STORED)
+        if is_rename or copy.is_exclusive:
+            return False
+        # The calling host may only have removed a new file of its own, which nobody hears of.
+        return path in self.world.names or not self.choices.may(Allowance.NEW_FILE_IS_NOT_STORED)
 
     def goes_with(self, copy: Copy, path: str) -> bool:
         """Tells whether the calling host's removal or rename of `path` changes its name for `copy`."""
         if copy.host != self.host or copy.is_removed_here or not is_within(copy.path, path):
             return False
-        if copy.place == copy.path and not (copy.has_appender and copy.is_outdated):
+        if copy.place == copy.path and not copy.is_moved_elsewhere and not (copy.has_appender and copy.is_outdated):
             return True
         # The path may have another file by now, which an appender follows.
         return copy.has_appender and self.choices.may(Allowance.APPENDS_FOLLOW_PATH)

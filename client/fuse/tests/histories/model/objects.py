@@ -123,18 +123,42 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
     def before_lock_changes(self, descriptor: Descriptor[Copy], passes_on: bool) -> None:
         own = descriptor.file
         own.has_tried_lock = True
+        is_last_lock = passes_on and not self.world.locks.of_process(self.step.actor)
         for copy in self.own_copies():
-            if copy is not own and copy.is_dirty and (copy.has_appender or copy.place == own.place):
-                allowance = Allowance.APPENDS_UNDER_LOCK if copy.has_appender else Allowance.LOCK_UPLOADS
-                is_last_lock = passes_on and not self.world.locks.of_process(self.step.actor)
-                is_due = is_last_lock and self.step.actor in copy.locked_appenders
-                if is_due or self.choices.may(allowance):
-                    self.upload(copy)
-        if passes_on or self.choices.may(Allowance.LOCK_UPLOADS):
+            if copy is own or not (copy.has_appender or copy.place == own.place):
+                continue
+            is_due = is_last_lock and self.step.actor in copy.locked_appenders
+            if self.step.verb == "close" and copy.only_appends and copy.changes:
+                # A `flock` ends only after `close` has returned.
+                copy.late_appends = len(copy.changes)
+                copy.late_lock = own.path if is_due else None
+            elif is_due:
+                self.upload(copy)
+            else:
+                self.may_upload(copy, Allowance.APPENDS_UNDER_LOCK)
+        if passes_on:
             self.upload(own)
+        else:
+            self.may_upload(own, Allowance.LOCK_UPLOADS)
+
+    def before_step(self) -> None:
+        for copy in self.world.files():
+            if copy.late_appends and copy.only_appends and self.choices.may(Allowance.APPENDS_UNDER_LOCK):
+                counts = range(copy.late_appends, len(copy.changes) + 1)
+                self.upload_first_appends(copy, self.choices.pick(Allowance.APPENDS_UNDER_LOCK, counts))
+
+    def close_in_child(self, descriptor: Descriptor[Copy]) -> None:
+        # The child's mappings end too, which makes the kernel write their pages.
+        for copy in self.own_copies():
+            if copy.has_mapped_writes and self.choices.may(Allowance.MAPPING_ENDS):
+                self.upload(copy)
 
     def after_grant(self, descriptor: Descriptor[Copy]) -> None:
         locked = descriptor.file
+        if self.step.verb == "flock" and locked.is_in_place and not self.leases_can_end:
+            for copy in self.world.files():
+                if copy.late_lock == locked.path and copy.host != self.host and copy.only_appends:
+                    self.upload_first_appends(copy, copy.late_appends)
         # The process must see the same through its other descriptors of the file.
         for other in self.world.descriptors.values():
             copy = other.file

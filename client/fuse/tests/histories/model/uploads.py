@@ -1,5 +1,6 @@
 """What an upload puts into an object store, and what that means for the other hosts."""
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import NoReturn
 
@@ -7,13 +8,10 @@ from model.allowances import Allowance
 from model.choices import Refusal, Undecided
 from model.copies import Copy
 from model.files import Node, ancestors_of, apply_all, new_directory
-from model.rules import Rules
+from model.versions import VersionRules
 
 
-class UploadRules(Rules[Copy]):
-    def copies_at(self, path: str) -> list[Copy]:
-        return [copy for copy in self.world.files() if copy.place == path and not copy.is_abandoned]
-
+class UploadRules(VersionRules):
     def upload(self, copy: Copy) -> None:
         if copy.is_abandoned:
             self.choices.may_fail(Allowance.AFTER_A_FAILURE, "ESTALE", "EIO", "EEXIST", "ENOENT")
@@ -24,7 +22,7 @@ class UploadRules(Rules[Copy]):
             self.fail(copy, "ESTALE", "EIO")
         if not copy.is_dirty or copy.is_removed_here:
             return
-        if copy.is_exclusive and copy.path in self.world.names and self.is_taken(copy):
+        if copy.is_exclusive and copy.path in self.world.names:
             self.fail(copy, "EEXIST")
         if copy.only_appends and (copy.changes or self.choices.may(Allowance.APPENDS_FOLLOW_PATH)):
             self.upload_appends(copy)
@@ -35,13 +33,28 @@ class UploadRules(Rules[Copy]):
                 self.fail(copy, "ESTALE")
             copy.place = copy.path
             copy.is_moved_elsewhere = False
-        if copy.is_moved_elsewhere and self.choices.may(Allowance.RENAMED_WHILE_WRITTEN):
+        # What happens to the file after its rename is no longer the host's concern.
+        if copy.is_moved_elsewhere:
             self.fail(copy, "ESTALE")
         if copy.place is not None:
             self.upload_file(copy, copy.place)
 
-    def is_taken(self, copy: Copy) -> bool:
-        return copy.place == copy.path or self.choices.may(Allowance.PUT_REPLACES)
+    def may_upload(self, copy: Copy, allowance: Allowance) -> None:
+        """Lets a call upload that need not. The kernel may still have what was written through a mapping."""
+        if copy.is_dirty and self.choices.may(allowance):
+            if copy.has_mapped_writes:
+                raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
+            self.upload(copy)
+
+    def upload_first_appends(self, copy: Copy, count: int) -> None:
+        """Uploads in the background, so that later appends stay behind and no call gets an error."""
+        later = copy.changes[count:]
+        copy.changes = copy.changes[:count]
+        copy.node.data = apply_all(copy.changes, copy.base or "")
+        with suppress(Refusal):
+            self.upload(copy)
+        for change in later:
+            copy.add(change)
 
     def fail(self, copy: Copy, *errors: str) -> NoReturn:
         copy.is_abandoned = "EEXIST" in errors or self.choices.may(Allowance.AFTER_A_FAILURE)
@@ -49,8 +62,6 @@ class UploadRules(Rules[Copy]):
 
     def upload_file(self, copy: Copy, path: str) -> None:
         stored = self.world.names.get(path)
-        if copy.is_exclusive and stored:
-            self.fail(copy, "EEXIST")
         if stored and copy.is_outdated and copy.has_unprotected_changes and stored.data != copy.base:
             self.fail(copy, "ESTALE", "EIO")
         if stored and not copy.changes:
@@ -67,7 +78,7 @@ class UploadRules(Rules[Copy]):
         """Tells whether the changes of an outdated copy are applied to the stored file, or replace it."""
         if not copy.has_tried_lock:
             return False
-        if any(change.kind == "map-write" for change in copy.changes):
+        if copy.has_mapped_writes:
             raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
         if all(change.is_locked and change.kind != "resize" for change in copy.changes):
             return True
@@ -122,6 +133,7 @@ class UploadRules(Rules[Copy]):
         parents = [names.setdefault(ancestor, new_directory()) for ancestor in ancestors_of(path)]
         if (old and old.kind != node.kind) or any(parent.kind != "dir" for parent in parents):
             raise Undecided(Allowance.DIRECTORY_HIDES_FILE)
+        self.before_version_goes(path, writer)
         names[path] = replace(node, append_locks=node.append_locks if is_append else frozenset())
         if old and old.mode != node.mode:
             names[path].mode = node.mode = None
@@ -129,21 +141,10 @@ class UploadRules(Rules[Copy]):
         for copy in self.copies_at(path):
             if copy is writer:
                 continue
-            if copy.host != self.host:
+            if writer and copy.host != writer.host:
                 copy.rival_locks |= names[path].append_locks
             is_told = is_append and old is not None and not self.world.may_be_untold
             if is_told and copy.is_current and not copy.is_dirty and not copy.has_appender:
                 copy.rebase(names[path])
             else:
                 self.outdate(copy)
-
-    def outdate(self, copy: Copy) -> None:
-        copy.is_outdated = True
-        copy.node.time = None
-        if not copy.was_locked or self.world.may_be_untold:
-            self.renumber(copy)
-
-    def renumber(self, copy: Copy) -> None:
-        """Lets the path show another inode number than the descriptors of `copy`."""
-        for descriptor in self.world.descriptors_of(copy):
-            descriptor.keeps_inode = False

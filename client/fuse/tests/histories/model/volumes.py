@@ -106,11 +106,11 @@ class VolumeRules(CallRules[OpenFile]):
         parents = [names.setdefault(ancestor, new_directory()) for ancestor in ancestors_of(path)]
         if (old and old.kind != "file") or any(parent.kind != "dir" for parent in parents):
             raise Undecided(Allowance.DIRECTORY_HIDES_FILE)
-        if old and not self.choices.may(Allowance.PUT_REPLACES):
+        if old:
             self.others_may_flush(old)
             self.change_stored(old, [Change("resize", 0), Change("write", 0, text)], self.host)
         else:
-            names[path] = Node("file", text, mode=None if old else "644", number=self.situation.number)
+            names[path] = Node("file", text, number=self.situation.number)
 
     def open(self) -> Answer:
         node = self.find_to_open()

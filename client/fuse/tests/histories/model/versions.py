@@ -1,0 +1,82 @@
+"""When a host's copy of a file keeps its version, and when it moves on to the stored one."""
+
+from model.allowances import Allowance
+from model.choices import Undecided
+from model.copies import Copy
+from model.files import Node
+from model.rules import Rules
+
+
+class VersionRules(Rules[Copy]):
+    def copies_at(self, path: str) -> list[Copy]:
+        return [copy for copy in self.world.files() if copy.place == path and not copy.is_abandoned]
+
+    def own_copies(self) -> list[Copy]:
+        return [copy for copy in self.world.files() if copy.host == self.host and not copy.is_abandoned]
+
+    def may_be_unaware(self, copy: Copy) -> None:
+        """Lets a host that was not told of a removal or rename take the path for its file."""
+        is_gone = copy.place != copy.path and not copy.is_removed_here
+        if is_gone and self.world.may_be_untold and self.choices.may(Allowance.NOBODY_HAS_HEARD):
+            copy.place = copy.path
+            copy.is_moved_elsewhere = False
+            self.outdate(copy)
+
+    def may_follow(self, copy: Copy) -> Copy:
+        """Moves an outdated copy to the stored version, where the manual allows that."""
+        stored = self.world.names.get(copy.place or "")
+        if stored is None or stored.kind != "file" or copy.is_abandoned or not self.is_behind(copy):
+            return copy
+        has_grown = stored.data.startswith(copy.base or "")
+        if copy.has_unprotected_changes and stored.data != copy.base:
+            return copy
+        if copy.has_tried_lock:
+            allowance = Allowance.FOLLOWS_LOCKED_FILE
+        elif copy.only_appends and not (copy.is_common_download and self.step.verb in ("append", "fsync", "close")):
+            allowance = Allowance.OWN_LINES_MOVE
+        elif has_grown and not copy.is_dirty and not copy.is_common_download:
+            allowance = Allowance.FOLLOWS_GROWTH
+        else:
+            return copy
+        return self.follow(copy, stored) if self.choices.may(allowance) else copy
+
+    def is_behind(self, copy: Copy) -> bool:
+        """Tells whether the store or another copy of the same host has more of the file."""
+        return copy.is_outdated or bool(self.twins(copy))
+
+    def twins(self, copy: Copy) -> list[Copy]:
+        others = (other for other in self.copies_at(copy.place or "") if other is not copy)
+        return [other for other in others if other.host == copy.host and not other.is_outdated]
+
+    def follow(self, copy: Copy, stored: Node) -> Copy:
+        """Moves `copy` to the stored version, and joins it with the host's other copy of that."""
+        if copy.is_outdated and copy.has_mapped_writes:
+            raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
+        for twin in self.twins(copy):
+            copy.changes += twin.changes
+            copy.has_appender |= twin.has_appender
+            copy.was_locked |= twin.was_locked
+            copy.has_tried_lock |= twin.has_tried_lock
+            copy.append_locks |= twin.append_locks
+            for descriptor in self.world.descriptors_of(twin):
+                descriptor.file = copy
+        copy.rebase(stored)
+        return copy
+
+    def before_version_goes(self, path: str, writer: Copy | None = None) -> None:
+        """Any host may have moved on to the stored version, though no call has shown that."""
+        for copy in self.world.files():
+            is_writers_twin = writer is not None and copy.host == writer.host
+            if copy.place == path and copy.is_outdated and not is_writers_twin and self.world.descriptors_of(copy):
+                self.may_follow(copy)
+
+    def outdate(self, copy: Copy) -> None:
+        copy.is_outdated = True
+        copy.node.time = None
+        if not copy.was_locked or self.world.may_be_untold:
+            self.renumber(copy)
+
+    def renumber(self, copy: Copy) -> None:
+        """Lets the path show another inode number than the descriptors of `copy`."""
+        for descriptor in self.world.descriptors_of(copy):
+            descriptor.keeps_inode = False
