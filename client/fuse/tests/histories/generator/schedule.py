@@ -60,6 +60,7 @@ class Schedule:
         # The chance that the same process makes the next call too.
         self.persistence = choose((0.5, 0.7, 0.9))
         self.trap_rate = choose((0, 1, 1)) * self.mix.trap_rate
+        self.seeks_races = self.random.random() < 2 * self.trap_rate
         actors = choose((("A1", "B1"), ("A1", "A2", "B1"), ("A1", "A2", "B1", "B2"), ("A1", "A2", "B1", "C1")))
         self.processes = [self.start(actor) for actor in actors]
         self.last = self.processes[0]
@@ -108,6 +109,8 @@ class Schedule:
     def choose_process(self) -> Process | None:
         ready = [process for process in self.processes if process.is_ready()]
         ready = [process for process in ready if self.player.can_act(process.program.actor)]
+        if self.seeks_races and not self.player.is_holding:
+            ready = self.until_two_hosts_publish(ready)
         others = [process for process in ready if process is not self.last]
         # After a refusal, the same process would most often be refused again.
         persistence = min(self.persistence, 0.5) if self.last.is_about_to_publish else self.persistence
@@ -115,6 +118,13 @@ class Schedule:
         if others and moves_on:
             self.last = self.random.choice(others)
         return self.last if ready else None
+
+    def until_two_hosts_publish(self, ready: list[Process]) -> list[Process]:
+        """Keeps a process that is about to publish waiting, until one on another host is so too."""
+        hosts = {process.upcoming.host for process in ready if process.is_about_to_publish}
+        if len(hosts) != 1 or self.random.random() < 0.1:
+            return ready
+        return [process for process in ready if process.upcoming.host not in hosts] or ready
 
     def advance(self, process: Process) -> None:
         process.call = self.play(process.upcoming)
