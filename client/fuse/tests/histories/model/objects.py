@@ -20,6 +20,12 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             is_overtaken = log.path == path and log.only_appends and log.is_dirty and not log.is_current
             if is_overtaken and self.choices.may(Allowance.LOG_UPLOADS):
                 self.upload(log)
+        for copy in self.own_copies():
+            if copy.place == path and copy.is_outdated and not copy.is_dirty and self.world.descriptors_of(copy):
+                self.may_follow(copy)
+        return self.open_file(path)
+
+    def open_file(self, path: str) -> Answer:
         node = self.find_to_open()
         inode = self.inode_at(path) if node else None
         copy = self.copy_to_change(path) if node else None
