@@ -50,7 +50,7 @@ pub enum RecordKind {
     FileHandle = 3,
     /// The position of an open directory.
     DirHandle = 4,
-    /// The holder of a cluster lock.
+    /// The holder of a cluster lock. Only releases up to 0.8.0 write it.
     Lock = 5,
     /// A file that is being written.
     Draft = 6,
@@ -58,7 +58,7 @@ pub enum RecordKind {
     DraftBytes = 7,
     /// The life of a draft that is a log, or must not be sent. Release 0.2.0 ignores it.
     DraftLife = 8,
-    /// The locks of a file that no coordinator keeps. Releases up to 0.4.0 ignore it.
+    /// The locks of a file. Releases up to 0.4.0 ignore it.
     KeptLocks = 9,
 }
 

@@ -162,11 +162,13 @@ fn a_file_that_is_opened_while_another_host_takes_its_name_stays_only_for_its_re
 }
 
 #[test]
-fn a_file_that_is_closed_after_its_directory_was_moved_brings_it_back() {
+fn a_log_that_is_synced_after_its_directory_was_moved_brings_it_back() {
     let Some(lake) = two_hosts("directories=markers") else {
         return;
     };
-    let mut result = File::create(lake.path("a/data/run/result")).unwrap();
+    let mut result = (File::options().append(true).create(true))
+        .open(lake.path("a/data/run/result"))
+        .unwrap();
     fs::rename(lake.path("b/data/run"), lake.path("b/data/old")).unwrap();
     assert!(!lake.path("b/data/run").exists());
     result.write_all(b"done").unwrap();

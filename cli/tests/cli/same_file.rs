@@ -108,6 +108,24 @@ fn a_call_that_takes_no_file_away_fails_no_close() {
 }
 
 #[test]
+fn a_save_that_begins_during_the_rename_or_removal_of_its_name_is_stored() {
+    let Some((lake, mut near, mut far)) = two_hosts(&[]) else {
+        return;
+    };
+    for call in ["os.rename('last', 'best')", "os.unlink('last')"] {
+        far.run("save('last', 'old')");
+        let request = lake.store.faults().hold(Some(S3Op::Write));
+        far.tell(call);
+        wait_for("the call's request", || request.waiting() > 0);
+        near.run("file = open('last', 'wb', 0); file.write(b'new')");
+        request.release();
+        assert_eq!(far.answer(), "ok");
+        near.run("file.close()");
+        assert_eq!(lake.read("/data/last"), b"new", "{call}");
+    }
+}
+
+#[test]
 fn sqlite_writes_on_after_a_listing_also_before_its_first_lock() {
     let Some((_lake, mut near, mut far)) = two_hosts(&["shared=true"]) else {
         return;
@@ -124,13 +142,18 @@ fn sqlite_writes_on_after_a_listing_also_before_its_first_lock() {
     let sum = "answer = db.execute('select sum(n) from t').fetchone()[0]";
     assert_eq!(far.ask(sum), "6");
 
-    // A program that takes no lock keeps its version.
-    far.run("save('plain', 'old')");
-    near.run("fd = os.open('plain', os.O_RDWR); os.pread(fd, 3, 0)");
-    far.run("save('plain', 'new')");
-    assert_eq!(near.ask("answer = load('plain')"), "new");
-    let shown = near.ask("answer = os.pread(fd, 3, 0).decode()");
-    assert!(["old", "ESTALE"].contains(&&*shown), "{shown}");
+    // A program keeps its version if it takes no lock, or if the writer ignores its lock.
+    for (flags, lock) in [("O_RDWR", "pass"), ("O_RDONLY", "flock(fd, LOCK_SH)")] {
+        far.run("save('plain', 'old')");
+        near.run(&format!(
+            "fd = os.open('plain', os.{flags}); {lock}; os.pread(fd, 3, 0)"
+        ));
+        far.run("save('plain', 'new')");
+        assert_eq!(near.ask("answer = load('plain')"), "new");
+        let shown = near.ask("answer = os.pread(fd, 3, 0).decode()");
+        assert!(["old", "ESTALE"].contains(&&*shown), "{flags}: {shown}");
+        near.run("os.close(fd)");
+    }
 }
 
 #[test]

@@ -62,6 +62,9 @@ impl ChangeService {
                 RenameMode::Replace | RenameMode::Exchange => Ok(()),
             };
         }
+        if mode == RenameMode::Replace && self.has_draft_below(to) {
+            return Err(target.refusal(ACTION, Refusal::NotEmpty));
+        }
         if self.emptied.remove(from) {
             // Only this client still finds the directory, so the store has nothing to rename yet.
             match Box::pin(self.mkdir(from, &millpond_ufs::Attributes::default())).await {

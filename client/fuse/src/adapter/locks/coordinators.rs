@@ -24,12 +24,12 @@ use crate::open_files::locks::{ClusterFile, Lease, LockChange};
 /// The patience of a call that does not wait.
 const AT_ONCE: Option<Ready<()>> = None;
 
-/// Returns the object `ino` as the coordinators get it, if they keep its locks. A removed file gets
-/// a name that is unique to this mount, because nobody else can open it.
+/// Returns the object `ino` as the coordinators get it, if they keep its locks. A file that this
+/// mount has removed gets a name that is unique to it, because nobody else can open it.
 pub(super) fn file(mount: &MountState, ino: u64) -> Option<Arc<ClusterFile>> {
     let cluster = mount.open.cluster_locks.as_ref()?;
     let inodes = mount.inodes.lock();
-    let is_removed = inodes.draft(ino).is_some_and(|it| it.path().is_none());
+    let is_removed = (inodes.draft(ino)).is_some_and(|it| it.path().is_none() && !it.is_unlinked());
     let path = inodes.path(ino);
     drop(inodes);
     if !mount.open.locks_everywhere() && !mount.fs.is_shared(path.as_ref()?) {

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use super::same_file;
 use crate::adapter::resolve::{self, Stored};
 use crate::mount_state::MountState;
 
@@ -46,6 +47,9 @@ pub(super) async fn attach_draft(mount: &MountState, ino: u64) {
     let Some(path) = path.filter(|_| !mount.kernel.passthrough.is_passed_through(ino)) else {
         return;
     };
+    if same_file::detach_unlinked_readers(mount, ino, &path).await {
+        return;
+    }
     // If this fails, the readers keep their version, as far as its bytes can still be found.
     if let Ok(writer) = mount.fs.open_for_writing(&path, false).await {
         mount.inodes.lock().attach_draft(ino, writer.draft());

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use millpond_client::{ClientError, Draft, FileHandle};
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, LockRange};
 
 use crate::adapter::getattr::open_attributes;
 use crate::inode::VersionEnd;
 use crate::kernel_cache::files;
 use crate::lock_scope;
 use crate::mount_state::MountState;
+use crate::open_files::locks::FileLocks;
 
 /// The first bytes of an SQLite database.
 const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
@@ -51,6 +52,12 @@ pub(super) async fn follows_writes(mount: &MountState, ino: u64, path: &str) -> 
         let mut inodes = mount.inodes.lock();
         (inodes.handle_group(ino), inodes.draft(ino))
     };
+    // A writer that takes no lock, such as a tool outside the cluster, must not change the bytes
+    // under a reader that keeps the whole file locked, as HDF5 does.
+    let locks_all = |held: &FileLocks| held.locks().iter().any(|it| it.range == LockRange::WHOLE);
+    if !draft.as_ref().is_some_and(|it| it.has_writers()) && mount.open.locks.read(ino, locks_all) {
+        return false;
+    }
     if group.was_locked.load(Ordering::Relaxed) || draft.as_ref().is_some_and(|it| it.is_locked()) {
         return true;
     }

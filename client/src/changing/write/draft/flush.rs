@@ -355,8 +355,11 @@ impl Draft {
             let bytes = DraftBytes(self);
             let outcome = run(&self.service.staging, target, &plan, &attributes, &bytes).await;
             let next = (self.state()).finish_flush(&plan.requests, outcome, &mut failed);
-            if adds_doubt && next.is_certain_refusal() {
-                self.state().others.on_refusal();
+            match next.is_certain_refusal() {
+                true if adds_doubt => self.state().others.on_refusal(),
+                true => {}
+                false if matches!(next, Next::Done(..)) => {}
+                false => self.state().note_unanswered_upload(),
             }
             match next {
                 Next::Done(stored, begun_with) => {

@@ -26,6 +26,9 @@ use crate::metadata::cache::PathState;
 use super::saved::SavedSharing;
 use super::{Draft, DraftState};
 
+/// Stands for the version that an upload without an answer has made.
+pub(super) const UNKNOWN_VERSION: FileId = FileId([0; 16]);
+
 /// The relation of a draft's file to its path.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Identity {
@@ -107,6 +110,13 @@ impl DraftState {
     /// Records that the path has the base version, or no file if there is none.
     pub(super) fn confirm_name(&mut self) {
         self.identity = Identity::named_now(self.base.as_ref().map(|base| base.file_id()));
+    }
+
+    /// Records that the store may have taken a new file, so that other hosts may have renamed it.
+    pub(super) fn note_unanswered_upload(&mut self) {
+        if let Identity::Named(seen) = &mut self.identity {
+            seen.version.get_or_insert(UNKNOWN_VERSION);
+        }
     }
 
     /// Reports whether the file exists no more, because another host has removed it.
@@ -210,12 +220,18 @@ impl Draft {
         let is_unsure = self.ask_fate().await == NameFate::Unsure;
         let (unlinked, has_appends, follows_path) = {
             let state = self.state();
-            let has_appends = state.others.appends().is_some();
-            (state.identity.unlinked(), has_appends, state.only_appends())
+            // A file that was only created is no append, unless it is a log.
+            let has_appends = state.others.appends().is_some()
+                && (state.content.has_written() || state.life.is_log());
+            (
+                state.identity.unlinked(),
+                has_appends,
+                has_appends && state.only_appends(),
+            )
         };
         match unlinked {
             _ if follows_path => Ok(UploadRight::Full),
-            None if is_unsure => Ok(UploadRight::OverBase),
+            None if is_unsure && !self.has_moving_appends() => Ok(UploadRight::OverBase),
             None => Ok(UploadRight::Full),
             Some(Unlinked::Removed) if !has_appends => {
                 tracing::warn!(

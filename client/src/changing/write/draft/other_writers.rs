@@ -284,9 +284,14 @@ impl OtherWriters {
         }
     }
 
+    /// Reports whether the store may have taken appends in an upload without an answer.
+    pub(super) fn has_unanswered(&self) -> bool {
+        !self.unanswered().is_empty()
+    }
+
     /// Reports whether it matters where the base version is, if the path has lost it.
     pub(super) fn needs_whereabouts(&self) -> bool {
-        self.keeps_offsets() || !self.unanswered().is_empty()
+        self.keeps_offsets() || self.has_unanswered()
     }
 
     /// Decides what becomes of the appends.

@@ -135,6 +135,9 @@ impl ChangeService {
         state.exclusive = saved.exclusive;
         let version = state.base.as_ref().map(|base| base.file_id());
         state.identity = Identity::resume(&saved.sharing, version);
+        if saved.may_be_stored || state.others.has_unanswered() {
+            state.note_unanswered_upload();
+        }
         if saved.shared && state.content.is_changed() && !state.patches() {
             // The coordinators' locks have ended with the earlier process.
             state.lock_lease = Some(HeldLock::Until(Arc::new(LockLease::until(Duration::ZERO))));

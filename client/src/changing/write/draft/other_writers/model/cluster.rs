@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
+use crate::changing::write::draft::identity::UNKNOWN_VERSION;
 use crate::metadata::change_of;
 
 /// Longer than any run.
@@ -107,7 +108,7 @@ impl Cluster {
     }
 
     pub(super) fn was_unlinked(&self, path: &str, base: Option<&Object>, opened: Instant) -> bool {
-        let seen = Sighting::at(opened, base.map(|base| base.id));
+        let seen = Sighting::at(opened, Some(base.map_or(UNKNOWN_VERSION, |base| base.id)));
         let fate = self.unlinks.borrow().fate(path, seen, self.now(), |_| true);
         self.follows(Rule::UnlinkNotes) && fate > NameFate::Changing
     }
