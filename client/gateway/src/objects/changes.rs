@@ -174,7 +174,7 @@ pub(crate) async fn delete(served: &ServedFiles, place: &KeyPath) -> S3Result<()
         KeyPath::File(_)
             if is_directory && let Err(error) = lookup::open_hidden(fs, path).await =>
         {
-            (Err(error), path)
+            (Err(error), parent(path))
         }
         KeyPath::File(_) => (fs.remove_object(path).await, parent(path)),
     };
