@@ -30,7 +30,7 @@ class Allowance(Enum):
     APPENDS_UNDER_LOCK = CALLS, "is stored before the lock ends or changes"
     LOG_UPLOADS = SEMANTICS, "is uploaded every `--log-interval` while it changes"
     MAPPING_ENDS = SEMANTICS, "is uploaded when the mapping ends"
-    ATTRIBUTES_ARE_STAGED = SEMANTICS, "A mount collects what you write on its own host"
+    ATTRIBUTES_ARE_STAGED = SEMANTICS, "New attributes of a file with staged data are stored with that data"
     TRUNCATE_IS_STAGED = SEMANTICS, "unless the file is open for writing on this mount"
     AFTER_A_FAILURE = SEMANTICS, "the file has to be opened again"
 

@@ -20,6 +20,8 @@ from setups import Setup
 from steps import Call
 
 LOOKUPS = ("open", "stat", "list", "readlink")
+# Some histories fit thousands of states, and a few of them are mostly enough.
+SEARCH_WIDTHS = (8, 64, 512)
 
 
 @dataclass
@@ -47,8 +49,18 @@ class Oracle:
         self.is_hasty = is_hasty
         self.calls = calls
         self.expected: set[str] = set()
+        self.situations = {call.began: self.situation(call) for call in calls if call.ended}
 
     def judge(self) -> Verdict:
+        """Any state that fits proves a history right, but only all states can prove it wrong."""
+        for width in SEARCH_WIDTHS:
+            verdict = self.search(width)
+            if not verdict.wrong:
+                return verdict
+        return self.search(None)
+
+    def search(self, width: int | None) -> Verdict:
+        """Keeps at most `width` states after each call: those that need the fewest allowances."""
         states = [State(World())]
         for call in sorted((call for call in self.calls if call.ended), key=lambda call: call.ended or 0):
             self.expected.clear()
@@ -63,6 +75,7 @@ class Oracle:
             # Of equal states, keep the one that needs the fewest allowances.
             following.sort(key=lambda state: -len(state.used))
             states = list({repr(state): state for state in following}.values())
+            states = sorted(states, key=lambda state: len(state.used))[:width]
         return Verdict(used=min((state.used for state in states), key=len))
 
     def end(self, state: State, call: Call) -> Iterator[State]:
@@ -79,7 +92,7 @@ class Oracle:
 
     def apply(self, state: State, call: Call, is_early: bool) -> Iterator[State]:
         """Yields the states after `call` in which it has its real answer."""
-        situation = self.situation(call)
+        situation = self.situations[call.began]
         frozen = pickle.dumps(state.world)
         for choices in all_choices():
             world = pickle.loads(frozen)
