@@ -15,6 +15,11 @@ const HELPERS: &str = "from pathlib import Path; import shutil; \
 
 /// Starts a cluster with `options`, and a program on each of two mounts.
 fn two_hosts(options: &[&str]) -> Option<(Lake, Python, Python)> {
+    two_hosts_with_flags(options, &[])
+}
+
+/// Does the same, and gives both mounts `flags`.
+fn two_hosts_with_flags(options: &[&str], flags: &[&str]) -> Option<(Lake, Python, Python)> {
     if lacks(&[Need::Tool("python3")]) || !can_mount() {
         return None;
     }
@@ -24,7 +29,8 @@ fn two_hosts(options: &[&str]) -> Option<(Lake, Python, Python)> {
             "--staging-dir={}",
             lake.path(&format!("{host}-staging")).display()
         );
-        lake.mount_path(host, "/data", Command::new(MILLPOND), &[&staging]);
+        let flags = [flags, &[&staging]].concat();
+        lake.mount_path(host, "/data", Command::new(MILLPOND), &flags);
         let mut python = Python::start(&lake.path(host));
         python.run(HELPERS);
         python
@@ -73,6 +79,23 @@ fn an_old_job_neither_replaces_new_results_nor_loses_a_file_that_was_only_rename
 }
 
 #[test]
+fn a_large_file_in_a_renamed_directory_keeps_every_byte_that_was_accepted() {
+    let Some((lake, mut near, mut far)) = two_hosts_with_flags(&[], &["--staging-size=20MiB"])
+    else {
+        return;
+    };
+    near.run("os.mkdir('run'); file = open('run/f', 'wb', 0); file.write(b'x')");
+    far.run("os.rename('run', 'moved')");
+    near.run("assert not os.path.exists('run/f')");
+    let fill = "[file.write(b'x' * 2**20) for _ in range(40)]";
+    assert_eq!(near.ask(fill), "ESTALE");
+    let accepted = near.ask("answer = file.tell()").parse().unwrap();
+    assert!(accepted > 16 << 20);
+    assert_eq!(near.ask("file.close()"), "ESTALE");
+    wait_for_unsent(&lake, &"x".repeat(accepted));
+}
+
+#[test]
 fn a_call_that_takes_no_file_away_fails_no_close() {
     let Some((lake, mut near, mut far)) = two_hosts(&[]) else {
         return;
@@ -99,6 +122,12 @@ fn a_call_that_takes_no_file_away_fails_no_close() {
     far.run("save('tmp', 'far'); os.replace('tmp', 'config')");
     near.run("file.close(); os.replace('tmp', 'config')");
     assert_eq!(lake.read("/data/config"), b"near");
+
+    // Another host cleans up after its own attempt.
+    near.run("file = open('fetched', 'wb', 0); file.write(b'near')");
+    far.run("save('fetched', 'half'); os.unlink('fetched')");
+    near.run("file.close()");
+    assert_eq!(lake.read("/data/fetched"), b"near");
 
     // A directory that only seemed empty comes back with its file.
     near.run("os.mkdir('e'); file = open('e/f', 'wb', 0); file.write(b'near')");

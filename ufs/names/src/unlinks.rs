@@ -129,6 +129,10 @@ impl Call {
             Some(UnlinkOutcome::Renamed) if is_own_name && seen.version.is_none() => {
                 return NameFate::Kept;
             }
+            // Nor can it remove one, so the file must only not replace what that host has made since.
+            Some(UnlinkOutcome::Removed) if is_own_name && seen.version.is_none() => {
+                NameFate::Unsure
+            }
             Some(UnlinkOutcome::Renamed) => NameFate::Moved,
             Some(UnlinkOutcome::TreeRemoved) => NameFate::Removed,
             Some(UnlinkOutcome::Removed | UnlinkOutcome::Replaced(_)) => match is_own_name {

@@ -90,13 +90,17 @@ impl ChangeService {
         if kind == Removed::File {
             changes.push(note.to_change());
         }
+        let success = match kind == Removed::File && has_other_names(target).await {
+            true => UnlinkOutcome::Renamed,
+            false => UnlinkOutcome::Removed,
+        };
         let report = |removed: &Result<T, ClientError>| {
             let has_failed =
                 matches!(removed, Err(ClientError::Ufs(error)) if !may_have_happened(error));
             let outcome = match kind {
                 Removed::Directory if has_failed => return Vec::new(),
                 Removed::File if has_failed => UnlinkOutcome::Failed,
-                Removed::File if removed.is_ok() => UnlinkOutcome::Removed,
+                Removed::File if removed.is_ok() => success,
                 // A directory may have new files that only their hosts know. On a local disk, `rm -r`
                 // would have removed them, and `rmdir` would have failed.
                 Removed::File | Removed::Directory => UnlinkOutcome::Unknown,
@@ -163,6 +167,12 @@ impl ChangeService {
             ),
         }
     }
+}
+
+/// Reports whether the file at `target` has hard links, under which it lives on without that name.
+pub(super) async fn has_other_names(target: &Target) -> bool {
+    target.abilities.hard_links
+        && matches!(Box::pin(target.stat(None)).await, Ok(Some(file)) if file.nlink > Some(1))
 }
 
 /// Runs `remove`. If its outcome is unknown, it counts as successful if `stat` finds the entry gone.

@@ -11,6 +11,7 @@ use millpond_ufs::move_file::{FileMove, may_have_happened};
 use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode, UfsError};
 
 use super::claim::claim_path;
+use super::remove::has_other_names;
 use super::validation::check_name;
 use crate::attr::Attr;
 use crate::changing::ChangeService;
@@ -388,11 +389,11 @@ impl ChangeService {
                 .chain(new_name)
                 .map(UnlinkNote::to_change),
         );
+        let lives_on =
+            mode == RenameMode::Exchange || (new_name.is_some() && has_other_names(target).await);
         let report = |moved: &Result<Option<Attr>, ClientError>| {
             let (of_old, of_new) = match moved {
-                Ok(_) if mode == RenameMode::Exchange => {
-                    (UnlinkOutcome::Renamed, UnlinkOutcome::Renamed)
-                }
+                Ok(_) if lives_on => (UnlinkOutcome::Renamed, UnlinkOutcome::Renamed),
                 Ok(attr) => {
                     let successor = attr.as_ref().and_then(|attr| attr.file_id);
                     (UnlinkOutcome::Renamed, UnlinkOutcome::Replaced(successor))

@@ -98,7 +98,7 @@ fn a_call_concerns_the_files_that_had_the_name_before_it() {
     let look_ups = [[0, 0], [2, 2], [2, 4], [4, 4]];
     for (outcome, path, version, fates) in [
         (Removed, "/d", OLD, [GONE, GONE, Unsure, Kept]),
-        (Removed, "/d", None, [GONE, Kept, Kept, Kept]),
+        (Removed, "/d", None, [Unsure, Kept, Kept, Kept]),
         (Removed, "/d/below", OLD, [Kept; 4]),
         (TreeRemoved, "/d/below", OLD, [GONE, GONE, Unsure, Kept]),
         (Removed, "/dd", OLD, [Kept; 4]),

@@ -395,9 +395,12 @@ impl Draft {
                     {
                         return Ok(Some(Stored::Object(target.ufs.stat(&target.below).await?)));
                     }
-                    if right == UploadRight::OverBase && !self.state().exclusive {
+                    if right == UploadRight::OverBase {
                         self.strand();
-                        return Err(self.stale());
+                        return match Box::pin(self.upload_right()).await? {
+                            UploadRight::None => Ok(None),
+                            _ => Err(error),
+                        };
                     }
                     let may_merge = merges < MAX_MERGES && self.can_be_merged(&error);
                     if !may_merge || groundless == MAX_GROUNDLESS_REFUSALS {

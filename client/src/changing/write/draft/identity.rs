@@ -156,6 +156,12 @@ impl Draft {
         !self.is_unlinked() || self.has_moving_appends()
     }
 
+    /// Reports whether this client has heard that the changes have no place, and are to be kept.
+    pub(super) fn is_stranded(&self) -> bool {
+        self.check_heard_name();
+        !self.belongs_to_path() && !self.is_removed()
+    }
+
     /// Applies the notes that this client has heard. Returns `false` if they may not tell all, so
     /// that [`check_name`](Self::check_name) has to ask.
     pub(crate) fn check_heard_name(&self) -> bool {
@@ -256,8 +262,13 @@ impl Draft {
     /// Records that the path holds another file by now, or a version that the changes must neither
     /// replace nor be merged with.
     pub(super) fn strand(&self) {
+        // A new file without bytes, such as a lock file, has nothing to keep.
+        let how = match self.below().is_none() && self.size() == 0 {
+            true => Unlinked::Removed,
+            false => Unlinked::Stranded,
+        };
         if self.sighting().is_some() {
-            self.unlink(Unlinked::Stranded);
+            self.unlink(how);
         }
     }
 
@@ -301,8 +312,8 @@ impl Draft {
             state.identity = Identity::Named(latest);
         }
         let how = match fate {
-            // A file that must be new is not the one that another host has made and removed.
-            NameFate::Removed if state.exclusive => return NameFate::Kept,
+            // A file that must be new has its own condition, and is not one that another host has made.
+            NameFate::Removed | NameFate::Unsure if state.exclusive => return NameFate::Kept,
             NameFate::Removed => Unlinked::Removed,
             NameFate::Moved => Unlinked::Stranded,
             _ => return fate,

@@ -44,7 +44,7 @@ pub(super) fn start(draft: &Arc<Draft>) -> Option<DropGuard> {
                 .running()
                 .map(|upload| upload.next_number());
             let is_streaming = patches && part > std::mem::replace(&mut last_part, part);
-            pause = match draft.is_changed() && !is_streaming {
+            pause = match draft.is_changed() && !is_streaming && draft.belongs_to_path() {
                 true => send(&draft, interval).await,
                 false => interval,
             };

@@ -44,8 +44,10 @@ impl Draft {
             if !self.stages_in(file) || file.held.set(after) {
                 return Ok(());
             }
+            // Sent parts of a stranded file would be in neither the store nor its unsent file.
+            let is_stranded = self.is_stranded();
             let has_more_room = self.free_unsent().await?
-                || self.drop_stored_bytes(copied).await?
+                || (!is_stranded && self.drop_stored_bytes(copied).await?)
                 || self.take_room_from_others().boxed().await;
             if has_more_room {
                 continue;
@@ -53,6 +55,9 @@ impl Draft {
             // Other drafts and programs may have freed room meanwhile.
             file.held.set_ceiling(None);
             if !file.held.set(after) {
+                if is_stranded {
+                    return Err(self.stale());
+                }
                 tracing::warn!(
                     path = self.path(),
                     limit = self.service.staging.limit(),
