@@ -172,8 +172,12 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
             return False
         if is_rename or copy.is_exclusive:
             return False
-        # The calling host may only have removed a new file of its own, which nobody hears of.
-        return path in self.world.names or not self.choices.may(Allowance.NEW_FILE_IS_NOT_STORED)
+        if self.step.verb == "rename":
+            # The calling host may only have replaced a new file of its own, which nobody hears of.
+            return path in self.world.names or not self.choices.may(Allowance.NEW_FILE_IS_NOT_STORED)
+        # It has removed a file of its own. Only a new file without bytes has nothing to keep.
+        copy.is_in_doubt = True
+        return not copy.node.data and self.choices.may(Allowance.NEW_FILE_IS_NOT_STORED)
 
     def goes_with(self, copy: Copy, path: str) -> bool:
         """Tells whether the calling host's removal or rename of `path` changes its name for `copy`."""
