@@ -139,7 +139,12 @@ pub(crate) async fn report_foreign_changes(mount: &Arc<MountState>, ino: u64, dr
                 .await;
         }
     } else if has_changes {
-        Box::pin(report_rewrite(mount, ino, draft, 0)).await;
+        // A needless last byte could land in the page of a write that the kernel is about to send.
+        let known_size = match draft.take_foreign_growth() {
+            true => 0,
+            false => u64::MAX,
+        };
+        Box::pin(report_rewrite(mount, ino, draft, known_size)).await;
     }
 }
 

@@ -85,6 +85,7 @@ async fn switch_to_stored_version(
     if draft.has_foreign_changes() {
         files::report_foreign_changes(mount, open.ino, &draft).await;
     } else if draft.size() > known_size {
+        draft.take_foreign_growth();
         Box::pin(files::report_rewrite(mount, open.ino, &draft, known_size)).await;
     }
     Ok(())

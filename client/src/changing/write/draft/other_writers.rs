@@ -36,6 +36,8 @@ pub(super) struct OtherWriters {
     standing: Standing,
     /// True if the base version has got changes of others, and nobody has asked since.
     has_foreign_changes: bool,
+    /// The length to which others have extended the draft since that was last asked, or 0.
+    foreign_end: u64,
 }
 
 /// The state of a draft whose unsent changes are all appends.
@@ -362,9 +364,27 @@ impl OtherWriters {
         self.on_merged();
     }
 
-    /// Records that the base version has got changes of others.
-    pub(super) const fn on_merged(&mut self) {
+    /// Records that the base version has got changes of others, which may have extended the draft.
+    pub(super) fn on_merged(&mut self) {
+        self.on_rebased(0, u64::MAX);
+    }
+
+    /// Does the same for changes that have taken the draft's length `from` one value `to` another.
+    pub(super) fn on_rebased(&mut self, from: u64, to: u64) {
         self.has_foreign_changes = true;
+        self.on_resized(from, to);
+    }
+
+    /// Records that a version of others has changed the draft's length `from` one value `to` another.
+    pub(super) fn on_resized(&mut self, from: u64, to: u64) {
+        if to > from {
+            self.foreign_end = self.foreign_end.max(to);
+        }
+    }
+
+    /// Returns the length to which others have extended the draft since the last call, or 0.
+    pub(super) fn take_foreign_end(&mut self) -> u64 {
+        std::mem::take(&mut self.foreign_end)
     }
 
     /// Reports whether the base version has got changes of others since the last call.
@@ -379,3 +399,20 @@ impl OtherWriters {
 
 #[cfg(test)]
 mod model;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_version_that_makes_the_draft_longer_counts_as_growth() {
+        let mut others = OtherWriters::new(false);
+        others.on_rebased(40, 40);
+        assert!(others.take_foreign_changes());
+        assert_eq!(others.take_foreign_end(), 0);
+        others.on_rebased(20, 30);
+        others.on_rebased(40, 40);
+        assert_eq!(others.take_foreign_end(), 30);
+        assert_eq!(others.take_foreign_end(), 0);
+    }
+}

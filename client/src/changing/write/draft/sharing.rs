@@ -70,6 +70,13 @@ impl Draft {
         self.life().handles() > 0
     }
 
+    /// Reports whether other clients have given the draft its length since the last call.
+    #[doc(hidden)]
+    pub fn take_foreign_growth(&self) -> bool {
+        let mut state = self.state();
+        state.others.take_foreign_end() >= state.content.size()
+    }
+
     /// Records that one more inode shows the draft.
     #[doc(hidden)]
     pub fn note_view(&self) {
@@ -235,7 +242,9 @@ impl Draft {
     fn rebase_onto(&self, base: FileHandle) {
         let mut state = self.state();
         let before = state.base.as_ref().map_or(0, |base| base.attr().size);
+        let old_size = state.content.size();
         state.content.rebase(before, base.attr().size);
+        let new_size = state.content.size();
         if let Staged::File(file) = &state.staged {
             file.held.set(state.content.staged_len());
         }
@@ -246,7 +255,7 @@ impl Draft {
         state.base = Some(Arc::new(base));
         state.confirm_name();
         state.stamp = rand::random();
-        state.others.on_merged();
+        state.others.on_rebased(old_size, new_size);
         state.upload.abort();
     }
 }
@@ -255,6 +264,7 @@ impl DraftState {
     /// Makes `base` the base version of an unchanged draft.
     pub(super) fn replace_base(&mut self, base: Arc<FileHandle>) {
         self.shown = base.attr().clone();
+        self.others.on_resized(self.content.size(), self.shown.size);
         self.content = ContentMap::of_base(self.shown.size);
         self.staged = Staged::new();
         self.base = Some(base);
