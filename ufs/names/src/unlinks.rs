@@ -33,9 +33,9 @@ const MAX_CALLS: usize = 8;
 /// A look-up that has found a file under its name, or found the name free for a new one.
 #[derive(Debug, Clone, Copy)]
 pub struct Sighting {
-    /// When the look-up began.
+    /// The time at which the look-up began.
     pub asked: Instant,
-    /// When it had its answer.
+    /// The time of its answer.
     pub answered: Instant,
     /// The version that it found; `None` if the store had no file.
     pub version: Option<FileId>,
@@ -43,7 +43,7 @@ pub struct Sighting {
     pub is_blank: bool,
 }
 
-/// What has become of a file's name since a [`Sighting`]. Of two answers, the greater one holds.
+/// The fate of a file's name since a [`Sighting`]. Of two answers, the greater one holds.
 // The order of the variants also numbers them in the answers of nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]

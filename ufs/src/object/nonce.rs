@@ -40,7 +40,7 @@ pub(super) fn for_write<'a>(
     }
 }
 
-/// What the headers of an object say about a write that has sent the same bytes.
+/// The evidence in an object's headers about a write that has sent the same bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Authorship {
     /// Nothing tells the object from that of the write.

@@ -116,7 +116,7 @@ struct DraftState {
     staged: Staged,
     /// The base version; `None` if no store has the file yet.
     base: Option<Arc<FileHandle>>,
-    /// What the running rename or change of attributes has made of it.
+    /// The copy of the base version that the running rename or change of attributes has made.
     base_copy: Option<Box<BaseCopy>>,
     /// Attributes of a new file.
     attributes: Attributes,
@@ -133,7 +133,7 @@ struct DraftState {
     former: Option<Arc<Draft>>,
     /// The number of the last change in the cluster when the file was opened or sent.
     known_change: u64,
-    /// When the file was opened, or the store last had all of its changes.
+    /// The time at which the file was opened, or the store last had all of its changes.
     in_step_at: Instant,
     /// The abilities of the store when the file was opened.
     abilities: Abilities,

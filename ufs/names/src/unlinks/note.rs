@@ -22,7 +22,7 @@ pub struct UnlinkNote<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnlinkId(u64);
 
-/// What a call has done to the file or directory that had the name.
+/// The effect of a call on the file or directory that had the name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnlinkOutcome {
     /// The file is gone. A directory of that name stays, as in a bucket.

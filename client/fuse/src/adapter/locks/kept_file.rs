@@ -29,7 +29,7 @@ pub(super) fn keeper(mount: &MountState, ino: INodeNo) -> Keeper {
     })
 }
 
-/// How long a request waits for the locks in its way.
+/// The limit of a request's wait for the locks in its way.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Patience {
     /// The program does not want to wait.

@@ -82,7 +82,7 @@ pub(crate) struct FileLocks {
 struct Owner {
     /// The handle of its last request.
     fh: u64,
-    /// Those in which it has asked. `flock` and `F_OFD_SETLK` on one descriptor have one owner.
+    /// The families in which it has asked. `flock` and `F_OFD_SETLK` on one descriptor have one owner.
     families: Families,
     /// True if it has asked in both families only because its system call could not be seen.
     is_undecided: bool,

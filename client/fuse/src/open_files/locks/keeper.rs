@@ -1,4 +1,4 @@
-//! Who grants the locks of a file, and for how long.
+//! Names the keeper that grants the locks of a file, and the lease under which they hold.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -47,7 +47,7 @@ pub(super) enum Unlinked {
     Stranded,
 }
 
-/// What an upload may do with the file at its path.
+/// The right of an upload to replace the file at its path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum UploadRight {
     /// All that the draft's other rules allow.

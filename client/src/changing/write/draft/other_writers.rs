@@ -94,7 +94,7 @@ pub(super) enum News {
     Incomplete,
 }
 
-/// When another host has written the file under a lock that the writer holds on this host.
+/// The time at which another host has written the file under a lock that the writer holds on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SameLock {
     Never,
