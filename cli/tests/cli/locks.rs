@@ -200,6 +200,30 @@ fn programs_that_lock_records_of_one_page_read_their_own_writes() {
     assert_eq!(records, format!("{TIMES:10}").repeat(on.len()));
 }
 
+/// A mount tells the kernel of another host's growth by storing the file's last byte, which must not
+/// land in a write of that byte. The moment is short, so it takes hundreds of new files to meet it.
+#[test]
+#[ignore = "long"]
+fn programs_that_extend_a_file_under_locks_keep_their_records() {
+    let Some(cluster) = Cluster::with_mounts(1, 10) else {
+        return;
+    };
+    const TIMES: usize = 2;
+    let on = ["one", "two", "one", "two"];
+    for round in 0..600 {
+        let name = format!("records-{round}");
+        let mut all: Vec<_> = on.map(|mount| cluster.locker(mount, &name)).into();
+        for (number, locker) in all.iter_mut().enumerate() {
+            locker.tell(&format!("record {number} {TIMES}"));
+        }
+        for locker in &mut all {
+            assert_eq!(locker.answer(), "ok", "{name}");
+        }
+        let records = fs::read_to_string(cluster.path("store").join(&name)).unwrap();
+        assert_eq!(records, format!("{TIMES:10}").repeat(on.len()), "{name}");
+    }
+}
+
 #[test]
 #[ignore = "long"]
 fn locks_survive_the_death_of_the_leading_coordinator() {

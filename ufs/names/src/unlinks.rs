@@ -235,7 +235,13 @@ impl UnlinkLog {
             for call in calls.filter(|call| counts(call.id)) {
                 let fate = call.fate_of(seen, name == path, now);
                 greatest = greatest.max(fate);
-                if fate > NameFate::Changing && first.is_none_or(|(ended, _)| call.ended < ended) {
+                // If a removal may have missed the file, the next call decides in either case.
+                let decides = match fate {
+                    NameFate::Kept | NameFate::Changing => false,
+                    NameFate::Unsure => call.outcome != Some(UnlinkOutcome::Removed),
+                    NameFate::Removed | NameFate::Moved => true,
+                };
+                if decides && first.is_none_or(|(ended, _)| call.ended < ended) {
                     first = Some((call.ended, fate));
                 }
             }

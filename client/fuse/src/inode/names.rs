@@ -119,6 +119,22 @@ impl InodeTable {
         self.remove_child(freed);
     }
 
+    /// Gives `ino` the name back that it has lost. An inode that has it meanwhile is detached.
+    pub(crate) fn attach(&mut self, ino: u64) {
+        let Some((parent, name)) = self.owned_name(ino) else {
+            return;
+        };
+        if let Some(other) = self.child(parent, &name).filter(|other| *other != ino) {
+            self.detach(other);
+        }
+        if let Some(inode) = self.inodes.get_mut(&ino) {
+            inode.detached = false;
+        }
+        if (self.derive)(parent, &name, 0) != ino {
+            self.displaced.insert((parent, name), ino);
+        }
+    }
+
     /// Moves the inode of `name` in `parent` to `new_name` in `new_parent`, with its number. An
     /// inode that had the new name loses it.
     pub(crate) fn rename(&mut self, parent: u64, name: &str, new_parent: u64, new_name: &str) {
@@ -259,6 +275,20 @@ mod tests {
         }
         assert_eq!(table.len(), 1);
         assert_eq!(look(&mut table, ROOT, "d", FileType::Directory), dir);
+    }
+
+    #[test]
+    fn inodes_of_one_name_can_have_it_in_turn() {
+        let mut table = InodeTable::new(InodeBinding::Name);
+        let first = look(&mut table, ROOT, "f", FileType::RegularFile);
+        table.detach(first);
+        let second = look(&mut table, ROOT, "f", FileType::RegularFile);
+        for (ino, other) in [(first, second), (second, first), (second, first)] {
+            table.attach(ino);
+            assert_eq!(look(&mut table, ROOT, "f", FileType::RegularFile), ino);
+            assert_eq!(table.current_path(ino).as_deref(), Some("/f"));
+            assert_eq!(table.current_path(other), None);
+        }
     }
 
     #[test]

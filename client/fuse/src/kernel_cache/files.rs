@@ -103,17 +103,27 @@ pub(crate) fn carry_out(
     }
 }
 
-/// Reports that `draft`, which the handles of `ino` read, has got changes of another host. The
-/// kernel's size is at least `known_size`.
+/// Reports whether the kernel's size may be below that of `draft`, because other hosts have extended
+/// it since the last call, or because its inode has just left a version of `left_size` bytes for it.
+/// The caller must [report](report_rewrite) that.
+pub(crate) fn take_growth(draft: &Draft, left_size: Option<u64>) -> bool {
+    draft.take_foreign_growth() || left_size.is_some_and(|left| draft.size() > left)
+}
+
+/// Reports that `draft`, which the handles of `ino` read, has got changes of another host.
+///
+/// If it [has grown](take_growth), its last byte is stored in the kernel. That would undo a write
+/// of that byte which the kernel is about to send. So the caller holds the inode's `switch_lock`,
+/// for which a program waits when it locks the byte.
 pub(crate) async fn report_rewrite(
     mount: &Arc<MountState>,
     ino: u64,
     draft: &Draft,
-    known_size: u64,
+    has_grown: bool,
 ) {
     let size = draft.attr().size;
     let mut last_byte = None;
-    if size > known_size {
+    if has_grown && size > 0 {
         let read = Box::pin(draft.read(size - 1, 1)).await;
         last_byte = read.ok().and_then(|read| read.first().copied());
     }
@@ -128,23 +138,30 @@ pub(crate) async fn report_rewrite(
         .await;
 }
 
-/// Does the same if `draft` has got such changes since they were last reported. Takes the name
-/// from `ino` instead if that holds another file.
+/// Does the same if `draft` has got such changes since they were last reported, and takes the
+/// `switch_lock` for that. Takes the name from `ino` instead if that holds another file.
 pub(crate) async fn report_foreign_changes(mount: &Arc<MountState>, ino: u64, draft: &Draft) {
-    let has_changes = draft.take_foreign_changes();
     if draft.shows_former_file() {
-        mount.inodes.lock().detach(ino);
-        if has_changes {
-            let _ = tokio::time::timeout(NAME_PATIENCE, report(mount, ino, Event::NameLost).done())
-                .await;
-        }
-    } else if has_changes {
-        // A needless last byte could land in the page of a write that the kernel is about to send.
-        let known_size = match draft.take_foreign_growth() {
-            true => 0,
-            false => u64::MAX,
-        };
-        Box::pin(report_rewrite(mount, ino, draft, known_size)).await;
+        Box::pin(report_former_file(mount, ino, draft)).await;
+    } else if draft.has_foreign_changes() {
+        let group = mount.inodes.lock().handle_group(ino);
+        Box::pin(async {
+            // A switch may wait for pages that the kernel holds until the caller's request ends.
+            let _switching = tokio::time::timeout(PAGES_WAIT, group.switch_lock.lock()).await;
+            if draft.take_foreign_changes() {
+                report_rewrite(mount, ino, draft, take_growth(draft, None)).await;
+            }
+        })
+        .await;
+    }
+}
+
+/// Takes the name from `ino`, whose `draft` shows a file that its path has lost.
+pub(crate) async fn report_former_file(mount: &Arc<MountState>, ino: u64, draft: &Draft) {
+    mount.inodes.lock().detach(ino);
+    if draft.take_foreign_changes() {
+        let expired = report(mount, ino, Event::NameLost).done();
+        let _ = tokio::time::timeout(NAME_PATIENCE, expired).await;
     }
 }
 

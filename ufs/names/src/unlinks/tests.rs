@@ -154,6 +154,15 @@ fn the_first_call_decides_and_a_moved_file_never_counts_as_removed() {
 }
 
 #[test]
+fn a_removal_that_may_have_missed_a_new_file_leaves_the_decision_to_the_next_call() {
+    let mut heard = Timeline::new();
+    heard.call("/f", 1, Removed);
+    assert_eq!(heard.fate("/f", None, [0, 0], 10), Unsure);
+    heard.call("/f", 11, Replaced(NEW));
+    assert_eq!(heard.fate("/f", None, [0, 0], 20), GONE);
+}
+
+#[test]
 fn a_full_log_knows_that_it_is_incomplete() {
     let mut heard = Timeline::new();
     let count = (MAX_BYTES / CALL_BYTES) as u32;

@@ -58,9 +58,7 @@ async fn switch_to_stored_version(
     open.group.was_locked.store(true, Ordering::Relaxed);
     // Until a running switch has ended, the kernel gets the old size.
     let _switching = open.group.switch_lock.lock().await;
-    let known_size = open_attributes(mount, open.ino)
-        .0
-        .map_or(0, |attr| attr.size);
+    let mut left_size = None;
     let draft = match (open.draft(), &open.file) {
         (Some(draft), _) => draft,
         (None, Some(file)) => {
@@ -70,6 +68,8 @@ async fn switch_to_stored_version(
             let Some(draft) = same_file::later_version(mount, file, &path).await? else {
                 return Ok(());
             };
+            let (shown, _) = open_attributes(mount, open.ino);
+            left_size = Some(shown.map_or(0, |attr| attr.size));
             mount.inodes.lock().switch_to_draft(open.ino, &draft);
             // The pages are of the earlier version, also if the rest fails.
             files::report(mount, open.ino, Event::Locked(None));
@@ -81,12 +81,15 @@ async fn switch_to_stored_version(
     files::report(mount, open.ino, Event::Locked(draft.stamp()))
         .done()
         .await;
+    if draft.shows_former_file() {
+        Box::pin(files::report_former_file(mount, open.ino, &draft)).await;
+        return Ok(());
+    }
     // The kernel asks for the size before a read, but not before it fills a mapping.
-    if draft.has_foreign_changes() {
-        files::report_foreign_changes(mount, open.ino, &draft).await;
-    } else if draft.size() > known_size {
-        draft.take_foreign_growth();
-        Box::pin(files::report_rewrite(mount, open.ino, &draft, known_size)).await;
+    let has_changes = draft.take_foreign_changes();
+    let has_grown = files::take_growth(&draft, left_size);
+    if has_changes || has_grown {
+        Box::pin(files::report_rewrite(mount, open.ino, &draft, has_grown)).await;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 //! or renamed an open file, also if the new one has the same bytes. Until then it is the same file,
 //! and keeps its inode for programs that take turns with other hosts under locks. Other readers
 //! must keep their version, and so [lose the name](super::version_switch) when it is rewritten.
+//! A writer among them gets it back with its next upload.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,8 +13,9 @@ use millpond_client::{ClientError, Draft, FileHandle};
 use millpond_proto::{ErrorKind, LockRange};
 
 use crate::adapter::getattr::open_attributes;
-use crate::inode::VersionEnd;
+use crate::inode::{InodeTable, VersionEnd};
 use crate::kernel_cache::files;
+use crate::kernel_cache::invalidation::forget_names;
 use crate::lock_scope;
 use crate::mount_state::MountState;
 use crate::open_files::locks::FileLocks;
@@ -43,6 +45,49 @@ pub(super) async fn detach_unlinked_readers(mount: &MountState, ino: u64, path: 
         mount.inodes.lock().detach(ino);
     }
     is_unlinked
+}
+
+/// Gives `ino` its name back, if it has lost that to a later version and its `draft` has just
+/// replaced this. Later opens then share the pages and staged bytes of its handles.
+pub(in crate::adapter) async fn attach_after_upload(
+    mount: &Arc<MountState>,
+    ino: u64,
+    draft: &Draft,
+) {
+    let Some((path, rival)) = lost_name(&mount.inodes.lock(), ino, draft) else {
+        return;
+    };
+    if let Some(rival) = rival
+        && follows_writes(mount, rival, &path).await
+    {
+        return;
+    }
+    let name = {
+        let mut inodes = mount.inodes.lock();
+        if lost_name(&inodes, ino, draft) != Some((path, rival)) {
+            return;
+        }
+        inodes.attach(ino);
+        inodes.owned_name(ino)
+    };
+    draft.list_at_path();
+    forget_names(mount, name.into_iter().collect()).await;
+}
+
+/// Returns the path that `ino` has lost although it holds the file of `draft`, and the inode that
+/// has it. Returns `None` if that inode has unsent changes or further names, and so has to keep it.
+fn lost_name(inodes: &InodeTable, ino: u64, draft: &Draft) -> Option<(String, Option<u64>)> {
+    if inodes.is_attached(ino) || draft.is_unlinked() || draft.shows_former_file() {
+        return None;
+    }
+    let (parent, name) = inodes.name_of(ino)?;
+    let path = inodes.current_child_path(parent, name)?;
+    let rival = inodes.child(parent, name);
+    let rivals_draft = rival.and_then(|rival| inodes.draft(rival));
+    let is_free = !inodes.is_hard_linked(parent, name)
+        && rival.is_none_or(|rival| inodes.is_regular_file(rival))
+        && rivals_draft.is_none_or(|it| !it.is_changed());
+    (is_free && draft.path().as_ref() == Some(&path)).then_some((path, rival))
 }
 
 /// Reports whether the handles of `ino` follow what other hosts write in place to the file `path`:
@@ -87,6 +132,7 @@ pub(super) async fn follow_writes(
         let inodes = mount.inodes.lock();
         (inodes.pinned_version(ino), inodes.draft(ino))
     };
+    let left_size = shown.filter(|_| open.is_none()).map(|attr| attr.size);
     let draft = match (open, stored_version(mount, ino)) {
         (Some(draft), _) => Some(draft),
         (None, Some(file)) => later_version(mount, &file, path).await?,
@@ -103,7 +149,7 @@ pub(super) async fn follow_writes(
     }
     let renewed = draft.renew().await;
     if draft.below() != Some(left) {
-        files::report_rewrite(mount, ino, &draft, shown.size).await;
+        files::report_rewrite(mount, ino, &draft, files::take_growth(&draft, left_size)).await;
     }
     mount.inodes.lock().finish_switch(ino);
     renewed.map(|()| !draft.is_unlinked() && !draft.is_removed() && !draft.shows_former_file())

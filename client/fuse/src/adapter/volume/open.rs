@@ -61,8 +61,10 @@ async fn open_version(
         return Ok(opened);
     }
     // The open handles read an older version, or a draft that was given up.
+    let group = mount.inodes.lock().handle_group(ino);
+    let _switching = group.switch_lock.lock().await;
     mount.inodes.lock().switch_to_draft(ino, &draft);
-    files::report_rewrite(mount, ino, &draft, 0).await;
+    files::report_rewrite(mount, ino, &draft, files::take_growth(&draft, Some(0))).await;
     open_draft(mount, INodeNo(ino), draft, handle())
 }
 

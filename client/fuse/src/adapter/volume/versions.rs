@@ -97,6 +97,7 @@ async fn switch(mount: &Arc<MountState>, ino: u64, stored: Arc<Attr>) -> Result<
         let inodes = mount.inodes.lock();
         (inodes.draft(ino), inodes.pinned_version(ino))
     };
+    let left_size = shown.filter(|_| open.is_none()).map(|attr| attr.size);
     let (draft, left) = match open {
         Some(draft) => (Arc::clone(&draft), draft.below()),
         None => {
@@ -112,11 +113,6 @@ async fn switch(mount: &Arc<MountState>, ino: u64, stored: Arc<Attr>) -> Result<
         return Ok(());
     };
     let has_other_pages = draft.below() != Some(left);
-    let known_size = if draft.has_foreign_changes() {
-        0
-    } else {
-        shown.size
-    };
     {
         // The kernel fills the last page with zeros, and has to drop it before it learns a new size.
         let mut inodes = mount.inodes.lock();
@@ -125,7 +121,7 @@ async fn switch(mount: &Arc<MountState>, ino: u64, stored: Arc<Attr>) -> Result<
     }
     let advanced = draft.advance(stored).await;
     if draft.take_foreign_changes() || has_other_pages {
-        files::report_rewrite(mount, ino, &draft, known_size).await;
+        files::report_rewrite(mount, ino, &draft, files::take_growth(&draft, left_size)).await;
     }
     mount.inodes.lock().finish_switch(ino);
     advanced

@@ -42,6 +42,18 @@ impl Draft {
         self.state().others.on_plain_log();
     }
 
+    /// Reports whether another host may be writing the same bytes, under the same lock. The draft
+    /// must not follow that host's version then: its next appends would be stored twice.
+    #[doc(hidden)]
+    pub fn may_be_duplicated(&self) -> bool {
+        let keeps_offsets = self.state().others.keeps_offsets();
+        let Some(path) = self.path().filter(|_| keeps_offsets) else {
+            return false;
+        };
+        let same_lock = self.same_lock(&path);
+        self.state().others.may_be_duplicated(same_lock)
+    }
+
     /// Returns the notes for an upload to `path`.
     pub(super) fn lock_notes(&self, path: &str) -> Vec<PathChange> {
         let state = self.state();

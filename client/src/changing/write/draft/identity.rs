@@ -119,6 +119,16 @@ impl DraftState {
         }
     }
 
+    /// Reports whether all changes are appends. A file that was only created has none, unless it is a log.
+    fn has_appends(&self) -> bool {
+        self.others.appends().is_some() && (self.content.has_written() || self.life.is_log())
+    }
+
+    /// Reports whether the changes go to the path, whatever file that has.
+    fn follows_path(&self) -> bool {
+        self.has_appends() && self.only_appends()
+    }
+
     /// Reports whether the file exists no more, because another host has removed it.
     pub(super) fn is_removed_elsewhere(&self) -> bool {
         self.identity.unlinked() == Some(Unlinked::Removed)
@@ -153,7 +163,8 @@ impl Draft {
     /// Reports whether changes of names at the draft's path concern it: its file has that name, or
     /// its appends go there.
     pub(crate) fn belongs_to_path(&self) -> bool {
-        !self.is_unlinked() || self.has_moving_appends()
+        let state = self.state();
+        state.identity.unlinked().is_none() || (state.follows_path() && state.content.is_changed())
     }
 
     /// Reports whether this client has heard that the changes have no place, and are to be kept.
@@ -226,14 +237,8 @@ impl Draft {
         let is_unsure = self.ask_fate().await == NameFate::Unsure;
         let (unlinked, has_appends, follows_path) = {
             let state = self.state();
-            // A file that was only created is no append, unless it is a log.
-            let has_appends = state.others.appends().is_some()
-                && (state.content.has_written() || state.life.is_log());
-            (
-                state.identity.unlinked(),
-                has_appends,
-                has_appends && state.only_appends(),
-            )
+            let unlinked = state.identity.unlinked();
+            (unlinked, state.has_appends(), state.follows_path())
         };
         match unlinked {
             _ if follows_path => Ok(UploadRight::Full),
@@ -327,10 +332,15 @@ impl Draft {
     pub(super) fn regain_name(&self) {
         let was_unlinked = self.is_unlinked();
         self.state().confirm_name();
-        if was_unlinked
-            && !self.shows_former_file()
-            && let Some((draft, path)) = self.shared_ref().zip(self.path())
-        {
+        if was_unlinked && !self.shows_former_file() {
+            self.list_at_path();
+        }
+    }
+
+    /// Lets look-ups and opens of the draft's path find it, unless another draft there has changes.
+    #[doc(hidden)]
+    pub fn list_at_path(&self) {
+        if let Some((draft, path)) = self.shared_ref().zip(self.path()) {
             self.service.drafts.list(&path, &draft);
         }
     }

@@ -145,7 +145,7 @@ impl Draft {
         state.replace_base(Arc::new(base));
         state.change = AttributeChange::default();
         if is_foreign {
-            state.others.on_merged();
+            state.others.on_foreign_changes();
         }
         staged
     }

@@ -194,6 +194,11 @@ impl OtherWriters {
         )
     }
 
+    /// Reports whether another host may write the same bytes, if it has used the `same_lock` so.
+    pub(super) fn may_be_duplicated(&self, same_lock: SameLock) -> bool {
+        self.purpose == AppendPurpose::Duplicated || same_lock == SameLock::Meanwhile
+    }
+
     /// Reports whether a write with this `placement` changes anything here. `is_first` says that
     /// the draft has no unsent content.
     pub(super) const fn is_changed_by(&self, placement: Placement, is_first: bool) -> bool {
@@ -316,7 +321,7 @@ impl OtherWriters {
         }
         let stored_len = conflict.stored_len.unwrap_or(0);
         let is_duplicated = self.purpose == AppendPurpose::Duplicated;
-        let may_be_duplicated = is_duplicated || conflict.same_lock == SameLock::Meanwhile;
+        let may_be_duplicated = self.may_be_duplicated(conflict.same_lock);
         let resumes_other = !self.has_stored && conflict.same_lock == SameLock::Earlier;
         let is_log = match stored_len.cmp(&conflict.base_len) {
             // Nobody else has written the file, so its renamer has not finished the same download.
@@ -361,18 +366,19 @@ impl OtherWriters {
     pub(super) fn on_moved(&mut self, has_rest: bool) {
         self.appends = has_rest.then(Appends::default);
         self.are_seen = true;
-        self.on_merged();
-    }
-
-    /// Records that the base version has got changes of others, which may have extended the draft.
-    pub(super) fn on_merged(&mut self) {
         self.on_rebased(0, u64::MAX);
     }
 
-    /// Does the same for changes that have taken the draft's length `from` one value `to` another.
+    /// Records that the base version has got changes of others, which have taken the draft's length
+    /// `from` one value `to` another.
     pub(super) fn on_rebased(&mut self, from: u64, to: u64) {
-        self.has_foreign_changes = true;
+        self.on_foreign_changes();
         self.on_resized(from, to);
+    }
+
+    /// Does the same for changes whose [effect on the length](Self::on_resized) is recorded.
+    pub(super) const fn on_foreign_changes(&mut self) {
+        self.has_foreign_changes = true;
     }
 
     /// Records that a version of others has changed the draft's length `from` one value `to` another.

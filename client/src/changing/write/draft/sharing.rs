@@ -156,7 +156,7 @@ impl Draft {
         Box::pin(async move {
             let _lock = self.lock().await;
             let is_other = from != Some(to.file_id());
-            let is_own = self.is_changed() || self.state().others.keeps_offsets();
+            let is_own = self.is_changed() || self.may_be_duplicated();
             if is_other && self.below() == from && !is_own && self.path().is_some() {
                 self.state().replace_base(to);
             }
