@@ -65,24 +65,37 @@ impl ChangeService {
         changes: &[PathChange],
         call: impl Future<Output = Result<T, UfsError>>,
     ) -> Result<T, ClientError> {
-        self.make_change_in(Turn::Exclusive, action, target, changes, call)
+        let limited = self.within_deadline(action, target, call);
+        self.run_and_cache(Turn::Exclusive, target, changes, limited)
             .await
     }
 
-    /// Does the same as [`make_change`](Self::make_change) in this kind of `turn`.
-    async fn make_change_in<T>(
+    /// Does the same in this kind of `turn` for a `call` that makes the new entry `target`.
+    async fn make_entry<T>(
         self: &Arc<Self>,
         turn: Turn,
         action: &'static str,
         target: &Target,
-        changes: &[PathChange],
         call: impl Future<Output = Result<T, UfsError>>,
     ) -> Result<T, ClientError> {
+        let checked = async {
+            Box::pin(self.check_parent_in_turn(target)).await?;
+            self.within_deadline(action, target, call).await
+        };
+        self.run_and_cache(turn, target, &entry_changes(target), checked)
+            .await
+    }
+
+    /// Makes `changes` by `call` in this kind of `turn`, and caches what a volume returns.
+    async fn run_and_cache<T>(
+        self: &Arc<Self>,
+        turn: Turn,
+        target: &Target,
+        changes: &[PathChange],
+        call: impl Future<Output = Result<T, ClientError>>,
+    ) -> Result<T, ClientError> {
         let (seq, begun) = (self.metadata.coherence.seq(), clock::now());
-        let limited = self.within_deadline(action, target, call);
-        let done = self
-            .run_change(turn, changes, limited, |_| Vec::new())
-            .await?;
+        let done = self.run_change(turn, changes, call, |_| Vec::new()).await?;
         // The commit of a volume returns the changed inodes, for which the kernel asks next.
         for PathChange { path, .. } in changes {
             if let Some(volume) = target.ufs.inodes()

@@ -117,6 +117,7 @@ impl ChangeService {
             return Err(refused());
         }
         let copy = async {
+            self.check_parent_in_turn(target).await?;
             let mut data = Vec::with_capacity(attr.size as usize);
             if attr.size > 0 {
                 let mut pieces = ufs.read(&source.below, version, 0..attr.size).await?;

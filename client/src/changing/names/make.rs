@@ -31,16 +31,10 @@ impl ChangeService {
         let call = target.ufs.create_dir(&target.below, &attributes);
         self.metadata.watch(Scope::Entries(path)).await;
         // The time is taken before the directory exists, since from then on other clients may create files in it.
-        let (changes, at) = (entry_changes(&target), clock::now());
+        let at = clock::now();
         let seq = self.metadata.coherence.seq();
-        self.make_change_in(
-            Turn::Shared,
-            "making the directory",
-            &target,
-            &changes,
-            call,
-        )
-        .await?;
+        self.make_entry(Turn::Shared, "making the directory", &target, call)
+            .await?;
         if millpond_proto::change::parent(path).is_some_and(|dir| self.emptied.get(dir).is_some()) {
             // For other clients, the directories above it have come back.
             Box::pin(self.announce_parents(&target, false)).await;
@@ -71,7 +65,7 @@ impl ChangeService {
             .ufs
             .put(&target.below, none, &attributes, &Condition::Absent);
         let metadata = self
-            .make_change("making", &target, &entry_changes(&target), call)
+            .make_entry(Turn::Exclusive, "making", &target, call)
             .await?;
         let is_object = !target.is_file_system() && !self.cluster.writes_back(target.mount);
         let has_only_attributes = target.abilities.attributes && attributes.headers.is_none();
@@ -100,7 +94,7 @@ impl ChangeService {
         self.check_no_draft("make the link", path)?;
         let attributes = inherit(&parent, attributes, false);
         let call = target.ufs.symlink(&target.below, link, &attributes);
-        self.make_change("making the link", &target, &entry_changes(&target), call)
+        self.make_entry(Turn::Exclusive, "making the link", &target, call)
             .await?;
         self.new_attr(&target).await
     }
@@ -120,7 +114,7 @@ impl ChangeService {
         self.check_no_draft("make the special file", path)?;
         let attributes = inherit(&parent, attributes, false);
         let call = target.ufs.make_special(&target.below, special, &attributes);
-        self.make_change("making", &target, &entry_changes(&target), call)
+        self.make_entry(Turn::Exclusive, "making", &target, call)
             .await?;
         self.new_attr(&target).await
     }

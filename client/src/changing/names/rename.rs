@@ -409,8 +409,14 @@ impl ChangeService {
             ];
             notes.into_iter().flatten().collect()
         };
+        let checked = async {
+            if change::parent(&source.path) != change::parent(&target.path) {
+                Box::pin(self.check_parent_in_turn(target)).await?;
+            }
+            Box::pin(moving).await
+        };
         let begun = self.metadata.coherence.seq();
-        let moved = self.run_change(Turn::Exclusive, &changes, moving, report);
+        let moved = self.run_change(Turn::Exclusive, &changes, checked, report);
         if let Some(attr) = moved.await? {
             self.metadata
                 .cache_written(&target.path, Arc::new(attr), begun);

@@ -52,6 +52,18 @@ impl ChangeService {
         }
     }
 
+    /// Checks that the directory of the new name `target` is still there. The call may have waited for
+    /// the turn of one that has renamed it, and an object store would bring it back.
+    pub(super) async fn check_parent_in_turn(
+        self: &Arc<Self>,
+        target: &Target,
+    ) -> Result<(), ClientError> {
+        if self.metadata.hears_others() && !target.is_file_system() {
+            self.parent_of(&target.path).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the store path of an existing entry that is to be changed or removed.
     ///
     /// # Errors
