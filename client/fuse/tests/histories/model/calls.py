@@ -104,7 +104,7 @@ class CallRules(NameRules[File], LockRules[File]):
 
     def call_write(self, descriptor: Descriptor[File]) -> Answer:
         step = self.step
-        if step.verb == "map-write" and step.offset + len(step.text) > (self.fstat(descriptor).size or 0):
+        if step.verb == "map-write" and not self.reaches(descriptor, step.offset + len(step.text)):
             return Answer(size=0)
         if descriptor.has_lost_lock and step.verb != "map-write":
             self.refuse_write(descriptor)
@@ -120,6 +120,9 @@ class CallRules(NameRules[File], LockRules[File]):
             is_mapped = step.verb == "map-write"
             self.change(descriptor, Change("map-write" if is_mapped else "write", step.offset, step.text, is_locked))
         return Answer(size=len(step.text))
+
+    def reaches(self, descriptor: Descriptor[File], end: int) -> bool:
+        return (self.fstat(descriptor).size or 0) >= end
 
     def refuse_write(self, descriptor: Descriptor[File]) -> None:
         raise Refusal("EIO")

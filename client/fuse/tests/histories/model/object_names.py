@@ -183,6 +183,9 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         """Tells whether the calling host's removal or rename of `path` changes its name for `copy`."""
         if copy.host != self.host or copy.is_removed_here or not is_within(copy.path, path):
             return False
+        if copy.is_in_doubt and copy.is_outdated and self.choices.may(Allowance.FILE_IN_DOUBT):
+            # The host has seen the store's other version, so it takes the name for another file's.
+            copy.is_moved_elsewhere = True
         if copy.place == copy.path and not copy.is_moved_elsewhere and not (copy.has_appender and copy.is_outdated):
             return True
         # The path may have another file by now, which an appender follows.

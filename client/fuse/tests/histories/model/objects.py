@@ -1,16 +1,17 @@
 """The descriptors of a mount whose files are objects, with or without write-back."""
 
+from contextlib import suppress
 from dataclasses import replace
 
 from model.allowances import Allowance
 from model.calls import CallRules
 from model.choices import Refusal
 from model.copies import Copy
-from model.files import Change, Node
+from model.files import Change, Node, is_within
 from model.locks import range_bits
 from model.object_names import ObjectNameRules
 from model.world import Descriptor
-from steps import Answer
+from steps import Answer, Step
 
 
 class ObjectRules(ObjectNameRules, CallRules[Copy]):
@@ -89,6 +90,11 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             inode=descriptor.inode,
         )
 
+    def reaches(self, descriptor: Descriptor[Copy], end: int) -> bool:
+        if descriptor.file.is_abandoned:
+            return self.choices.may(Allowance.AFTER_A_FAILURE)
+        return super().reaches(descriptor, end)
+
     def change(self, descriptor: Descriptor[Copy], change: Change) -> None:
         copy = descriptor.file
         if copy.has_lost_lock and self.choices.may(Allowance.LOST_LOCK_STOPS_WRITES):
@@ -152,6 +158,20 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             if copy.late_appends and copy.only_appends and self.choices.may(Allowance.APPENDS_UNDER_LOCK):
                 counts = range(copy.late_appends, len(copy.changes) + 1)
                 self.upload_first_appends(copy, self.choices.pick(Allowance.APPENDS_UNDER_LOCK, counts))
+        for step in self.situation.beside:
+            self.begin_early(step)
+
+    def begin_early(self, step: Step) -> None:
+        """Lets a running rename or lock upload its files, which it does before its own effect."""
+        with suppress(Refusal):
+            if step.verb == "rename":
+                for copy in self.world.files():
+                    if copy.host == step.host and is_within(copy.path, step.path):
+                        self.may_upload(copy, Allowance.RENAME_UPLOADS)
+            elif step.verb in ("flock", "fcntl") and self.setup.locks_between_hosts:
+                if descriptor := self.world.descriptors.get(step.descriptor):
+                    descriptor.file.has_tried_lock = True
+                    self.may_upload(descriptor.file, Allowance.LOCK_UPLOADS)
 
     def close_in_child(self, descriptor: Descriptor[Copy]) -> None:
         # The child's mappings end too, which makes the kernel write their pages.

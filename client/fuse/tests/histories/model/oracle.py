@@ -116,8 +116,7 @@ class Oracle:
             call.step,
             call.answer,
             number=call.began,
-            is_concurrent=bool(beside),
-            meets_rename=any(step.verb == "rename" for step in beside),
+            beside=tuple(beside),
             is_disturbed=is_failed or any(step.verb in ("kill", "pause") for step in beside),
         )
 

@@ -17,11 +17,18 @@ class Situation:
     # Rules take from the real answer only what they cannot know, such as a new inode number.
     seen: Answer
     number: int
-    # Whether another call ran at the same time.
-    is_concurrent: bool
-    meets_rename: bool
+    # The calls that ran at the same time.
+    beside: tuple[Step, ...]
     # Whether a request of the call may have got no answer.
     is_disturbed: bool
+
+    @property
+    def is_concurrent(self) -> bool:
+        return bool(self.beside)
+
+    @property
+    def meets_rename(self) -> bool:
+        return any(step.verb == "rename" for step in self.beside)
 
 
 class Rules(Generic[File]):
