@@ -163,15 +163,15 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
 
     def begin_early(self, step: Step) -> None:
         """Lets a running rename or lock upload its files, which it does before its own effect."""
+        descriptor = self.world.descriptors.get(step.descriptor)
         with suppress(Refusal):
             if step.verb == "rename":
                 for copy in self.world.files():
                     if copy.host == step.host and is_within(copy.path, step.path):
                         self.may_upload(copy, Allowance.RENAME_UPLOADS)
-            elif step.verb in ("flock", "fcntl") and self.setup.locks_between_hosts:
-                if descriptor := self.world.descriptors.get(step.descriptor):
-                    descriptor.file.has_tried_lock = True
-                    self.may_upload(descriptor.file, Allowance.LOCK_UPLOADS)
+            elif descriptor and step.verb in ("flock", "fcntl") and self.setup.locks_between_hosts:
+                descriptor.file.has_tried_lock = True
+                self.may_upload(descriptor.file, Allowance.LOCK_UPLOADS)
 
     def close_in_child(self, descriptor: Descriptor[Copy]) -> None:
         # The child's mappings end too, which makes the kernel write their pages.
