@@ -24,10 +24,15 @@ pub(in crate::adapter) async fn link_target(
     .await
 }
 
-/// Returns the draft that the name of `object` holds; `None` if it has lost its name.
+/// Returns the draft with changes that is open on `object`, or else that its name holds.
 pub(in crate::adapter) fn draft(mount: &MountState, object: ObjectIno) -> Option<Arc<Draft>> {
-    let path = mount.inodes.lock().current_path(object.get())?;
-    mount.fs.draft(&path)
+    let (open, path) = {
+        let inodes = mount.inodes.lock();
+        let ino = object.get();
+        (inodes.draft(ino), inodes.current_path(ino))
+    };
+    let open = open.filter(|draft| draft.is_changed());
+    open.or_else(|| mount.fs.draft(&path?))
 }
 
 /// Has the store make `object` durable, unless it has lost its name.
