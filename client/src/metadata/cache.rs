@@ -6,6 +6,7 @@ mod directory;
 mod listings;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use millpond_names::{
@@ -98,6 +99,8 @@ pub(crate) struct LookupContext {
 /// - An answer is taken only if [`Coherence::may_cache`] allows it.
 pub(crate) struct MetadataCache {
     names: Mutex<MountedNames>,
+    /// The generation that `names` has reached at least, readable without its lock.
+    followed: AtomicU64,
     /// Decoded listings, for programs that list a directory again. One is used only while `names` has it intact.
     directories: Cache<ListingId, Arc<Directory>>,
     /// Most bytes of all decoded listings, and of one.
@@ -154,6 +157,7 @@ impl MetadataCache {
                 generation: snapshot.generation,
                 view: Arc::clone(snapshot.view()),
             }),
+            followed: AtomicU64::new(snapshot.generation),
             directories: Cache::builder()
                 .max_capacity(largest_directory)
                 .weigher(|_, directory: &Arc<Directory>| directory.weight())
@@ -192,6 +196,7 @@ impl MetadataCache {
                 above.for_each(|dir| names.cache.forget_attributes(dir));
                 names.cache.forget(&PathChange { path, recursive });
             }
+            self.followed.store(snapshot.generation, Ordering::Release);
         }
         (names.generation == snapshot.generation)
             .then(|| MutexGuard::map(names, |it| &mut it.cache))
@@ -199,7 +204,9 @@ impl MetadataCache {
 
     /// Makes the cache follow the mount table of `snapshot`, if that is new.
     pub(crate) fn follow_mounts(&self, snapshot: &Snapshot) {
-        drop(self.names_in(snapshot));
+        if self.followed.load(Ordering::Acquire) < snapshot.generation {
+            drop(self.names_in(snapshot));
+        }
     }
 
     /// Locks the names to add the answer to the question `asked`; `None` if that may not be cached.
@@ -294,10 +301,10 @@ impl MetadataCache {
         };
         let (trust, asked_at) = (asked.trust, asked.at);
         let value = CachedState { known, trust };
+        let state = value.to_name_state();
         if let Some(mut names) = self.names_for(&asked, |change| change.concerns(path)) {
             let before = last_known_in(&mut names, path);
-            let is_news =
-                before.is_some_and(|(before, _)| value.to_name_state().contradicts(&before));
+            let is_news = before.is_some_and(|(before, _)| state.contradicts(&before));
             names.put(
                 path,
                 Answer::new(value, asked_at),

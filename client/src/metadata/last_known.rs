@@ -34,13 +34,21 @@ impl MetadataService {
         self: &Arc<Self>,
         path: &str,
     ) -> Result<CachedAnswer, ClientError> {
-        if let Some(known) = self.cached_hit(path) {
-            return Ok(known);
+        match self.cached_state(path) {
+            Some(hit) => Ok(self.use_hit(path, hit).await),
+            None => self.find_uncached_for_reader(path).await,
         }
+    }
+
+    /// Does the same for a caller that has asked the cache in vain.
+    pub(super) async fn find_uncached_for_reader(
+        self: &Arc<Self>,
+        path: &str,
+    ) -> Result<CachedAnswer, ClientError> {
         let last_known = |grace| self.last_known_state(path, grace).boxed();
         let began = clock::now();
         let answer = self
-            .or_last_known(path, self.find(path).boxed(), last_known)
+            .or_last_known(path, self.find_uncached(path).boxed(), last_known)
             .await?;
         if let PathState::Present(attr) = &answer.known
             && let Some(mount) = attr.mount.filter(|_| attr.is_file())

@@ -64,13 +64,13 @@ impl MetadataService {
 
     /// Reports whether `path` is a directory whose entries can change without this client. Mounts
     /// have to hear of that at once, since they keep the times of directories.
-    fn is_unwatched_directory(&self, path: &str, known: &PathState) -> bool {
+    pub(super) fn is_unwatched_directory(&self, path: &str, known: &PathState) -> bool {
         matches!(known, PathState::Present(attr) if attr.is_dir())
             && !self.is_watched(Scope::Entries(path))
     }
 
     /// Does the same as [`cached`](Self::cached), also for a directory that is not watched.
-    fn cached_state(&self, path: &str) -> Option<CachedAnswer> {
+    pub(super) fn cached_state(&self, path: &str) -> Option<CachedAnswer> {
         let now = clock::now();
         if !self.coherence.is_cache_usable() {
             return None;
@@ -81,12 +81,6 @@ impl MetadataService {
             PathState::Present(attr) if attr.is_file() && attr.version.is_none() => None,
             PathState::Present(_) | PathState::Absent => Some(believed),
         }
-    }
-
-    /// Does the same as [`cached`](Self::cached), and counts a hit.
-    pub(super) fn cached_hit(&self, path: &str) -> Option<CachedAnswer> {
-        self.cached(path)
-            .inspect(|_| self.cluster.metrics.count_metadata(CacheOutcome::Hit))
     }
 
     /// Returns the cached listing of the directory at the normalized `path`.
@@ -121,25 +115,38 @@ impl MetadataService {
 
     /// Looks up the normalized `path`, in the cache or at the store.
     pub(crate) async fn find(self: &Arc<Self>, path: &str) -> Result<CachedAnswer, ClientError> {
-        let hit = self
-            .cached_state(path)
-            .inspect(|_| self.cluster.metrics.count_metadata(CacheOutcome::Hit));
-        let mut answer = match hit {
-            Some(known) => known,
-            None => self.find_uncached(path).await?,
-        };
+        match self.cached_state(path) {
+            Some(hit) => Ok(self.use_hit(path, hit).await),
+            None => self.find_uncached(path).await,
+        }
+    }
+
+    /// Counts the `hit` that the cache has just given for `path`, and makes it an answer.
+    pub(super) async fn use_hit(&self, path: &str, hit: CachedAnswer) -> CachedAnswer {
+        self.cluster.metrics.count_metadata(CacheOutcome::Hit);
+        self.watch_if_directory(path, hit).await
+    }
+
+    /// Watches the entries of `path` if `answer` shows a directory. The answer must not be cached
+    /// further if the directory may have changed meanwhile.
+    async fn watch_if_directory(&self, path: &str, mut answer: CachedAnswer) -> CachedAnswer {
         if self.is_unwatched_directory(path, &answer.known) {
             let seq = self.coherence.seq();
-            self.watch(Scope::Entries(path)).await;
+            Box::pin(self.watch(Scope::Entries(path))).await;
             let ticket = self.coherence.ticket(Scope::Entries(path)).since(seq);
             if !self.coherence.may_cache(ticket, |it| it.concerns(path)) {
                 answer.valid = Duration::ZERO;
             }
         }
-        Ok(answer)
+        answer
     }
 
-    async fn find_uncached(self: &Arc<Self>, path: &str) -> Result<CachedAnswer, ClientError> {
+    /// Does the same as [`find`](Self::find) for a caller that has asked the cache in vain. All
+    /// threads share its lock, so a look-up asks it as rarely as it can.
+    pub(super) async fn find_uncached(
+        self: &Arc<Self>,
+        path: &str,
+    ) -> Result<CachedAnswer, ClientError> {
         self.cluster.metrics.count_metadata(CacheOutcome::Miss);
         let deadline = tokio::time::Instant::now() + self.cluster.config.deadline;
         self.wait_for_first_lease().await;
@@ -163,7 +170,8 @@ impl MetadataService {
             .coherence
             .may_cache(asked.ticket, |it| it.concerns(path));
         let valid = if may_cache { left } else { Duration::ZERO };
-        Ok(CachedAnswer { known, valid })
+        let answer = CachedAnswer { known, valid };
+        Ok(self.watch_if_directory(path, answer).await)
     }
 
     /// Returns the context for a question about `scope` that is put to the store behind `mount`

@@ -41,17 +41,17 @@ impl MetadataService {
         self: &Arc<Self>,
         path: &str,
     ) -> Result<CachedAnswer, ClientError> {
-        if let Some(known) = self.cached_hit(path) {
-            return Ok(known);
+        if let Some(hit) = self.cached_state(path) {
+            return Ok(self.use_hit(path, hit).await);
         }
         let trust = self.present_trust(path);
         if trust.mode != MetadataMode::Ttl {
-            return self.find_for_reader(path).await;
+            return self.find_uncached_for_reader(path).await;
         }
         if let Some(presumed) = Box::pin(self.presume_directory(path, trust.presence())).await {
             return Ok(presumed);
         }
-        let answer = self.find_for_reader(path).await?;
+        let answer = self.find_uncached_for_reader(path).await?;
         if matches!(&answer.known, PathState::Present(attr) if attr.is_dir()) {
             self.proofs.lock().note_look_up(path, clock::now());
         }
@@ -134,9 +134,13 @@ impl MetadataService {
         if !self.coherence.may_cache(asked.ticket, outdates) {
             return;
         }
-        let Some((_, below)) = snapshot.view().mounts.resolve(dir) else {
+        let Some((mount, below)) = snapshot.view().mounts.resolve(dir) else {
             return;
         };
+        let store = snapshot.store(mount.id);
+        if !store.is_some_and(|store| store.opened().is_some_and(|ufs| ufs.lists_cheaply())) {
+            return;
+        }
         let in_mount = below.split_terminator('/').count() + 1;
         for dir in std::iter::successors(Some(dir), |dir| parent(dir)).take(in_mount) {
             let cached = self.cache.get(dir, &snapshot, now);

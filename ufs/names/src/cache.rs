@@ -213,12 +213,18 @@ impl<T> NameCache<T> {
         if is_news || self.listings_of(dir).any(is_marked) {
             self.mark_changed(path, Some(asked_at));
         }
-        let (path, len) = (Arc::from(path), ANSWER_OVERHEAD + path.len() + len);
-        self.dir_entry(dir).answers.replace(Arc::clone(&path));
+        let len = ANSWER_OVERHEAD + path.len() + len;
         self.answer_bytes += len;
-        let replaced = self.answers.remove(&path);
-        self.answer_bytes -= replaced.map_or(0, |(_, len)| len);
-        self.answers.insert(path, (answer, len));
+        if let Some(known) = self.answers.to_back(path) {
+            self.answer_bytes -= std::mem::replace(known, (answer, len)).1;
+        } else {
+            let path = Arc::<str>::from(path);
+            match self.dirs.get_mut(dir) {
+                Some(dir) => dir.answers.insert(Arc::clone(&path)),
+                None => self.dir_entry(dir).answers.insert(Arc::clone(&path)),
+            };
+            self.answers.insert(path, (answer, len));
+        }
         while self.answer_bytes > self.limits.answers
             && let Some((oldest, _)) = self.answers.front()
         {
