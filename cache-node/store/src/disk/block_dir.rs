@@ -11,7 +11,7 @@ use std::time::{Instant, SystemTime};
 
 use millpond_disk::{DirLock, DiskError};
 use millpond_proto::{BlockId, ClusterId};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tracing::{debug, warn};
 
 pub use self::room::DiskReserve;
@@ -54,8 +54,12 @@ pub(super) struct BlockDir {
     pub(super) reserve: OnceLock<DiskReserve>,
     /// Time at which waiting and evicting last failed to make room for a block.
     found_full: Mutex<Option<Instant>>,
-    /// Locked for every change of the index, of `used`, and of the names of block files.
-    names: Mutex<()>,
+    /// Shared by all who take blocks from the index, until their files are gone. So its exclusive
+    /// holder finds no such file in `used`. Locked before `names`.
+    removing: RwLock<()>,
+    /// One lock for each top-level directory, for the names below it and for making the entries of
+    /// their blocks ready. Locked before the index, and never two at a time.
+    names: [Mutex<()>; 256],
     /// Bytes of all files, including those being written.
     used: AtomicU64,
     next_number: AtomicU32,
@@ -94,7 +98,8 @@ impl BlockDir {
             limit: AtomicU64::new(config.capacity),
             reserve: OnceLock::new(),
             found_full: Mutex::default(),
-            names: Mutex::default(),
+            removing: RwLock::default(),
+            names: [const { Mutex::new(()) }; 256],
             used: AtomicU64::new(0),
             next_number: AtomicU32::new(0),
             open_files: OpenFiles::new(),
@@ -105,6 +110,11 @@ impl BlockDir {
     /// Locks the index. Never waits for the disk.
     pub(super) fn index(&self) -> MutexGuard<'_, BlockIndex> {
         self.index.lock()
+    }
+
+    /// Locks the names of the files around that of the block.
+    fn lock_names(&self, id: &BlockId) -> MutexGuard<'_, ()> {
+        self.names[usize::from(id.file.0[0])].lock()
     }
 
     /// Reports whether the block is complete and the disk admits reads. Never waits.
@@ -287,10 +297,7 @@ impl BlockDir {
         let written = self
             .codec
             .write(&self.files, &tmp, &id, block, route)
-            .and_then(|()| {
-                self.layout.ensure_parent(&self.files, &id)?;
-                self.publish(&id, &entry, &tmp)
-            });
+            .and_then(|()| self.publish(&id, &entry, &tmp));
         match written {
             Ok(admission) => {
                 operation.succeeded();
@@ -319,15 +326,17 @@ impl BlockDir {
     /// or it has that policy.
     pub(super) fn set_policy(&self, id: &BlockId, policy: Policy) -> bool {
         let _operation = self.monitor.start(DiskAccess::Write);
-        let _names = self.names.lock();
+        let _removing = self.removing.read();
+        let names = self.lock_names(id);
         let Some((entry, evicted)) = self.index().set_policy(id, policy) else {
             return false;
         };
-        self.remove_evicted(evicted);
         let mode = format::file_mode(entry.policy, entry.expires_at());
         if let Err(error) = self.files.set_mode(&self.layout.block_path(id), mode) {
             debug!(block = %id, %error, "the block's new policy will not survive a restart");
         }
+        drop(names);
+        self.remove_evicted(evicted);
         true
     }
 
@@ -346,7 +355,8 @@ impl BlockDir {
     /// stays.
     fn remove_counted(&self, id: &BlockId, only: Option<&BlockEntry>, counter: &AtomicCounter) {
         let _operation = self.monitor.start(DiskAccess::Write);
-        let _names = self.names.lock();
+        let _removing = self.removing.read();
+        let _names = self.lock_names(id);
         let removed = match only {
             Some(entry) => self.index().remove_exactly(id, entry),
             None => self.index().remove(id),
@@ -360,7 +370,7 @@ impl BlockDir {
 
     /// Forgets all blocks after their directory was removed.
     pub(super) fn forget_all(&self) {
-        let _names = self.names.lock();
+        let _removing = self.removing.read();
         let all = self.index().truncate(0);
         for (_, entry) in all {
             // The writer of an incomplete file gives its space back itself.
@@ -390,33 +400,37 @@ impl BlockDir {
         entry: &BlockEntry,
         demand: Demand,
     ) -> Result<(), Admission> {
-        let _names = self.names.lock();
-        if self.index().peek(&id).is_some() {
-            return Err(Admission::Present);
-        }
         let limit = self.limit.load(Ordering::Relaxed);
-        if entry.size() > limit {
-            return Err(Admission::Refused(RefusalReason::Full));
+        let mut inserted = Ok(());
+        self.evict(|index| {
+            let mut evicted = Vec::new();
+            if index.peek(&id).is_some() {
+                inserted = Err(Admission::Present);
+            } else if entry.size() > limit {
+                inserted = Err(Admission::Refused(RefusalReason::Full));
+            } else if !index.insert(id, *entry, demand, &mut evicted) {
+                inserted = Err(Admission::Refused(RefusalReason::Held));
+            }
+            evicted
+        });
+        inserted?;
+        if self.try_add_used(entry.size(), limit) {
+            return Ok(());
         }
-        let mut evicted = Vec::new();
-        let inserted = self.index().insert(id, *entry, demand, &mut evicted);
-        self.remove_evicted(evicted);
-        if !inserted {
-            return Err(Admission::Refused(RefusalReason::Held));
+        // Others may still be removing the files whose room the index has given to this block.
+        let _all_removed = self.removing.write();
+        if self.try_add_used(entry.size(), limit) {
+            return Ok(());
         }
         // A block that is being written was evicted from the index, but its file still takes space until its writer
         // ends.
-        if self.used() + entry.size() > limit {
-            self.index().remove(&id);
-            return Err(Admission::Refused(RefusalReason::Busy));
-        }
-        self.add_used(entry.size());
-        Ok(())
+        self.index().remove_exactly(&id, entry);
+        Err(Admission::Refused(RefusalReason::Busy))
     }
 
     /// Removes the files of the blocks that `pick` takes from the index.
     fn evict(&self, pick: impl FnOnce(&mut BlockIndex) -> EvictedBlocks) {
-        let _names = self.names.lock();
+        let _removing = self.removing.read();
         let evicted = pick(&mut self.index());
         self.remove_evicted(evicted);
     }
@@ -424,6 +438,7 @@ impl BlockDir {
     /// Removes the files of blocks that the index has evicted, and counts them.
     fn remove_evicted(&self, evicted: EvictedBlocks) {
         for (id, entry) in evicted {
+            let _names = self.lock_names(&id);
             if self.remove_file(&id, &entry) {
                 self.counters.evictions.inc();
             }
@@ -433,33 +448,34 @@ impl BlockDir {
     /// Renames the complete file `tmp` to the block's name, from which on the block can be read. If the entry was
     /// evicted in the meantime, removes the file instead.
     fn publish(&self, id: &BlockId, entry: &BlockEntry, tmp: &Path) -> io::Result<Admission> {
-        let _names = self.names.lock();
-        // Checked with the names locked, so that no eviction can come between the check and the renaming.
-        let admission = if self.index().is_current(id, entry) {
-            // Renamed first: readers do not lock the names, and expect a file as soon as the entry is ready.
-            let path = self.layout.block_path(id);
-            match self.files.rename(tmp, &path) {
-                // An eviction has just removed the empty directory.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    self.layout.ensure_parent(&self.files, id)?;
-                    self.files.rename(tmp, &path)?;
-                }
-                renamed => renamed?,
-            }
-            if let Some(entry) = self.index().peek(id) {
-                entry.is_ready = true;
-            }
-            Admission::Accepted
-        } else {
+        let _names = self.lock_names(id);
+        // Otherwise the file could replace that of a later entry.
+        if !self.index().is_current(id, entry) {
             self.unlink(tmp, entry.size())?;
-            Admission::Evicted
-        };
-        Ok(admission)
+            return Ok(Admission::Evicted);
+        }
+        // Renamed first: readers do not lock the names, and expect a file as soon as the entry is ready.
+        let path = self.layout.block_path(id);
+        match self.files.rename(tmp, &path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.layout.ensure_parent(&self.files, id)?;
+                self.files.rename(tmp, &path)?;
+            }
+            renamed => renamed?,
+        }
+        if let Some(current) = self.index().peek(id)
+            && current.number == entry.number
+        {
+            current.is_ready = true;
+            return Ok(Admission::Accepted);
+        }
+        self.unlink_block(id, entry);
+        Ok(Admission::Evicted)
     }
 
     /// Removes the entry and the temporary file of a write that failed.
     fn undo_reserve(&self, id: &BlockId, entry: &BlockEntry, tmp: &Path) {
-        let _names = self.names.lock();
+        let _removing = self.removing.read();
         self.index().remove_exactly(id, entry);
         if self.unlink(tmp, entry.size()).is_err() {
             // The file still takes space, so it stays in `used`. The next start removes it.
@@ -468,12 +484,24 @@ impl BlockDir {
     }
 
     /// Removes the file of an entry that has left the index. Returns `false` if the file is still being written; its
-    /// writer then removes it.
+    /// writer then removes it. The names must be locked.
     fn remove_file(&self, id: &BlockId, entry: &BlockEntry) -> bool {
         if !entry.is_ready {
             return false;
         }
         self.open_files.close(id);
+        // The block may have come back since it left. The name then belongs to its new entry.
+        let is_back = self.index().is_ready(id);
+        match is_back {
+            true => self.sub_used(entry.size()),
+            false => self.unlink_block(id, entry),
+        }
+        true
+    }
+
+    /// Removes the file with the block's name, and its directory if that is empty then. The names
+    /// must be locked.
+    fn unlink_block(&self, id: &BlockId, entry: &BlockEntry) {
         if let Err(error) = self.unlink(&self.layout.block_path(id), entry.size()) {
             // The file still takes space, so it stays in `used`. A restart finds the block again.
             self.counters.errors.inc();
@@ -482,7 +510,6 @@ impl BlockDir {
         }
         self.scan.removals.fetch_add(1, Ordering::Release);
         self.layout.remove_empty_parent(id);
-        true
     }
 
     /// Removes a file of `size` bytes and subtracts them from `used`. If the file is still there afterwards, returns
@@ -498,10 +525,13 @@ impl BlockDir {
         Ok(())
     }
 
-    /// Adds the space of a file to `used`.
-    fn add_used(&self, size: u64) {
-        // `Relaxed` is enough here and below: every change happens with `names` locked.
-        self.used.fetch_add(size, Ordering::Relaxed);
+    /// Adds the space of a file to `used` unless the sum exceeds `limit`. Reports whether it did.
+    fn try_add_used(&self, size: u64, limit: u64) -> bool {
+        let add = |used: u64| Some(used + size).filter(|sum| *sum <= limit);
+        (self
+            .used
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add))
+        .is_ok()
     }
 
     /// Subtracts the space of a file from `used`.
@@ -567,5 +597,45 @@ mod tests {
             write(index, Policy::ScanResistant);
         }
         assert_eq!(blocks.index().len(), 60);
+    }
+
+    /// Returns a directory of 1 MiB with one block of `len` bytes, and a function that writes it.
+    fn with_block(dir: &Path, len: usize) -> (BlockDir, BlockId, impl Fn(&BlockDir) -> Admission) {
+        let blocks = BlockDir::open(DiskConfig::new(dir.into(), 1 << 20, None)).unwrap();
+        blocks.scan(u64::MAX, &Default::default()).unwrap();
+        let id = BlockId::new(FileId([1; 16]), 0);
+        let block = Block::new(vec![7; len].into());
+        let write = move |blocks: &BlockDir| blocks.write(id, &block, WriteRoute::PageCache);
+        assert_eq!(write(&blocks), Admission::Accepted);
+        (blocks, id, write)
+    }
+
+    #[test]
+    fn a_block_that_comes_back_before_its_old_file_is_removed_keeps_its_new_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (blocks, id, write) = with_block(dir.path(), 1000);
+        let used = blocks.used();
+        let evicted = blocks.index().truncate(0);
+        assert_eq!(write(&blocks), Admission::Accepted);
+        blocks.remove_evicted(evicted);
+        assert!(blocks.read_whole(&id).is_some());
+        assert_eq!(blocks.used(), used);
+    }
+
+    #[test]
+    fn a_write_waits_for_the_room_that_another_thread_is_making() {
+        let dir = tempfile::tempdir().unwrap();
+        let (blocks, _, write) = with_block(dir.path(), 600_000);
+        std::thread::scope(|scope| {
+            let removing = blocks.removing.read();
+            let evicted = blocks.index().truncate(0);
+            let writer = scope.spawn(|| write(&blocks));
+            while !blocks.removing.is_locked_exclusive() && !writer.is_finished() {
+                std::thread::yield_now();
+            }
+            blocks.remove_evicted(evicted);
+            drop(removing);
+            assert_eq!(writer.join().unwrap(), Admission::Accepted);
+        });
     }
 }

@@ -502,3 +502,22 @@ async fn a_load_outlasts_a_pause_of_the_disk_and_a_read_does_not() {
     let (inserted, ()) = futures::join!(load, read);
     assert_eq!(inserted.on_disk().await, Some(Admission::Accepted));
 }
+
+#[tokio::test]
+async fn a_slow_removal_holds_up_no_write_of_another_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, _heals) = FaultyDisk::new();
+    let store = patient_store(dir.path(), &disk).await;
+    assert_eq!(insert(&store, 0).await, Admission::Accepted);
+    disk.hang(|op| op == FileOp::Remove);
+    let removed = id(1, 0);
+    let write = async {
+        until("the removal hangs", || disk.hanging() == 1).await;
+        let other = id(2, 0);
+        let inserted = store.insert(other, block(&other, LEN)).await;
+        let written = timeout(PATIENCE, inserted.on_disk()).await;
+        assert_eq!(written, Ok(Some(Admission::Accepted)));
+        disk.heal();
+    };
+    futures::join!(store.remove(&removed), write);
+}

@@ -165,7 +165,7 @@ impl BlockDir {
         };
         let written = metadata.modified()?.duration_since(UNIX_EPOCH);
         let written_ns = written.unwrap_or_default().as_nanos() as u64;
-        let _names = self.names.lock();
+        let _names = self.lock_names(id);
         if self.index().peek(id).is_some() {
             return Ok(Some(written_ns));
         }
@@ -181,9 +181,10 @@ impl BlockDir {
         );
         entry.is_ready = true;
         self.counters.found.inc();
-        self.add_used(entry.size());
+        self.used.fetch_add(entry.size(), Ordering::Relaxed);
         if entry.size() > self.capacity {
-            self.remove_evicted(vec![(*id, entry)]);
+            self.unlink_block(id, &entry);
+            self.counters.evictions.inc();
             return Ok(None);
         }
         self.index().add_found(*id, entry);
