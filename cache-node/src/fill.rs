@@ -45,7 +45,7 @@ pub use self::types::FillJob;
 
 use self::background::BackgroundGate;
 use self::budget::FillBudget;
-use self::progress::Fill;
+use self::progress::{Fill, FillMemory};
 use self::queue::FillQueue;
 use self::unread::UnreadBlocks;
 use self::verified::VerifiedFiles;
@@ -145,6 +145,7 @@ impl Fills {
     /// [`FillError::Busy`] if there are too many fills, [`FillError::ShuttingDown`] after [`shutdown`](Self::shutdown).
     pub fn join(&self, job: FillJob) -> Result<JoinedFill, FillError> {
         let block = job.block;
+        let memory;
         let fill = {
             let mut in_flight = self.inner.in_flight.lock();
             if let Some(fill) = in_flight.get(&block) {
@@ -162,7 +163,8 @@ impl Fills {
                 let why = "too many blocks are being read from the UFS";
                 return Err(FillError::Busy { block, why });
             }
-            let fill = Fill::new(block, job.policy);
+            memory = Arc::default();
+            let fill = Fill::new(block, job.policy, &memory);
             in_flight.insert(block, Arc::clone(&fill));
             self.inner.metrics.fills_in_flight.inc();
             fill
@@ -172,6 +174,7 @@ impl Fills {
         let guard = FillGuard {
             inner: Arc::clone(&self.inner),
             fill,
+            memory,
         };
         // A task of its own, so that a cancelled caller does not cancel the fill for the others.
         let span = info_span!("fill", %block);
@@ -289,6 +292,11 @@ impl Fills {
         self.inner.budget.reserve(len, patience).await
     }
 
+    /// Reports whether no memory for fills is free, as is the case while a fill waits for it.
+    pub(crate) fn lacks_memory(&self) -> bool {
+        self.inner.budget.used() >= self.inner.limits.bytes
+    }
+
     /// Cancels all fills and waits for their tasks. Their callers get an `Unavailable` error.
     pub async fn shutdown(&self) {
         self.inner.stop.cancel();
@@ -303,6 +311,7 @@ impl Fills {
 struct FillGuard {
     inner: Arc<FillsInner>,
     fill: Arc<Fill>,
+    memory: Arc<FillMemory>,
 }
 
 impl FillGuard {
@@ -334,7 +343,7 @@ async fn run_fill(guard: FillGuard, job: FillJob) {
     let outcome = tokio::select! {
         biased;
         () = inner.stop.cancelled() => Err(FillError::ShuttingDown { block }),
-        outcome = fill_block(&inner, &guard.fill, &job) => outcome,
+        outcome = fill_block(&guard, &job) => outcome,
     };
     let elapsed = started.age();
     let elapsed_ms = elapsed.as_millis() as u64;
@@ -358,20 +367,21 @@ async fn run_fill(guard: FillGuard, job: FillJob) {
 }
 
 /// Reads the block from another node or from the UFS and inserts it into the store. Returns the tier that it came from.
-async fn fill_block(
-    inner: &FillsInner,
-    fill: &Arc<Fill>,
-    job: &FillJob,
-) -> Result<Tier, FillError> {
+async fn fill_block(guard: &FillGuard, job: &FillJob) -> Result<Tier, FillError> {
+    let FillGuard {
+        inner,
+        fill,
+        memory,
+    } = guard;
     let limits = &inner.limits;
-    // Held until the store has accounted for the block's memory itself.
-    let Some(_permit) = inner.budget.reserve(job.block_len(), limits.patience).await else {
+    let Some(permit) = inner.budget.reserve(job.block_len(), limits.patience).await else {
         let why = "slower fills use all of the memory for fills";
         return Err(FillError::Busy {
             block: job.block,
             why,
         });
     };
+    memory.0.get_or_init(|| permit);
     let deadline = clock::now() + limits.peek;
     let from_peer =
         source::read_from_peers(job, inner.peers.as_ref(), deadline, &inner.metrics).await;

@@ -227,7 +227,14 @@ impl NodeService {
                 // The block has arrived since it was looked up above, so the next round finds it.
                 Ok(JoinedFill::Present) => {}
                 Ok(JoinedFill::Filling(reader)) => {
-                    return Box::pin(self.stream(&request, &range, reader, reply, true)).await;
+                    match Box::pin(self.stream(&request, &range, reader, reply, true)).await? {
+                        Some(stuck) => reply = stuck,
+                        None => return Ok(()),
+                    }
+                    // It waits without the block now, and looks for it again afterwards.
+                    if reply.reserve(request.len).await.is_err() {
+                        return self.refuse(reply, RequestRefusal::out_of_memory()).await;
+                    }
                 }
                 Err(refusal) => return self.refuse(reply, refusal).await,
             }
@@ -289,7 +296,16 @@ impl NodeService {
         send_answer(reply, Ok(data.into())).await
     }
 
-    /// Sends the bytes of a fill as they arrive. `counts` says whether the request counts as a read in the metrics.
+    /// Waits for the memory of a reply that holds memory for fills meanwhile, which slows the fills
+    /// to the pace of the link. Returns `false` if the reply has to give that up, because the link
+    /// stands still and other fills wait.
+    async fn reserve_reply(&self, reply: &mut Reply, len: u32) -> Result<bool, RequestRefusal> {
+        let reserved = reply.reserve_unless_stuck(len, || self.fills.lacks_memory());
+        reserved.await.map_err(|_| RequestRefusal::out_of_memory())
+    }
+
+    /// Sends the bytes of a fill as they arrive. `counts` says whether the request counts as a read
+    /// in the metrics. Returns the reply unsent if it had to [give up](Self::reserve_reply) the fill.
     async fn stream(
         &self,
         request: &NodeRequest,
@@ -297,13 +313,26 @@ impl NodeService {
         mut reader: FillReader,
         mut reply: Reply,
         counts: bool,
-    ) -> Result<(), NetError> {
+    ) -> Result<Option<Reply>, NetError> {
         let (mut at, end) = (range.start(), range.end());
         // Awaited before the head is sent: only until then can the caller get an error with its reason.
-        let first = match reader.next(at, end).await {
-            Ok(chunk) => chunk,
-            Err(error) if counts => return self.refuse(reply, error.into()).await,
-            Err(error) => return send_answer(reply, Err(error.into())).await,
+        let first = async {
+            let chunk = reader.next(at, end).await?;
+            let is_reserved = self.reserve_reply(&mut reply, request.len).await?;
+            Ok(is_reserved.then_some(chunk))
+        };
+        let first = match first.await {
+            Ok(Some(chunk)) => chunk,
+            Ok(None) => return Ok(Some(reply)),
+            Err(refusal) if counts => return self.refuse(reply, refusal).await.map(|()| None),
+            Err(refusal) => return send_answer(reply, Err(refusal)).await.map(|()| None),
+        };
+        // From here on only the range counts, so a short one must not keep the whole block.
+        reader.release_memory();
+        let is_short = request.len < range.block_len() / 4;
+        let to_send = |data: Bytes| match is_short {
+            true => Bytes::copy_from_slice(&data),
+            false => data,
         };
         let tier = first.tier;
         self.fills.count_read(&request.block, request.len);
@@ -314,13 +343,13 @@ impl NodeService {
         let mut checksums = first.checksums;
         at += first.data.len() as u32;
         let mut body = reply.head(tier, end - range.start()).await?;
-        body.data(first.data).await?;
+        body.data(to_send(first.data)).await?;
         while at < end {
             match reader.next(at, end).await {
                 Ok(chunk) => {
                     at += chunk.data.len() as u32;
                     checksums.extend_from_slice(&chunk.checksums);
-                    body.data(chunk.data).await?;
+                    body.data(to_send(chunk.data)).await?;
                 }
                 Err(error) => {
                     let kind = error.kind();
@@ -329,7 +358,7 @@ impl NodeService {
                         self.metrics.count_failed(kind);
                     }
                     body.abort(kind);
-                    return Ok(());
+                    return Ok(None);
                 }
             }
         }
@@ -342,7 +371,7 @@ impl NodeService {
         self.metrics
             .served_bytes
             .inc_by(u64::from(end - range.start()));
-        Ok(())
+        Ok(None)
     }
 
     /// Returns the job to fill the request's block. Refuses the request if it does not name a valid source of the

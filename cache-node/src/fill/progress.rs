@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 use std::panic::RefUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, watch};
 
 use millpond_proto::BlockId;
 use millpond_proto::checksum::PAGE_SIZE;
@@ -24,10 +24,16 @@ pub(crate) struct Fill {
     /// The policy that the block gets. It is locked while the block enters the store, so that a
     /// change finds the block either here or there.
     pub(super) policy: Mutex<Policy>,
+    memory: Weak<FillMemory>,
 }
+
+/// The permit for the block of a fill, once it has one. The fill's task and its readers share it.
+#[derive(Debug, Default)]
+pub(super) struct FillMemory(pub(super) OnceLock<OwnedSemaphorePermit>);
 
 // The public `FillReader` is unwind safe. A panic cannot leave the policy half changed.
 impl RefUnwindSafe for Fill {}
+impl RefUnwindSafe for FillMemory {}
 
 /// The progress of a fill. It only grows: a chosen source stays, and so do published bytes.
 #[derive(Debug, Default)]
@@ -92,11 +98,12 @@ impl FillData {
 
 impl Fill {
     /// Creates a fill without any bytes.
-    pub(crate) fn new(block: BlockId, policy: Policy) -> Arc<Self> {
+    pub(super) fn new(block: BlockId, policy: Policy, memory: &Arc<FillMemory>) -> Arc<Self> {
         Arc::new(Self {
             block,
             progress: watch::Sender::new(FillProgress::default()),
             policy: Mutex::new(policy),
+            memory: Arc::downgrade(memory),
         })
     }
 
@@ -151,16 +158,19 @@ impl Fill {
             progress: self.progress.subscribe(),
             fill: Arc::clone(self),
             is_starter: false,
+            memory: self.memory.upgrade(),
         }
     }
 }
 
-/// A reader of a fill. Dropping it does not affect the fill.
+/// A reader of a fill. Dropping it does not affect the fill. The block counts against the memory
+/// for fills while it has a reader, even after the fill has ended.
 #[derive(Debug)]
 pub struct FillReader {
     fill: Arc<Fill>,
     progress: watch::Receiver<FillProgress>,
     is_starter: bool,
+    memory: Option<Arc<FillMemory>>,
 }
 
 /// A part of a block that has arrived.
@@ -183,6 +193,11 @@ impl FillReader {
 
     pub(super) const fn is_starter(&self) -> bool {
         self.is_starter
+    }
+
+    /// Gives up this reader's share in the memory for fills, because it has other memory now.
+    pub(crate) fn release_memory(&mut self) {
+        self.memory = None;
     }
 
     /// Returns another reader of the same fill.

@@ -20,7 +20,7 @@ use crate::cached_blocks::CachedBlocks;
 use crate::catalog::{CatalogEntry, Depth};
 use crate::metadata::NodeMetadata;
 use crate::metrics::PutOutcome;
-use crate::transfer::send_block;
+use crate::transfer::{PUT_TIMEOUT, send_block};
 use crate::ufs_table::UfsTable;
 
 /// Number of files that move at a time, each with one block in memory.
@@ -102,7 +102,10 @@ impl BlockMover {
         if renamed == file {
             return None;
         }
+        let block_size = cached.view.load().view().block_size;
         for id in blocks {
+            let len = block_size.block_len(id.index, entry.size);
+            let _memory = cached.fills.reserve_memory(len, PUT_TIMEOUT).await?;
             let mut outcome = PutOutcome::Kept;
             if let Some(mut block) = cached.store.read_whole(&id).await {
                 // The pin of a path stays behind. That of a job's list belongs to the file.

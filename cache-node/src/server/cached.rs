@@ -59,13 +59,15 @@ impl NodeService {
                 return Ok(Some(bytes(hit)));
             }
         }
-        if let Some(hit) = self.store.read_memory(block, offset, len) {
+        if reply.has_room(len)
+            && let Some(hit) = self.store.read_memory(block, offset, len)
+        {
             return Ok(Some(bytes(hit)));
         }
         if self.store.locate(block) == Tier::None {
             return Ok(None);
         }
-        // Reserved before the read, so that the bytes from disk never exceed the memory for replies.
+        // Reserved first: a reply that waits keeps neither bytes from disk nor an evicted block.
         reply.reserve(len).await?;
         let hit = self.store.read(block, offset, len).await;
         Ok(hit.map(bytes))

@@ -39,7 +39,12 @@ impl NodeService {
         // Bytes that are arriving from the UFS count as present. The caller would only read them from there a second
         // time.
         match self.fills.join_ufs_read(&request.block) {
-            Some(reader) => Box::pin(self.stream(&request, &range, reader, reply, false)).await,
+            Some(reader) => {
+                match Box::pin(self.stream(&request, &range, reader, reply, false)).await? {
+                    Some(stuck) => send_answer(stuck, Err(RequestRefusal::out_of_memory())).await,
+                    None => Ok(()),
+                }
+            }
             None if may_fill(&request)
                 && Box::pin(self.is_worth_filling(&request, &range)).await =>
             {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use millpond_net::block_client::VerifiedData;
+use tokio::sync::OwnedSemaphorePermit;
 
 use millpond_net::NetError;
+use millpond_net::block_client::VerifiedData;
 use millpond_net::block_server::{DataOffer, Reply};
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::error::error_chain;
@@ -18,6 +19,7 @@ use millpond_ufs::Ufs;
 use millpond_ufs::info_cache::ObjectStamp;
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo};
 use millpond_ufs::remote::{MAX_DATA, RemoteAnswer, RemoteCall};
+use millpond_write_back::WriteBackNode;
 
 use super::access::check_path_access;
 use super::{NodeService, RequestRefusal, send_answer};
@@ -31,10 +33,45 @@ impl NodeService {
         &self,
         caller: &PeerIdentity,
         request: &NodeRequest,
-        reply: Reply,
+        mut reply: Reply,
     ) -> Result<(), NetError> {
-        let answer = self.run_store_call(caller, request, None).await;
+        let answer = self.run_with_memory(caller, request, &mut reply).await;
         send_answer(reply, answer).await
+    }
+
+    /// Runs a call without data. One that reads bytes reserves their memory first.
+    async fn run_with_memory(
+        &self,
+        caller: &PeerIdentity,
+        request: &NodeRequest,
+        reply: &mut Reply,
+    ) -> Result<Bytes, RequestRefusal> {
+        match &request.query {
+            // A shard takes memory of replies: fills wait for shards, and may have all of theirs.
+            Some(PathQuery::WriteBack { call, .. }) => {
+                let reserved = reply.reserve(WriteBackNode::read_len(call)).await;
+                reserved.map_err(|_| RequestRefusal::out_of_memory())?;
+            }
+            // A store may take long, so its bytes count as a fill until the reply has its memory.
+            Some(PathQuery::Store { call, .. }) => {
+                if let Ok(RemoteCall::Read { len, .. }) = decode(call) {
+                    let _room = self.reserve_for_call(len.min(MAX_DATA)).await?;
+                    let answer = self.run_store_call(caller, request, None, None).await?;
+                    return match self.reserve_reply(reply, answer.len() as u32).await? {
+                        true => Ok(answer),
+                        false => Err(RequestRefusal::out_of_memory()),
+                    };
+                }
+            }
+            _ => {}
+        }
+        self.run_store_call(caller, request, None, None).await
+    }
+
+    /// Reserves `len` bytes of the memory for fills, for the data of a call.
+    async fn reserve_for_call(&self, len: u32) -> Result<OwnedSemaphorePermit, RequestRefusal> {
+        let reserved = self.fills.reserve_memory(len, PATIENCE).await;
+        reserved.ok_or_else(RequestRefusal::out_of_memory)
     }
 
     /// Receives the data of a call, such as the upload of a part, runs the call and sends its answer.
@@ -51,23 +88,24 @@ impl NodeService {
                 return Err(RequestRefusal::new(ErrorKind::Invalid, message));
             }
             // Reserved before `accept` lets the client send its data, so that no byte arrives without memory for it.
-            let Some(_room) = self.fills.reserve_memory(request.len, PATIENCE).await else {
-                return Err(RequestRefusal::out_of_memory());
-            };
+            let room = self.reserve_for_call(request.len).await?;
             let received = offer.accept().await;
             let data = received.map_err(|(kind, message)| RequestRefusal::new(kind, message))?;
-            self.run_store_call(caller, request, Some(data)).await
+            self.run_store_call(caller, request, Some(data), Some(room))
+                .await
         };
         let answer = answer.await;
         send_answer(offer.into_reply(), answer).await
     }
 
     /// Runs the call on the mount's store. Returns the encoded answer, followed by the bytes that the call has read.
+    /// `room` is the memory of `data`.
     async fn run_store_call(
         &self,
         caller: &PeerIdentity,
         request: &NodeRequest,
         data: Option<VerifiedData>,
+        room: Option<OwnedSemaphorePermit>,
     ) -> Result<Bytes, RequestRefusal> {
         if let (Some(PathQuery::WriteBack { mount, call }), Some(node)) =
             (&request.query, &self.ufs.write_back)
@@ -99,7 +137,7 @@ impl NodeService {
                 self.describe(&mount.path, &*ufs, &path, stamp).await,
                 Bytes::new(),
             ),
-            call => self.stores.carry_out(ufs, call, data).await,
+            call => self.stores.carry_out_holding(ufs, call, data, room).await,
         };
         let answer = encode(&answer);
         let answer = answer.map_err(|e| RequestRefusal::new(ErrorKind::Internal, e.to_string()))?;

@@ -4,6 +4,7 @@ mod access;
 mod handed_blocks;
 mod peeks;
 mod ring;
+mod waiting_replies;
 
 use std::collections::BTreeMap;
 use std::path::Path;

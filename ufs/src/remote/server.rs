@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use millpond_proto::ErrorKind;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
 
@@ -74,6 +74,18 @@ impl CallServer {
         call: RemoteCall,
         data: Bytes,
     ) -> BoxFuture<'_, (RemoteAnswer, Bytes)> {
+        self.carry_out_holding(ufs, call, data, None)
+    }
+
+    /// Does the same, and holds the permit for the `memory` of `data` until the call has ended.
+    #[doc(hidden)]
+    pub fn carry_out_holding(
+        &self,
+        ufs: Arc<dyn Ufs>,
+        call: RemoteCall,
+        data: Bytes,
+        memory: Option<OwnedSemaphorePermit>,
+    ) -> BoxFuture<'_, (RemoteAnswer, Bytes)> {
         Box::pin(async move {
             let mut ended = match call {
                 RemoteCall::Await { call } => match self.pending.take(&*ufs, call) {
@@ -90,6 +102,7 @@ impl CallServer {
                     // caller gives up. A change must not stop halfway then.
                     self.tasks.spawn(async move {
                         let done = work.run(call, data).await;
+                        drop(memory);
                         let failed =
                             |error: UfsError| (RemoteAnswer::Failed((&error).into()), Bytes::new());
                         // The client may have stopped waiting.
@@ -536,5 +549,20 @@ mod tests {
         // The result can be fetched only once.
         let again = serving.carry_out(other, RemoteCall::Await { call: 1 }, Bytes::new());
         assert!(matches!(again.await.0, RemoteAnswer::Failed(_)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_holds_its_memory_beyond_the_first_answer() {
+        let serving = CallServer::default();
+        let slow: Arc<dyn Ufs> = Arc::new(Slow(PATIENCE * 2));
+        let memory = Arc::new(tokio::sync::Semaphore::new(1));
+        let permit = Arc::clone(&memory).try_acquire_owned().ok();
+        let stat = RemoteCall::Stat {
+            path: String::new(),
+        };
+        let asked = serving.carry_out_holding(slow, stat, Bytes::new(), permit);
+        assert!(matches!(asked.await.0, RemoteAnswer::UnderWay { .. }));
+        assert_eq!(memory.available_permits(), 0);
+        assert!(timeout(PATIENCE * 2, memory.acquire()).await.is_ok());
     }
 }

@@ -140,6 +140,15 @@ impl WriteBackNode {
         &self.cluster
     }
 
+    /// Returns the most bytes of a shard that the encoded `call` reads into its answer.
+    #[doc(hidden)]
+    pub fn read_len(call: &[u8]) -> u32 {
+        match decode(call) {
+            Ok(NodeCall::Read(..)) => crate::shards::PIECE as u32,
+            _ => 0,
+        }
+    }
+
     /// Carries out the encoded `call` of a process that may use `mount`.
     ///
     /// # Errors

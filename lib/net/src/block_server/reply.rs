@@ -128,7 +128,11 @@ impl Reply {
     pub async fn reserve(&mut self, len: u32) -> Result<(), NetError> {
         // `head` calls this again after the service did. A second reservation could wait for memory that the first one
         // holds.
-        if len == 0 || self.stream.state.reserved.lock().is_some() {
+        if let Some(reserved) = &mut *self.stream.state.reserved.lock() {
+            reserved.shrink_to(len);
+            return Ok(());
+        }
+        if len == 0 {
             return Ok(());
         }
         // The wait ends before the caller gives up. Otherwise the caller would never learn that the node is busy, and
@@ -145,6 +149,32 @@ impl Reply {
                 Err(NetError::Undelivered("too many bytes in flight".into()))
             }
         }
+    }
+
+    /// Does the same for a response that holds other memory while it waits. Returns `false`, and
+    /// reserves nothing, if no waiting response has got memory for a while and `is_in_the_way` says
+    /// that others need what this one holds. So a caller that has stopped does not hold them up.
+    ///
+    /// # Errors
+    /// Like [`reserve`](Self::reserve).
+    #[doc(hidden)]
+    pub async fn reserve_unless_stuck(
+        &mut self,
+        len: u32,
+        is_in_the_way: impl Fn() -> bool,
+    ) -> Result<bool, NetError> {
+        let memory = Arc::clone(&self.context.memory);
+        tokio::select! {
+            biased;
+            reserved = self.reserve(len) => reserved.map(|()| true),
+            () = memory.wait_until_stuck(is_in_the_way) => Ok(false),
+        }
+    }
+
+    /// Reports whether the memory for a response of `len` bytes is free now.
+    #[doc(hidden)]
+    pub fn has_room(&self, len: u32) -> bool {
+        self.context.memory.has_room(len)
     }
 
     /// Tells the caller to send the data that it offered. The actual response follows later.
