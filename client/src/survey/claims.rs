@@ -1,7 +1,7 @@
 //! Remembers the real paths that a search has taken on, so that it visits each once. Pure.
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::{BuildHasher as _, Hash, RandomState};
 
 use millpond_proto::change::parent;
 
@@ -46,13 +46,28 @@ impl Claims {
     pub(super) fn claim(&mut self, path: &str, may_loop: bool) -> bool {
         let mut around = std::iter::successors(Some(path), |path| parent(path));
         let is_new = !around.any(|path| self.contains(path));
-        if is_new && (may_loop || (self.hashes.len() < MAX_CLAIMS && self.room.add(CLAIM_BYTES))) {
+        if is_new && (may_loop || self.takes_one_more()) {
             self.hashes.insert(self.hash(path));
         }
         is_new
     }
 
-    fn hash(&self, path: &str) -> [u64; 2] {
-        self.hashers.each_ref().map(|hasher| hasher.hash_one(path))
+    /// Takes on `visit` alone. Returns false if it was taken on before.
+    pub(super) fn claim_exactly(&mut self, visit: &impl Hash) -> bool {
+        let hash = self.hash(visit);
+        let is_new = !self.hashes.contains(&hash);
+        if is_new && self.takes_one_more() {
+            self.hashes.insert(hash);
+        }
+        is_new
+    }
+
+    /// Takes the room for a further claim, and reports whether there was any.
+    fn takes_one_more(&mut self) -> bool {
+        self.hashes.len() < MAX_CLAIMS && self.room.add(CLAIM_BYTES)
+    }
+
+    fn hash(&self, key: &(impl Hash + ?Sized)) -> [u64; 2] {
+        self.hashers.each_ref().map(|hasher| hasher.hash_one(key))
     }
 }

@@ -9,18 +9,19 @@ use std::iter::Enumerate;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, ready, try_join_all};
-use futures::stream::{self, BoxStream, SelectAll};
+use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
 use millpond_proto::path::join;
 
 use super::braces::Alternatives;
+use super::claims::Claims;
 use super::pattern::{MAX_ALTERNATIVES, PathPattern, is_pattern};
-use super::room::Room;
+use super::room::{PARALLEL_REQUESTS, QueueRoom, Room};
 use crate::attr::{Attr, DirEntry, FileKind};
 use crate::error::ClientError;
 
-/// Number of directories that are listed, and of paths that are looked up, at a time.
-const PARALLEL_REQUESTS: usize = 32;
+/// Requests that a search may run however much other searches take. A job runs dozens of searches.
+const OWN_REQUESTS: usize = 2;
 
 /// Most memory of the alternatives that are searched together, and so share their listings.
 const BATCH_BYTES: usize = 8 << 20;
@@ -109,9 +110,17 @@ enum Step {
     List,
 }
 
+/// A directory that is being listed.
+struct Listing<T: SearchedTree> {
+    dir: String,
+    branches: Branches,
+    pages: BoxStream<'static, Result<T::Page, T::Error>>,
+}
+
 enum Answer<T: SearchedTree> {
-    LookedUp(Branches, Option<Box<FoundPath>>),
-    Listed(String, Branches, T::Page),
+    LookedUp(Branches, Result<Option<Box<FoundPath>>, T::Error>),
+    /// The next page of a listing; `None` at its end.
+    Listed(Listing<T>, Option<Result<T::Page, T::Error>>),
 }
 
 struct Search<T: SearchedTree> {
@@ -122,12 +131,16 @@ struct Search<T: SearchedTree> {
     alternatives: Option<(String, Enumerate<Alternatives>)>,
     /// By path, so that alternatives share a request.
     waiting: BTreeMap<(String, Step), Branches>,
-    running: SelectAll<BoxStream<'static, Result<Answer<T>, T::Error>>>,
+    /// The listings between two pages. While `waiting` is long, each goes on only once that is back
+    /// at this length, which it had before the listing's last page.
+    paused: Vec<(usize, Listing<T>)>,
+    queue_room: QueueRoom,
+    running: FuturesUnordered<BoxFuture<'static, Answer<T>>>,
     ready: Vec<Match<T::Page>>,
     /// Each set of branches that this batch has used.
     sets: HashSet<Branches>,
     /// The directories that look-ups have reached. Links and `..` lead to one in many ways.
-    seen: HashSet<(String, Branches)>,
+    seen: Claims,
     /// The memory of this batch.
     room: Room,
 }
@@ -143,10 +156,12 @@ pub fn search<T: SearchedTree>(
         unexpanded: Some(pattern.to_owned()),
         alternatives: None,
         waiting: BTreeMap::new(),
-        running: SelectAll::new(),
+        paused: Vec::new(),
+        queue_room: QueueRoom::new(OWN_REQUESTS),
+        running: FuturesUnordered::new(),
         ready: Vec::new(),
         sets: HashSet::new(),
-        seen: HashSet::new(),
+        seen: Claims::default(),
         room: Room::new(0),
     };
     if is_pattern(pattern) {
@@ -171,11 +186,17 @@ impl<T: SearchedTree> Search<T> {
             }
             self.start_more();
             match self.running.next().await {
-                Some(Ok(Answer::LookedUp(branches, Some(found)))) => self.enter(*found, &branches),
-                Some(Ok(Answer::LookedUp(_, None))) => {}
-                Some(Ok(Answer::Listed(dir, branches, page))) => self.select(dir, &branches, page),
-                Some(Err(error)) => return Some(Err(error)),
-                None if !self.waiting.is_empty() => {}
+                Some(Answer::LookedUp(branches, Ok(Some(found)))) => self.enter(*found, &branches),
+                Some(Answer::LookedUp(_, Ok(None)) | Answer::Listed(_, None)) => {}
+                Some(Answer::LookedUp(_, Err(error))) => return Some(Err(error)),
+                Some(Answer::Listed(listing, Some(page))) => {
+                    let queued = self.waiting.len();
+                    let selected = page.map(|it| self.select(&listing.dir, &listing.branches, it));
+                    self.paused.push((queued, listing));
+                    if let Err(error) = selected {
+                        return Some(Err(error));
+                    }
+                }
                 None => {
                     if let Some(path) = self.unexpanded.take() {
                         let Some(texts) = Alternatives::of(&path, MAX_ALTERNATIVES) else {
@@ -199,7 +220,7 @@ impl<T: SearchedTree> Search<T> {
         let (pattern, texts) = self.alternatives.as_mut()?;
         let mut batch = Vec::new();
         let mut bytes = 0;
-        self.seen.clear();
+        self.seen = Claims::default();
         self.sets.clear();
         self.room = Room::new(OWN_BYTES);
         for (number, text) in texts.filter(|(_, text)| text != pattern) {
@@ -299,26 +320,42 @@ impl<T: SearchedTree> Search<T> {
         self.waiting.insert(key, shared);
     }
 
-    /// Starts requests until [`PARALLEL_REQUESTS`] are running.
+    /// Starts as many requests as there is room for.
     fn start_more(&mut self) {
-        while self.running.len() < PARALLEL_REQUESTS
-            && let Some(((path, step), branches)) = self.waiting.pop_first()
-        {
+        while (self.queue_room).admits(self.waiting.len(), self.running.len()) {
+            let queued = self.waiting.len();
+            let is_long = self.queue_room.is_long(queued);
+            let is_due = |(before, _): &(usize, Listing<T>)| !is_long || queued <= *before;
+            if let Some(at) = self.paused.iter().rposition(is_due) {
+                let (_, listing) = self.paused.remove(at);
+                self.read_page(listing);
+                continue;
+            }
+            let Some(((path, step), branches)) = self.waiting.pop_first() else {
+                return;
+            };
             match step {
                 Step::Descend => self.descend(&path, &branches),
                 Step::LookUp => {
                     let answer = (self.tree.look_up(path))
-                        .map(|found| Ok(Answer::LookedUp(branches, found?.map(Box::new))));
-                    self.running.push(answer.into_stream().boxed());
+                        .map(|found| Answer::LookedUp(branches, found.map(|it| it.map(Box::new))));
+                    self.running.push(answer.boxed());
                 }
-                Step::List => {
-                    let answers = self.tree.pages(&path).map(move |page| {
-                        Ok(Answer::Listed(path.clone(), Arc::clone(&branches), page?))
-                    });
-                    self.running.push(answers.boxed());
-                }
+                Step::List => self.read_page(Listing {
+                    pages: self.tree.pages(&path),
+                    dir: path,
+                    branches,
+                }),
             }
         }
+    }
+
+    /// Starts the request for the next page of `listing`.
+    fn read_page(&self, mut listing: Listing<T>) {
+        self.running.push(Box::pin(async move {
+            let page = listing.pages.next().await;
+            Answer::Listed(listing, page)
+        }));
     }
 
     /// Yields a path that was looked up, or goes on below it.
@@ -331,13 +368,13 @@ impl<T: SearchedTree> Search<T> {
             .iter()
             .filter(|branch| attr.is_dir() && branch.rest.is_some());
         let below: Vec<_> = below.cloned().collect();
-        if !below.is_empty() && self.seen.insert((path.clone(), Arc::clone(branches))) {
+        if !below.is_empty() && self.seen.claim_exactly(&(&path, branches)) {
             self.queue(path, Step::Descend, below);
         }
     }
 
     /// Yields the entries of `page` that match a whole pattern, and goes on below the others.
-    fn select(&mut self, dir: String, branches: &[Branch], page: T::Page) {
+    fn select(&mut self, dir: &str, branches: &[Branch], page: T::Page) {
         let mut matches = Vec::new();
         for (position, DirEntry { name, attr }) in page.as_ref().iter().enumerate() {
             let step = match attr.kind {
@@ -364,11 +401,12 @@ impl<T: SearchedTree> Search<T> {
             }
             matches.extend(whole.map(|number| (number, position)));
             if let Some(step) = step {
-                self.queue(join(&dir, name), step, below);
+                self.queue(join(dir, name), step, below);
             }
         }
         if !matches.is_empty() {
-            self.ready.push(Match::Entries(dir, page, matches));
+            self.ready
+                .push(Match::Entries(dir.to_owned(), page, matches));
         }
     }
 }
@@ -377,10 +415,17 @@ impl<T: SearchedTree> Search<T> {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+    use super::super::room::LONG_QUEUE;
     use super::*;
 
-    /// A tree whose root has 100 directories, each with the file `7.jpg`. It counts its listings.
-    struct Classes(Arc<AtomicUsize>);
+    /// A tree whose root has pages of 100 directories, each with the file `7.jpg`.
+    #[derive(Clone, Default)]
+    struct Classes {
+        pages: usize,
+        listings: Arc<AtomicUsize>,
+        /// The most directories that were found and not listed yet.
+        most_queued: Arc<AtomicUsize>,
+    }
 
     impl SearchedTree for Classes {
         type Page = Vec<DirEntry>;
@@ -393,7 +438,7 @@ mod tests {
         }
 
         fn pages(&self, dir: &str) -> BoxStream<'static, Result<Self::Page, ClientError>> {
-            self.0.fetch_add(1, Relaxed);
+            self.listings.fetch_add(1, Relaxed);
             let entry = |name: String, kind| DirEntry {
                 name: name.into(),
                 attr: Arc::new(Attr {
@@ -401,24 +446,42 @@ mod tests {
                     ..Attr::virtual_directory()
                 }),
             };
-            let page = match dir {
-                "/" => (0..100)
-                    .map(|n| entry(n.to_string(), FileKind::Directory))
-                    .collect(),
-                _ => vec![entry("7.jpg".into(), FileKind::File)],
+            if dir != "/" {
+                return stream::iter([Ok(vec![entry("7.jpg".into(), FileKind::File)])]).boxed();
+            }
+            let tree = self.clone();
+            let page = move |number: usize| {
+                let end = (number + 1) * 100;
+                let queued = end.saturating_sub(tree.listings.load(Relaxed));
+                tree.most_queued.fetch_max(queued, Relaxed);
+                let directory = |n: usize| entry(n.to_string(), FileKind::Directory);
+                Ok((end - 100..end).map(directory).collect())
             };
-            stream::iter([Ok(page)]).boxed()
+            stream::iter((0..self.pages).map(page)).boxed()
         }
     }
 
     #[tokio::test]
     async fn hundreds_of_alternatives_behind_a_wildcard_share_one_walk() {
         for pattern in ["/*/{0..599}.jp?", "/**/{0..599}.jpg"] {
-            let listings = Arc::default();
-            let found = search(Classes(Arc::clone(&listings)), pattern);
-            assert_eq!(found.count().await, 100);
+            let tree = Classes {
+                pages: 1,
+                ..Classes::default()
+            };
+            assert_eq!(search(tree.clone(), pattern).count().await, 100);
             // The first walk takes the braces for ordinary characters.
-            assert_eq!(listings.load(Relaxed), 2 * 101, "{pattern}");
+            assert_eq!(tree.listings.load(Relaxed), 2 * 101, "{pattern}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_queue_does_not_grow_with_the_directories_of_a_tree() {
+        let tree = Classes {
+            pages: 2 * LONG_QUEUE / 100,
+            ..Classes::default()
+        };
+        let found = search(tree.clone(), "/*/*.jpg").count().await;
+        assert_eq!(found, 2 * LONG_QUEUE);
+        assert!(tree.most_queued.load(Relaxed) <= LONG_QUEUE + 200);
     }
 }
