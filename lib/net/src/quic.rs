@@ -90,6 +90,8 @@ pub struct QuicEndpoint {
     listens: bool,
     /// True if the kernel has granted too small a buffer for receiving block data.
     pub(crate) has_small_buffer: bool,
+    /// True if [`spread`](Self::spread) has made fewer endpoints than the CPUs could keep busy.
+    pub(crate) has_too_few: bool,
     /// The endpoints that [`spread`](Self::spread) has added.
     others: Vec<Self>,
     /// Endpoints that are opened when a peer needs more flows than there are others.
@@ -98,8 +100,12 @@ pub struct QuicEndpoint {
 
 /// Returns the number of endpoints that this host can keep busy. Each uses at most one CPU.
 pub fn endpoint_count() -> usize {
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    (cpus / 2).clamp(1, MAX_ENDPOINTS)
+    endpoints_for_cpus().clamp(1, MAX_ENDPOINTS)
+}
+
+/// Returns the number of endpoints that the CPUs of this host could keep busy, without any limit.
+fn endpoints_for_cpus() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from) / 2
 }
 
 impl QuicEndpoint {
@@ -146,6 +152,7 @@ impl QuicEndpoint {
                 Self::client(&identity)?
             });
         }
+        self.has_too_few = count < endpoints_for_cpus();
         Ok(self)
     }
 
@@ -220,6 +227,7 @@ impl From<Endpoint> for QuicEndpoint {
             identity: None,
             listens: false,
             has_small_buffer: false,
+            has_too_few: false,
             others: Vec::new(),
             spare: Arc::default(),
         }
@@ -344,6 +352,7 @@ fn endpoint(
         identity: Some(Arc::new(identity.clone())),
         listens,
         has_small_buffer,
+        has_too_few: false,
         others: Vec::new(),
         spare: Arc::default(),
     })
@@ -403,5 +412,16 @@ mod tests {
                 .unwrap()
                 .has_small_buffer
         );
+    }
+
+    #[tokio::test]
+    async fn endpoints_are_too_few_only_below_what_the_cpus_could_keep_busy() {
+        let ca = ClusterCa::create(&ClusterId([7; 16])).unwrap();
+        let endpoint = QuicEndpoint::client(&ca.issue(PeerRole::Client).unwrap()).unwrap();
+        let enough = endpoints_for_cpus();
+        for count in [enough.saturating_sub(1), enough] {
+            let spread = endpoint.clone().spread(count).unwrap();
+            assert_eq!(spread.has_too_few, count < enough);
+        }
     }
 }

@@ -65,9 +65,10 @@ millpond_process::settings! {
     local_socket: Option<String> => String = "auto".into(),
     /// Protocol for cache nodes on other hosts: auto, quic or tcp [default: auto]
     ///
-    /// With auto, the mount uses QUIC for everything if the network has jumbo frames and UDP
-    /// buffers are large. Otherwise it reads file data over TCP. If UDP is blocked, it uses TCP for
-    /// everything. `millpond status DIR` shows which protocol is in use.
+    /// With auto, the mount uses QUIC for everything if the network has jumbo frames, UDP buffers
+    /// are large, and the mount has a QUIC endpoint for every two CPUs. Otherwise it reads file data
+    /// over TCP. If UDP is blocked, it uses TCP for everything. `millpond status DIR` shows which
+    /// protocol is in use.
     #[arg(long, value_name = "auto|quic|tcp")]
     transport: Option<String> => String = "auto".into(),
     /// Encrypt file data that is read over TCP: on or off [default: on]

@@ -3,12 +3,15 @@
 //! With packets of 1,500 bytes, QUIC costs two to three times the CPU time of TCP, whose packets the kernel and the
 //! network card make. With jumbo frames the difference is small, and QUIC needs fewer connections.
 //! But it loses packets where the host limits the buffers of UDP sockets, while those of TCP grow.
+//! And it uses one CPU for each endpoint, while TCP uses all of them.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use millpond_proto::backoff::Backoff;
+
+use crate::quic::QuicEndpoint;
 
 /// Shortest packet in bytes that counts as large.
 const LARGE_PACKET: u32 = 4000;
@@ -22,8 +25,8 @@ const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration:
 /// The transport for requests to peers.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
-    /// QUIC, except that block data take TCP where packets or UDP buffers are small, and all requests
-    /// where UDP is blocked.
+    /// QUIC, except that block data take TCP where packets or UDP buffers are small, or QUIC would
+    /// leave CPUs unused. All requests take TCP where UDP is blocked.
     #[default]
     Auto,
     /// QUIC for all requests: one connection per peer, and several while much is read.
@@ -52,7 +55,8 @@ pub enum TransportChoice {
     Configured(Transport),
     /// QUIC carries everything, because the route allows packets of this many bytes.
     LargePackets(u32),
-    /// TCP carries block data, because packets have only this many bytes.
+    /// TCP carries block data, because packets have only this many bytes. But see
+    /// [`Self::FEW_ENDPOINTS`].
     SmallPackets(u32),
     /// TCP carries block data, because QUIC cannot do without encryption.
     Unencrypted,
@@ -66,6 +70,15 @@ impl TransportChoice {
     /// TCP carries block data, because this host is configured with small buffers for UDP.
     // A further variant would break programs that match on this type.
     pub const SMALL_BUFFERS: Self = Self::Configured(Transport::Auto);
+
+    /// TCP carries block data, because QUIC has too few endpoints for the CPUs of this host.
+    pub const FEW_ENDPOINTS: Self = Self::SmallPackets(u32::MAX);
+
+    /// Returns the choice that the host of `endpoint` forces even if packets are large, if any.
+    pub(super) fn of_host(endpoint: &QuicEndpoint) -> Option<Self> {
+        let small_buffers = endpoint.has_small_buffer.then_some(Self::SMALL_BUFFERS);
+        (endpoint.has_too_few.then_some(Self::FEW_ENDPOINTS)).or(small_buffers)
+    }
 
     /// Returns the transport of block data: `quic` or `tcp`.
     pub const fn name(&self) -> &'static str {
@@ -90,6 +103,9 @@ impl fmt::Display for TransportChoice {
             ),
             Self::Configured(_) => f.write_str("set by --transport"),
             Self::LargePackets(mtu) => write!(f, "packets are large (MTU {mtu})"),
+            _ if *self == Self::FEW_ENDPOINTS => f.write_str(
+                "QUIC would use too few of this host's CPUs, so TCP carries data and look-ups",
+            ),
             Self::SmallPackets(mtu) => write!(
                 f,
                 "packets are small (MTU {mtu}), so TCP carries data and look-ups"
@@ -106,7 +122,8 @@ impl fmt::Display for TransportChoice {
 pub(super) struct PathFacts {
     /// The time at which QUIC has connected, and the MTU of the route. `None` if UDP is blocked.
     quic: Option<(Instant, u32)>,
-    has_small_buffer: bool,
+    /// The choice that this host forces even if packets are large.
+    of_host: Option<TransportChoice>,
     /// The error of the last attempt to connect over TCP, if it failed.
     tcp_failure: Option<Arc<str>>,
     /// The time from which on the transport that has failed is tried again.
@@ -116,10 +133,14 @@ pub(super) struct PathFacts {
 
 impl PathFacts {
     /// Returns the facts of a peer that has just answered over QUIC. `route_mtu` is that of this host's route to it.
-    pub(super) fn over_quic(route_mtu: u32, has_small_buffer: bool, now: Instant) -> Self {
+    pub(super) fn over_quic(
+        route_mtu: u32,
+        of_host: Option<TransportChoice>,
+        now: Instant,
+    ) -> Self {
         Self {
             quic: Some((now, route_mtu)),
-            has_small_buffer,
+            of_host,
             ..Self::without_udp(now)
         }
     }
@@ -128,7 +149,7 @@ impl PathFacts {
     pub(super) const fn without_udp(now: Instant) -> Self {
         Self {
             quic: None,
-            has_small_buffer: false,
+            of_host: None,
             tcp_failure: None,
             retry_at: now,
             pauses: RETRY_PAUSES,
@@ -156,8 +177,10 @@ impl PathFacts {
             _ if wants_clear => TransportChoice::Unencrypted,
             ..LARGE_PACKET => TransportChoice::SmallPackets(route_mtu),
             _ if is_narrowed => TransportChoice::SmallPackets(found),
-            _ if self.has_small_buffer => TransportChoice::SMALL_BUFFERS,
-            _ => return TransportChoice::LargePackets(route_mtu),
+            _ => match &self.of_host {
+                Some(choice) => choice.clone(),
+                None => return TransportChoice::LargePackets(route_mtu),
+            },
         };
         (self.tcp_failure.clone()).map_or(choice, TransportChoice::TcpFails)
     }
@@ -191,33 +214,37 @@ mod tests {
     fn data_take_tcp_if_the_route_or_the_path_has_small_packets() {
         let (now, later) = (Instant::now(), Instant::now() + DISCOVERY_TIME);
         let (usual, jumbo) = (1500, 9000);
-        let choice =
-            |mtu, found, at| PathFacts::over_quic(mtu, false, now).choose(found, false, at);
+        let choice = |mtu, found, at| PathFacts::over_quic(mtu, None, now).choose(found, false, at);
         assert_eq!(choice(usual, 1200, now), SmallPackets(usual));
         assert_eq!(choice(jumbo, 1200, now), LargePackets(jumbo));
         assert_eq!(choice(jumbo, 8952, later), LargePackets(jumbo));
         assert_eq!(choice(jumbo, 1472, later), SmallPackets(usual));
-        let clear = PathFacts::over_quic(jumbo, false, now).choose(8952, true, now);
+        let clear = PathFacts::over_quic(jumbo, None, now).choose(8952, true, now);
         assert_eq!(clear, Unencrypted);
         let blocked = PathFacts::without_udp(now).choose(0, false, now);
         assert_eq!(blocked, UdpBlocked);
     }
 
     #[test]
-    fn data_take_tcp_while_it_works_if_udp_buffers_are_small() {
+    fn data_take_tcp_while_it_works_if_the_host_does_not_suit_quic() {
         let now = Instant::now();
-        let mut facts = PathFacts::over_quic(9000, true, now);
-        let choice = facts.choose(8952, false, now);
-        assert_eq!(choice.name(), "tcp");
-        assert!(choice.to_string().contains("rmem_max"), "{choice}");
-        facts.record_tcp(Some("refused".into()), now);
-        assert_eq!(facts.choose(8952, false, now).name(), "quic");
+        for (of_host, reason) in [
+            (TransportChoice::SMALL_BUFFERS, "rmem_max"),
+            (TransportChoice::FEW_ENDPOINTS, "CPUs"),
+        ] {
+            let mut facts = PathFacts::over_quic(9000, Some(of_host), now);
+            let choice = facts.choose(8952, false, now);
+            assert_eq!(choice.name(), "tcp");
+            assert!(choice.to_string().contains(reason), "{choice}");
+            facts.record_tcp(Some("refused".into()), now);
+            assert_eq!(facts.choose(8952, false, now).name(), "quic");
+        }
     }
 
     #[test]
     fn tcp_is_left_when_it_fails_and_tried_again_after_growing_pauses() {
         let start = Instant::now();
-        let mut facts = PathFacts::over_quic(1500, false, start);
+        let mut facts = PathFacts::over_quic(1500, None, start);
         facts.record_tcp(Some("refused".into()), start);
         assert_eq!(facts.choose(1452, false, start), TcpFails("refused".into()));
         let is_tried = |tenth: &u64| facts.take_retry(start + Duration::from_millis(100 * tenth));

@@ -329,7 +329,7 @@ impl PeerState {
                 link.path = (shared.config.transport == Transport::Auto).then(|| {
                     // If the kernel does not tell, the packets are most likely those of Ethernet.
                     let mtu = quic::route_mtu(connection.remote_address()).unwrap_or(1500);
-                    PathFacts::over_quic(mtu, shared.endpoint.has_small_buffer, now)
+                    PathFacts::over_quic(mtu, TransportChoice::of_host(&shared.endpoint), now)
                 });
                 debug!(node = %self.node, addr = self.addr, "connected");
             }
