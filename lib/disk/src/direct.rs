@@ -3,7 +3,6 @@
 //! New pages cost several times the CPU time of a direct write, and push other files out of memory. The kernel
 //! keeps both ways to a file consistent, so whatever fails here is simply done through the page cache.
 
-use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
@@ -33,11 +32,6 @@ const PAUSE_FACTOR: u32 = 16;
 
 /// A file system that has refused a direct write is left to the page cache for this long.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
-
-thread_local! {
-    /// Room for an aligned copy of the bytes of one write.
-    static COPY: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-}
 
 /// The direct writes to one disk. They pause while it is slow, or refuses them.
 #[derive(Debug)]
@@ -172,19 +166,21 @@ fn write_pages(file: &File, offset: u64, pages: &[u8]) -> io::Result<()> {
     if pages.as_ptr().addr().is_multiple_of(ALIGNMENT) {
         return file.write_all_at(pages, offset);
     }
-    COPY.with_borrow_mut(|copy| {
-        copy.resize(LONGEST_COPY + ALIGNMENT, 0);
-        let skipped = copy.as_ptr().align_offset(ALIGNMENT);
-        for (at, chunk) in (offset..)
-            .step_by(LONGEST_COPY)
-            .zip(pages.chunks(LONGEST_COPY))
-        {
-            let aligned = &mut copy[skipped..][..chunk.len()];
-            aligned.copy_from_slice(chunk);
-            file.write_all_at(aligned, at)?;
-        }
-        Ok(())
-    })
+    // Our allocator keeps buffers of just this size for reuse, and aligns them. Others may not.
+    let mut copy: Vec<u8> = Vec::with_capacity(LONGEST_COPY);
+    if !copy.as_ptr().addr().is_multiple_of(ALIGNMENT) {
+        copy = Vec::with_capacity(LONGEST_COPY + ALIGNMENT);
+    }
+    let skipped = copy.as_ptr().align_offset(ALIGNMENT);
+    for (at, chunk) in (offset..)
+        .step_by(LONGEST_COPY)
+        .zip(pages.chunks(LONGEST_COPY))
+    {
+        copy.resize(skipped, 0);
+        copy.extend_from_slice(chunk);
+        file.write_all_at(&copy[skipped..], at)?;
+    }
+    Ok(())
 }
 
 /// Reports whether the byte at `offset` of `file` would have to be read from the disk.

@@ -1,8 +1,8 @@
 //! The records of TLS 1.3 (RFC 8446, 5), with the keys that rustls has agreed on.
 //!
 //! rustls copies each byte twice at both ends, and reads its socket 4 KiB at a time. Here a record is sealed from the
-//! block into the buffer of one large write, and opened from the buffer of one large read into its final place. The peer
-//! sees ordinary TLS.
+//! block into the buffer of one large write. It is opened within the buffer of one large read, and
+//! copied from there while it is in the CPU's cache. The peer sees ordinary TLS.
 //!
 //! Keys are never updated: a connection is closed long before they are [worn out](RETIRE_AFTER).
 
@@ -15,10 +15,9 @@ use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
 use std::pin::Pin;
-use std::slice;
 use std::task::{Context, Poll, ready};
 
-use aws_lc_rs::aead::{AES_128_GCM, AES_256_GCM, Aad, CHACHA20_POLY1305, Nonce};
+use aws_lc_rs::aead::{AES_128_GCM, AES_256_GCM, CHACHA20_POLY1305};
 use rustls::{AlertDescription, ConnectionTrafficSecrets};
 use tokio::io::{AsyncRead, ReadBuf};
 
@@ -271,7 +270,6 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
 
     /// Fills `into` from the buffer, as far as that has complete records.
     fn deliver(&mut self, into: &mut ReadBuf<'_>) -> io::Result<()> {
-        let before = into.filled().len();
         while into.remaining() > 0 {
             if !self.opened.is_empty() {
                 let len = self.opened.len().min(into.remaining());
@@ -282,52 +280,21 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
             let Some(len) = complete_record(&self.buffer.0[self.sealed.clone()])? else {
                 break;
             };
-            let fits = len - HEADER_LEN - TAG_LEN <= into.remaining();
-            // The next call may have room for all of it, which saves a copy.
-            if !fits && into.filled().len() > before {
-                break;
-            }
-            self.open(len, fits.then_some(into))?;
+            self.open(len)?;
         }
         Ok(())
     }
 
-    /// Opens the next record, which has `len` bytes: to `into` if the key can, or else where it is.
-    #[allow(
-        unsafe_code,
-        reason = "aws-lc-rs takes only a plain slice for its output"
-    )]
-    fn open(&mut self, len: usize, into: Option<&mut ReadBuf<'_>>) -> io::Result<()> {
+    /// Opens the next record, which has `len` bytes, where it is.
+    // The ciphers write only to initialised memory, which the final place is not.
+    fn open(&mut self, len: usize) -> io::Result<()> {
         let start = self.sealed.start;
         self.sealed.start += len;
         let (header, body) = self.buffer.0[start..][..len].split_at_mut(HEADER_LEN);
         let nonce = self.key.next_nonce();
-        let forged = || invalid("a record was changed on the way");
-        match (into, &self.key.key) {
-            (Some(into), AeadKey::AwsLc(key)) => {
-                // The content type lands behind the data, where the next record overwrites it.
-                let (text, tag) = body.split_at(body.len() - TAG_LEN);
-                let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), Aad::from(header));
-                // SAFETY: the slice lies within `unfilled`. The cipher's C code only writes to it, and
-                // has written all of it when it succeeds. Nothing reads it before.
-                let len = unsafe {
-                    let unfilled = &mut into.unfilled_mut()[..text.len()];
-                    let out = slice::from_raw_parts_mut(unfilled.as_mut_ptr().cast(), text.len());
-                    (key.open_separate_gather(nonce, aad, text, tag, out)).map_err(|_| forged())?;
-                    let len = data_len(out)?;
-                    into.assume_init(text.len());
-                    len
-                };
-                into.advance(len);
-            }
-            (_, key) => {
-                let len = data_len(
-                    key.open_in_place((nonce, header), body)
-                        .ok_or_else(forged)?,
-                )?;
-                self.opened = start + HEADER_LEN..start + HEADER_LEN + len;
-            }
-        }
+        let text = self.key.key.open_in_place((nonce, header), body);
+        let len = data_len(text.ok_or_else(|| invalid("a record was changed on the way"))?)?;
+        self.opened = start + HEADER_LEN..start + HEADER_LEN + len;
         Ok(())
     }
 

@@ -42,7 +42,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 /// A key that seals and opens records. Each function returns `None` if it fails.
 pub(crate) enum AeadKey {
     AwsLc(lc::LessSafeKey),
-    /// Works only in place, so each byte is copied once more.
+    /// Works only in place, so each byte that it seals is copied once more.
     Ring(Box<ring::aead::LessSafeKey>),
 }
 
