@@ -12,7 +12,7 @@ use millpond_net::address::all_addresses;
 use millpond_net::block_client::Transport;
 use millpond_net::block_server::ServerLimits;
 use millpond_net::tcp::Encryption;
-use millpond_process::config::{ENV_PREFIX, load};
+use millpond_process::config::{ENV_PREFIX, load, peek};
 use millpond_process::limits::{default_memory, this_host};
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::memory::SystemMemory;
@@ -136,8 +136,8 @@ millpond_process::settings! {
     /// Protocol for requests to other nodes: auto, quic or tcp [default: auto]
     ///
     /// With auto, the node uses QUIC, but fetches file data over TCP if the network has no jumbo
-    /// frames or UDP buffers are small. If UDP is blocked, it uses TCP for everything. The node
-    /// always accepts requests over both protocols.
+    /// frames, UDP buffers are small, or the host has over two CPUs for each QUIC endpoint. If UDP
+    /// is blocked, it uses TCP for everything. The node always accepts requests over both protocols.
     #[arg(long, value_name = "auto|quic|tcp")]
     transport: Option<String> => String = "auto".to_owned(),
     /// Number of QUIC endpoints, each of which uses up to one CPU
@@ -233,6 +233,15 @@ pub struct NodeCommand {
     #[arg(long, value_name = "PERCENT", env = "MILLPOND_DISK_RESERVE")]
     #[arg(value_parser = clap::value_parser!(u8).range(0..=90))]
     pub(crate) disk_reserve: Option<u8>,
+}
+
+impl NodeCommand {
+    /// Returns the node's memory, if the settings can be read ahead of the command.
+    pub fn memory(&self) -> Option<Size> {
+        let args = &self.args;
+        let settings = peek(args.config.as_deref(), || NodeSettings::load(args))?;
+        Some(settings.memory.unwrap_or_else(|| default_memory().node))
+    }
 }
 
 /// The checked settings of a node.

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use millpond_cache_node::{NodeCommand, run_command};
+use millpond_process::run::{RunOptions, main_within};
 
 /// Run a cache node, which caches blocks of a cluster's files and serves them to clients
 ///
@@ -23,5 +24,6 @@ struct NodeCli {
 
 fn main() -> ExitCode {
     let cli = NodeCli::parse();
-    millpond_process::run::main(run_command(cli.command))
+    let memory = cli.command.memory();
+    main_within(memory, RunOptions::default(), run_command(cli.command))
 }

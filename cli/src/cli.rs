@@ -5,7 +5,7 @@ use std::io;
 use clap::{CommandFactory as _, Parser, Subcommand};
 use millpond_process::logging::{self, LogArgs, LogConfig};
 use millpond_process::run::RunOptions;
-use millpond_process::{shutdown, telemetry};
+use millpond_process::{Size, shutdown, telemetry};
 
 use crate::{
     access_log, audit, backup, cert, coordinators, csi, debug, dev, dev_process, doctor, explain,
@@ -99,6 +99,16 @@ impl MillpondCli {
             matches!(&self.command, MillpondCommand::Mount(args) if args.is_supervisor());
         RunOptions {
             worker_threads: only_waits.then_some(2),
+        }
+    }
+
+    /// Returns the memory limit of this command. `None` if it has none, or if its settings are
+    /// wrong, which the command then reports itself.
+    pub(crate) fn memory_limit(&self) -> Option<Size> {
+        match &self.command {
+            MillpondCommand::Mount(args) => args.memory_limit(),
+            MillpondCommand::Gateway(args) => args.memory_limit(&self.log),
+            _ => None,
         }
     }
 }

@@ -11,8 +11,8 @@ use millpond_gateway::{Buckets, GatewayServer};
 use millpond_process::logging::LogArgs;
 use millpond_process::ready::address_or_none;
 use millpond_process::{
-    AdminServer, Readiness, SharedRegistry, UsageError, announce_ready, config, shared_registry,
-    shutdown, telemetry,
+    AdminServer, Readiness, SharedRegistry, Size, UsageError, announce_ready, config,
+    shared_registry, shutdown, telemetry,
 };
 use millpond_proto::ErrorKind;
 use millpond_proto::sizing::Limits;
@@ -72,6 +72,14 @@ pub(crate) struct GatewayArgs {
     /// from OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, value_name = "URL", env = "MILLPOND_OTLP_ENDPOINT")]
     otlp_endpoint: Option<String>,
+}
+
+impl GatewayArgs {
+    /// Returns the memory limit, if the settings can be read ahead of the command.
+    pub(crate) fn memory_limit(&self, log: &LogArgs) -> Option<Size> {
+        let settings = config::peek(self.config.as_deref(), || GatewaySettings::load(self, log))?;
+        Some(settings.gateway.memory_limit)
+    }
 }
 
 /// Runs `millpond gateway` until a signal stops it. Requests in progress end first.

@@ -108,5 +108,5 @@ fn run(args: Vec<OsString>) -> ExitCode {
     let matches = flag_order::parse(&args);
     let cli = matches.and_then(|matches| cli::MillpondCli::from_arg_matches(&matches));
     let cli = cli.unwrap_or_else(|error| mistakes::with_remedy(error, &args).exit());
-    millpond_process::run::main_with(cli.run_options(), cli::run(cli))
+    millpond_process::run::main_within(cli.memory_limit(), cli.run_options(), cli::run(cli))
 }

@@ -25,8 +25,8 @@ use millpond_client::{ClientError, FileSystem};
 use millpond_fuse::{MountError, dead, preflight};
 use millpond_process::logging::LogArgs;
 use millpond_process::{
-    AdminServer, Readiness, SharedRegistry, UsageError, logging, shared_registry, shutdown,
-    telemetry,
+    AdminServer, Readiness, SharedRegistry, Size, UsageError, config, logging, shared_registry,
+    shutdown, telemetry,
 };
 use millpond_proto::ErrorKind;
 
@@ -152,6 +152,12 @@ impl MountArgs {
     /// Reports whether this process is the supervisor of the mount.
     pub(crate) const fn is_supervisor(&self) -> bool {
         self.detached || self.supervise
+    }
+
+    /// Returns the memory limit, if the settings can be read ahead of the command.
+    pub(crate) fn memory_limit(&self) -> Option<Size> {
+        let settings = config::peek(self.config.as_deref(), || MountSettings::load(self))?;
+        Some(settings.mount.memory_limit)
     }
 
     /// Checks for common mistakes in SOURCE and DIR.

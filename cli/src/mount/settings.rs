@@ -11,6 +11,7 @@ use millpond_client::ClientConfig;
 use millpond_fuse::MountOptions;
 use millpond_fuse::settings::{LocksMode, MountSection, SettingFlags};
 use millpond_process::config::{self, ConfigError, ENV_PREFIX, to_toml};
+use millpond_process::limits::usable_cpus;
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::memory::allocator;
 use millpond_process::{UsageError, admin_address, default_data_dir};
@@ -27,7 +28,7 @@ use crate::options::option_map;
 pub(crate) struct MountSettings {
     /// URL of an OpenTelemetry collector. Outside of `[mount]`, so that all programs have the same key and variable.
     pub(super) otlp_endpoint: Option<String>,
-    mount: MountSection,
+    pub(super) mount: MountSection,
     pub(super) log: LogConfig,
     /// True if the user has set `locks`. Its default yields to the store option `shared`.
     #[serde(skip)]
@@ -156,6 +157,7 @@ impl MountSettings {
             allow_other: mount.allow_other,
             memory_limit: Some(mount.memory_limit.bytes()),
             allocated: Some(|| allocator::heap().map(|heap| heap.in_use)),
+            threads: MountOptions::threads_for(usable_cpus(Some(mount.memory_limit))),
             read_ahead_kb,
             read_only: mount.read_only,
             flags: mount.mount_flags.as_slice().into(),

@@ -25,8 +25,6 @@ pub(super) struct MountMemory {
     /// Connections, names that the kernel knows, buffers and stacks.
     other: u64,
     /// Freed memory that the allocator keeps. `None` if the allocator does not report it.
-    ///
-    /// This is a lower bound: buffers that were allocated but never written hide as much of it.
     freed: Option<u64>,
     /// Pages of the program's file, which the kernel can drop when memory is short.
     program: u64,

@@ -62,6 +62,13 @@ pub fn load_and_find<T: DeserializeOwned + Serialize + Default>(
     Ok((extract(&layers, file)?, is_set))
 }
 
+/// Returns the settings that `load` reads with `file`, for a process that loads them again later.
+/// `None` if they are wrong, or if `file` can be read only once, as a pipe can.
+#[doc(hidden)]
+pub fn peek<T, E>(file: Option<&Path>, load: impl FnOnce() -> Result<T, E>) -> Option<T> {
+    file.is_none_or(Path::is_file).then(load)?.ok()
+}
+
 /// The name of the lowest layer.
 const DEFAULT_LAYER: &str = "default";
 

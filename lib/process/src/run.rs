@@ -7,11 +7,11 @@ use std::time::Duration;
 use millpond_proto::error::error_chain;
 use tokio::runtime::Runtime;
 
-use crate::config::{BadSize, ConfigError};
+use crate::config::{BadSize, ConfigError, Size};
 use crate::crypto::init_crypto;
 use crate::error::{ProcessError, UsageError};
-use crate::limits::raise_open_files;
-use crate::memory::allocator;
+use crate::limits::{raise_open_files, usable_cpus};
+use crate::memory::{allocator, trimming};
 
 /// Longest time for which tasks that ignore the shutdown may delay the end of the process.
 const TASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,11 +37,23 @@ pub fn main_with<E: Into<anyhow::Error>>(
     options: RunOptions,
     future: impl Future<Output = Result<(), E>>,
 ) -> ExitCode {
+    main_within(None, options, future)
+}
+
+/// Like [`main_with`], for a process that is to stay within `memory`, if that is given.
+#[doc(hidden)]
+pub fn main_within<E: Into<anyhow::Error>>(
+    memory: Option<Size>,
+    options: RunOptions,
+    future: impl Future<Output = Result<(), E>>,
+) -> ExitCode {
+    trimming::raise_limit(memory.map_or(0, Size::bytes));
+    let cpus = usable_cpus(memory);
     // Before the runtime starts threads.
-    allocator::tune();
+    allocator::tune_for(cpus);
     raise_open_files();
     init_crypto();
-    match block_on(options, future) {
+    match block_on(options.worker_threads.unwrap_or(cpus), future) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             report(&error);
@@ -50,12 +62,12 @@ pub fn main_with<E: Into<anyhow::Error>>(
     }
 }
 
-/// Runs `future` on a new runtime, and ends the runtime.
+/// Runs `future` on a new runtime with `threads` workers, and ends the runtime.
 fn block_on<E: Into<anyhow::Error>>(
-    options: RunOptions,
+    threads: usize,
     future: impl Future<Output = Result<(), E>>,
 ) -> anyhow::Result<()> {
-    let runtime = new_runtime(options).map_err(ProcessError::Runtime)?;
+    let runtime = new_runtime(threads).map_err(ProcessError::Runtime)?;
     let result = runtime.block_on(Box::pin(future));
     // Before the runtime ends: exports over gRPC need it.
     crate::telemetry::flush();
@@ -65,10 +77,9 @@ fn block_on<E: Into<anyhow::Error>>(
 }
 
 /// Makes the runtime.
-fn new_runtime(options: RunOptions) -> std::io::Result<Runtime> {
-    let cpus = std::thread::available_parallelism().map_or(2, usize::from);
+fn new_runtime(threads: usize) -> std::io::Result<Runtime> {
     tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(options.worker_threads.unwrap_or(cpus).max(2))
+        .worker_threads(threads.max(2))
         .enable_all()
         .build()
 }
@@ -102,7 +113,7 @@ mod tests {
     fn an_error_with_a_usage_error_among_its_causes_exits_with_2() {
         let usage = anyhow::Error::new(UsageError::new("no")).context("while parsing");
         assert_eq!(exit_code(&usage), 2);
-        let size = "12 elephants".parse::<crate::Size>().unwrap_err();
+        let size = "12 elephants".parse::<Size>().unwrap_err();
         assert_eq!(exit_code(&anyhow::Error::new(size)), 2);
         assert_eq!(exit_code(&anyhow!("disk on fire")), 1);
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use millpond_client::ClusterLocks;
+use millpond_process::limits::usable_cpus;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
@@ -96,7 +97,6 @@ pub struct MountOptions {
 
 impl Default for MountOptions {
     fn default() -> Self {
-        let cpus = std::thread::available_parallelism().map_or(2, usize::from);
         Self {
             uid: nix::unistd::geteuid().as_raw(),
             gid: nix::unistd::getegid().as_raw(),
@@ -105,8 +105,7 @@ impl Default for MountOptions {
             umask: 0,
             allow_other: false,
             fs_name: String::new(),
-            // Each takes about 10,000 small files a second.
-            threads: cpus.clamp(2, 4).max(cpus / 3).min(32),
+            threads: Self::threads_for(usable_cpus(None)),
             read_ahead_kb: 128,
             kernel_opens: false,
             read_only: true,
@@ -131,6 +130,13 @@ impl Default for MountOptions {
 }
 
 impl MountOptions {
+    /// Returns the [`threads`](Self::threads) of a process that uses `cpus` CPUs.
+    #[doc(hidden)]
+    pub fn threads_for(cpus: usize) -> usize {
+        // Each takes about 10,000 small files a second.
+        cpus.clamp(2, 4).max(cpus / 3).min(32)
+    }
+
     /// Reports whether the coordinators are to keep the locks of all objects.
     pub(crate) fn locks_everywhere(&self) -> bool {
         self.locks

@@ -7,14 +7,21 @@
     reason = "glibc's allocator is set and asked through C functions"
 )]
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::sync::OnceLock;
+
+use nix::unistd::{SysconfVar, sysconf};
+
 use super::huge_pages::{self, HugePages};
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 use super::recycler::MAPPED;
+use crate::limits::usable_cpus;
 
 /// The allocator's memory in bytes.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Heap {
-    /// Memory that is allocated and not freed.
+    /// Physical memory that is allocated and not freed.
     pub in_use: u64,
     /// Memory that was freed but is still in the address space. The part that was trimmed takes no physical memory.
     pub free: u64,
@@ -29,17 +36,31 @@ pub struct Resident {
     pub files: u64,
 }
 
+impl Resident {
+    /// Returns the part that holds no pages of files.
+    pub(super) const fn own(self) -> u64 {
+        self.all.saturating_sub(self.files)
+    }
+}
+
 /// Returns the physical memory of this process; `None` if the kernel does not tell.
+// The allocator calls this, so it must not allocate.
 pub fn resident() -> Option<Resident> {
-    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let page = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE);
-    let page = u64::try_from(page.ok()??).ok()?;
-    let mut pages = text.split_ascii_whitespace().skip(1);
+    static STATM: OnceLock<Option<File>> = OnceLock::new();
+    let file = STATM.get_or_init(|| File::open("/proc/self/statm").ok());
+    let mut text = [0; 128];
+    let len = file.as_ref()?.read_at(&mut text, 0).ok()?;
+    let mut pages = str::from_utf8(&text[..len]).ok()?.split(' ').skip(1);
+    let page = page_size()? as u64;
     let mut next = || pages.next()?.parse::<u64>().ok();
     Some(Resident {
         all: next()? * page,
         files: next()? * page,
     })
+}
+
+pub(super) fn page_size() -> Option<usize> {
+    usize::try_from(sysconf(SysconfVar::PAGE_SIZE).ok()??).ok()
 }
 
 /// Changes the allocator's settings so that freed memory returns to the system soon. Call it first in `main`, because
@@ -50,16 +71,18 @@ pub fn resident() -> Option<Resident> {
 /// - There is an arena for every eight CPUs, and at least two, so that threads can reuse each other's
 ///   freed memory. Each has a lock.
 pub fn tune() {
+    tune_for(usable_cpus(None));
+}
+
+/// Does the same as [`tune`] for a process that uses `cpus` CPUs.
+pub(crate) fn tune_for(cpus: usize) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     for (parameter, value) in [
         // By default glibc raises this threshold to the size of the first large buffer that is freed. All later buffers
         // of that size then leave holes in its arenas.
         (libc::M_MMAP_THRESHOLD, MAPPED as i32),
         (libc::M_MMAP_MAX, 32 << 10),
-        (
-            libc::M_ARENA_MAX,
-            std::thread::available_parallelism().map_or(2, |cpus| (cpus.get() as i32 / 8).max(2)),
-        ),
+        (libc::M_ARENA_MAX, (cpus as i32 / 8).max(2)),
         (libc::M_TRIM_THRESHOLD, 1 << 20),
     ] {
         // SAFETY: mallopt only stores numbers of the allocator's own, under its own lock; it
@@ -75,16 +98,12 @@ pub fn trim() {
     if let Some(pages) = huge_pages::reserved() {
         pages.release();
     }
-    trim_heap();
-}
-
-/// Returns the free memory in glibc's arenas to the system. Allocates nothing.
-pub(super) fn trim_heap() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     // SAFETY: malloc_trim takes the allocator's own locks and has no preconditions.
     unsafe {
         libc::malloc_trim(0);
     }
+    super::trimming::note_trim();
 }
 
 /// Returns the allocator's statistics; `None` with glibc before 2.33, which has none.
@@ -104,8 +123,11 @@ pub fn heap() -> Option<Heap> {
         let kept = super::recycler::kept();
         let (huge_used, huge_kept) =
             huge_pages::reserved().map_or((0, 0), HugePages::used_and_kept);
+        let unused = kept + super::sparse::untouched();
+        let in_use = ((info.uordblks + info.hblkhd) as u64).saturating_sub(unused) + huge_used;
         Some(Heap {
-            in_use: ((info.uordblks + info.hblkhd) as u64).saturating_sub(kept) + huge_used,
+            // Other buffers may be partly unwritten too.
+            in_use: in_use.min(resident().map_or(u64::MAX, Resident::own)),
             free: info.fordblks as u64 + kept + huge_kept,
         })
     }

@@ -3,8 +3,7 @@
 //! New memory in pages of 4 KiB costs about ten times as much CPU time as copying data into it. A huge page (2 MiB) costs
 //! one fault, and the kernel copies from it faster. Where the kernel has no huge pages, the buffers get small ones.
 //!
-//! Freed buffers are kept, so that a stream takes no new memory. As much of them is given back as the process takes
-//! elsewhere, so they never add much to its peak.
+//! Freed buffers are kept, so that a stream takes no new memory.
 #![allow(unsafe_code, reason = "memory is mapped and handed out")]
 
 use std::alloc::Layout;
@@ -16,6 +15,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
 use super::slot_map::{MAX_RUN, SLOT, SLOTS_PER_PAGE, SlotMap};
+use super::trimming;
 
 /// Size of a huge page in bytes.
 const HUGE_PAGE: usize = SLOTS_PER_PAGE * SLOT;
@@ -109,6 +109,7 @@ impl HugePages {
         }
         // These slots are too scattered for this buffer.
         self.release_slots(count, ALWAYS_KEPT);
+        trimming::before_taking(count * SLOT);
         let run = self.slots().take(count.max(SLOTS_PER_PAGE))?;
         let is_fresh = run.start >= self.fresh_from.load(Ordering::Relaxed);
         // SAFETY: nobody else has these slots.
@@ -147,11 +148,6 @@ impl HugePages {
         // Bounded, because other threads may go on freeing buffers.
         let kept = self.slots().kept();
         self.release_slots(kept, 0);
-    }
-
-    /// Gives `bytes` of them back, if there are so many.
-    pub(super) fn release_bytes(&self, bytes: usize) {
-        self.release_slots(bytes / SLOT, 0);
     }
 
     /// Gives those back that were not needed since the last call.

@@ -36,7 +36,7 @@ impl Collector for ProcessCollector {
         match allocator::heap() {
             Some(heap) => gauge(
                 "millpond_process_allocated",
-                "Memory that is allocated and not freed",
+                "Resident memory that is allocated and not freed",
                 heap.in_use,
             ),
             None => Ok(()),

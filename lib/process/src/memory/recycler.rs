@@ -9,19 +9,16 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 
-use super::holes::{HeapGrowth, HeapHoles};
-use super::{allocator, c_heap, huge_pages};
-
-/// Allocations of at least this many bytes are aligned to [`ALIGNMENT`].
-// glibc may give them a mapping of their own, and place them 16 bytes behind its first page. AMD's processors copy from
-// a page of the kernel's cache to there at a fifth of their speed (2.4 instead of 12 GB/s), as to each place that is 1
-// to 31 bytes further in its page than the source is in its own.
-const LARGE: usize = 128 << 10;
+use super::{c_heap, huge_pages, sparse, trimming};
 
 /// Allocations of at least this many bytes have mappings of their own, see [`tune`](super::allocator::tune).
 pub(super) const MAPPED: usize = 256 << 10;
 
-/// The alignment of large allocations in bytes.
+/// The alignment of these allocations in bytes.
+// glibc would place them 16 bytes behind the start of a page. AMD's processors copy from a page of
+// the kernel's cache to there at a fifth of their speed (2.4 instead of 12 GB/s), as to each place
+// that is 1 to 31 bytes further in its page than the source is in its own. Smaller buffers lie
+// anywhere in their pages. If they were aligned, none would fit into the hole of an equal one.
 const ALIGNMENT: usize = 128;
 
 /// The most zeroed bytes that are aligned, which means that they are written here.
@@ -43,9 +40,6 @@ const MAX_KEPT: usize = 8;
 
 /// The most bytes that are kept.
 const MAX_KEPT_BYTES: u64 = 16 << 20;
-
-static HOLES: HeapHoles = HeapHoles::new();
-static GROWTH: HeapGrowth = HeapGrowth::new();
 
 #[cfg_attr(feature = "allocator", global_allocator)]
 static ALLOCATOR: Recycler = Recycler {
@@ -121,28 +115,6 @@ impl Recycler {
     }
 }
 
-/// Counts a new buffer of `size` bytes, and trims the heap if that is due.
-fn count_new(size: usize) {
-    if HOLES.count_new(size) {
-        allocator::trim_heap();
-    }
-}
-
-/// Counts `size` bytes that come from the heap, and has as many kept huge pages given back.
-fn count_taken_from_heap(size: usize) {
-    if let Some(bytes) = GROWTH.count_new(size)
-        && let Some(pages) = huge_pages::reserved()
-    {
-        pages.release_bytes(bytes);
-    }
-}
-
-/// Counts `size` bytes that return to the heap.
-fn count_freed(size: usize) {
-    HOLES.count_freed(size);
-    GROWTH.count_freed(size);
-}
-
 /// Returns the size in steps that the content of a slot contains; 0 for an empty slot.
 fn steps_of(free: *mut u8) -> usize {
     free.addr() % ALIGNMENT
@@ -171,7 +143,7 @@ const fn room(size: usize) -> usize {
 
 /// Returns the layout that the system is asked for, if `layout` is needed.
 const fn system_layout(layout: Layout) -> Layout {
-    if layout.size() < LARGE {
+    if layout.size() < MAPPED {
         return layout;
     }
     let alignment = match layout.align() {
@@ -194,11 +166,10 @@ unsafe impl GlobalAlloc for Recycler {
     /// Returns a kept buffer if there is one. Otherwise allocates new memory, which is aligned if it is
     /// large.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count_new(layout.size());
         if let Some(buffer) = huge_pages::allocate(layout) {
             return buffer;
         }
-        count_taken_from_heap(layout.size());
+        trimming::before_taking(layout.size());
         if let Some(steps) = kept_steps(layout.size())
             && layout.align() <= ALIGNMENT
             && let Some(buffer) = self.reuse(steps)
@@ -214,7 +185,9 @@ unsafe impl GlobalAlloc for Recycler {
             // SAFETY: the caller promises that this is the buffer's layout, and gives the buffer up.
             return unsafe { pages.free(buffer, layout.size()) };
         }
-        count_freed(layout.size());
+        if layout.size() > MAX_ALIGNED_ZEROS {
+            sparse::remove(buffer);
+        }
         let unneeded = match kept_steps(layout.size()) {
             Some(steps) => self.keep(buffer, steps),
             None => buffer,
@@ -226,12 +199,15 @@ unsafe impl GlobalAlloc for Recycler {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if !(LARGE..=MAX_ALIGNED_ZEROS).contains(&layout.size())
+        if !(MAPPED..=MAX_ALIGNED_ZEROS).contains(&layout.size())
             && c_heap::is_aligned_anyway(layout.size(), layout.align())
         {
-            count_new(layout.size());
-            count_taken_from_heap(layout.size());
-            return c_heap::allocate_zeros(layout.size());
+            trimming::before_taking(layout.size());
+            let buffer = c_heap::allocate_zeros(layout.size());
+            if layout.size() > MAX_ALIGNED_ZEROS && !buffer.is_null() {
+                sparse::add(buffer, layout.size());
+            }
+            return buffer;
         }
         // SAFETY: the memory has the size of `layout` unless it is null.
         unsafe {
@@ -245,13 +221,14 @@ unsafe impl GlobalAlloc for Recycler {
 
     unsafe fn realloc(&self, buffer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // The system keeps the place in its page of a buffer with a mapping of its own, and gives any place to others.
-        if (size < LARGE || layout.size() >= MAPPED)
+        if (size < MAPPED || layout.size() >= MAPPED)
             && c_heap::is_aligned_anyway(size, layout.align())
             && huge_pages::owner_of(buffer).is_none()
         {
-            count_freed(layout.size());
-            count_new(size);
-            count_taken_from_heap(size);
+            trimming::before_taking(size.saturating_sub(layout.size()));
+            if layout.size() > MAX_ALIGNED_ZEROS {
+                sparse::remove(buffer);
+            }
             // SAFETY: the buffer is of the C heap, and the caller makes the other promises.
             return unsafe { c_heap::resize(buffer, room(size)) };
         }
@@ -315,7 +292,7 @@ mod tests {
 
     #[test]
     fn large_buffers_are_aligned_however_they_came_to_be() {
-        for size in [LARGE, 1 << 20, 5 << 20] {
+        for size in [MAPPED, 1 << 20, 5 << 20] {
             let new: Vec<u8> = Vec::with_capacity(size);
             let mut grown = vec![7_u8; 100];
             grown.reserve_exact(size);
@@ -344,9 +321,7 @@ mod tests {
     fn buffers_keep_their_content_however_their_size_changes() {
         let sizes = [
             100,
-            LARGE - 1,
-            LARGE,
-            LARGE + 70_000,
+            200_000,
             MAPPED - 1,
             MAPPED,
             MAPPED + 1,

@@ -4,18 +4,14 @@ use std::time::{Duration, Instant};
 
 use super::relief::{CacheAllowance, MemoryShortage};
 use super::system::SystemMemory;
-use super::{allocator, huge_pages};
+use super::{allocator, huge_pages, trimming};
 use crate::config::Size;
 
 /// Interval between two readings of the system's memory.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval between two checks of the allocator's free memory.
-// Asking more often would cost time: the allocator walks through all its free memory to answer.
-const TRIM_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Bytes of freed memory that the allocator may keep.
-const MAX_KEPT: u64 = 16 << 20;
+/// Time after which unused huge pages go back to the system.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Bytes in which lent memory is counted, so that the cache is not resized for every change.
 const LENDING_STEP: u64 = 1 << 20;
@@ -38,13 +34,16 @@ pub trait ShrinkableCache: Send + Sync + 'static {
 /// `least`. Runs until it is dropped.
 pub async fn watch(cache: impl ShrinkableCache, least: u64, most: u64) {
     huge_pages::keep_until_idle();
+    // The limit of a process that has stated none is that of its cache.
+    trimming::raise_limit(most);
     let mut watcher = MemoryWatcher {
         cache,
         system: SystemMemory::detect(),
         allowance: CacheAllowance::new(least, most),
+        most,
         limit: most,
         read_at: Instant::now(),
-        trimmed_at: Instant::now(),
+        released_at: Instant::now(),
     };
     loop {
         tokio::time::sleep(READ_INTERVAL).await;
@@ -66,10 +65,13 @@ struct MemoryWatcher<C> {
     cache: C,
     system: SystemMemory,
     allowance: CacheAllowance,
+    /// The limit of the cache while memory is not short.
+    most: u64,
     /// The limit that the cache was given last.
     limit: u64,
     read_at: Instant,
-    trimmed_at: Instant,
+    /// The time at which idle huge pages were last given back.
+    released_at: Instant,
 }
 
 impl<C: ShrinkableCache> MemoryWatcher<C> {
@@ -85,8 +87,7 @@ impl<C: ShrinkableCache> MemoryWatcher<C> {
         let allowed = self.allowance.allowed();
         // Reads need some of the cache, however much is lent.
         let limit = allowed.saturating_sub(lent).max(allowed / 4);
-        let old_limit = std::mem::replace(&mut self.limit, limit);
-        if old_limit != limit {
+        if std::mem::replace(&mut self.limit, limit) != limit {
             self.cache.limit(limit);
         }
         match (gave_way, self.allowance.gives_way()) {
@@ -96,22 +97,17 @@ impl<C: ShrinkableCache> MemoryWatcher<C> {
             }
             _ => {}
         }
-        let is_due = self.trimmed_at.elapsed() >= TRIM_INTERVAL;
-        // The allocator may keep what the cache has freed, and other processes would gain nothing.
-        if allowed < before {
-            allocator::trim();
-        } else if is_due && kept().is_some_and(|kept| kept > MAX_KEPT) {
-            super::recycler::release();
-            allocator::trim_heap();
+        trimming::yield_bytes(self.most - allowed);
+        match allowed < before {
+            // Other processes gain nothing while the allocator keeps what the cache has freed.
+            true => allocator::trim(),
+            false => trimming::trim_if_due(),
         }
-        if let Some(pages) = huge_pages::reserved() {
-            pages.release_bytes(old_limit.saturating_sub(limit) as usize);
-            if is_due {
-                pages.release_idle();
-            }
-        }
-        if is_due {
-            self.trimmed_at = Instant::now();
+        if self.released_at.elapsed() >= IDLE_INTERVAL
+            && let Some(pages) = huge_pages::reserved()
+        {
+            pages.release_idle();
+            self.released_at = Instant::now();
         }
     }
 }
@@ -129,12 +125,4 @@ fn warn_of_shortage(shortage: Option<&MemoryShortage>, allowed: u64) {
         cache_mib = allowed >> 20,
         "memory is short: the cache shrinks until more is free"
     );
-}
-
-/// Returns the bytes that the allocator keeps although they are freed: the process's own memory without what is
-/// allocated, and without huge pages.
-fn kept() -> Option<u64> {
-    let (heap, resident) = (allocator::heap()?, allocator::resident()?);
-    let huge = huge_pages::reserved().map_or(0, |pages| pages.used_and_kept().1);
-    Some((resident.all - resident.files).saturating_sub(heap.in_use + huge))
 }

@@ -1,0 +1,100 @@
+//! The rule by which freed memory goes back to the system: all of it, when the process exceeds its
+//! limit and has grown since the last trim.
+//!
+//! The arenas of the heap and the huge pages cannot use what the others have freed. When long files
+//! replace short ones in a cache, or short ones long ones, the process would hold the memory of both.
+
+use std::cell::Cell;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, PoisonError};
+
+use super::allocator;
+
+/// Bytes that a thread allocates between two looks at the resident memory.
+// A cache can replace all of its content within a second, so a timer would come too late.
+const CHECK_BYTES: usize = 1 << 20;
+
+/// Bytes by which a process must have grown since the last trim.
+// Otherwise one that needs more than its limit would trim all the time.
+const MIN_GROWTH: u64 = 8 << 20;
+
+/// The limit of the process in bytes; 0 while it has none.
+static LIMIT: AtomicU64 = AtomicU64::new(0);
+
+/// The bytes of [`LIMIT`] that the process leaves to others, because memory is short.
+static YIELDED: AtomicU64 = AtomicU64::new(0);
+
+/// The resident bytes that the last trim has left.
+static AFTER_TRIM: AtomicU64 = AtomicU64::new(0);
+
+// Not the mutex of `parking_lot`, which allocates while it waits.
+static TURN: Mutex<()> = Mutex::new(());
+
+thread_local! {
+    /// Bytes that this thread has allocated since its last look.
+    static UNCHECKED: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Gives the process a limit of at least `bytes`.
+pub(crate) fn raise_limit(bytes: u64) {
+    LIMIT.fetch_max(bytes, Relaxed);
+}
+
+/// Leaves `bytes` of the limit to other processes, until the next call.
+pub(super) fn yield_bytes(bytes: u64) {
+    YIELDED.store(bytes, Relaxed);
+}
+
+/// Counts `size` bytes that this thread is about to take, and applies the rule now and then.
+pub(super) fn before_taking(size: usize) {
+    let unchecked = UNCHECKED.get() + size;
+    if unchecked < CHECK_BYTES {
+        return UNCHECKED.set(unchecked);
+    }
+    UNCHECKED.set(0);
+    trim_if_due();
+}
+
+/// Applies the rule. Allocates nothing.
+pub(super) fn trim_if_due() {
+    let is_due = || {
+        let limit = LIMIT.load(Relaxed);
+        let allowed = limit.saturating_sub(YIELDED.load(Relaxed));
+        limit > 0 && own_memory() > ceiling(allowed, AFTER_TRIM.load(Relaxed))
+    };
+    if is_due() {
+        // Other threads wait here, or they would take memory faster than one can give it back.
+        let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_due() {
+            allocator::trim();
+        }
+    }
+}
+
+/// Notes the memory that a trim has left.
+pub(super) fn note_trim() {
+    AFTER_TRIM.store(own_memory(), Relaxed);
+}
+
+/// Returns the most resident bytes that cause no trim.
+fn ceiling(limit: u64, after_trim: u64) -> u64 {
+    limit.max(after_trim + MIN_GROWTH)
+}
+
+fn own_memory() -> u64 {
+    allocator::resident().map_or(0, allocator::Resident::own)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn freed_memory_stays_below_the_limit_and_while_the_process_does_not_grow() {
+        const MIB: u64 = 1 << 20;
+        assert_eq!(ceiling(256 * MIB, 0), 256 * MIB);
+        assert_eq!(ceiling(256 * MIB, 200 * MIB), 256 * MIB);
+        assert_eq!(ceiling(256 * MIB, 300 * MIB), 308 * MIB);
+    }
+}
