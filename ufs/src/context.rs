@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Instant;
 
 use millpond_proto::sizing::Limits;
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use rustix::process::{Resource, getrlimit};
 
 use crate::environment::Environment;
+use crate::idle_sockets::IdleSockets;
 use crate::layer::SlotPool;
 use crate::metrics::UfsMetrics;
 use crate::ufs::Ufs;
@@ -52,7 +55,12 @@ pub struct InFlightLimit {
     pool: Arc<SlotPool>,
     /// The calls that one object store gets before its speed is known.
     pub(crate) head_start: u32,
+    /// `None` if the connections that stay open after their calls have no limit.
+    idle: Option<Arc<Mutex<IdleSockets>>>,
 }
+
+/// The limit that all clients of this process share; `None` if each has its own.
+static SHARED: Mutex<Option<InFlightLimit>> = Mutex::new(None);
 
 impl InFlightLimit {
     /// Creates a limit of `calls`, or of 1 if that is 0.
@@ -60,12 +68,29 @@ impl InFlightLimit {
         Self {
             pool: SlotPool::new(calls),
             head_start: Limits::SMALL.first_requests,
+            idle: None,
         }
     }
 
+    /// Makes all clients that this process starts from now on share one new limit, and bounds their
+    /// idle connections. This is for a program with a client for each store, and few open files.
+    #[doc(hidden)]
+    pub fn share_in_process() {
+        *SHARED.lock() = Some(Self {
+            idle: Some(Arc::default()),
+            ..Self::default()
+        });
+    }
+
+    /// Reports whether the HTTP client number `client` may keep the connection of one of `requests`
+    /// that are in flight at its store.
+    pub(crate) fn may_keep_connection(&self, client: usize, requests: impl Fn() -> u32) -> bool {
+        (self.idle.as_ref()).is_none_or(|it| it.lock().may_keep(client, requests(), Instant::now()))
+    }
+
     /// Returns the slots that the mounts of the process share.
-    pub(crate) fn pool(&self) -> Arc<SlotPool> {
-        Arc::clone(&self.pool)
+    pub(crate) const fn pool(&self) -> &Arc<SlotPool> {
+        &self.pool
     }
 }
 
@@ -92,13 +117,19 @@ impl UfsContext {
         let limits = Limits::for_memory(memory);
         // Each call takes a socket, and a program that embeds the client may have only 1,024 files.
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let sockets = u32::try_from(files / 2).unwrap_or(u32::MAX);
-        let all = sockets.clamp(Limits::SMALL.all_requests, limits.all_requests);
+        let files = u32::try_from(files).unwrap_or(u32::MAX);
+        let all = (files / 2).clamp(Limits::SMALL.all_requests, limits.all_requests);
+        let shared = SHARED.lock().clone();
+        let in_flight = shared.unwrap_or_else(|| InFlightLimit::at_most(all));
+        if let Some(idle) = &in_flight.idle {
+            in_flight.pool.set_limit(all.min(files / 3));
+            idle.lock().limit = files / 4;
+        }
         Self {
             concurrency: limits.requests.min(all / 2) as usize,
             in_flight: InFlightLimit {
-                pool: SlotPool::new(all),
                 head_start: limits.first_requests,
+                ..in_flight
             },
             ..self
         }

@@ -19,6 +19,7 @@
 //! | [`uri`] | [`UfsUri`]: the accepted forms |
 //! | [`name`] | the rules for visible and hidden names |
 //! | [`context`], [`environment`] | the settings of the process |
+//! | `idle_sockets` | the bound on connections that stay open between requests |
 //! | [`metrics`] | Prometheus metrics |
 //! | [`memory`], [`erasure`], `local`, `object`, `http`, [`hub`] | the drivers |
 //! | [`remote`] | a store that another process accesses, for those without credentials |
@@ -78,6 +79,7 @@ pub mod error;
 pub mod held;
 mod http;
 pub mod hub;
+mod idle_sockets;
 pub mod info_cache;
 pub mod inodes;
 pub mod keyset;

@@ -8,6 +8,7 @@ use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use millpond_ufs::context::InFlightLimit;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 
@@ -36,6 +37,7 @@ pub(crate) struct Process {
 impl Process {
     /// Starts the threads.
     pub(crate) fn start() -> io::Result<Self> {
+        InFlightLimit::share_in_process();
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
         let runtime = Builder::new_multi_thread()
             .worker_threads(cores.min(MAX_THREADS))

@@ -156,7 +156,16 @@ struct LoggingClient {
 
 #[async_trait]
 impl HttpService for LoggingClient {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if !self
+            .limiter
+            .may_keep_connection(std::ptr::from_ref(self).addr())
+        {
+            let close = http::HeaderValue::from_static("close");
+            request
+                .headers_mut()
+                .insert(http::header::CONNECTION, close);
+        }
         let Some(log) = request.extensions().get::<Arc<CallLog>>().cloned() else {
             return self.inner.execute(request).await;
         };

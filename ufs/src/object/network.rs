@@ -11,6 +11,7 @@ use reqwest::header::{HeaderMap, HeaderValue};
 
 use crate::environment::{Environment, parse_env_file};
 use crate::error::{UfsError, chain};
+use crate::idle_sockets::IDLE;
 use crate::layer::RequestLimiter;
 use crate::object::call_log::LoggingConnector;
 use crate::object::trusted_roots::TrustedRoots;
@@ -184,7 +185,3 @@ impl CredentialMode {
 /// Longest silence of a store during a change, as a multiple of the timeout: five minutes by
 /// default.
 const SILENT_WRITES: u32 = 30;
-
-/// Time after which idle connections are closed.
-// Common stores, and the proxies in front of them, close connections later than this.
-const IDLE: Duration = Duration::from_secs(15);

@@ -20,7 +20,7 @@ use crate::metrics::UfsMetrics;
 #[derive(Debug)]
 pub(crate) struct RequestLimiter {
     pool: Arc<SlotPool>,
-    process: Arc<SlotPool>,
+    process: InFlightLimit,
     controller: Mutex<LimitController>,
     /// Total work of the store: transferred bytes, and [`REQUEST_WORK`] for each request.
     work: AtomicU64,
@@ -40,7 +40,7 @@ impl RequestLimiter {
         metrics.calls.limit.inc_by(i64::from(limit));
         Arc::new(Self {
             pool: SlotPool::new(limit),
-            process: process.pool(),
+            process: process.clone(),
             controller: Mutex::new(controller),
             work: AtomicU64::new(0),
             metrics,
@@ -50,6 +50,13 @@ impl RequestLimiter {
     /// Allows `limit` requests from the start, if the mount may have as many.
     pub(crate) fn start_at(&self, limit: u32) {
         self.update(|controller| controller.start_at(limit));
+    }
+
+    /// Reports whether the HTTP client number `client` may keep the connection of the request that
+    /// it is about to send.
+    pub(crate) fn may_keep_connection(&self, client: usize) -> bool {
+        self.process
+            .may_keep_connection(client, || self.pool.held())
     }
 
     /// Notes that the store refused an attempt that was sent at `sent` (429, 503), or did not
@@ -94,7 +101,8 @@ impl RequestLimiter {
         }
         let slot = offer.wait_until(give_up).await?;
         // The wait for the mount's slot and for that of the process have one limit together.
-        let of_process = self.process.request(class).wait_until(give_up).await?;
+        let offer = self.process.pool().request(class);
+        let of_process = offer.wait_until(give_up).await?;
         self.metrics.calls.in_flight.inc_by(1);
         Some(RequestPermit {
             limiter: Arc::clone(self),

@@ -107,7 +107,7 @@ impl SlotPool {
     }
 
     /// Changes the number of slots to `limit`, at least 1, and serves waiting requests.
-    pub(super) fn set_limit(self: &Arc<Self>, limit: u32) {
+    pub(crate) fn set_limit(self: &Arc<Self>, limit: u32) {
         let ready = {
             let mut state = self.state.lock();
             state.limit = limit.max(1);
