@@ -177,7 +177,7 @@ impl Finder {
             if self.running.is_empty() && !self.take_roots().await {
                 return None;
             }
-            match self.running.next().await {
+            match self.next_answer().await {
                 Some(Answer::LookedUp(_, origin, Ok(found))) => self.enter(*found, origin),
                 Some(Answer::LookedUp(path, origin, Err(error))) => self.fail(path, origin, error),
                 Some(Answer::Listed(Some(step), rest, tree)) => self.take_step(step, rest, tree),
@@ -188,6 +188,18 @@ impl Finder {
                     }
                 }
                 Some(Answer::Listed(None, ..)) | None => {}
+            }
+        }
+    }
+
+    /// Returns the next answer, but passes over the ends of listings while other requests run.
+    // Requests then go out in waves, so that more directories are answered from the keys that were
+    // listed ahead for earlier ones. Otherwise `load_small` of decision 68 takes two thirds more.
+    async fn next_answer(&mut self) -> Option<Answer> {
+        loop {
+            match self.running.next().await {
+                Some(Answer::Listed(None, ..)) if self.running.len() > self.searches => {}
+                answer => return answer,
             }
         }
     }

@@ -17,8 +17,24 @@ const PAGE_PATHS: usize = 1000;
 /// Number of paths beyond which a queue is long, however much room is left.
 pub(super) const LONG_QUEUE: usize = 16 * PAGE_PATHS;
 
-/// The places for paths that no [`QueueRoom`] has taken.
-static SPARE_PATHS: AtomicUsize = AtomicUsize::new(128 * PAGE_PATHS);
+/// Number of places for paths that all queues share.
+const ALL_PATHS: usize = 128 * PAGE_PATHS;
+
+/// Returns the places for paths that no [`QueueRoom`] has taken.
+#[cfg(not(test))]
+fn spare_paths() -> &'static AtomicUsize {
+    static SPARE_PATHS: AtomicUsize = AtomicUsize::new(ALL_PATHS);
+    &SPARE_PATHS
+}
+
+/// Returns the places of this test's thread, so that tests beside it do not change its requests.
+#[cfg(test)]
+fn spare_paths() -> &'static AtomicUsize {
+    thread_local! {
+        static SPARE_PATHS: &'static AtomicUsize = Box::leak(Box::new(AtomicUsize::new(ALL_PATHS)));
+    }
+    SPARE_PATHS.with(|spare| *spare)
+}
 
 /// The memory of one batch or set. Dropping it gives that back.
 #[derive(Debug)]
@@ -78,7 +94,7 @@ pub(super) struct QueueRoom {
 impl QueueRoom {
     pub(super) fn new(own_requests: usize) -> Self {
         Self {
-            spare: &SPARE_PATHS,
+            spare: spare_paths(),
             own_requests,
             taken: 0,
             is_cramped: false,
