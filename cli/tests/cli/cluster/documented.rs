@@ -21,10 +21,11 @@ use crate::cli::support::mount_fixture::can_mount;
 use crate::cli::support::network::Networks;
 
 /// Beginnings of commands that are not run, with the reason.
-const NOT_RUN: [(&str, &str); 13] = [
+const NOT_RUN: [(&str, &str); 14] = [
     ("aws ", "`.ci/clients` installs and runs it"),
     ("cargo ", "builds and tests this very workspace"),
     (".ci/", "tests this very workspace"),
+    ("MILLPOND_BIN_DIR=", "tests this very workspace"),
     ("MILLPOND_TEST_", "runs tests of this workspace for long"),
     ("PROPTEST_CASES", "runs tests of this workspace for long"),
     (
