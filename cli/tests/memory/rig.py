@@ -45,7 +45,16 @@ def measure(scenario: Scenario, is_contained: bool = False) -> list[Peak]:
 
     def in_own_network() -> list[Peak]:
         assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0, "a network namespace needs root"
-        run("ip", "link", "set", "lo", "mtu", 1500, "up")
+        # A gateway has no flag for its transport, and takes QUIC for jumbo frames.
+        run(
+            "ip",
+            "link",
+            "set",
+            "lo",
+            "mtu",
+            9000 if scenario.node and scenario.node.transport == "quic" else 1500,
+            "up",
+        )
         if scenario.node and scenario.node.link:
             limit = ("rate", f"{scenario.node.link}mbit", "burst", "1mb", "latency", "50ms")
             run("tc", "qdisc", "add", "dev", "lo", "root", "tbf", *limit)
@@ -89,7 +98,7 @@ class Rig:
             flags += ["--cache-dir=cache", "--cache-size=256MiB"]
         if node:
             self.start_cluster(node, uri, options)
-            flags += [f"--transport={node.transport}"]
+            flags += [f"--transport={node.transport}"] if scenario.door == "mount" else []
         else:
             flags += [f"--option={key}={value}" for key, value in options.items()]
         if scenario.door == "gateway":

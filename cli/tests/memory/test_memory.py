@@ -26,7 +26,8 @@ SCENARIOS = {
         cpus=128,
         node=Node(64 * MIB),
     ),
-    **{f"seed-{seed}": generate(seed, SMALL) for seed in range(4)},
+    # Together they have both doors, both transports, each kind of load, and a node without a disk and with a quota.
+    **{f"seed-{seed}": generate(seed, SMALL) for seed in (0, 17, 19)},
 }
 
 
