@@ -357,9 +357,12 @@ pub(super) fn abort(root: &Root, path: &str, id: &str) -> Result<(), UfsError> {
     if !is_id(id) {
         return Ok(());
     }
-    let place = NameInDir::open_parent(root, UfsOp::Upload, path)?;
-    let name = unfinished_name(place.name(), id);
-    remove(&place, &name)
+    abort_at(&NameInDir::open_parent(root, UfsOp::Upload, path)?, id)
+}
+
+/// Removes the temporary file of this process's upload `id` to `place`.
+pub(super) fn abort_at(place: &NameInDir, id: &str) -> Result<(), UfsError> {
+    remove(place, &unfinished_name(place.name(), id))
 }
 
 /// Returns the upload's id and the file's name from a temporary name. A long file name is cut.

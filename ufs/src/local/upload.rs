@@ -15,6 +15,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::local::attributes;
 use crate::local::failure::change_failure;
 use crate::local::inode;
+use crate::local::name_in_dir::NameInDir;
 use crate::local::root::Root;
 use crate::local::unfinished::{self, RemoveOnDrop, UnfinishedFile};
 use crate::metadata::Metadata;
@@ -66,8 +67,11 @@ pub(super) struct LocalUpload {
     path: String,
     id: String,
     attributes: Attributes,
-    /// The file, if it must stay open. Otherwise it is opened for each call, and holds no descriptor.
+    /// The file, if it must stay open. Otherwise it is opened for each call, and takes no descriptor.
     kept_open: Mutex<Option<Arc<UnfinishedFile>>>,
+    /// The file's directory, in which an abort finds it also after a rename. A server keeps none,
+    /// because its clients may begin any number of uploads.
+    place: Mutex<Option<NameInDir>>,
 }
 
 impl LocalUpload {
@@ -79,12 +83,19 @@ impl LocalUpload {
     ) -> Result<Self, UfsError> {
         let given = attributes.clone();
         let file = root.run(UfsOp::Upload, path, move |root, path| {
-            UnfinishedFile::create(root, UfsOp::Upload, path, &given)
+            let place =
+                (!root.is_server()).then(|| NameInDir::open_parent(root, UfsOp::Upload, path));
+            let place = place.transpose()?;
+            Ok((
+                UnfinishedFile::create(root, UfsOp::Upload, path, &given)?,
+                place,
+            ))
         });
-        let file = file.await?;
+        let (file, place) = file.await?;
         Ok(Self {
             id: file.id().to_owned(),
             kept_open: Mutex::new((!file.can_be_closed()).then(|| Arc::new(file))),
+            place: Mutex::new(place),
             root: Arc::clone(root),
             path: path.to_owned(),
             attributes: attributes.clone(),
@@ -137,15 +148,18 @@ impl Upload for LocalUpload {
         });
         let known = known.await?;
         self.kept_open.lock().take();
+        self.place.lock().take();
         inode::known_or_settled(known, &self.root, UfsOp::Upload, &self.path).await
     }
 
     async fn abort(&self) -> Result<(), UfsError> {
         let (id, kept_open) = (self.id.clone(), self.kept_open.lock().take());
         // Closing a file without a name frees its blocks, which may take long.
-        let remove = move |root: &Root, path: &str| match kept_open {
-            Some(file) => file.remove(),
-            None => unfinished::abort(root, path, &id),
+        let place = self.place.lock().take();
+        let remove = move |root: &Root, path: &str| match (kept_open, place) {
+            (Some(file), _) => file.remove(),
+            (None, Some(place)) => unfinished::abort_at(&place, &id),
+            (None, None) => unfinished::abort(root, path, &id),
         };
         self.root.run(UfsOp::Upload, &self.path, remove).await
     }

@@ -398,3 +398,20 @@ fn an_s3_store_gets_whole_objects() {
     drop(files);
     assert!(stored("walk") == content);
 }
+
+#[test]
+fn an_upload_that_fails_leaves_nothing_in_its_renamed_directory() {
+    let (store, uri) = local();
+    let Some(rig) = Rig::writable(&uri) else {
+        return;
+    };
+    let entries = |dir| std::fs::read_dir(store.path().join(dir)).unwrap().count();
+    std::fs::create_dir(rig.path("before")).unwrap();
+    let mut file = File::create(rig.path("before/f")).unwrap();
+    file.write_all(&vec![1; 20 << 20]).unwrap();
+    wait_for("the temporary file", || entries("before") > 0);
+    std::fs::rename(store.path().join("before"), store.path().join("after")).unwrap();
+    file.sync_all().unwrap_err();
+    drop(file);
+    wait_for("an empty directory", || entries("after") == 0);
+}
