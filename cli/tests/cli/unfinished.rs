@@ -94,6 +94,19 @@ fn a_killed_program_leaves_the_stored_version_and_its_data_is_kept() {
 }
 
 #[test]
+fn a_reader_can_sync_a_file_whose_writer_was_killed() {
+    let Some(fixture) = MountFixture::new() else {
+        return;
+    };
+    let _mount = SupervisedMount::start(&fixture, &fixture.uri(), &[]);
+    let reader = File::open(fixture.dir().join("d/07")).unwrap();
+    let writer = start_writer(&fixture, r#"tee "$1""#, "d/07", b"half");
+    end(writer, Signal::SIGKILL);
+    reader.sync_all().unwrap();
+    assert_unchanged(&fixture);
+}
+
+#[test]
 fn with_send_killed_the_file_of_a_killed_program_is_stored() {
     let Some(fixture) = MountFixture::new() else {
         return;

@@ -16,6 +16,7 @@ mod mount {
     mod exported;
     mod fio;
     mod fsx;
+    mod hard_links;
     mod hidden_keys;
     mod inner_mounts;
     mod lifecycle;

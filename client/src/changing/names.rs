@@ -78,6 +78,7 @@ impl ChangeService {
         target: &Target,
         call: impl Future<Output = Result<T, UfsError>>,
     ) -> Result<T, ClientError> {
+        let _coming = self.emptied.keep_above(&target.path);
         let checked = async {
             Box::pin(self.check_parent_in_turn(target)).await?;
             self.within_deadline(action, target, call).await

@@ -37,6 +37,7 @@ pub(crate) mod tests;
 mod upload;
 mod writer;
 
+pub(crate) use draft::hard_links::local_inode;
 pub(crate) use draft::life::Purpose;
 pub use draft::life::WriterDeath;
 pub use draft::{Draft, ResumedDraft};

@@ -93,7 +93,8 @@ impl FileSystem {
         from: &'a str,
         to: &'a str,
     ) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(self.services.changing.link_again(from, to))
+        let linking = self.services.changing.link_over(from, to, None);
+        Box::pin(async { linking.await.map(drop) })
     }
 
     /// Removes the file or link `path`. Open handles can still read the bytes that this client or the nodes hold.

@@ -138,7 +138,7 @@ impl FileSystem {
             changing
                 .drafts
                 .move_last_paths(from, to, RenameMode::Replace);
-            held.rebase_and_unlock(changing).await;
+            held.rebase_and_unlock().await;
             Ok(())
         })
     }

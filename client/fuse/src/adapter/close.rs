@@ -90,19 +90,19 @@ pub(super) async fn update_inode(
     let had_appends = draft.has_unsent_appends();
     let result = call.await;
     files::report_foreign_changes(mount, ino, draft).await;
-    if !detach_if_nameless(mount, ino, draft).await && had_changes && result.is_ok() {
+    if !detach_if_nameless(mount, ino, draft).await && result.is_ok() {
         match resolve::stored(mount, ino) {
             Stored::Object(object) => {
                 // After an append the name stays with its inode, which `tail -F` may be following.
-                if !had_appends && !draft.is_changed() {
+                if had_changes && !had_appends && !draft.is_changed() {
                     Box::pin(objects::attach_after_upload(mount, ino, draft)).await;
                 }
-                objects::link_after_upload(mount, object).await;
+                objects::link_after_upload(mount, object, draft).await;
             }
             // Its names stay one file.
             Stored::Volume(_) => {}
         }
-        if draft.size() == 0 {
+        if had_changes && draft.size() == 0 {
             // The store has given the file another time. After a write, the kernel requests it.
             files::report(mount, ino, Event::AttributesChanged);
         }

@@ -40,9 +40,14 @@ pub(super) async fn make_durable(
     ino: u64,
     open: Option<&FuseFile>,
 ) -> Result<(), ClientError> {
+    let writer = open.and_then(|open| open.writer.as_ref());
+    let ino = match (writer, resolve::stored(mount, ino)) {
+        (None, Stored::Object(_)) => objects::successor(mount, ino).await.unwrap_or(ino),
+        _ => ino,
+    };
     let file = resolve::stored(mount, ino);
     // The upload comes first, because a store can only make durable what it has received.
-    let draft = match open.and_then(|open| open.writer.as_ref()) {
+    let draft = match writer {
         Some(writer) => Some(Arc::clone(writer.draft())),
         None => match &file {
             Stored::Object(object) => objects::draft(mount, *object),

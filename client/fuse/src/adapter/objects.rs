@@ -40,6 +40,6 @@ pub(super) use lookup::{look_up_inode, lookup};
 pub(super) use names::{make, remove, rename};
 pub(super) use open::{create, open_for_reading, open_for_writing};
 pub(super) use opendir::opendir;
-pub(super) use same_file::attach_after_upload;
+pub(super) use same_file::{attach_after_upload, successor};
 pub(crate) use version_switch::resume_switch;
 pub(super) use version_switch::{check_compared, read_continued};

@@ -119,6 +119,43 @@ impl InodeTable {
         self.remove_child(freed);
     }
 
+    /// Takes the further name `path` from `ino`, because it holds another file or none.
+    pub(crate) fn remove_link(&mut self, ino: u64, path: &str) {
+        let Some((at, more)) = self.link_at(ino, path) else {
+            return;
+        };
+        let (parent, name) = more.swap_remove(at);
+        if more.is_empty() {
+            self.extra_names.remove(&ino);
+        }
+        self.displaced.remove(&(parent, name));
+        self.inodes.mark_unsaved(ino);
+        self.remove_child(parent);
+    }
+
+    /// Makes the further name `path` of `ino` its first name, and the first one a further name.
+    pub(crate) fn make_first_name(&mut self, ino: u64, path: &str) {
+        let Some(first) = self.owned_name(ino) else {
+            return;
+        };
+        let Some((at, more)) = self.link_at(ino, path) else {
+            return;
+        };
+        let (parent, name) = std::mem::replace(&mut more[at], first.clone());
+        self.displaced.insert(first, ino);
+        if let Some(inode) = self.inodes.get_mut(&ino) {
+            inode.parent = parent;
+            inode.name = name;
+        }
+    }
+
+    /// Returns the position of `path` among the further names of `ino`, and these names.
+    fn link_at(&mut self, ino: u64, path: &str) -> Option<(usize, &mut Vec<DirAndName>)> {
+        let is_it = |(dir, name): &DirAndName| self.child_path(*dir, name).as_deref() == Some(path);
+        let at = self.extra_names.get(&ino)?.iter().position(is_it)?;
+        Some((at, self.extra_names.get_mut(&ino)?))
+    }
+
     /// Gives `ino` the name back that it has lost. An inode that has it meanwhile is detached.
     pub(crate) fn attach(&mut self, ino: u64) {
         let Some((parent, name)) = self.owned_name(ino) else {

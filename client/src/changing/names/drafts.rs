@@ -113,7 +113,7 @@ impl ChangeService {
             RenameMode::Replace | RenameMode::NoReplace => self.drafts.rename(from, to),
         }
         for drafts in held {
-            drafts.rebase_and_unlock(self).await;
+            drafts.rebase_and_unlock().await;
         }
     }
 

@@ -116,6 +116,7 @@ impl ChangeService {
             );
             return Err(refused());
         }
+        let _coming = self.emptied.keep_above(&target.path);
         let copy = async {
             self.check_parent_in_turn(target).await?;
             let mut data = Vec::with_capacity(attr.size as usize);

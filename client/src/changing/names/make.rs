@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use millpond_net::clock;
-use millpond_proto::{Refusal, SpecialFile};
-use millpond_ufs::{Attributes, Condition, Metadata, RenameMode};
+use millpond_proto::{ErrorKind, Refusal, SpecialFile};
+use millpond_ufs::{Attributes, Condition, Metadata, RenameMode, UfsError};
 
 use super::entry_changes;
 use super::validation::inherit;
 use crate::attr::Attr;
 use crate::changing::ChangeService;
+use crate::changing::write::local_inode;
 use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::coherence::reader::Scope;
@@ -152,31 +153,41 @@ impl ChangeService {
         } else {
             self.make_change("linking", &target, &changes, call).await?;
         }
-        held.rebase_and_unlock(self).await;
+        held.rebase_and_unlock().await;
         self.new_attr(&target).await
     }
 
-    /// Makes `to` a name of the file `from` again, after `from` was written and so became a file of its own.
-    pub(crate) async fn link_again(
+    /// Makes `to` a name of the file `from` again, after `from` was written and so became a file of its
+    /// own. If `replaced` is given, `to` must hold one of the local files with these inode numbers.
+    /// Reports whether the two are names of one file now.
+    pub(crate) async fn link_over(
         self: &Arc<Self>,
         from: &str,
         to: &str,
-    ) -> Result<(), ClientError> {
-        // A local directory replaces a written file as a whole, so that readers never see half of it. Its other names
-        // keep the old content until they are linked again.
+        replaced: Option<&[u64]>,
+    ) -> Result<bool, ClientError> {
         let (from, to) = (namespace::normalize(from)?, namespace::normalize(to)?);
         let source = self.cluster.writable_target("link", from).await?;
         let target = self.existing_target("link", to).await?;
         // In a volume the names have stayed one file.
         if target.ufs.inodes().is_some() {
             self.metadata.announce(&entry_changes(&target)).await;
-            return Ok(());
+            return Ok(true);
         }
         let held = self.lock_drafts(from).await?;
         // The temporary name is hidden, and `millpond gc` removes it if this process dies now.
         let (temporary, id) = millpond_ufs::name::temporary_path(&target.below);
         let ufs = &target.ufs;
         let call = async {
+            if let Some(replaced) = replaced {
+                let Some(held) = local_inode_at(&target).await? else {
+                    return Ok(false);
+                };
+                let is_linked = Some(held) == local_inode_at(&source).await?;
+                if is_linked || !replaced.contains(&held) {
+                    return Ok(is_linked);
+                }
+            }
             ufs.hard_link(&source.below, &temporary).await?;
             let renamed = ufs
                 .rename(&temporary, &target.below, RenameMode::Replace)
@@ -184,20 +195,29 @@ impl ChangeService {
             if renamed.is_err() {
                 let _ = ufs.abort_upload(&target.below, &id).await;
             }
-            renamed
+            renamed.map(|()| true)
         };
         let mut changes = entry_changes(&target);
         changes.push(change_of(from));
         let linked = self.make_change("linking", &target, &changes, call).await;
-        if linked.is_ok() {
+        if matches!(linked, Ok(true)) {
             self.drafts.mark_removed(to);
         }
-        held.rebase_and_unlock(self).await;
+        held.rebase_and_unlock().await;
         linked
     }
 
     /// Returns the attributes of the new entry `target`, as the store reports them.
     async fn new_attr(self: &Arc<Self>, target: &Target) -> Result<Attr, ClientError> {
         Ok((*self.metadata.look_up(&target.path).await?).clone())
+    }
+}
+
+/// Returns the inode number of the local file at `target`; `None` if there is none.
+async fn local_inode_at(target: &Target) -> Result<Option<u64>, UfsError> {
+    match target.ufs.stat(&target.below).await {
+        Ok(found) => Ok(found.version.as_ref().and_then(local_inode)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
     }
 }

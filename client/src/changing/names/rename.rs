@@ -50,6 +50,7 @@ impl ChangeService {
                 path: from.to_owned(),
             });
         }
+        let _coming = self.emptied.keep_above(to);
         self.parent_of(to).await?;
         if mode == RenameMode::Exchange && !source.abilities.exchange {
             return Err(ClientError::NoExchange {
@@ -78,7 +79,7 @@ impl ChangeService {
         if is_logged {
             // Shipping gives a file another version, which only its old path can trace back.
             for drafts in &held {
-                Box::pin(drafts.rebase(self)).await;
+                Box::pin(drafts.rebase()).await;
             }
         }
         match source.abilities.atomic_rename {
@@ -108,7 +109,7 @@ impl ChangeService {
             self.drafts.mark_removed(to);
         }
         self.drafts.move_paths(from, to);
-        self.lock_drafts(to).await?.rebase_and_unlock(self).await;
+        self.lock_drafts(to).await?.rebase_and_unlock().await;
         self.keep_empty_parent(&source, None).await;
         Ok(())
     }

@@ -10,6 +10,7 @@
 //! | `size_limits`, `room` | the sizes that a file may have; room in the staging directory |
 //! | `identity` | answers whether its file still has its path |
 //! | `copied` | the versions that renames and changes of attributes make of its base |
+//! | `hard_links` | the other names of a local file |
 //! | `other_writers` | decides what happens if other clients write the file too: pure |
 //! | `sharing`, `appending` | files that several clients write under locks; that they append to |
 //! | `host_locks` | appends under locks that other hosts cannot see |
@@ -28,6 +29,7 @@ mod early_parts;
 mod ending;
 mod flush;
 mod former;
+pub(super) mod hard_links;
 mod host_locks;
 pub(super) mod identity;
 mod inode;
@@ -118,6 +120,8 @@ struct DraftState {
     base: Option<Arc<FileHandle>>,
     /// The copy of the base version that the running rename or change of attributes has made.
     base_copy: Option<Box<BaseCopy>>,
+    /// The local files that its uploads have replaced, and that its [other names](hard_links) still hold.
+    replaced_inodes: Vec<u64>,
     /// Attributes of a new file.
     attributes: Attributes,
     /// Changes of attributes since the base version.
@@ -246,6 +250,7 @@ impl Draft {
                 staged: Staged::new(),
                 base: None,
                 base_copy: None,
+                replaced_inodes: Vec::new(),
                 attributes: Attributes::default(),
                 change: AttributeChange::default(),
                 modified: SystemTime::now(),

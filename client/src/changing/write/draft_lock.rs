@@ -50,22 +50,15 @@ impl ChangeService {
 
 impl LockedDrafts {
     /// Makes the store's present version the base of each draft whose bytes it has.
-    pub(crate) async fn rebase(&self, service: &Arc<ChangeService>) {
+    pub(crate) async fn rebase(&self) {
         for (draft, _) in &self.held {
-            let Some(path) = draft.path() else { continue };
-            match service.reading.open_file(&path).await {
-                Ok((file, attr)) => draft.update_base(service.reading.handle(file, attr)).await,
-                // The next read from the base version reports this.
-                Err(error) => {
-                    tracing::debug!(path, %error, "a file is missing at its path after a change of its names")
-                }
-            }
+            draft.rebase_at_path().await;
         }
     }
 
     /// [Rebases](Self::rebase) the drafts, and unlocks them. Must be called when the files have changed in the store
     /// without their bytes: they have new paths, or another number of names.
-    pub(crate) async fn rebase_and_unlock(self, service: &Arc<ChangeService>) {
-        self.rebase(service).await;
+    pub(crate) async fn rebase_and_unlock(self) {
+        self.rebase().await;
     }
 }

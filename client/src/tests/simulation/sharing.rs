@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::cluster::{CLIENTS, SimulatedCluster};
 use super::faults::Fault;
 use super::host::HostState;
+use super::store::Trouble;
 use crate::metadata::change_of;
 use crate::metadata::turns::Turn;
 use crate::{Attributes, FileSystem, RenameMode, Writer};
@@ -250,4 +251,25 @@ fn a_rename_that_has_stood_still_goes_on_only_if_its_directory_is_unchanged() {
         assert_eq!(cluster.store.get("a/old/step").unwrap(), "old");
         assert_eq!(cluster.store.get("a/run/step").is_some(), has_new_run);
     }
+}
+
+#[test]
+fn an_emptied_implicit_directory_stays_for_a_slow_rename_into_it() {
+    let options = [("directories", "implicit")];
+    let mut cluster = SimulatedCluster::start_with(1, &options, &crate::tests::small());
+    cluster.store.put("run/old", "old");
+    let writer = run_on(&mut cluster, 0, async |fs| {
+        fs.unlink("/data/run/old").await.unwrap();
+        open(&fs, "/data/new").await
+    });
+    cluster.store.set_trouble(Some(Trouble::SlowChanges));
+    let fs = cluster.programs[0].fs.clone();
+    let renaming = cluster.host(CLIENTS[0]).spawn(async move {
+        let _open = writer;
+        fs.rename("/data/new", "/data/run/new", RenameMode::Replace)
+            .await
+    });
+    cluster.run_ms(3000);
+    cluster.store.set_trouble(None);
+    cluster.call(CLIENTS[0], renaming).unwrap().unwrap();
 }

@@ -283,7 +283,7 @@ async fn truncate(
     writer.truncate(size).await.map_err(failed)?;
     if !writer.is_shared() {
         writer.close().await.map_err(failed)?;
-        hard_links::link_after_upload(mount, object).await;
+        hard_links::link_after_upload(mount, object, &draft).await;
     }
     Ok(draft)
 }

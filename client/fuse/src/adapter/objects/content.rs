@@ -31,7 +31,7 @@ pub(in crate::adapter) fn draft(mount: &MountState, object: ObjectIno) -> Option
         let ino = object.get();
         (inodes.draft(ino), inodes.current_path(ino))
     };
-    let open = open.filter(|draft| draft.is_changed());
+    let open = open.filter(|draft| draft.is_changed() && !draft.is_given_up());
     open.or_else(|| mount.fs.draft(&path?))
 }
 

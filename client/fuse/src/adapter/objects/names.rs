@@ -79,14 +79,18 @@ pub(in crate::adapter) async fn remove(
     is_dir: bool,
     attempt: Attempt,
 ) -> Result<(), ClientError> {
+    let mut linked = None;
     let removed = if is_dir {
         mount.fs.rmdir(&target.path).await
     } else {
-        open_readers::keep_content(mount, target.ino(mount)).await;
+        linked = hard_links::prepare_loss(mount, target).await?;
         mount.fs.unlink(&target.path).await
     };
     attempt.removed(mount, &target.path, removed).await?;
     forget_name(mount, target);
+    if let Some(draft) = linked {
+        draft.follow_link_count().await;
+    }
     Ok(())
 }
 
@@ -116,13 +120,17 @@ pub(in crate::adapter) async fn rename(
         return Ok(());
     }
     open_readers::attach_drafts_below(mount, from.ino(mount)).await;
+    let mut linked = None;
     match mode {
         RenameMode::Exchange => open_readers::attach_drafts_below(mount, to.ino(mount)).await,
-        RenameMode::Replace => open_readers::keep_content(mount, to.ino(mount)).await,
+        RenameMode::Replace => linked = hard_links::prepare_loss(mount, to).await?,
         RenameMode::NoReplace => {}
     }
     mount.fs.rename(&from.path, &to.path, mode).await?;
     move_names(mount, from, to, mode);
+    if let Some(draft) = linked {
+        draft.follow_link_count().await;
+    }
     Ok(())
 }
 

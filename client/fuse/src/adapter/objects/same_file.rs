@@ -47,6 +47,29 @@ pub(super) async fn detach_unlinked_readers(mount: &MountState, ino: u64, path: 
     is_unlinked
 }
 
+/// Returns the inode of the later version to which the readers of `ino` have lost their name. Returns
+/// `None` if that is another file, or `ino` has changes of its own.
+pub(in crate::adapter) async fn successor(mount: &MountState, ino: u64) -> Option<u64> {
+    let (path, later, draft) = {
+        let inodes = mount.inodes.lock();
+        let (parent, name) = inodes.name_of(ino)?;
+        let later = inodes.child(parent, name).filter(|later| *later != ino)?;
+        let path = inodes.current_child_path(parent, name)?;
+        (path, later, inodes.draft(ino))
+    };
+    let is_same_file = match draft {
+        Some(draft) => {
+            draft.check_name().await;
+            !draft.is_changed() && !draft.is_unlinked() && !draft.is_removed()
+        }
+        None => {
+            let file = stored_version(mount, ino)?;
+            !Box::pin(file.was_unlinked(&path, file.file_id())).await
+        }
+    };
+    is_same_file.then_some(later)
+}
+
 /// Gives `ino` its name back, if it has lost that to a later version and its `draft` has just
 /// replaced this. Later opens then share the pages and staged bytes of its handles.
 pub(in crate::adapter) async fn attach_after_upload(

@@ -25,6 +25,7 @@ class Allowance(Enum):
 
     # The moment of an upload.
     ANY_CLOSE_UPLOADS = CALLS, "A `close` uploads a file only if its process has opened the file or written to it"
+    ANY_FSYNC_UPLOADS = SEMANTICS, "or `fsync` on any descriptor of the file"
     RENAME_UPLOADS = SEMANTICS, "It never drops data for which `close`, `fsync` or `rename` has succeeded"
     LOCK_UPLOADS = CALLS, "Before the lock passes on, the store gets everything that was written to the locked file"
     APPENDS_UNDER_LOCK = CALLS, "is stored before the lock ends or changes"

@@ -122,7 +122,21 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         raise Refusal("EIO")
 
     def sync(self, descriptor: Descriptor[Copy]) -> None:
-        self.upload(descriptor.file)
+        own = descriptor.file
+        if self.step.verb == "fsync" and not descriptor.is_writable and not own.is_dirty:
+            self.sync_later_versions(own)
+        self.upload(own)
+
+    def sync_later_versions(self, own: Copy) -> None:
+        """Uploads what this host has written to the file of a reader through descriptors that were opened later."""
+        is_certain = own.is_in_place and not own.is_in_doubt and not self.world.may_be_untold
+        for copy in self.own_copies():
+            if copy is own or copy.path != own.path or copy.is_removed_here or own.is_removed_here:
+                continue
+            if is_certain and copy.is_current:
+                self.upload(copy)
+            else:
+                self.may_upload(copy, Allowance.ANY_FSYNC_UPLOADS)
 
     def lock_keys(self, descriptor: Descriptor[Copy]) -> tuple[str, ...]:
         if not self.setup.locks_between_hosts:

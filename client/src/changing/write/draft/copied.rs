@@ -36,6 +36,20 @@ impl Draft {
         }
     }
 
+    /// Makes the version at the draft's path its base, if it has the same bytes. The caller has
+    /// locked the draft.
+    pub(crate) async fn rebase_at_path(&self) {
+        let Some(path) = self.path() else { return };
+        let reading = &self.service.reading;
+        match reading.open_file(&path).await {
+            Ok((file, attr)) => self.update_base(reading.handle(file, attr)).await,
+            // The next read from the base version reports this.
+            Err(error) => {
+                tracing::debug!(path, %error, "a file is missing at its path after a change of its names")
+            }
+        }
+    }
+
     /// Makes `stored` the base version, if it has the same bytes. The caller has locked the draft.
     pub(crate) async fn update_base(&self, stored: FileHandle) {
         let (base, copied) = {

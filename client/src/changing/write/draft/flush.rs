@@ -462,6 +462,7 @@ impl Draft {
         cache_fill::fill_cache(self, version.source()).await;
         let mut state = self.state();
         state.shown = version.attr().clone();
+        state.note_base_replaced();
         state.base = Some(version);
         state.content.mark_committed();
         state.progress = SendProgress::Committed;

@@ -1,0 +1,92 @@
+//! Keeps the hard links of a local file together while it is written.
+//!
+//! An upload replaces the file under one name, so that readers never see half of it. Its other names
+//! keep the old file until they are linked again. A name that holds any other file by then has been
+//! replaced by somebody else, and is left alone.
+
+use futures::future::BoxFuture;
+use millpond_proto::FileVersion;
+
+use crate::error::ClientError;
+
+use super::{Draft, DraftState};
+
+/// Returns the inode number of a file in a local directory.
+pub(crate) const fn local_inode(version: &FileVersion) -> Option<u64> {
+    match version {
+        FileVersion::Local { ino, .. } => Some(*ino),
+        _ => None,
+    }
+}
+
+impl DraftState {
+    /// Records that an upload has replaced the base version, which may live on under other names.
+    pub(super) fn note_base_replaced(&mut self) {
+        let linked = (self.base.as_ref()).filter(|base| base.attr().nlink != Some(1));
+        let inode = linked.and_then(|base| local_inode(&base.source().version));
+        self.replaced_inodes.extend(inode);
+    }
+}
+
+impl Draft {
+    /// Reports whether an upload has left other names with the old content.
+    #[doc(hidden)]
+    pub fn has_outdated_links(&self) -> bool {
+        !self.state().replaced_inodes.is_empty()
+    }
+
+    /// Links those of the paths `others` to the uploaded file that hold a version which this draft
+    /// has replaced. Returns the paths that are no names of the file afterwards.
+    #[doc(hidden)]
+    pub fn renew_links(&self, others: Vec<String>) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            let replaced = self.state().replaced_inodes.clone();
+            let mut lost = Vec::new();
+            for other in others {
+                let Some(path) = self.path() else { break };
+                let linked = self.service.link_over(&path, &other, Some(&replaced)).await;
+                match linked {
+                    Ok(true) => {}
+                    Ok(false) => lost.push(other),
+                    Err(error) => {
+                        tracing::warn!(
+                            path = other,
+                            written = path,
+                            error = &error as &dyn std::error::Error,
+                            "a hard link keeps the old content: it could not be linked to the uploaded file"
+                        );
+                        lost.push(other);
+                    }
+                }
+            }
+            (self.state().replaced_inodes).retain(|inode| !replaced.contains(inode));
+            lost
+        })
+    }
+
+    /// Uploads the draft, and lets it go on at `link`, which is another name of its file.
+    ///
+    /// # Errors
+    /// The errors of [`flush`](Self::flush).
+    #[doc(hidden)]
+    pub fn move_to_link<'a>(&'a self, link: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let Some(path) = self.path() else {
+                return Ok(());
+            };
+            let held = self.service.lock_drafts(&path).await?;
+            self.service.drafts.move_paths(&path, link);
+            held.rebase_and_unlock().await;
+            Ok(())
+        })
+    }
+
+    /// Lets the draft go on over the version that its file has got by losing another name.
+    #[doc(hidden)]
+    pub fn follow_link_count(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let _lock = self.lock().await;
+            self.rebase_at_path().await;
+        })
+    }
+}
