@@ -205,6 +205,27 @@ fn only_an_implicit_directory_goes_with_its_last_file() {
 }
 
 #[test]
+fn a_reader_outlasts_all_hard_links_of_its_file() {
+    let Some(lake) = two_hosts("directories=markers") else {
+        return;
+    };
+    fs::create_dir(lake.path("plain")).unwrap();
+    let plain = format!("file://{}", lake.path("plain").display());
+    lake.run(&["mounts", "add", "/plain", &plain]);
+    wait_for("the mount", || lake.path("a/plain").exists());
+    let at = |name| lake.path("a/plain").join(name);
+    for order in [["first", "second"], ["second", "first"]] {
+        fs::write(at("first"), "old").unwrap();
+        fs::hard_link(at("first"), at("second")).unwrap();
+        let reader = File::open(at("first")).unwrap();
+        for name in order {
+            fs::remove_file(at(name)).unwrap();
+        }
+        assert_eq!(io::read_to_string(reader).unwrap(), "old");
+    }
+}
+
+#[test]
 fn a_move_to_another_mount_keeps_a_source_that_was_written_meanwhile() {
     let lake = Lake::start(1, 1, &[LONG_TTL]);
     lake.store.put("lake", "run/config", "old");

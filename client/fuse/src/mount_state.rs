@@ -47,6 +47,9 @@ pub(crate) struct MountState {
     pub(crate) has_xattr: bool,
     /// The inodes that the kernel knows.
     pub(crate) inodes: SharedInodes,
+    /// Shared by the calls that change names of hard-linked files, until the inode table has followed.
+    /// Held alone while such names are compared or linked again.
+    pub(crate) names_turn: tokio::sync::RwLock<()>,
     pub(crate) open: OpenFiles,
     pub(crate) kernel: KernelCache,
     pub(crate) callers: Callers,
@@ -122,6 +125,7 @@ impl MountState {
         };
         Self {
             open_attr_ttl,
+            names_turn: tokio::sync::RwLock::default(),
             quota: Quota::find(&fs, &options.subtree),
             open: OpenFiles::new(options, saved.as_ref(), has_volume),
             kernel: KernelCache::new(options.page_cache, wants_passthrough, fs.config().deadline),

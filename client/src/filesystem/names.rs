@@ -97,6 +97,19 @@ impl FileSystem {
         Box::pin(async { linking.await.map(drop) })
     }
 
+    /// Returns the inode number that the file at `path` has in its local directory now; `None` if
+    /// there is no such file.
+    ///
+    /// # Errors
+    /// The errors of the store.
+    #[doc(hidden)]
+    pub fn local_inode<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<Option<u64>, ClientError>> {
+        Box::pin(self.services.changing.local_inode(path))
+    }
+
     /// Removes the file or link `path`. Open handles can still read the bytes that this client or the nodes hold.
     ///
     /// # Errors

@@ -45,6 +45,15 @@ impl InodeTable {
         self.hard_linked_inode(parent, name).is_some()
     }
 
+    /// Reports whether this name may belong to a hard-linked inode, or to a directory above one.
+    pub(crate) fn has_links_at(&self, parent: u64, name: &str) -> bool {
+        let is_directory = || {
+            self.child(parent, name)
+                .is_some_and(|ino| self.is_directory(ino))
+        };
+        !self.extra_names.is_empty() && (self.is_hard_linked(parent, name) || is_directory())
+    }
+
     /// Returns the path of the first name of a hard-linked inode. The inode's versions are
     /// identified by that path.
     pub(crate) fn first_link_path(&self, parent: u64, name: &str) -> Option<String> {

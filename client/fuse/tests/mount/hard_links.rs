@@ -82,3 +82,40 @@ fn a_reader_of_a_removed_name_sees_what_is_written_under_another() {
     reader.read_exact_at(&mut read, 0).unwrap();
     assert_eq!(&read, b"new");
 }
+
+#[test]
+fn names_that_hold_different_files_by_now_take_their_own_writes() {
+    let (store, uri) = local();
+    let Some(rig) = Rig::writable(&uri) else {
+        return;
+    };
+    let stored = |name: &str| store.path().join(name);
+    for (first, second, replaced) in [("a", "b", "a"), ("c", "d", "d")] {
+        fs::write(rig.path(first), "old").unwrap();
+        fs::hard_link(rig.path(first), rig.path(second)).unwrap();
+        fs::write(stored("other"), "other").unwrap();
+        fs::rename(stored("other"), stored(replaced)).unwrap();
+        let before = text(stored(first));
+        fs::write(rig.path(second), "new").unwrap();
+        assert_eq!(
+            [text(stored(first)), text(stored(second))],
+            [before, "new".into()]
+        );
+    }
+}
+
+#[test]
+fn a_further_name_shows_what_is_being_written() {
+    let (_store, uri) = local();
+    let Some(rig) = Rig::writable(&uri) else {
+        return;
+    };
+    fs::write(rig.path("first"), "old").unwrap();
+    fs::hard_link(rig.path("first"), rig.path("second")).unwrap();
+    let mut open = File::create(rig.path("first")).unwrap();
+    open.write_all(&[b'N'; 8192]).unwrap();
+    assert_eq!(fs::metadata(rig.path("second")).unwrap().len(), 8192);
+    open.write_all(b"N").unwrap();
+    drop(open);
+    assert_eq!(text(rig.path("second")), "N".repeat(8193));
+}

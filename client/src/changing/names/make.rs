@@ -207,6 +207,15 @@ impl ChangeService {
         linked
     }
 
+    /// Returns the inode number that the local file at `path` has now; `None` if there is none.
+    pub(crate) async fn local_inode(&self, path: &str) -> Result<Option<u64>, ClientError> {
+        let target = self
+            .cluster
+            .mounted_target(namespace::normalize(path)?)
+            .await?;
+        Ok(local_inode_at(&target).await?)
+    }
+
     /// Returns the attributes of the new entry `target`, as the store reports them.
     async fn new_attr(self: &Arc<Self>, target: &Target) -> Result<Attr, ClientError> {
         Ok((*self.metadata.look_up(&target.path).await?).clone())

@@ -1,13 +1,52 @@
 //! Files with several names. Their drafts are written under the first name of the inode.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use millpond_client::{ClientError, Draft};
+use millpond_client::{ClientError, Draft, LookupAnswer};
+use tokio::sync::RwLockReadGuard;
 
 use super::open_readers;
 use crate::adapter::resolve::ObjectIno;
 use crate::adapter::target_entry::TargetEntry;
 use crate::mount_state::MountState;
+
+/// Answers the look-up of `path`, a further name of `ino`, from the first name. Returns `None` if
+/// it is the first name, or if the two hold different files by now: it then leaves `ino`.
+pub(super) async fn look_up_link(
+    mount: &MountState,
+    ino: u64,
+    path: &str,
+) -> Result<Option<LookupAnswer>, ClientError> {
+    let mut turn = None;
+    loop {
+        let first = mount.inodes.lock().current_path(ino);
+        let Some(first) = first.filter(|first| first != path) else {
+            return Ok(None);
+        };
+        let held = mount.fs.local_inode(path).await?;
+        let is_same = held == mount.fs.local_inode(&first).await?;
+        let draft = mount.inodes.lock().draft(ino);
+        if is_same
+            || draft
+                .zip(held)
+                .is_some_and(|(draft, held)| draft.replaces_inode(held))
+        {
+            // Another host may change either name, so the kernel has to ask for each use of this one.
+            let attr = mount.fs.look_up(&first).await?.attr;
+            return Ok(Some(LookupAnswer {
+                attr,
+                valid: Duration::ZERO,
+            }));
+        }
+        if turn.is_some() {
+            mount.inodes.lock().remove_link(ino, path);
+            return Ok(None);
+        }
+        // The difference may come from a call of this mount that is under way.
+        turn = Some(mount.names_turn.write().await);
+    }
+}
 
 /// Makes the other names of `object` hard links to its new content again, if `draft` was uploaded.
 pub(in crate::adapter) async fn link_after_upload(
@@ -16,12 +55,13 @@ pub(in crate::adapter) async fn link_after_upload(
     draft: &Draft,
 ) {
     if draft.has_outdated_links() {
+        let _turn = mount.names_turn.write().await;
         renew_links(mount, object.get(), draft).await;
     }
 }
 
 /// Links the further names of `ino` to the file of `draft`, and takes those from `ino` that hold
-/// another file.
+/// another file. The caller holds [`MountState::names_turn`] alone.
 async fn renew_links(mount: &MountState, ino: u64, draft: &Draft) {
     let names = mount.inodes.lock().hard_link_paths(ino);
     let lost = draft.renew_links(names.into_iter().skip(1).collect()).await;
@@ -47,6 +87,7 @@ pub(super) async fn prepare_loss(
         if let Some(draft) = draft.filter(|it| !it.is_removed() && !it.is_unlinked()) {
             if names().first() == Some(&target.path) {
                 draft.flush().await?;
+                let _turn = mount.names_turn.write().await;
                 renew_links(mount, ino, &draft).await;
                 if let Some(link) = names().get(1) {
                     draft.move_to_link(link).await?;
@@ -60,6 +101,24 @@ pub(super) async fn prepare_loss(
     }
     open_readers::keep_content(mount, ino).await;
     Ok(None)
+}
+
+/// Takes the shared [turn](MountState::names_turn) for a change of the names `targets`, if a
+/// hard-linked file has one of them or lies below.
+pub(super) async fn turn_for<'a>(
+    mount: &'a MountState,
+    targets: &[&TargetEntry],
+) -> Option<RwLockReadGuard<'a, ()>> {
+    let has_links = |target: &&TargetEntry| {
+        mount
+            .inodes
+            .lock()
+            .has_links_at(target.parent, &target.name)
+    };
+    match targets.iter().any(has_links) {
+        true => Some(mount.names_turn.read().await),
+        false => None,
+    }
 }
 
 /// Has the client forget the metadata of all names of `ino`.

@@ -7,7 +7,7 @@ use fuser::Errno;
 use millpond_client::LookupAnswer;
 use millpond_proto::{ErrorKind, FileId};
 
-use super::version_switch;
+use super::{hard_links, same_file, version_switch};
 use crate::adapter::entry::{self, EntryReply, KernelEntry, Registered};
 use crate::adapter::resolve::ObjectIno;
 use crate::adapter::store_outage;
@@ -23,26 +23,48 @@ pub(in crate::adapter) fn lookup(
     reply: EntryReply,
 ) {
     let parent = parent.get();
-    let path = {
+    let (path, is_linked) = {
         let inodes = mount.inodes.lock();
-        inodes.child_path(parent, name).inspect(|path| {
-            if inodes.is_hard_linked(parent, name) {
-                // The cached metadata may predate a change that was made through another name of
-                // the file.
-                mount.fs.forget(std::slice::from_ref(path));
-            }
-        })
+        (
+            inodes.child_path(parent, name),
+            inodes.is_hard_linked(parent, name),
+        )
     };
     let Some(path) = path else {
         return reply.fail(Errno::ESTALE);
     };
-    if let Some(found) = mount.fs.look_up_cached(&path) {
+    if is_linked {
+        // The cached metadata may predate a change that was made through another name of the file.
+        mount.fs.forget(std::slice::from_ref(&path));
+    }
+    let writer = mount.fs.draft(&path).and_then(|draft| {
+        let ino = mount.inodes.lock().peek(parent, name);
+        Some((same_file::nameless_writer(mount, ino, &draft)?, draft))
+    });
+    if writer.is_none()
+        && !is_linked
+        && let Some(found) = mount.fs.look_up_cached(&path)
+    {
         return reply_found(mount, parent, name, found, reply, FuseOutcome::Hit);
     }
     let (task, name, tid) = (Arc::clone(mount), name.to_owned(), caller::current());
     mount.run(async move {
+        if let Some((writer, draft)) = writer {
+            Box::pin(same_file::attach(&task, writer, &draft)).await;
+        }
         let ino = task.inodes.lock().peek(parent, &name);
-        match look_up_path(&task, ino, &path, "lookup").await {
+        let linked = match is_linked {
+            true => Box::pin(hard_links::look_up_link(&task, ino, &path)).await,
+            false => Ok(None),
+        };
+        let found = match linked
+            .map_err(|error| log_failure("lookup", &error))
+            .transpose()
+        {
+            Some(found) => found,
+            None => look_up_path(&task, ino, &path, "lookup").await,
+        };
+        match found {
             Ok(found) => reply_found(&task, parent, &name, found, reply, FuseOutcome::Miss),
             Err(errno) => {
                 let entry = store_outage::known_entry(&task, parent, &name, (errno, tid));

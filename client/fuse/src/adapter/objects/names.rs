@@ -54,6 +54,7 @@ async fn link(
     target: &TargetEntry,
     attempt: Attempt,
 ) -> Result<Attr, ClientError> {
+    let _turn = mount.names_turn.read().await;
     // A file that was removed has no path, nor has a control file.
     let from = mount.inodes.lock().current_path(ino.0);
     let from = from.ok_or_else(|| ClientError::NotFound {
@@ -79,12 +80,14 @@ pub(in crate::adapter) async fn remove(
     is_dir: bool,
     attempt: Attempt,
 ) -> Result<(), ClientError> {
-    let mut linked = None;
-    let removed = if is_dir {
-        mount.fs.rmdir(&target.path).await
-    } else {
-        linked = hard_links::prepare_loss(mount, target).await?;
-        mount.fs.unlink(&target.path).await
+    let linked = match is_dir {
+        true => None,
+        false => hard_links::prepare_loss(mount, target).await?,
+    };
+    let _turn = hard_links::turn_for(mount, &[target]).await;
+    let removed = match is_dir {
+        true => mount.fs.rmdir(&target.path).await,
+        false => mount.fs.unlink(&target.path).await,
     };
     attempt.removed(mount, &target.path, removed).await?;
     forget_name(mount, target);
@@ -126,6 +129,7 @@ pub(in crate::adapter) async fn rename(
         RenameMode::Replace => linked = hard_links::prepare_loss(mount, to).await?,
         RenameMode::NoReplace => {}
     }
+    let _turn = hard_links::turn_for(mount, &[from, to]).await;
     mount.fs.rename(&from.path, &to.path, mode).await?;
     move_names(mount, from, to, mode);
     if let Some(draft) = linked {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{Errno, INodeNo};
-use millpond_client::{Attributes, ClientError, FileHandle, NewEntry, Writer};
+use millpond_client::{Attributes, ClientError, Draft, FileHandle, NewEntry, Writer};
 use millpond_proto::Refusal;
 
 use super::{same_file, version_switch};
@@ -51,6 +51,7 @@ pub(in crate::adapter) async fn open_for_reading(
     let written = written.filter(|draft| draft.is_changed());
     let written = written.or_else(|| mount.fs.draft(&path));
     if let Some(draft) = written {
+        yield_to_writer(mount, ino, &draft).await?;
         return open_draft(mount, ino, draft, None);
     }
     let failed = |error| log_failure("open", &error);
@@ -103,10 +104,26 @@ pub(in crate::adapter) async fn open_for_writing(
     };
     let writer = open_writer(mount, ino).await.map_err(stale_if_gone)?;
     let draft = Arc::clone(writer.draft());
+    yield_to_writer(mount, ino, &draft).await?;
     if let Some(version) = draft.version() {
         version_switch::switch_or_detach(mount, ino.0, version).await;
     }
     open_draft(mount, ino, draft, Some(writer))
+}
+
+/// Fails with `ESTALE` if the name of `ino` goes back to the inode that is writing `draft`. The
+/// kernel then opens that one.
+async fn yield_to_writer(
+    mount: &MountState,
+    ino: INodeNo,
+    draft: &Arc<Draft>,
+) -> Result<(), Errno> {
+    match same_file::nameless_writer(mount, ino.0, draft) {
+        Some(writer) if Box::pin(same_file::attach(mount, writer, draft)).await => {
+            Err(Errno::ESTALE)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns a writer for the draft that is open on `ino`, or else for the file that its name holds.

@@ -4,7 +4,7 @@
 //! or renamed an open file, also if the new one has the same bytes. Until then it is the same file,
 //! and keeps its inode for programs that take turns with other hosts under locks. Other readers
 //! must keep their version, and so [lose the name](super::version_switch) when it is rewritten.
-//! A writer among them gets it back with its next upload.
+//! A writer among them gets it back with its next upload, or when the name shows its changes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -77,24 +77,44 @@ pub(in crate::adapter) async fn attach_after_upload(
     ino: u64,
     draft: &Draft,
 ) {
+    if attach(mount, ino, draft).await {
+        draft.list_at_path();
+        let name = mount.inodes.lock().owned_name(ino);
+        forget_names(mount, name.into_iter().collect()).await;
+    }
+}
+
+/// Returns the inode other than `ino` that has the changed `draft` open, although it has lost its name.
+pub(super) fn nameless_writer(mount: &MountState, ino: u64, draft: &Arc<Draft>) -> Option<u64> {
+    let has_draft =
+        |ino| (mount.inodes.lock().draft(ino)).is_some_and(|it| Arc::ptr_eq(&it, draft));
+    // After an append the name stays with its inode, which `tail -F` may be following.
+    if has_draft(ino) || !draft.is_changed() || draft.has_unsent_appends() {
+        return None;
+    }
+    let writers = mount.open.files.all().into_iter().filter(|open| {
+        (open.writer.as_ref()).is_some_and(|writer| Arc::ptr_eq(writer.draft(), draft))
+    });
+    writers.map(|open| open.ino).find(|ino| has_draft(*ino))
+}
+
+/// Gives `ino` the name back that it has lost to a later version of the file of its `draft`.
+/// Reports whether it did. Two inodes that share a draft would not see each other's pages.
+pub(super) async fn attach(mount: &MountState, ino: u64, draft: &Draft) -> bool {
     let Some((path, rival)) = lost_name(&mount.inodes.lock(), ino, draft) else {
-        return;
+        return false;
     };
     if let Some(rival) = rival
         && follows_writes(mount, rival, &path).await
     {
-        return;
+        return false;
     }
-    let name = {
-        let mut inodes = mount.inodes.lock();
-        if lost_name(&inodes, ino, draft) != Some((path, rival)) {
-            return;
-        }
+    let mut inodes = mount.inodes.lock();
+    let is_lost = lost_name(&inodes, ino, draft) == Some((path, rival));
+    if is_lost {
         inodes.attach(ino);
-        inodes.owned_name(ino)
-    };
-    draft.list_at_path();
-    forget_names(mount, name.into_iter().collect()).await;
+    }
+    is_lost
 }
 
 /// Returns the path that `ino` has lost although it holds the file of `draft`, and the inode that

@@ -66,9 +66,13 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         elif copy.is_outdated:
             self.choices.may_fail(Allowance.OLD_VERSION_IS_GONE, "ESTALE", "ENOENT")
 
+    def follows_locks(self, copy: Copy) -> bool:
+        """Tells whether a lock of its process makes `copy` current. One that was taken on a later version does not."""
+        return copy.is_in_place and copy.was_locked and not self.world.may_be_untold
+
     def is_protected(self, descriptor: Descriptor[Copy], offset: int, length: int) -> bool:
         is_locked = self.holds_lock(descriptor, range_bits(offset, length), exclusively=False)
-        return is_locked and descriptor.file.is_in_place and not self.world.may_be_untold
+        return is_locked and self.follows_locks(descriptor.file)
 
     def read(self, descriptor: Descriptor[Copy], offset: int, length: int) -> str:
         copy = descriptor.file
@@ -115,7 +119,7 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             return False
         if copy.place is None and not copy.has_appender and change.kind != "map-write":
             return copy.is_outdated or self.world.may_be_untold
-        return not copy.is_current and not (change.is_locked and copy.is_in_place and not self.world.may_be_untold)
+        return not copy.is_current and not (change.is_locked and self.follows_locks(copy))
 
     def refuse_write(self, descriptor: Descriptor[Copy]) -> None:
         descriptor.file.is_abandoned |= self.choices.may(Allowance.LOST_LOCK_STOPS_WRITES)
@@ -203,9 +207,14 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         for other in self.world.descriptors.values():
             copy = other.file
             is_same_file = copy is locked or (copy.place == locked.place and locked.is_in_place)
-            if other.opening.actor == self.step.actor and is_same_file:
+            if other.opening.actor == self.step.actor and is_same_file and not self.stays_behind(other, descriptor):
                 copy.was_locked = copy.has_tried_lock = True
                 self.catch_up(copy)
+
+    def stays_behind(self, other: Descriptor[Copy], locked: Descriptor[Copy]) -> bool:
+        """Tells whether `other` keeps its version when its process locks the file through `locked`."""
+        has_own_inode = other.file is not locked.file and other.inode != locked.inode
+        return has_own_inode and self.choices.may(Allowance.LOCK_COVERS_ONE_INODE)
 
     def catch_up(self, copy: Copy) -> None:
         stored = self.world.names.get(copy.path)

@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use millpond_proto::FileVersion;
 
 use crate::error::ClientError;
+use crate::metadata::change_of;
 
 use super::{Draft, DraftState};
 
@@ -33,6 +34,15 @@ impl Draft {
     #[doc(hidden)]
     pub fn has_outdated_links(&self) -> bool {
         !self.state().replaced_inodes.is_empty()
+    }
+
+    /// Reports whether an upload of this draft replaces, or has just replaced, the local file `inode`.
+    #[doc(hidden)]
+    pub fn replaces_inode(&self, inode: u64) -> bool {
+        let state = self.state();
+        let base = (state.base.as_ref()).filter(|_| state.content.is_changed());
+        state.replaced_inodes.contains(&inode)
+            || base.is_some_and(|base| local_inode(&base.source().version) == Some(inode))
     }
 
     /// Links those of the paths `others` to the uploaded file that hold a version which this draft
@@ -86,6 +96,10 @@ impl Draft {
     pub fn follow_link_count(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let _lock = self.lock().await;
+            // The nodes have heard only of the name that was lost.
+            if let Some(path) = self.path() {
+                self.service.metadata.announce(&[change_of(&path)]).await;
+            }
             self.rebase_at_path().await;
         })
     }
