@@ -205,7 +205,7 @@ fn only_an_implicit_directory_goes_with_its_last_file() {
 }
 
 #[test]
-fn a_reader_outlasts_all_hard_links_of_its_file() {
+fn a_file_stays_usable_while_its_hard_links_are_renamed_and_removed() {
     let Some(lake) = two_hosts("directories=markers") else {
         return;
     };
@@ -223,6 +223,13 @@ fn a_reader_outlasts_all_hard_links_of_its_file() {
         }
         assert_eq!(io::read_to_string(reader).unwrap(), "old");
     }
+    fs::write(at("first"), "old").unwrap();
+    fs::hard_link(at("first"), at("second")).unwrap();
+    fs::rename(at("second"), at("third")).unwrap();
+    let mut writer = File::options().write(true).open(at("first")).unwrap();
+    writer.write_all(b"N").unwrap();
+    writer.sync_all().unwrap();
+    assert_eq!(text(&lake, "plain/third"), "Nld");
 }
 
 #[test]

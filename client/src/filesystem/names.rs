@@ -110,6 +110,14 @@ impl FileSystem {
         Box::pin(self.services.changing.local_inode(path))
     }
 
+    /// Tells the cluster that the local file at `path` has a new version, because another of its
+    /// names has changed.
+    #[doc(hidden)]
+    pub fn announce_link_change<'a>(&'a self, path: &'a str) -> BoxFuture<'a, ()> {
+        let changes = [crate::metadata::change_of(path)];
+        Box::pin(async move { self.services.metadata.announce(&changes).await })
+    }
+
     /// Removes the file or link `path`. Open handles can still read the bytes that this client or the nodes hold.
     ///
     /// # Errors

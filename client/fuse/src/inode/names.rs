@@ -61,7 +61,7 @@ impl InodeTable {
     }
 
     /// Returns the inode of the name if it has several names.
-    fn hard_linked_inode(&self, parent: u64, name: &str) -> Option<u64> {
+    pub(crate) fn hard_linked_inode(&self, parent: u64, name: &str) -> Option<u64> {
         if self.extra_names.is_empty() {
             return None;
         }

@@ -1,6 +1,5 @@
 //! Files with several names. Their drafts are written under the first name of the inode.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_client::{ClientError, Draft, LookupAnswer};
@@ -73,12 +72,11 @@ async fn renew_links(mount: &MountState, ino: u64, draft: &Draft) {
 }
 
 /// Prepares the handles of a file for a call that removes or replaces its name `target`. They go on
-/// under another name, or else with what they need of its content. In the first case, returns the
-/// draft, which has to [follow](Draft::follow_link_count) the call.
+/// under another name, or else with what they need of its content.
 pub(super) async fn prepare_loss(
     mount: &MountState,
     target: &TargetEntry,
-) -> Result<Option<Arc<Draft>>, ClientError> {
+) -> Result<(), ClientError> {
     let ino = target.ino(mount);
     let names = || mount.inodes.lock().hard_link_paths(ino);
     if !names().is_empty() {
@@ -95,12 +93,35 @@ pub(super) async fn prepare_loss(
                 }
             }
             if !names().is_empty() {
-                return Ok(Some(draft));
+                return Ok(());
             }
         }
     }
     open_readers::keep_content(mount, ino).await;
-    Ok(None)
+    Ok(())
+}
+
+/// Returns the hard-linked inodes that have one of the names `targets`.
+pub(super) fn linked_inodes(mount: &MountState, targets: &[&TargetEntry]) -> Vec<u64> {
+    let inodes = mount.inodes.lock();
+    let linked = |it: &&TargetEntry| inodes.hard_linked_inode(it.parent, &it.name);
+    targets.iter().filter_map(linked).collect()
+}
+
+/// Lets the nodes and the drafts follow a call that has changed one name of each of the `linked`
+/// inodes. That has given the files new versions under their first names too.
+pub(super) async fn follow_change(mount: &MountState, linked: Vec<u64>) {
+    for ino in linked {
+        let (first, draft) = {
+            let inodes = mount.inodes.lock();
+            (inodes.current_path(ino), inodes.draft(ino))
+        };
+        let Some(first) = first else { continue };
+        mount.fs.announce_link_change(&first).await;
+        if let Some(draft) = draft {
+            draft.follow_link_change().await;
+        }
+    }
 }
 
 /// Takes the shared [turn](MountState::names_turn) for a change of the names `targets`, if a

@@ -80,10 +80,10 @@ pub(in crate::adapter) async fn remove(
     is_dir: bool,
     attempt: Attempt,
 ) -> Result<(), ClientError> {
-    let linked = match is_dir {
-        true => None,
-        false => hard_links::prepare_loss(mount, target).await?,
-    };
+    if !is_dir {
+        hard_links::prepare_loss(mount, target).await?;
+    }
+    let linked = hard_links::linked_inodes(mount, &[target]);
     let _turn = hard_links::turn_for(mount, &[target]).await;
     let removed = match is_dir {
         true => mount.fs.rmdir(&target.path).await,
@@ -91,9 +91,7 @@ pub(in crate::adapter) async fn remove(
     };
     attempt.removed(mount, &target.path, removed).await?;
     forget_name(mount, target);
-    if let Some(draft) = linked {
-        draft.follow_link_count().await;
-    }
+    hard_links::follow_change(mount, linked).await;
     Ok(())
 }
 
@@ -123,18 +121,16 @@ pub(in crate::adapter) async fn rename(
         return Ok(());
     }
     open_readers::attach_drafts_below(mount, from.ino(mount)).await;
-    let mut linked = None;
     match mode {
         RenameMode::Exchange => open_readers::attach_drafts_below(mount, to.ino(mount)).await,
-        RenameMode::Replace => linked = hard_links::prepare_loss(mount, to).await?,
+        RenameMode::Replace => hard_links::prepare_loss(mount, to).await?,
         RenameMode::NoReplace => {}
     }
+    let linked = hard_links::linked_inodes(mount, &[from, to]);
     let _turn = hard_links::turn_for(mount, &[from, to]).await;
     mount.fs.rename(&from.path, &to.path, mode).await?;
     move_names(mount, from, to, mode);
-    if let Some(draft) = linked {
-        draft.follow_link_count().await;
-    }
+    hard_links::follow_change(mount, linked).await;
     Ok(())
 }
 

@@ -50,7 +50,11 @@ class VolumeRules(CallRules[OpenFile]):
     def others_may_flush(self, node: Node) -> None:
         for file in self.world.files():
             if file.node is node and file.host != self.host and file.changes:
-                self.flush(file, self.choices.pick(Allowance.VOLUME_FLUSHES, range(len(file.changes) + 1)))
+                count = self.choices.pick(Allowance.VOLUME_FLUSHES, range(len(file.changes) + 1))
+                if any(change.kind == "map-write" for change in file.changes[:count][:-1]):
+                    # The kernel may still have that page, while the mount has the later writes.
+                    raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
+                self.flush(file, count)
 
     def flush(self, file: OpenFile, count: int) -> None:
         """Stores the first `count` changes."""

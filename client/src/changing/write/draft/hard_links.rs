@@ -8,7 +8,6 @@ use futures::future::BoxFuture;
 use millpond_proto::FileVersion;
 
 use crate::error::ClientError;
-use crate::metadata::change_of;
 
 use super::{Draft, DraftState};
 
@@ -91,15 +90,11 @@ impl Draft {
         })
     }
 
-    /// Lets the draft go on over the version that its file has got by losing another name.
+    /// Lets the draft go on over the version that its file has got by a change of another name.
     #[doc(hidden)]
-    pub fn follow_link_count(&self) -> BoxFuture<'_, ()> {
+    pub fn follow_link_change(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let _lock = self.lock().await;
-            // The nodes have heard only of the name that was lost.
-            if let Some(path) = self.path() {
-                self.service.metadata.announce(&[change_of(&path)]).await;
-            }
             self.rebase_at_path().await;
         })
     }

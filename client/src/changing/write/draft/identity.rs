@@ -126,7 +126,9 @@ impl DraftState {
 
     /// Reports whether the changes go to the path, whatever file that has.
     fn follows_path(&self) -> bool {
-        self.has_appends() && self.only_appends()
+        // A file with several names may have been opened by another one.
+        let is_linked = (self.base.as_ref()).is_some_and(|base| base.attr().has_other_names());
+        self.has_appends() && self.only_appends() && !is_linked
     }
 
     /// Reports whether the file exists no more, because another host has removed it.
