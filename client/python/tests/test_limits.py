@@ -65,7 +65,8 @@ MEMORY = """
 """
 
 
-@pytest.mark.parametrize("limit", [48 * MIB, pytest.param(256 * MIB, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("limit", [48 * MIB, 128 * MIB])
 def test_a_process_stays_within_its_memory(cluster: LakeCluster, tmp_path: Path, limit: int) -> None:
     store = tmp_path / "store"
     sizes = {"table": 64 << 30}

@@ -1,7 +1,7 @@
 //! Changes of file contents.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use millpond_ufs::{Attributes, Condition};
@@ -38,6 +38,21 @@ impl FileSystem {
                 .changing
                 .create(path, attributes, exclusive, Purpose::Shared),
         )
+    }
+
+    /// Opens the file for which [`make_file`](Self::make_file) has just returned `attr`, in a call
+    /// that `began` then.
+    ///
+    /// # Errors
+    /// The errors of [`create`](Self::create).
+    #[doc(hidden)]
+    pub fn open_made<'a>(
+        &'a self,
+        path: &'a str,
+        attr: Attr,
+        began: Instant,
+    ) -> BoxFuture<'a, Result<Writer, ClientError>> {
+        Box::pin(self.services.changing.open_made(path, attr, began))
     }
 
     /// Does the same as [`create`](Self::create), but the handle shares its changes with no other one. Of two such

@@ -1,6 +1,7 @@
 //! Opens files for writing.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use millpond_net::clock;
 use millpond_proto::{ErrorKind, Refusal};
@@ -61,6 +62,24 @@ impl ChangeService {
         }
         self.metadata.note_new_file(&target.path);
         Ok(Writer::of(joined))
+    }
+
+    /// Opens the file with `attr` that this client has made at `path` by a call that `began` then.
+    // Without a look-up: another host may have removed it already, and it must not be made again.
+    pub(crate) async fn open_made(
+        self: &Arc<Self>,
+        path: &str,
+        attr: Attr,
+        began: Instant,
+    ) -> Result<Writer, ClientError> {
+        let path = namespace::normalize(path)?;
+        let target = self.cluster.writable_target("create", path).await?;
+        let start = OpenStart {
+            time: began,
+            ..self.begin_open(path).await?
+        };
+        self.open_existing(&target, Arc::new(attr), Purpose::Shared, start)
+            .await
     }
 
     /// Opens the file `path` for reading and writing. With `truncate` it is emptied.

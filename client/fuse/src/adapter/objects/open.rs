@@ -1,7 +1,7 @@
 //! `open` and `create` on objects.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fuser::{Errno, INodeNo};
 use millpond_client::{Attributes, ClientError, Draft, FileHandle, NewEntry, Writer};
@@ -195,15 +195,16 @@ pub(in crate::adapter) async fn create(
     let parent = parent.get();
     let path = mount.inodes.lock().child_path(parent, name);
     let path = path.ok_or(Errno::ESTALE)?;
-    let mut exclusive = attempt.is_exclusive(mount, &path, flags);
+    let exclusive = attempt.is_exclusive(mount, &path, flags);
+    let began = Instant::now();
+    let mut own_file = None;
     if exclusive && lock_scope::is_cluster_wide(mount, &path) {
         // Programs that share lock files between hosts must know at once who has made one.
         let made = mount.fs.make_file(&path, &attributes).await;
         let made = attempt
             .made(mount, &path, Some(&NewEntry::File), made)
             .await;
-        made.map_err(|error| log_failure("create", &error))?;
-        exclusive = false;
+        own_file = Some(made.map_err(|error| log_failure("create", &error))?);
     } else if sqlite_wal::is_index_or_log(&path) && lock_scope::is_cluster_wide(mount, &path) {
         // Two hosts may make it at once. The one that is then refused must not replace it with an
         // empty file at its `close`.
@@ -215,7 +216,10 @@ pub(in crate::adapter) async fn create(
         }
     }
     let user = attributes.uid;
-    let created = mount.fs.create(&path, attributes, exclusive).await;
+    let created = match own_file {
+        Some(attr) => mount.fs.open_made(&path, attr, began).await,
+        None => mount.fs.create(&path, attributes, exclusive).await,
+    };
     let writer = created.map_err(|error| log_failure("create", &error))?;
     mount.note_entry_change(parent);
     // The kernel takes every file that `create` opens for a new one, and does not truncate it
