@@ -373,6 +373,9 @@ impl InodeTable {
             self.displaced.remove(&key);
         }
         self.remove_extra_names(ino);
+        if let Some(draft) = self.draft(ino) {
+            draft.set_aside(true);
+        }
     }
 
     /// Returns the attached inode of a name, or the number for a new one.

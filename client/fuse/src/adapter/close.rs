@@ -87,14 +87,14 @@ pub(super) async fn update_inode(
 ) -> Result<(), ClientError> {
     // A log may have been sent since the last call.
     let had_changes = draft.is_changed() || draft.is_log();
-    let had_appends = draft.has_unsent_appends();
+    // After an append the name stays with its inode, which `tail -F` may be following.
+    let replaces_file = draft.is_changed() && !draft.has_unsent_appends();
     let result = call.await;
     files::report_foreign_changes(mount, ino, draft).await;
     if !detach_if_nameless(mount, ino, draft).await && result.is_ok() {
         match resolve::stored(mount, ino) {
             Stored::Object(object) => {
-                // After an append the name stays with its inode, which `tail -F` may be following.
-                if had_changes && !had_appends && !draft.is_changed() {
+                if replaces_file && !draft.is_changed() {
                     Box::pin(objects::attach_after_upload(mount, ino, draft)).await;
                 }
                 objects::link_after_upload(mount, object, draft).await;

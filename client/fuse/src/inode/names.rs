@@ -176,6 +176,9 @@ impl InodeTable {
         if let Some(inode) = self.inodes.get_mut(&ino) {
             inode.detached = false;
         }
+        if let Some(draft) = self.draft(ino) {
+            draft.set_aside(false);
+        }
         if (self.derive)(parent, &name, 0) != ino {
             self.displaced.insert((parent, name), ino);
         }

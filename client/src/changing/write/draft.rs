@@ -49,7 +49,7 @@ mod size_limits;
 use std::fmt;
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Instant, SystemTime};
 
@@ -99,6 +99,8 @@ pub struct Draft {
     me: OnceLock<Weak<Self>>,
     /// The number of inodes of a mount that have shown the draft.
     views: AtomicU32,
+    /// True while the inode that shows the draft has lost its name.
+    is_set_aside: AtomicBool,
 }
 
 /// The state of a draft.
@@ -235,6 +237,7 @@ impl Draft {
         let stamp = rand::random();
         Self {
             views: AtomicU32::new(0),
+            is_set_aside: AtomicBool::new(false),
             service: Arc::clone(service),
             change_lock: Arc::default(),
             ended: Notify::new(),

@@ -226,9 +226,7 @@ impl ChangeService {
         }
         // A new file can have the version of one that was removed during the look-up.
         self.check_draft_name(&target.path).await;
-        let is_same = |there: &Draft| {
-            may_share(there, purpose) && (there.is_changed() || there.version() == Some(id))
-        };
+        let is_same = |there: &Draft| may_share(there, purpose) && there.stands_for(id);
         let joined = self.drafts.join_or_insert(&target.path, draft, is_same);
         Ok(Writer::of(joined))
     }

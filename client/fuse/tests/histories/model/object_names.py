@@ -8,7 +8,7 @@ from model.copies import Copy
 from model.files import Change, Node, is_within, moved
 from model.names import NameRules
 from model.uploads import UploadRules
-from steps import Answer
+from steps import Answer, Step
 
 
 class ObjectNameRules(UploadRules, NameRules[Copy]):
@@ -63,11 +63,27 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         current = (copy for copy in self.own_copies() if copy.place == path and copy.is_current)
         return self.draft_at(path) or next(current, None)
 
+    def may_upload_overtaken_logs(self, path: str) -> None:
+        """Lets the host send its appends to `path` whose file has been changed or replaced there."""
+        for log in self.own_copies():
+            is_overtaken = log.path == path and log.only_appends and log.is_dirty and not log.is_current
+            if is_overtaken and self.choices.may(Allowance.LOG_UPLOADS):
+                self.upload(log)
+
+    def may_begin_truncation(self, step: Step) -> None:
+        """Lets the running truncation `step` take the content that the store has now."""
+        stored = self.world.names.get(step.path)
+        has_begun = step in self.world.truncated_contents
+        if stored and stored.kind == "file" and not has_begun and self.choices.may(Allowance.TRUNCATION_REPLACES):
+            self.world.truncated_contents[step] = stored.data
+
     def truncate(self, path: str, node: Node) -> None:
         change = Change("resize", self.step.length)
+        self.may_upload_overtaken_logs(path)
         copy = self.copy_to_change(path) or self.outdated_writer(path)
         if copy is None:
-            self.store(path, Node("file", change.apply(node.data), node.mode, time=None), None)
+            content = self.world.truncated_contents.get(self.step, self.world.names.get(path, node).data)
+            self.store(path, Node("file", change.apply(content), node.mode, time=None), None)
             return
         if not copy.is_current:
             self.choices.may_fail(Allowance.OLD_VERSION_IS_GONE, "ESTALE")

@@ -17,10 +17,7 @@ from steps import Answer, Step
 class ObjectRules(ObjectNameRules, CallRules[Copy]):
     def open(self) -> Answer:
         path = self.step.path
-        for log in self.own_copies():
-            is_overtaken = log.path == path and log.only_appends and log.is_dirty and not log.is_current
-            if is_overtaken and self.choices.may(Allowance.LOG_UPLOADS):
-                self.upload(log)
+        self.may_upload_overtaken_logs(path)
         for copy in self.own_copies():
             if copy.place == path and copy.is_outdated and not copy.is_dirty and self.world.descriptors_of(copy):
                 self.may_follow(copy)
@@ -172,6 +169,9 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             self.may_upload(own, Allowance.LOCK_UPLOADS)
 
     def before_step(self) -> None:
+        running = (self.step, *self.situation.beside)
+        for step in [step for step in self.world.truncated_contents if step not in running]:
+            del self.world.truncated_contents[step]
         for copy in self.world.files():
             if copy.late_appends and copy.only_appends and self.choices.may(Allowance.APPENDS_UNDER_LOCK):
                 counts = range(copy.late_appends, len(copy.changes) + 1)
@@ -180,13 +180,15 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             self.begin_early(step)
 
     def begin_early(self, step: Step) -> None:
-        """Lets a running rename or lock upload its files, which it does before its own effect."""
+        """Lets a running call do what comes before its own effect, such as the uploads of a rename or lock."""
         descriptor = self.world.descriptors.get(step.descriptor)
         with suppress(Refusal):
             if step.verb == "rename":
                 for copy in self.world.files():
                     if copy.host == step.host and is_within(copy.path, step.path):
                         self.may_upload(copy, Allowance.RENAME_UPLOADS)
+            elif step.verb == "truncate":
+                self.may_begin_truncation(step)
             elif descriptor and step.verb in ("flock", "fcntl") and self.setup.locks_between_hosts:
                 descriptor.file.has_tried_lock = True
                 self.may_upload(descriptor.file, Allowance.LOCK_UPLOADS)

@@ -34,6 +34,8 @@ class World(Generic[File]):
     # Whether hosts may not have heard of a change: it was made outside, or a node was lost.
     may_be_untold: bool = False
     awaits_refresh: bool = False
+    # The contents that running truncations by name have found.
+    truncated_contents: dict[Step, str] = field(default_factory=dict)
 
     def files(self) -> list[File]:
         return list(dict.fromkeys(descriptor.file for descriptor in self.descriptors.values()))

@@ -81,6 +81,20 @@ impl Draft {
     #[doc(hidden)]
     pub fn note_view(&self) {
         self.views.fetch_add(1, Ordering::Relaxed);
+        self.set_aside(false);
+    }
+
+    /// Records whether the inode that shows the draft has lost its name. Later opens have another
+    /// inode then, and get a draft of their own even if the file has this version again.
+    #[doc(hidden)]
+    pub fn set_aside(&self, is_set_aside: bool) {
+        self.is_set_aside.store(is_set_aside, Ordering::Relaxed);
+    }
+
+    /// Reports whether a handle that has found `version` at the draft's path may share the draft.
+    pub(crate) fn stands_for(&self, version: FileId) -> bool {
+        self.is_changed()
+            || self.version() == Some(version) && !self.is_set_aside.load(Ordering::Relaxed)
     }
 
     /// Returns a number that stays the same while all changes of the bytes pass through the one inode
