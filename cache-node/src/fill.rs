@@ -12,6 +12,7 @@ mod body_splitter;
 mod budget;
 mod buffer;
 mod error;
+mod memory;
 mod progress;
 mod queue;
 mod source;
@@ -25,7 +26,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, info_span, warn};
@@ -100,6 +100,8 @@ struct FillsInner {
     peers: Arc<dyn Peek>,
     limits: FillLimits,
     budget: FillBudget,
+    /// The part of `budget` that the uploads of write-back mounts may take.
+    uploads: FillBudget,
     background: BackgroundGate,
     in_flight: Mutex<HashMap<BlockId, Arc<Fill>>>,
     verified: VerifiedFiles,
@@ -126,6 +128,7 @@ impl Fills {
                 peers,
                 limits,
                 budget: FillBudget::new(limits.bytes),
+                uploads: FillBudget::new(limits.bytes / 2),
                 background: BackgroundGate::new(limits.bytes),
                 in_flight: Mutex::default(),
                 verified: VerifiedFiles::default(),
@@ -145,7 +148,7 @@ impl Fills {
     /// [`FillError::Busy`] if there are too many fills, [`FillError::ShuttingDown`] after [`shutdown`](Self::shutdown).
     pub fn join(&self, job: FillJob) -> Result<JoinedFill, FillError> {
         let block = job.block;
-        let memory;
+        let memory: Arc<FillMemory>;
         let fill = {
             let mut in_flight = self.inner.in_flight.lock();
             if let Some(fill) = in_flight.get(&block) {
@@ -169,6 +172,10 @@ impl Fills {
             self.inner.metrics.fills_in_flight.inc();
             fill
         };
+        // Not left to the task, so that the next request sees what is free.
+        if let Some(permit) = self.inner.budget.try_reserve(job.block_len()) {
+            memory.0.get_or_init(|| permit);
+        }
         self.inner.verified.note_fill(block.file);
         let reader = fill.reader().for_starter();
         let guard = FillGuard {
@@ -279,24 +286,6 @@ impl Fills {
         peers.find(block, &[], limits.peek).await.is_some()
     }
 
-    /// Reserves memory for a block of `len` bytes that is handed over to this node. Returns `None` if fills use all of
-    /// it for longer than `patience`.
-    ///
-    /// # Cancel safety
-    /// Safe. A cancelled call reserves nothing.
-    pub async fn reserve_memory(
-        &self,
-        len: u32,
-        patience: Duration,
-    ) -> Option<OwnedSemaphorePermit> {
-        self.inner.budget.reserve(len, patience).await
-    }
-
-    /// Reports whether no memory for fills is free, as is the case while a fill waits for it.
-    pub(crate) fn lacks_memory(&self) -> bool {
-        self.inner.budget.used() >= self.inner.limits.bytes
-    }
-
     /// Cancels all fills and waits for their tasks. Their callers get an `Unavailable` error.
     pub async fn shutdown(&self) {
         self.inner.stop.cancel();
@@ -374,14 +363,15 @@ async fn fill_block(guard: &FillGuard, job: &FillJob) -> Result<Tier, FillError>
         memory,
     } = guard;
     let limits = &inner.limits;
-    let Some(permit) = inner.budget.reserve(job.block_len(), limits.patience).await else {
-        let why = "slower fills use all of the memory for fills";
-        return Err(FillError::Busy {
+    if memory.0.get().is_none() {
+        let permit = inner.budget.reserve(job.block_len(), limits.patience).await;
+        let permit = permit.ok_or(FillError::Busy {
             block: job.block,
-            why,
-        });
-    };
-    memory.0.get_or_init(|| permit);
+            why: "slower fills use all of the memory for fills",
+        })?;
+        memory.0.get_or_init(|| permit);
+        fill.notify_readers();
+    }
     let deadline = clock::now() + limits.peek;
     let from_peer =
         source::read_from_peers(job, inner.peers.as_ref(), deadline, &inner.metrics).await;

@@ -6,6 +6,7 @@ mod cached;
 mod calls;
 mod changes;
 mod fill_ahead;
+mod fill_turns;
 mod heat;
 mod local_clients;
 mod manage;
@@ -204,7 +205,7 @@ impl NodeService {
             reply.set_owner_count(owners);
         }
         for _ in 0..MAX_TRIES {
-            match self.find_cached(&request, &mut reply).await {
+            match self.find_cached(&request, &range, &mut reply).await {
                 Ok(Some(cached)) => {
                     self.metrics.count_served(cached.tier());
                     if let Some(source) = &request.source {
@@ -220,7 +221,7 @@ impl NodeService {
                 Err(_) => return self.refuse(reply, RequestRefusal::out_of_memory()).await,
             }
             let joined = match Box::pin(self.fill_job(&request, &range)).await {
-                Ok(job) => self.fills.join(job).map_err(RequestRefusal::from),
+                Ok(job) => Box::pin(self.join_fill(job, &reply)).await,
                 Err(refusal) => Err(refusal),
             };
             match joined {
@@ -296,14 +297,6 @@ impl NodeService {
         send_answer(reply, Ok(data.into())).await
     }
 
-    /// Waits for the memory of a reply that holds memory for fills meanwhile, which slows the fills
-    /// to the pace of the link. Returns `false` if the reply has to give that up, because the link
-    /// stands still and other fills wait.
-    async fn reserve_reply(&self, reply: &mut Reply, len: u32) -> Result<bool, RequestRefusal> {
-        let reserved = reply.reserve_unless_stuck(len, || self.fills.lacks_memory());
-        reserved.await.map_err(|_| RequestRefusal::out_of_memory())
-    }
-
     /// Sends the bytes of a fill as they arrive. `counts` says whether the request counts as a read
     /// in the metrics. Returns the reply unsent if it had to [give up](Self::reserve_reply) the fill.
     async fn stream(
@@ -327,13 +320,10 @@ impl NodeService {
             Err(refusal) if counts => return self.refuse(reply, refusal).await.map(|()| None),
             Err(refusal) => return send_answer(reply, Err(refusal)).await.map(|()| None),
         };
-        // From here on only the range counts, so a short one must not keep the whole block.
-        reader.release_memory();
-        let is_short = request.len < range.block_len() / 4;
-        let to_send = |data: Bytes| match is_short {
-            true => Bytes::copy_from_slice(&data),
-            false => data,
-        };
+        // A short range is copied. Otherwise a few replies could hold all memory for fills.
+        if request.len < range.block_len() / 4 {
+            reader.release_memory();
+        }
         let tier = first.tier;
         self.fills.count_read(&request.block, request.len);
         if let Some(source) = &request.source {
@@ -343,13 +333,13 @@ impl NodeService {
         let mut checksums = first.checksums;
         at += first.data.len() as u32;
         let mut body = reply.head(tier, end - range.start()).await?;
-        body.data(to_send(first.data)).await?;
+        body.data(reader.chunk_to_send(first.data)).await?;
         while at < end {
             match reader.next(at, end).await {
                 Ok(chunk) => {
                     at += chunk.data.len() as u32;
                     checksums.extend_from_slice(&chunk.checksums);
-                    body.data(to_send(chunk.data)).await?;
+                    body.data(reader.chunk_to_send(chunk.data)).await?;
                 }
                 Err(error) => {
                     let kind = error.kind();

@@ -38,10 +38,25 @@ impl FillBudget {
         bytes: u32,
         patience: Duration,
     ) -> Option<OwnedSemaphorePermit> {
-        let bytes = bytes.min(u32::try_from(self.total).unwrap_or(u32::MAX));
         // tokio's semaphore serves its waiters in order of arrival.
-        let permit = Arc::clone(&self.permits).acquire_many_owned(bytes);
+        let permit = Arc::clone(&self.permits).acquire_many_owned(self.wanted(bytes));
         timeout(patience, permit).await.ok()?.ok()
+    }
+
+    /// Does the same as [`reserve`](Self::reserve) if the bytes are free at once.
+    pub(super) fn try_reserve(&self, bytes: u32) -> Option<OwnedSemaphorePermit> {
+        let permits = Arc::clone(&self.permits);
+        permits.try_acquire_many_owned(self.wanted(bytes)).ok()
+    }
+
+    /// Reports whether `bytes` are free.
+    pub(super) fn has_room(&self, bytes: u32) -> bool {
+        self.permits.available_permits() >= self.wanted(bytes) as usize
+    }
+
+    /// Returns the number of permits for `bytes`.
+    fn wanted(&self, bytes: u32) -> u32 {
+        bytes.min(u32::try_from(self.total).unwrap_or(u32::MAX))
     }
 
     /// Returns the number of reserved bytes.

@@ -15,6 +15,7 @@ use millpond_store::{Block, Policy};
 
 use super::buffer::BlockBuffer;
 use super::error::FillError;
+use super::memory::with_memory;
 
 /// A running fill.
 #[derive(Debug)]
@@ -124,7 +125,7 @@ impl Fill {
         self.progress.send_modify(|progress| progress.data = data);
     }
 
-    /// Wakes the readers after more bytes were published.
+    /// Wakes the readers after more bytes were published, or the fill has got its memory.
     pub(crate) fn notify_readers(&self) {
         self.progress.send_modify(|_| ());
     }
@@ -198,6 +199,23 @@ impl FillReader {
     /// Gives up this reader's share in the memory for fills, because it has other memory now.
     pub(crate) fn release_memory(&mut self) {
         self.memory = None;
+    }
+
+    /// Returns the bytes to send for `chunk` of the fill: with the block's memory if the reader still
+    /// has its share in that, or else a copy.
+    pub(crate) fn chunk_to_send(&self, chunk: Bytes) -> Bytes {
+        match &self.memory {
+            Some(memory) => with_memory(chunk, Arc::clone(memory)),
+            None => Bytes::copy_from_slice(&chunk),
+        }
+    }
+
+    /// Waits until the fill has its memory, or has ended.
+    pub(crate) async fn wait_for_memory(&mut self) {
+        let memory = self.memory.as_deref();
+        let is_waiting = || memory.is_some_and(|memory| memory.0.get().is_none());
+        let has_it = |it: &FillProgress| it.outcome.is_some() || !is_waiting();
+        let _ = self.progress.wait_for(has_it).await;
     }
 
     /// Returns another reader of the same fill.

@@ -6,7 +6,7 @@ use millpond_proto::ErrorKind;
 use millpond_proto::wire::frame::{NodeRequest, Tier};
 use millpond_store::{FileRange, Hit};
 
-use super::NodeService;
+use super::{BlockRange, NodeService};
 
 /// Bytes that are sent from a file before the next look whether the kernel still has the following ones in memory.
 const FILE_PIECE: u32 = 1 << 20;
@@ -33,6 +33,7 @@ impl NodeService {
     pub(super) async fn find_cached(
         &self,
         request: &NodeRequest,
+        wanted: &BlockRange,
         reply: &mut Reply,
     ) -> Result<Option<CachedRange>, NetError> {
         let (block, offset, len) = (&request.block, request.offset, request.len);
@@ -40,6 +41,9 @@ impl NodeService {
         // The first read of a block that was filled ahead is no hit.
         let counted_for = |tier| self.fills.count_read(block, len).unwrap_or(tier);
         let bytes = |mut hit: Hit| {
+            if hit.tier == Tier::Memory {
+                hit.data = self.fills.part_to_send(hit.data, wanted.block_len());
+            }
             hit.tier = counted_for(hit.tier);
             CachedRange::Bytes(hit)
         };

@@ -46,7 +46,10 @@ impl NodeService {
                 checksums: shared.checksums,
             });
         }
-        let hit = self.store.read_memory(block, *offset, *len)?;
+        let mut hit = self.store.read_memory(block, *offset, *len)?;
+        // The request does not tell the length of its block.
+        let longest = self.view.load().view().block_size.bytes() as u32;
+        hit.data = self.fills.part_to_send(hit.data, longest);
         Some(self.answer_with_bytes(hit))
     }
 

@@ -27,7 +27,7 @@ impl NodeService {
             Ok(range) => range,
             Err(refusal) => return send_answer(reply, Err(refusal)).await,
         };
-        match self.find_cached(&request, &mut reply).await {
+        match self.find_cached(&request, &range, &mut reply).await {
             Ok(Some(cached)) => {
                 self.peek_misses.earn(request.len, true);
                 self.quotas.update(&[request.block], Quota::touch);

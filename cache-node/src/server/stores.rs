@@ -55,8 +55,14 @@ impl NodeService {
             // A store may take long, so its bytes count as a fill until the reply has its memory.
             Some(PathQuery::Store { call, .. }) => {
                 if let Ok(RemoteCall::Read { len, .. }) = decode(call) {
-                    let _room = self.reserve_for_call(len.min(MAX_DATA)).await?;
-                    let answer = self.run_store_call(caller, request, None, None).await?;
+                    let len = len.min(MAX_DATA);
+                    let turn = self.wait_for_turn(reply, len, || true).await?;
+                    let room = self.fills.reserve_memory(len, PATIENCE).await;
+                    let _room = room.ok_or_else(RequestRefusal::out_of_memory)?;
+                    drop(turn);
+                    let answer = self
+                        .run_store_call(caller, request, None, Vec::new())
+                        .await?;
                     return match self.reserve_reply(reply, answer.len() as u32).await? {
                         true => Ok(answer),
                         false => Err(RequestRefusal::out_of_memory()),
@@ -65,12 +71,20 @@ impl NodeService {
             }
             _ => {}
         }
-        self.run_store_call(caller, request, None, None).await
+        self.run_store_call(caller, request, None, Vec::new()).await
     }
 
-    /// Reserves `len` bytes of the memory for fills, for the data of a call.
-    async fn reserve_for_call(&self, len: u32) -> Result<OwnedSemaphorePermit, RequestRefusal> {
-        let reserved = self.fills.reserve_memory(len, PATIENCE).await;
+    /// Reserves memory for fills, for the data that `request` offers.
+    async fn reserve_for_data(
+        &self,
+        request: &NodeRequest,
+    ) -> Result<Vec<OwnedSemaphorePermit>, RequestRefusal> {
+        let reserved = match &request.query {
+            Some(PathQuery::Store { mount, .. }) if self.view.writes_back(*mount) => {
+                (self.fills.reserve_for_write_back(request.len, PATIENCE)).await
+            }
+            _ => (self.fills.reserve_memory(request.len, PATIENCE).await).map(|it| vec![it]),
+        };
         reserved.ok_or_else(RequestRefusal::out_of_memory)
     }
 
@@ -88,11 +102,10 @@ impl NodeService {
                 return Err(RequestRefusal::new(ErrorKind::Invalid, message));
             }
             // Reserved before `accept` lets the client send its data, so that no byte arrives without memory for it.
-            let room = self.reserve_for_call(request.len).await?;
+            let room = self.reserve_for_data(request).await?;
             let received = offer.accept().await;
             let data = received.map_err(|(kind, message)| RequestRefusal::new(kind, message))?;
-            self.run_store_call(caller, request, Some(data), Some(room))
-                .await
+            self.run_store_call(caller, request, Some(data), room).await
         };
         let answer = answer.await;
         send_answer(offer.into_reply(), answer).await
@@ -105,7 +118,7 @@ impl NodeService {
         caller: &PeerIdentity,
         request: &NodeRequest,
         data: Option<VerifiedData>,
-        room: Option<OwnedSemaphorePermit>,
+        room: Vec<OwnedSemaphorePermit>,
     ) -> Result<Bytes, RequestRefusal> {
         if let (Some(PathQuery::WriteBack { mount, call }), Some(node)) =
             (&request.query, &self.ufs.write_back)

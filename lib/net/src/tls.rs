@@ -6,6 +6,7 @@
 //! [`ALPN`].
 
 use std::fmt;
+use std::hash::{DefaultHasher, Hasher};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -389,15 +390,30 @@ pub fn identity_in_chain(chain: Option<&[CertificateDer<'_>]>) -> Result<PeerIde
 /// # Errors
 /// `Denied` if its certificate gives no role.
 pub fn connection_peer(connection: &quinn::Connection) -> Result<PeerIdentity, NetError> {
-    // quinn returns the chain of rustls as `Any`.
-    let chain = connection
-        .peer_identity()
-        .and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
-    let chain = chain.as_ref().map(|chain| chain.as_slice());
-    identity_in_chain(chain).map_err(|why| NetError::Denied {
+    identity_in_chain(peer_chain(connection).as_deref()).map_err(|why| NetError::Denied {
         addr: connection.remote_address(),
         why,
     })
+}
+
+/// Returns the [hash](chain_hash) of the certificates of the peer of a QUIC connection.
+pub(crate) fn peer_hash(connection: &quinn::Connection) -> u64 {
+    chain_hash(peer_chain(connection).as_deref())
+}
+
+/// Returns a hash of `chain`. It tells apart processes that have got the same name with one token.
+pub(crate) fn chain_hash(chain: Option<&[CertificateDer<'_>]>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for certificate in chain.unwrap_or_default() {
+        hasher.write(certificate);
+    }
+    hasher.finish()
+}
+
+fn peer_chain(connection: &quinn::Connection) -> Option<Vec<CertificateDer<'static>>> {
+    // quinn returns the chain of rustls as `Any`.
+    let chain = connection.peer_identity()?.downcast().ok()?;
+    Some(*chain)
 }
 
 /// Returns the error for the failed step `doing`.

@@ -74,17 +74,17 @@ impl CallServer {
         call: RemoteCall,
         data: Bytes,
     ) -> BoxFuture<'_, (RemoteAnswer, Bytes)> {
-        self.carry_out_holding(ufs, call, data, None)
+        self.carry_out_holding(ufs, call, data, Vec::new())
     }
 
-    /// Does the same, and holds the permit for the `memory` of `data` until the call has ended.
+    /// Does the same, and holds the permits for the `memory` of `data` until the call has ended.
     #[doc(hidden)]
     pub fn carry_out_holding(
         &self,
         ufs: Arc<dyn Ufs>,
         call: RemoteCall,
         data: Bytes,
-        memory: Option<OwnedSemaphorePermit>,
+        memory: Vec<OwnedSemaphorePermit>,
     ) -> BoxFuture<'_, (RemoteAnswer, Bytes)> {
         Box::pin(async move {
             let mut ended = match call {

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use super::capacity::CallerShares;
 use super::offer::DataOffer;
 use super::reply::{Reply, ReplyContext};
 use super::{BlockService, ServerState};
@@ -53,6 +54,11 @@ pub(super) async fn run<S: BlockService>(
         }
     };
     shared.metrics.connections.inc();
+    let key = (
+        connection.remote_address().ip(),
+        tls::peer_hash(&connection),
+    );
+    let shares = shared.capacity.shares_of(key);
     let reports_damage = tls::reports_damage(&connection);
     let own = Arc::new(Semaphore::new(2 * shared.limits.requests_per_connection));
     let block_requests = Arc::new(Semaphore::new(shared.limits.requests_per_connection));
@@ -70,6 +76,7 @@ pub(super) async fn run<S: BlockService>(
                 let stream = RequestStream {
                     shared: Arc::clone(shared),
                     caller: Arc::clone(&caller),
+                    shares: Arc::clone(&shares),
                     closed: Arc::clone(&closed),
                     permit: Arc::clone(&own).try_acquire_owned().ok(),
                     block_requests: Some(Arc::clone(&block_requests)),
@@ -100,6 +107,7 @@ async fn accept(incoming: Incoming) -> Result<Connection, String> {
 pub(super) struct RequestStream<S> {
     pub(super) shared: Arc<ServerState<S>>,
     pub(super) caller: Arc<PeerIdentity>,
+    pub(super) shares: Arc<CallerShares>,
     /// Cancelled when the connection has ended.
     // Cloning a token takes a lock, and cloning an `Arc` does not.
     pub(super) closed: Arc<CancellationToken>,
@@ -197,7 +205,8 @@ impl<S: BlockService> RequestStream<S> {
             deadline: arrived + wait,
             slow_reader_timeout: limits.slow_reader_timeout,
             longest_wait: limits.longest_wait,
-            memory: Arc::clone(self.shared.capacity.memory(lane)),
+            shares: Arc::clone(&self.shares),
+            lane,
             metrics: Arc::clone(&self.shared.metrics),
         }
     }

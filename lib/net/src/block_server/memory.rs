@@ -1,11 +1,15 @@
 //! Limits the memory of responses that callers have not received yet.
+//!
+//! A caller never takes more than it leaves free for the others. So one that is slow or has stopped
+//! holds at most half of the memory, and a second one half of the rest.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
 use crate::metrics::BlockServerMetrics;
 
@@ -13,9 +17,9 @@ use crate::metrics::BlockServerMetrics;
 // Permits are counted in 32 bits, so with one per byte no server could have more than 4 GiB in flight.
 const PERMIT_BYTES: u64 = 1024;
 
-/// Time without memory for any waiting response, after which their queue counts as stuck.
+/// Time for which a response waits for memory before its caller counts as lagging.
 // Far below the time after which a caller that accepts nothing loses its responses.
-const STUCK_AFTER: Duration = Duration::from_millis(500);
+pub(super) const LAGGING_AFTER: Duration = Duration::from_millis(500);
 
 /// The memory that all responses of a server may take together.
 #[derive(Debug)]
@@ -23,9 +27,22 @@ pub(super) struct ResponseMemory {
     permits: Arc<Semaphore>,
     /// The number of permits while no response takes any.
     all: u32,
-    /// A time since which no waiting response has got memory.
-    unmoved_since: Mutex<Option<Instant>>,
     metrics: Arc<BlockServerMetrics>,
+}
+
+/// One caller's share of a [`ResponseMemory`].
+#[derive(Debug)]
+pub(super) struct MemoryShare {
+    memory: Arc<ResponseMemory>,
+    /// The number of permits that the caller's responses have.
+    held: AtomicUsize,
+    /// Locked by the response that has waited longest.
+    queue: Mutex<()>,
+    /// The number of responses that wait.
+    waiting: AtomicUsize,
+    /// Wakes the first of them when another response of the caller has freed memory.
+    freed: Notify,
+    is_lagging: AtomicBool,
 }
 
 /// The memory that one response takes. It is free again when this value is dropped.
@@ -33,54 +50,30 @@ pub(super) struct ResponseMemory {
 pub(super) struct ReservedMemory {
     permit: OwnedSemaphorePermit,
     bytes: u32,
-    metrics: Arc<BlockServerMetrics>,
+    share: Arc<MemoryShare>,
 }
 
 impl ResponseMemory {
     /// Returns the memory of a server whose responses may take `limit` bytes.
-    pub(super) fn new(limit: u64, metrics: Arc<BlockServerMetrics>) -> Self {
+    pub(super) fn new(limit: u64, metrics: Arc<BlockServerMetrics>) -> Arc<Self> {
         let all = permits(limit);
-        Self {
+        Arc::new(Self {
             permits: Arc::new(Semaphore::new(all as usize)),
             all,
-            unmoved_since: Mutex::default(),
             metrics,
-        }
+        })
     }
 
-    /// Waits until `bytes` are free, and reserves them.
-    pub(super) async fn reserve(&self, bytes: u32) -> ReservedMemory {
-        if let Some(reserved) = self.try_reserve(bytes) {
-            return reserved;
-        }
-        let permits = Arc::clone(&self.permits);
-        let permit = permits.acquire_many_owned(self.wanted(bytes)).await;
-        *self.unmoved_since.lock() = None;
-        self.reserved(permit.expect("the semaphore is never closed"), bytes)
-    }
-
-    /// Returns once the queue of waiting responses is stuck and `matters` is true. The caller must
-    /// be in that queue.
-    pub(super) async fn wait_until_stuck(&self, matters: impl Fn() -> bool) {
-        loop {
-            let since = *self.unmoved_since.lock().get_or_insert_with(Instant::now);
-            if since.elapsed() >= STUCK_AFTER && matters() {
-                return;
-            }
-            sleep(STUCK_AFTER / 4).await;
-        }
-    }
-
-    /// Reports whether `bytes` are free.
-    pub(super) fn has_room(&self, bytes: u32) -> bool {
-        self.permits.available_permits() >= self.wanted(bytes) as usize
-    }
-
-    /// Reserves `bytes` if they are free at once.
-    pub(super) fn try_reserve(&self, bytes: u32) -> Option<ReservedMemory> {
-        let permits = Arc::clone(&self.permits);
-        let permit = permits.try_acquire_many_owned(self.wanted(bytes)).ok()?;
-        Some(self.reserved(permit, bytes))
+    /// Returns the share of a new caller.
+    pub(super) fn share(self: &Arc<Self>) -> Arc<MemoryShare> {
+        Arc::new(MemoryShare {
+            memory: Arc::clone(self),
+            held: AtomicUsize::new(0),
+            queue: Mutex::default(),
+            waiting: AtomicUsize::new(0),
+            freed: Notify::new(),
+            is_lagging: AtomicBool::new(false),
+        })
     }
 
     /// Returns the number of permits for a response of `bytes`.
@@ -89,14 +82,93 @@ impl ResponseMemory {
         permits(u64::from(bytes)).min(self.all)
     }
 
+    /// Reports whether a caller that has `held` permits may ask for `wanted` more.
+    fn allows(&self, held: usize, wanted: u32) -> bool {
+        held == 0 || held + 2 * wanted as usize <= self.permits.available_permits()
+    }
+}
+
+impl MemoryShare {
+    /// Waits until the caller may have `bytes` more, and reserves them.
+    pub(super) async fn reserve(self: &Arc<Self>, bytes: u32) -> ReservedMemory {
+        let mut reserving = pin!(self.reserve_in_turn(bytes));
+        let early = match self.try_reserve(bytes) {
+            Some(reserved) => Some(reserved),
+            None => timeout(LAGGING_AFTER, &mut reserving).await.ok(),
+        };
+        self.is_lagging.store(early.is_none(), Ordering::Relaxed);
+        match early {
+            Some(reserved) => reserved,
+            None => reserving.await,
+        }
+    }
+
+    /// Reserves `bytes` behind the caller's responses that are waiting.
+    async fn reserve_in_turn(self: &Arc<Self>, bytes: u32) -> ReservedMemory {
+        let _waiting = Waiting::begin(&self.waiting);
+        let _first = self.queue.lock().await;
+        let wanted = self.memory.wanted(bytes);
+        while !self
+            .memory
+            .allows(self.held.load(Ordering::Acquire), wanted)
+        {
+            self.freed.notified().await;
+        }
+        let permits = Arc::clone(&self.memory.permits);
+        let permit = permits.acquire_many_owned(wanted).await;
+        self.reserved(permit.expect("the semaphore is never closed"), bytes)
+    }
+
+    /// Reports whether the caller's responses have had to wait for [`LAGGING_AFTER`] of late.
+    pub(super) fn is_lagging(&self) -> bool {
+        self.is_lagging.load(Ordering::Relaxed)
+    }
+
+    /// Reports whether the caller can have `bytes` at once.
+    pub(super) fn has_room(&self, bytes: u32) -> bool {
+        let wanted = self.memory.wanted(bytes);
+        self.waiting.load(Ordering::Relaxed) == 0
+            && self
+                .memory
+                .allows(self.held.load(Ordering::Acquire), wanted)
+            && self.memory.permits.available_permits() >= wanted as usize
+    }
+
+    /// Reserves `bytes` if the caller can have them at once.
+    pub(super) fn try_reserve(self: &Arc<Self>, bytes: u32) -> Option<ReservedMemory> {
+        if !self.has_room(bytes) {
+            return None;
+        }
+        let permits = Arc::clone(&self.memory.permits);
+        let permit = permits.try_acquire_many_owned(self.memory.wanted(bytes));
+        Some(self.reserved(permit.ok()?, bytes))
+    }
+
     /// Counts `bytes` as in flight for as long as the returned value holds `permit`.
-    fn reserved(&self, permit: OwnedSemaphorePermit, bytes: u32) -> ReservedMemory {
-        self.metrics.in_flight_bytes.inc_by(i64::from(bytes));
+    fn reserved(self: &Arc<Self>, permit: OwnedSemaphorePermit, bytes: u32) -> ReservedMemory {
+        self.held.fetch_add(permit.num_permits(), Ordering::AcqRel);
+        self.memory.metrics.in_flight_bytes.inc_by(i64::from(bytes));
         ReservedMemory {
             permit,
             bytes,
-            metrics: Arc::clone(&self.metrics),
+            share: Arc::clone(self),
         }
+    }
+}
+
+/// Counts a response as waiting until it is dropped.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl<'a> Waiting<'a> {
+    fn begin(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -104,18 +176,25 @@ impl ReservedMemory {
     /// Frees all but `bytes`.
     pub(super) fn shrink_to(&mut self, bytes: u32) {
         if bytes < self.bytes {
-            let kept = permits(bytes.into()) as usize;
-            let surplus = self.permit.num_permits().saturating_sub(kept);
-            drop(self.permit.split(surplus));
-            (self.metrics.in_flight_bytes).dec_by(i64::from(self.bytes - bytes));
-            self.bytes = bytes;
+            self.keep_only(bytes, permits(bytes.into()) as usize);
         }
+    }
+
+    /// Frees all but `bytes`, for which it keeps at most `permits`.
+    fn keep_only(&mut self, bytes: u32, permits: usize) {
+        let surplus = self.permit.num_permits().saturating_sub(permits);
+        drop(self.permit.split(surplus));
+        self.share.held.fetch_sub(surplus, Ordering::AcqRel);
+        self.share.freed.notify_one();
+        let in_flight = &self.share.memory.metrics.in_flight_bytes;
+        in_flight.dec_by(i64::from(self.bytes - bytes));
+        self.bytes = bytes;
     }
 }
 
 impl Drop for ReservedMemory {
     fn drop(&mut self) {
-        self.metrics.in_flight_bytes.dec_by(i64::from(self.bytes));
+        self.keep_only(0, 0);
     }
 }
 
@@ -128,31 +207,68 @@ fn permits(bytes: u64) -> u32 {
 #[cfg(test)]
 mod tests {
     use futures::future::join_all;
-    use tokio::time::timeout;
+    use tokio::time::sleep;
 
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn a_slow_queue_is_not_stuck_until_it_stands_still() {
-        let memory = ResponseMemory::new(1024, Arc::default());
-        let send_slowly = |_| async {
-            let _reserved = memory.reserve(1024).await;
-            sleep(STUCK_AFTER / 2).await;
+    const PIECE: u32 = 1024;
+
+    fn memory_for(pieces: u32) -> Arc<ResponseMemory> {
+        ResponseMemory::new((pieces * PIECE).into(), Arc::default())
+    }
+
+    #[test]
+    fn each_caller_that_stops_leaves_half_of_the_free_memory() {
+        let memory = memory_for(64);
+        let take_all = |_| {
+            let share = memory.share();
+            std::iter::from_fn(|| share.try_reserve(PIECE)).collect::<Vec<_>>()
         };
-        tokio::select! {
-            _ = join_all((0..20).map(send_slowly)) => {}
-            () = memory.wait_until_stuck(|| true) => panic!("the queue moves"),
-        }
-        let stuck = |matters| timeout(2 * STUCK_AFTER, memory.wait_until_stuck(move || matters));
-        assert!(stuck(false).await.is_err() && stuck(true).await.is_ok());
+        let held: Vec<_> = (0..8).map(take_all).collect();
+        let counts: Vec<_> = held.iter().map(Vec::len).collect();
+        assert_eq!(counts, [32, 16, 8, 4, 2, 1, 1, 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_slow_caller_lags_and_only_while_it_is_slow() {
+        let memory = memory_for(4);
+        let (slow, fast) = (memory.share(), memory.share());
+        let send = async |share: &Arc<MemoryShare>, time: Duration| {
+            let _reserved = share.reserve(PIECE).await;
+            sleep(time).await;
+        };
+        let beside = async {
+            sleep(2 * LAGGING_AFTER).await;
+            let sent = join_all((0..20).map(|_| send(&fast, LAGGING_AFTER / 100)));
+            timeout(LAGGING_AFTER / 2, sent).await.unwrap();
+            assert!(slow.is_lagging() && !fast.is_lagging());
+        };
+        let slowly = join_all((0..20).map(|_| send(&slow, LAGGING_AFTER)));
+        tokio::join!(slowly, beside);
+        send(&slow, Duration::ZERO).await;
+        assert!(!slow.is_lagging());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_callers_use_all_memory_and_all_are_served() {
+        let memory = memory_for(4);
+        let send_all = async |share: Arc<MemoryShare>| {
+            let send = async |_| {
+                let _reserved = share.reserve(PIECE).await;
+                sleep(Duration::from_secs(1)).await;
+            };
+            join_all((0..10).map(send)).await;
+        };
+        let all = join_all((0..8).map(|_| send_all(memory.share())));
+        timeout(Duration::from_secs(24), all).await.unwrap();
     }
 
     #[test]
     fn a_short_response_frees_what_was_reserved_beyond_it() {
-        let memory = ResponseMemory::new(8192, Arc::default());
-        let mut reserved = memory.try_reserve(1 << 20).unwrap();
+        let memory = memory_for(8);
+        let mut reserved = memory.share().try_reserve(1 << 20).unwrap();
         reserved.shrink_to(2000);
-        assert!(memory.has_room(6144) && !memory.has_room(6145));
+        assert!(memory.share().has_room(6144) && !memory.share().has_room(6145));
         assert_eq!(memory.metrics.in_flight_bytes.get(), 2000);
     }
 }

@@ -12,13 +12,16 @@ use millpond_proto::wire::status;
 use millpond_proto::{Epoch, ErrorKind};
 use parking_lot::Mutex;
 use quinn::VarInt;
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::memory::{ReservedMemory, ResponseMemory};
+use super::capacity::CallerShares;
+use super::memory::{LAGGING_AFTER, MemoryShare, ReservedMemory};
 use crate::NetError;
 use crate::assembly::encode_checksums;
+use crate::lane::Lane;
 use crate::metrics::{BlockServerMetrics, CallOutcome, RejectReason};
 use crate::stream::{SendError, SendHalf};
 use crate::tcp::TcpMode;
@@ -59,7 +62,8 @@ pub(super) struct ReplyContext {
     pub(super) deadline: Instant,
     pub(super) slow_reader_timeout: Duration,
     pub(super) longest_wait: Duration,
-    pub(super) memory: Arc<ResponseMemory>,
+    pub(super) shares: Arc<CallerShares>,
+    pub(super) lane: Lane,
     pub(super) metrics: Arc<BlockServerMetrics>,
 }
 
@@ -138,7 +142,7 @@ impl Reply {
         // The wait ends before the caller gives up. Otherwise the caller would never learn that the node is busy, and
         // not ask another one in time.
         let until = Instant::now() + self.context.longest_wait;
-        let reserving = self.context.memory.reserve(len);
+        let reserving = self.memory().reserve(len);
         match timeout_at(until.min(self.context.deadline), reserving).await {
             Ok(reserved) => {
                 *self.stream.state.reserved.lock() = Some(reserved);
@@ -152,8 +156,8 @@ impl Reply {
     }
 
     /// Does the same for a response that holds other memory while it waits. Returns `false`, and
-    /// reserves nothing, if no waiting response has got memory for a while and `is_in_the_way` says
-    /// that others need what this one holds. So a caller that has stopped does not hold them up.
+    /// reserves nothing, if it has waited for a while and `is_in_the_way` says that others need
+    /// what it holds. So a caller that is slow or has stopped does not hold them up.
     ///
     /// # Errors
     /// Like [`reserve`](Self::reserve).
@@ -163,18 +167,40 @@ impl Reply {
         len: u32,
         is_in_the_way: impl Fn() -> bool,
     ) -> Result<bool, NetError> {
-        let memory = Arc::clone(&self.context.memory);
+        let stuck = async {
+            sleep(LAGGING_AFTER).await;
+            while !is_in_the_way() {
+                sleep(LAGGING_AFTER / 4).await;
+            }
+        };
         tokio::select! {
             biased;
             reserved = self.reserve(len) => reserved.map(|()| true),
-            () = memory.wait_until_stuck(is_in_the_way) => Ok(false),
+            () = stuck => Ok(false),
         }
     }
 
     /// Reports whether the memory for a response of `len` bytes is free now.
     #[doc(hidden)]
     pub fn has_room(&self, len: u32) -> bool {
-        self.context.memory.has_room(len)
+        self.memory().has_room(len)
+    }
+
+    /// Reports whether the caller takes its responses so slowly that they wait long for memory.
+    #[doc(hidden)]
+    pub fn is_lagging(&self) -> bool {
+        self.memory().is_lagging()
+    }
+
+    /// Waits until no earlier request of the calling process has the turn. Requests that hold it in
+    /// a queue of the service take one place there for each caller.
+    #[doc(hidden)]
+    pub fn turn(&self) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
+        Arc::clone(&self.context.shares.turn).lock_owned()
+    }
+
+    fn memory(&self) -> &Arc<MemoryShare> {
+        self.context.shares.memory(self.context.lane)
     }
 
     /// Tells the caller to send the data that it offered. The actual response follows later.

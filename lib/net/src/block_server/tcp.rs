@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info_span};
 
+use super::capacity::CallerShares;
 use super::connection::{HANDSHAKE_TIMEOUT, RequestStream};
 use super::{BlockService, ServerState};
 use crate::local::descriptor_limit;
@@ -62,7 +63,10 @@ pub(super) async fn accept<S: BlockService>(endpoint: TcpEndpoint, shared: Arc<S
         tasks.spawn(
             async move {
                 match handshake(stream, &identity).await {
-                    Ok(Some((connection, caller))) => run(&connection, caller, &shared).await,
+                    Ok(Some((connection, caller, hash))) => {
+                        let shares = shared.capacity.shares_of((addr.ip(), hash));
+                        run(&connection, Arc::new(caller), shares, &shared).await;
+                    }
                     Ok(None) => {}
                     Err(why) => {
                         shared.metrics.count_rejected(RejectReason::Denied);
@@ -76,12 +80,12 @@ pub(super) async fn accept<S: BlockService>(endpoint: TcpEndpoint, shared: Arc<S
     }
 }
 
-/// Completes the TLS handshake within its time limit, and returns the connection with the identity of its peer; `None`
-/// if that closes it without a byte, as clients and health checks do that only ask whether the port is open.
+/// Completes the TLS handshake within its time limit, and returns what [`tcp::accept`] does; `None`
+/// if the peer closes it without a byte, as clients and health checks do that only ask whether the port is open.
 async fn handshake(
     stream: TcpStream,
     identity: &TcpIdentity,
-) -> Result<Option<(TcpConnection, Arc<PeerIdentity>)>, String> {
+) -> Result<Option<(TcpConnection, PeerIdentity, u64)>, String> {
     let accepting = async {
         configure_socket(&stream, SILENCE_TIMEOUT)?;
         let mut first = [0];
@@ -93,7 +97,7 @@ async fn handshake(
         }
     };
     match timeout(HANDSHAKE_TIMEOUT, accepting).await {
-        Ok(Ok(accepted)) => Ok(accepted.map(|(connection, caller)| (connection, Arc::new(caller)))),
+        Ok(Ok(accepted)) => Ok(accepted),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the handshake took too long".into()),
     }
@@ -103,6 +107,7 @@ async fn handshake(
 async fn run<S: BlockService>(
     connection: &TcpConnection,
     caller: Arc<PeerIdentity>,
+    shares: Arc<CallerShares>,
     shared: &Arc<ServerState<S>>,
 ) {
     shared.metrics.connections.inc();
@@ -121,6 +126,7 @@ async fn run<S: BlockService>(
         let stream = RequestStream {
             shared: Arc::clone(shared),
             caller: Arc::clone(&caller),
+            shares: Arc::clone(&shares),
             closed: Arc::clone(&closed),
             permit: Arc::clone(&own).try_acquire_owned().ok(),
             block_requests: None,

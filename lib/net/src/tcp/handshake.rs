@@ -19,7 +19,7 @@ use super::connection::TcpConnection;
 use super::records::{HEADER_LEN, RecordKey, RecordReader, RecordSealer, body_len};
 use super::socket::{SocketReader, SocketWriter};
 use super::{PIPELINED_ALPN, PIPELINED_CLEAR_ALPN, TcpMode};
-use crate::tls::{PeerIdentity, identity_in_chain};
+use crate::tls::{PeerIdentity, chain_hash, identity_in_chain};
 
 /// The last encrypted byte of a connection that leaves TLS.
 const READY: u8 = 1;
@@ -66,24 +66,26 @@ async fn leave_tls_after_node(
     }
 }
 
-/// Completes the handshake with a client. Returns the connection, and the identity in the client's certificate.
+/// Completes the handshake with a client. Returns the connection, the identity in the client's certificate, and
+/// the hash of that certificate.
 ///
 /// # Errors
 /// Fails if the client is gone, or its certificate is not accepted.
 pub(crate) async fn accept(
     mut socket: TcpStream,
     config: Arc<ServerConfig>,
-) -> io::Result<(TcpConnection, PeerIdentity)> {
+) -> io::Result<(TcpConnection, PeerIdentity, u64)> {
     let mut tls = ServerConnection::new(config).map_err(invalid)?.into();
     shake_hands(&mut tls, &mut socket).await?;
     let caller = identity_in_chain(tls.peer_certificates()).map_err(invalid)?;
+    let hash = chain_hash(tls.peer_certificates());
     let mode = TcpMode::of(tls.alpn_protocol());
     let (reader, mut writer) = encrypted_halves(tls, socket)?;
     if mode != TcpMode::Clear {
-        return Ok((TcpConnection::new(reader, writer, mode), caller));
+        return Ok((TcpConnection::new(reader, writer, mode), caller, hash));
     }
     writer.send(&mut BytesMut::new(), &[READY], false).await?;
-    Ok((leave_tls(reader, writer)?, caller))
+    Ok((leave_tls(reader, writer)?, caller, hash))
 }
 
 /// Passes records between `tls` and `socket` until the handshake is complete.

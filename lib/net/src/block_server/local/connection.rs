@@ -1,6 +1,7 @@
 //! Serves one connection to a node's Unix socket.
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use super::super::capacity::CallerShares;
 use super::super::reply::WRITE_PIECE;
 use super::super::{BlockService, ServerState as Server};
 use super::{SharedBlock, SocketGuard, connection_error};
@@ -50,6 +52,9 @@ pub(super) async fn run<S: BlockService>(
             ));
         }
     }
+    let pid = stream.peer_cred().ok().and_then(|peer| peer.pid());
+    let caller = (Ipv4Addr::UNSPECIFIED.into(), pid.unwrap_or(0) as u64);
+    let shares = server.capacity.shares_of(caller);
     let mut bytes = [0; REQUEST_LEN];
     loop {
         let came = tokio::select! {
@@ -75,7 +80,7 @@ pub(super) async fn run<S: BlockService>(
                 return Err(error.into());
             }
         };
-        answer(&mut stream, &request, server).await?;
+        answer(&mut stream, &request, &shares, server).await?;
     }
 }
 
@@ -104,6 +109,7 @@ async fn greet(stream: &mut UnixStream, guard: &SocketGuard) -> io::Result<bool>
 async fn answer<S: BlockService>(
     stream: &mut UnixStream,
     request: &LocalRequest,
+    shares: &CallerShares,
     server: &Arc<Server<S>>,
 ) -> Result<(), NetError> {
     let metrics = &server.metrics;
@@ -113,7 +119,7 @@ async fn answer<S: BlockService>(
     };
     // Responses over the network wait for memory. A client of the socket can ask there, so it does not wait here.
     let reserve = || {
-        let reserved = server.capacity.memory(Lane::Data).try_reserve(request.len);
+        let reserved = shares.memory(Lane::Data).try_reserve(request.len);
         if reserved.is_none() {
             metrics.count_rejected(RejectReason::Busy);
         }
