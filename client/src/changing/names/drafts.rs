@@ -49,10 +49,19 @@ impl ChangeService {
         };
         let _lock = draft.lock().await;
         let removed = match removal.await {
-            // The file was never sent, so the store does not know it.
-            Err(error) if error.kind() == ErrorKind::NotFound && draft.is_changed() => Ok(()),
-            // Another process has removed it. A later write must not bring the name back.
-            Err(error) if error.kind() == ErrorKind::NotFound => Err(error),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                // Another host may have renamed the file first. Its changes must not be dropped then.
+                draft.check_name().await;
+                if !draft.belongs_to_path() {
+                    return Err(error);
+                }
+                match draft.is_changed() {
+                    // The file was never sent, so the store does not know it.
+                    true => Ok(()),
+                    // A tool has removed it. A later write must not bring the name back.
+                    false => Err(error),
+                }
+            }
             result => Ok(result?),
         };
         self.drafts.mark_removed(path);

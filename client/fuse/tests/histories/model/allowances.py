@@ -22,6 +22,7 @@ class Allowance(Enum):
     FILE_IN_DOUBT = SEMANTICS, "are uploaded if the store still has the version that was opened or last uploaded"
     WHOLE_FILE_OR_RANGES = SEMANTICS, "the last `close` wins, with its whole file"
     TRUNCATION_REPLACES = SEMANTICS, "its next upload replaces the file"
+    EMPTYING_COMES_LATER = SEMANTICS, "An `open` or `truncate` that empties the file then counts as the later call"
     LOCK_COVERS_ONE_INODE = PROBLEMS, "the lock does not cover the first descriptor"
     NEW_FILE_IS_NOT_STORED = SEMANTICS, "Other hosts cannot see a new file before its first upload"
     PREFIX_DISAPPEARS = GATEWAY, "a prefix disappears with its last object"

@@ -18,6 +18,8 @@ class Copy:
     # The stored content that `changes` apply to. `None` for a file that was never stored.
     base: str | None
     changes: list[Change] = field(default_factory=list)
+    # The contents that it had before it followed other hosts' appends, which it may have yet to do.
+    shorter_bases: tuple[str, ...] = ()
     # The names that it had earlier.
     old_names: tuple[str, ...] = ()
     is_exclusive: bool = False

@@ -17,6 +17,8 @@ class Node:
     number: int = 0
     # The local locks under which the last upload has appended to the file.
     append_locks: frozenset[str] = frozenset()
+    # The host that has made that upload.
+    appender: str = ""
 
 
 def new_directory() -> Node:

@@ -93,7 +93,10 @@ class NameRules(Rules[File], ABC):
             case "survey":
                 return self.survey(with_modes=True)
             case "truncate" | "chmod" | "utime":
-                self.change_file(path, self.require(path))
+                if self.entry(path):
+                    self.change_file(path, self.require(path))
+                else:
+                    self.change_missing_file(path)
             case "mkdir":
                 self.require_free(path)
                 self.add(path, new_directory())
@@ -114,6 +117,9 @@ class NameRules(Rules[File], ABC):
             case "rename":
                 self.rename(path, self.step.target)
         return Answer()
+
+    def change_missing_file(self, path: str) -> None:
+        self.require(path)
 
     def change_file(self, path: str, node: Node) -> None:
         if node.kind == "link":

@@ -77,6 +77,12 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         if stored and stored.kind == "file" and not has_begun and self.choices.may(Allowance.TRUNCATION_REPLACES):
             self.world.truncated_contents[step] = stored.data
 
+    def change_missing_file(self, path: str) -> None:
+        is_emptying = self.step in self.world.truncated_contents and self.step.length == 0
+        if not (is_emptying and self.choices.may(Allowance.EMPTYING_COMES_LATER)):
+            super().change_missing_file(path)
+        self.store(path, Node("file", mode=None, time=None), None)
+
     def truncate(self, path: str, node: Node) -> None:
         change = Change("resize", self.step.length)
         self.may_upload_overtaken_logs(path)

@@ -92,8 +92,8 @@ class UploadRules(VersionRules):
         old = stored.data if stored else ""
         data = apply_all(copy.changes, old) if copy.is_current else self.place_appends(copy, old)
         if stored is None or data != old:
-            locks = copy.append_locks
-            self.store(copy.path, replace(copy.node, data=data, append_locks=locks), copy, is_append=True)
+            appended = replace(copy.node, data=data, append_locks=copy.append_locks, appender=copy.host)
+            self.store(copy.path, appended, copy, is_append=True)
         if not copy.is_in_place or data != copy.node.data:
             self.outdate(copy)
         copy.mark_stored()
@@ -122,7 +122,8 @@ class UploadRules(VersionRules):
         """Tells whether all conditions of a common download hold for certain."""
         stored = self.world.names.get(copy.place or "")
         held = {lock.path for lock in self.world.locks.of_process(self.step.actor) if lock.is_exclusive}
-        common = copy.append_locks & held & (stored.append_locks if stored else frozenset())
+        theirs = stored.append_locks if stored and stored.appender != copy.host else frozenset()
+        common = copy.append_locks & held & theirs
         is_plain = len(self.world.descriptors_of(copy)) == 1 and not self.world.may_be_untold
         return is_plain and not copy.has_diverged and bool(common - {copy.path})
 
@@ -145,6 +146,7 @@ class UploadRules(VersionRules):
                 copy.rival_locks |= names[path].append_locks
             is_told = is_append and old is not None and not self.world.may_be_untold
             if is_told and copy.is_current and not copy.is_dirty and not copy.has_appender:
+                copy.shorter_bases += (copy.base or "",)
                 copy.rebase(names[path])
             else:
                 self.outdate(copy)

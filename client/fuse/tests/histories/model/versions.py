@@ -27,7 +27,7 @@ class VersionRules(Rules[Copy]):
         stored = self.world.names.get(copy.place or "")
         if stored is None or stored.kind != "file" or copy.is_abandoned or not self.is_behind(copy):
             return copy
-        has_grown = stored.data.startswith(copy.base or "")
+        has_grown = stored.data.startswith(copy.base or "") or stored.data in copy.shorter_bases
         if copy.has_unprotected_changes and stored.data != copy.base:
             return copy
         if copy.has_tried_lock:
