@@ -11,6 +11,8 @@ use crate::adapter::attempt::Attempt;
 use crate::adapter::entry::{self, KernelEntry};
 use crate::adapter::new_entry::Wanted;
 use crate::adapter::target_entry::TargetEntry;
+use crate::inode::Event;
+use crate::kernel_cache::files;
 use crate::mount_state::{MountState, log_failure};
 
 /// Makes `target`. Counts a look-up of it, and returns the reply with its validity.
@@ -111,7 +113,7 @@ fn forget_name(mount: &MountState, target: &TargetEntry) {
 
 /// Renames `from` to `to`, or exchanges them. Programs that have the files open can read on.
 pub(in crate::adapter) async fn rename(
-    mount: &MountState,
+    mount: &Arc<MountState>,
     from: &TargetEntry,
     to: &TargetEntry,
     mode: RenameMode,
@@ -130,8 +132,26 @@ pub(in crate::adapter) async fn rename(
     let _turn = hard_links::turn_for(mount, &[from, to]).await;
     mount.fs.rename(&from.path, &to.path, mode).await?;
     move_names(mount, from, to, mode);
+    expire_if_outdated(mount, to);
+    if mode == RenameMode::Exchange {
+        expire_if_outdated(mount, from);
+    }
     hard_links::follow_change(mount, linked).await;
     Ok(())
+}
+
+/// Has the kernel look `moved` up again if its inode has another version open than was renamed. If
+/// another host has written the file during the call, that has expired only the old name.
+fn expire_if_outdated(mount: &Arc<MountState>, moved: &TargetEntry) {
+    let ino = moved.ino(mount);
+    if !mount.inodes.lock().is_in_use(ino) {
+        return;
+    }
+    let found = mount.fs.look_up_cached(&moved.path);
+    let version = found.and_then(|found| found.attr?.file_id);
+    if version.is_none_or(|version| mount.inodes.lock().has_other_version(ino, version)) {
+        files::report(mount, ino, Event::NameLost);
+    }
 }
 
 /// Brings the inode table up to date after a rename.
