@@ -18,7 +18,7 @@ class Copy:
     # The stored content that `changes` apply to. `None` for a file that was never stored.
     base: str | None
     changes: list[Change] = field(default_factory=list)
-    # The contents that it had before it followed other hosts' appends, which it may have yet to do.
+    # Its contents before those appends of other hosts that no call of this host has seen yet.
     shorter_bases: tuple[str, ...] = ()
     # The names that it had earlier.
     old_names: tuple[str, ...] = ()

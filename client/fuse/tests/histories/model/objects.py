@@ -32,6 +32,7 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             copy = Copy(self.situation.number, self.host, path, path, shown, base=node.data if node else None)
             copy.is_exclusive = self.step.has("excl")
             copy.rival_locks = shown.append_locks
+        copy.shorter_bases = ()
         self.add_descriptor(copy).keeps_inode = copy.is_current
         copy.is_in_doubt |= self.situation.meets_rename
         copy.has_appender |= self.step.has("append")
@@ -48,7 +49,9 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             copy.append_locks |= {lock.path for lock in held if lock.is_exclusive}
 
     def before_use(self, descriptor: Descriptor[Copy]) -> None:
+        descriptor.file.shorter_bases = ()
         self.may_be_unaware(descriptor.file)
+        self.may_take_for_append(descriptor.file)
         self.may_follow(descriptor.file)
 
     def may_lack_base(self, copy: Copy) -> None:
@@ -100,6 +103,9 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         copy = descriptor.file
         if copy.has_lost_lock and self.choices.may(Allowance.LOST_LOCK_STOPS_WRITES):
             self.refuse_write(descriptor)
+        if change.kind == "map-write" and copy.place is None:
+            # The kernel reads the page first.
+            self.may_lack_base(copy)
         if self.may_refuse(copy, change) and self.choices.may(Allowance.OLD_VERSION_IS_GONE):
             self.fail(copy, "ESTALE", "ENOENT", *(["EIO"] if copy.is_abandoned else []))
         self.stage(copy, change)

@@ -22,12 +22,24 @@ class VersionRules(Rules[Copy]):
             copy.is_moved_elsewhere = False
             self.outdate(copy)
 
+    def may_take_for_append(self, copy: Copy) -> None:
+        """Lets a reader take another file at its path for its own, if that is longer and begins with its bytes."""
+        stored = self.world.names.get(copy.path)
+        is_read_only = not any(descriptor.is_writable for descriptor in self.world.descriptors_of(copy))
+        if copy.is_in_place or copy.is_removed_here or copy.is_dirty or not is_read_only or stored is None:
+            return
+        has_grown = stored.data != copy.base and stored.data.startswith(copy.base or "")
+        if stored.kind == "file" and has_grown and self.choices.may(Allowance.FOLLOWS_GROWTH):
+            copy.place = copy.path
+            copy.is_moved_elsewhere = False
+            self.follow(copy, stored)
+
     def may_follow(self, copy: Copy) -> Copy:
         """Moves an outdated copy to the stored version, where the manual allows that."""
         stored = self.world.names.get(copy.place or "")
         if stored is None or stored.kind != "file" or copy.is_abandoned or not self.is_behind(copy):
             return copy
-        has_grown = stored.data.startswith(copy.base or "") or stored.data in copy.shorter_bases
+        has_grown = stored.data.startswith(copy.base or "")
         if copy.has_unprotected_changes and stored.data != copy.base:
             return copy
         if copy.has_tried_lock:
@@ -71,6 +83,10 @@ class VersionRules(Rules[Copy]):
                 self.may_follow(copy)
 
     def outdate(self, copy: Copy) -> None:
+        if copy.shorter_bases and not copy.is_dirty:
+            copy.base = self.choices.pick(Allowance.OLD_VERSION_IS_GONE, (copy.node.data, *copy.shorter_bases))
+            copy.node.data = copy.base
+        copy.shorter_bases = ()
         copy.is_outdated = True
         copy.node.time = None
         if not copy.was_locked or self.world.may_be_untold:
