@@ -634,3 +634,19 @@ async fn background_fills_leave_memory_for_readers() {
     let reader = rig.join(job(&FakeUfs::unlimited(64 << 10), 100));
     assert_eq!(read(reader, 100, 0..LEN).await.unwrap(), Tier::Ufs);
 }
+
+#[tokio::test]
+async fn parts_that_are_being_sent_keep_only_the_blocks_that_count_as_fills() {
+    let limits = FillLimits::for_memory(4 * u64::from(LEN));
+    let fills = rig_with(limits, FakePeers::default()).await.fills;
+    let blocks: Vec<_> = (0..8)
+        .map(|it| Bytes::from(vec![it; LEN as usize]))
+        .collect();
+    let send = |block: &Bytes| fills.part_to_send(block.slice(10..20), LEN);
+    let parts: Vec<_> = blocks.iter().map(send).collect();
+    assert!(parts.iter().zip(&blocks).all(|(it, of)| *it == of[10..20]));
+    assert_eq!(blocks.iter().filter(|it| !it.is_unique()).count(), 2);
+    assert!(fills.has_memory(2 * LEN) && !fills.has_memory(2 * LEN + 1));
+    drop(parts);
+    assert!(fills.has_memory(4 * LEN));
+}

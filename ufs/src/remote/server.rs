@@ -560,7 +560,8 @@ mod tests {
         let stat = RemoteCall::Stat {
             path: String::new(),
         };
-        let asked = serving.carry_out_holding(slow, stat, Bytes::new(), permit);
+        let asked =
+            serving.carry_out_holding(slow, stat, Bytes::new(), permit.into_iter().collect());
         assert!(matches!(asked.await.0, RemoteAnswer::UnderWay { .. }));
         assert_eq!(memory.available_permits(), 0);
         assert!(timeout(PATIENCE * 2, memory.acquire()).await.is_ok());

@@ -10,7 +10,7 @@ use super::*;
 /// The memory for fills of the nodes in these tests.
 const FILL_MEMORY: u32 = 16 << 20;
 
-/// A node on which a peek stands for a reader that has stopped: it takes all memory of replies.
+/// A node on which a peek stands for a reader that has stopped: it keeps the memory of its reply.
 struct Blocked {
     service: Arc<NodeService>,
     stopped: CancellationToken,
@@ -32,7 +32,7 @@ impl BlockService for Blocked {
         if request.op != NodeOp::Peek {
             return self.service.serve(caller, request, reply).await;
         }
-        reply.reserve(1).await?;
+        reply.reserve(request.len).await?;
         self.stopped.cancel();
         self.resumed.cancelled().await;
         reply.fail(ErrorKind::NotFound, "resumed").await
@@ -41,6 +41,14 @@ impl BlockService for Blocked {
 
 /// Starts a node that sends one reply at a time. Returns it with the metrics of its server.
 async fn narrow_node(world: &World) -> (Node, Arc<Blocked>, Arc<BlockServerMetrics>) {
+    node_with_replies(world, 1).await
+}
+
+/// Does the same for a node whose replies may take `in_flight_bytes`.
+async fn node_with_replies(
+    world: &World,
+    in_flight_bytes: u64,
+) -> (Node, Arc<Blocked>, Arc<BlockServerMetrics>) {
     let mut node = world.node(1).await;
     let identity = world.ca.issue(PeerRole::Node(node.id)).unwrap();
     let endpoint = quic::server_endpoint("127.0.0.1:0".parse().unwrap(), &identity).unwrap();
@@ -51,7 +59,7 @@ async fn narrow_node(world: &World) -> (Node, Arc<Blocked>, Arc<BlockServerMetri
         resumed: CancellationToken::new(),
     });
     let limits = ServerLimits {
-        in_flight_bytes: 1,
+        in_flight_bytes,
         longest_wait: PATIENCE,
         ..ServerLimits::default()
     };
@@ -129,6 +137,41 @@ async fn reads_go_on_if_fills_and_replies_have_memory_for_one_block_each() {
     for read in join_all((0..24).map(|index| world.read(&node, index / 2))).await {
         read.unwrap();
     }
+    assert_eq!(node.metrics.ufs_bytes.get(), world.data.len() as u64);
+    node.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_that_has_stopped_leaves_memory_for_the_cold_reads_of_others() {
+    let blocks = u64::from(FILL_MEMORY) / BLOCK + 40;
+    let world = World::new(blocks).await;
+    let (node, blocked, metrics) = node_with_replies(&world, 4 * BLOCK).await;
+    let identity = world.ca.issue(PeerRole::Client).unwrap();
+    let (stopped, peer) = (
+        client(quic::client_endpoint(&identity).unwrap()),
+        node.peer(),
+    );
+    let ask = async |op, index| {
+        let (request, deadline) = (world.request(op, index), Instant::now() + PATIENCE);
+        let answer = stopped.request(&peer, &request, deadline.into()).await?;
+        answer.read_data().await
+    };
+    let peeks = join_all((0..8).map(|_| ask(NodeOp::Peek, 0)));
+    let reads = async {
+        until("the peeks wait", || metrics.in_flight.get() == 8).await;
+        join_all((8..blocks).map(|index| ask(NodeOp::Read, index))).await
+    };
+    let beside = async {
+        let is_full = || node.metrics.ufs_bytes.get() >= u64::from(FILL_MEMORY) / 2;
+        until("its reads have taken memory for fills", is_full).await;
+        for index in 0..8 {
+            let request = world.request(NodeOp::Read, index);
+            assert_eq!(world.ask(&node, &request).await.unwrap().0, Tier::Ufs);
+        }
+        blocked.resumed.cancel();
+    };
+    let (_, reads, ()) = tokio::join!(peeks, reads, beside);
+    assert!(reads.iter().all(Result::is_ok), "it goes on afterwards");
     assert_eq!(node.metrics.ufs_bytes.get(), world.data.len() as u64);
     node.server.shutdown().await;
 }

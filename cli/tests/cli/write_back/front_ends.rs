@@ -201,6 +201,25 @@ fn clients_without_credentials_write_back_through_the_nodes() {
 }
 
 #[test]
+fn uploads_through_small_nodes_leave_memory_for_their_own_shards() {
+    let Some(pond) = Fixture::without_write_back(1, 3, &["--memory=64MiB"]) else {
+        return;
+    };
+    pond.set_option("nodes_only=true");
+    let pond = pond.with_layout("2+1");
+    pond.block_shipping();
+    let bytes = content("model", 17 * MIB);
+    std::thread::scope(|scope| {
+        for rank in 0..8 {
+            let (path, bytes) = (pond.at(&format!("rank-{rank}")), &bytes);
+            scope.spawn(move || save(path, bytes).unwrap());
+        }
+    });
+    assert!(fs::read(pond.at("rank-7")).unwrap() == bytes);
+    assert_eq!(pond.store.counters().put_bytes, 0, "all went to the nodes");
+}
+
+#[test]
 fn the_files_of_a_pod_are_shipped_after_its_volume_is_gone() {
     let Some(pond) = Fixture::start(2, "2") else {
         return;

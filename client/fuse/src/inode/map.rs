@@ -7,14 +7,23 @@ use std::sync::Arc;
 use millpond_client::RecordId;
 use tokio::sync::Notify;
 
-use super::Inode;
 use super::hashing::InodeHashing;
+use super::{HandleGroup, Inode, InodeOpens};
 
 /// A change of the size is reported at every multiple of this many inodes.
 const SIZE_STEP: usize = 1024;
 
-/// Bytes that an inode takes in the hash table, in the allocator and for its past opens and reads.
-const INODE_OVERHEAD: usize = 288;
+/// A change of the size is also reported after this many accesses, since opens and reads add to an inode.
+const ACCESS_STEP: usize = 8 * SIZE_STEP;
+
+/// Number of inodes from which the memory for all opens and reads is estimated.
+const SAMPLE_LEN: usize = 128;
+
+/// Bytes that an inode takes in the hash table and in the allocator.
+const INODE_OVERHEAD: usize = 160;
+
+/// Bytes that each part of an inode takes in the allocator, and for the small values that it points to.
+const PART_OVERHEAD: usize = 96;
 
 /// Bytes of an inode in the shared records, without its name.
 const RECORD_BYTES: usize = 128;
@@ -29,6 +38,8 @@ pub(super) struct InodeMap {
     inodes: HashMap<u64, Box<Inode>, InodeHashing>,
     /// The total length of the names. A rename counts only when its inode is removed.
     name_bytes: usize,
+    /// The number of accesses that may have changed an inode.
+    accesses: usize,
     /// Notified when the number of inodes has changed noticeably.
     pub(super) resized: Arc<Notify>,
     /// `None` if inodes are not saved.
@@ -43,6 +54,17 @@ struct InodeChanges {
     removed: Vec<RecordId>,
 }
 
+impl Inode {
+    /// Returns the bytes that the inode keeps because it was opened or read.
+    fn bytes_of_use(&self) -> usize {
+        let opens =
+            (self.opens.as_ref()).map(|_| size_of::<InodeOpens>() + size_of::<HandleGroup>());
+        let read = self.read.as_ref().map(|read| read.bytes());
+        let parts = [opens, read].into_iter().flatten();
+        parts.map(|bytes| bytes + PART_OVERHEAD).sum()
+    }
+}
+
 impl InodeMap {
     /// Notes changes from now on.
     pub(super) fn note_changes(&mut self) {
@@ -54,6 +76,7 @@ impl InodeMap {
     }
 
     pub(super) fn get_mut(&mut self, ino: &u64) -> Option<&mut Inode> {
+        self.count_access();
         let inode = self.inodes.get_mut(ino)?;
         if let Some(changes) = &mut self.changes
             && !std::mem::replace(&mut inode.is_unsaved, true)
@@ -65,7 +88,15 @@ impl InodeMap {
 
     /// Returns an inode for a change of something that is not saved, or is saved already.
     pub(super) fn get_mut_unnoted(&mut self, ino: u64) -> Option<&mut Inode> {
+        self.count_access();
         self.inodes.get_mut(&ino).map(Box::as_mut)
+    }
+
+    fn count_access(&mut self) {
+        self.accesses = self.accesses.wrapping_add(1);
+        if self.accesses.is_multiple_of(ACCESS_STEP) {
+            self.resized.notify_one();
+        }
     }
 
     /// Notes a change of something that is saved with the inode, but kept beside it.
@@ -103,7 +134,11 @@ impl InodeMap {
             .changes
             .as_ref()
             .map_or(0, |_| self.len() * RECORD_BYTES + self.name_bytes);
-        self.len() * (size_of::<Inode>() + INODE_OVERHEAD) + self.name_bytes + saved
+        // The order of a hash table has nothing to do with the use of its inodes.
+        let sample = self.inodes.values().take(SAMPLE_LEN);
+        let of_use = sample.map(|inode| inode.bytes_of_use()).sum::<usize>()
+            / self.len().clamp(1, SAMPLE_LEN);
+        self.len() * (size_of::<Inode>() + INODE_OVERHEAD + of_use) + self.name_bytes + saved
     }
 
     /// Removes an inode that has neither look-ups nor children, and returns it.

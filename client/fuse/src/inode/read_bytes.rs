@@ -99,6 +99,11 @@ impl ReadBytes {
         }
     }
 
+    /// Returns the memory that the record takes.
+    pub(super) const fn bytes(&self) -> usize {
+        size_of::<Self>() + self.runs.capacity() * size_of::<ReadRun>()
+    }
+
     /// Reports whether writers in the cluster have appended up to `size`, and changed nothing else.
     pub(crate) fn was_appended(&self, size: u64) -> bool {
         !self.was_rewritten && self.appends.contains(&size)

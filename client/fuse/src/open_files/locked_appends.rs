@@ -101,7 +101,8 @@ impl LockedAppends {
             let open = |it: &LockedAppend| Some((it.ino, it.draft.upgrade()?));
             appends.iter().filter(under).filter_map(open).collect()
         };
-        files.retain(|(_, draft)| draft.has_unsent_appends());
+        // Appends count also in a file that has other changes, such as a log that was emptied.
+        files.retain(|(_, draft)| draft.is_changed());
         files
     }
 

@@ -102,3 +102,25 @@ fn a_walk_stays_within_the_memory_limit_and_spares_names_in_use() {
     assert_eq!(fs::read_to_string(rig.path("0/0")).unwrap(), "of the pod");
     assert_eq!(std::io::read_to_string(open).unwrap(), "of the store");
 }
+
+#[test]
+fn files_that_are_read_after_a_walk_count_with_what_their_opens_keep() {
+    if lacks(&[Need::Admin]) {
+        return;
+    }
+    let (store, uri) = memory();
+    let names: Vec<_> = (0..7000).map(|n| format!("{}/{n}", n % 100)).collect();
+    for name in &names {
+        store.put(name, "of the store");
+    }
+    let Some(rig) = Rig::with_client(&uri, [].into(), |config| config.memory = 8 << 20, |_| {})
+    else {
+        return;
+    };
+    assert!(names.iter().all(|name| rig.path(name).is_file()));
+    assert!(rig.mounted().stats().inodes > 7000, "the names alone fit");
+    for name in &names {
+        assert_eq!(fs::read_to_string(rig.path(name)).unwrap(), "of the store");
+    }
+    wait_for("forgotten names", || rig.mounted().stats().inodes < 6000);
+}

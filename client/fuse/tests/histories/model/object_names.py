@@ -5,7 +5,7 @@ from functools import cached_property
 from model.allowances import Allowance
 from model.choices import Undecided
 from model.copies import Copy
-from model.files import Change, Node, is_within, moved
+from model.files import Change, Node, is_within, moved, parent_of
 from model.names import NameRules
 from model.uploads import UploadRules
 from steps import Answer, Step
@@ -163,6 +163,10 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         for copy in self.own_copies():
             if is_within(copy.path, old):
                 self.may_upload(copy, Allowance.RENAME_UPLOADS)
+        has_new_file = any(copy.is_dirty and is_within(parent_of(copy.path), new) for copy in self.own_copies())
+        if has_new_file and new not in self.world.names and self.entry(old):
+            # Its upload would make the directory again that another host has removed.
+            self.choices.may_fail(Allowance.NEW_FILE_IS_NOT_STORED, "ENOTEMPTY", "EISDIR")
         super().rename(old, new)
 
     def move(self, old: str, new: str) -> None:

@@ -161,7 +161,7 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             if copy is own or not (copy.has_appender or copy.place == own.place):
                 continue
             is_due = is_last_lock and self.step.actor in copy.locked_appenders
-            if self.step.verb == "close" and copy.only_appends and copy.changes:
+            if self.step.verb == "close" and copy.changes and (is_due or copy.has_appender):
                 # A `flock` ends only after `close` has returned.
                 copy.late_appends = len(copy.changes)
                 copy.late_lock = own.path if is_due else None
@@ -179,7 +179,7 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         for step in [step for step in self.world.truncated_contents if step not in running]:
             del self.world.truncated_contents[step]
         for copy in self.world.files():
-            if copy.late_appends and copy.only_appends and self.choices.may(Allowance.APPENDS_UNDER_LOCK):
+            if copy.late_appends and self.choices.may(Allowance.APPENDS_UNDER_LOCK):
                 counts = range(copy.late_appends, len(copy.changes) + 1)
                 self.upload_first_appends(copy, self.choices.pick(Allowance.APPENDS_UNDER_LOCK, counts))
         for step in self.situation.beside:
@@ -209,7 +209,7 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         locked = descriptor.file
         if self.step.verb == "flock" and locked.is_in_place and not self.leases_can_end:
             for copy in self.world.files():
-                if copy.late_lock == locked.path and copy.host != self.host and copy.only_appends:
+                if copy.late_lock == locked.path and copy.host != self.host:
                     self.upload_first_appends(copy, copy.late_appends)
         # The process must see the same through its other descriptors of the file.
         for other in self.world.descriptors.values():

@@ -58,7 +58,9 @@ class VersionRules(Rules[Copy]):
 
     def twins(self, copy: Copy) -> list[Copy]:
         others = (other for other in self.copies_at(copy.place or "") if other is not copy)
-        return [other for other in others if other.host == copy.host and not (other.is_outdated or other.is_moved_elsewhere)]
+        return [
+            other for other in others if other.host == copy.host and not (other.is_outdated or other.is_moved_elsewhere)
+        ]
 
     def follow(self, copy: Copy, stored: Node) -> Copy:
         """Moves `copy` to the stored version, and joins it with the host's other copy of that."""

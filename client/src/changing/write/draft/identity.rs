@@ -242,11 +242,13 @@ impl Draft {
             let unlinked = state.identity.unlinked();
             (unlinked, state.has_appends(), state.follows_path())
         };
+        // A new file without bytes, such as a lock file, has nothing to keep.
+        let is_blank = self.below().is_none() && self.size() == 0;
         match unlinked {
             _ if follows_path => Ok(UploadRight::Full),
             None if is_unsure && !self.has_moving_appends() => Ok(UploadRight::OverBase),
             None => Ok(UploadRight::Full),
-            Some(Unlinked::Removed) if !has_appends => {
+            Some(how) if (how == Unlinked::Removed || is_blank) && !has_appends => {
                 tracing::warn!(
                     path = self.path(),
                     "another host has removed or replaced this file while it was open here, so \
@@ -269,13 +271,8 @@ impl Draft {
     /// Records that the path holds another file by now, or a version that the changes must neither
     /// replace nor be merged with.
     pub(super) fn strand(&self) {
-        // A new file without bytes, such as a lock file, has nothing to keep.
-        let how = match self.below().is_none() && self.size() == 0 {
-            true => Unlinked::Removed,
-            false => Unlinked::Stranded,
-        };
         if self.sighting().is_some() {
-            self.unlink(how);
+            self.unlink(Unlinked::Stranded);
         }
     }
 
