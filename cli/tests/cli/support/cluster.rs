@@ -144,7 +144,10 @@ impl Cluster {
         mut millpond: Command,
         flags: &[&str],
     ) {
-        millpond.args(["dev-node", "--memory", "256MiB"]);
+        millpond.arg("dev-node");
+        if !flags.iter().any(|flag| flag.starts_with("--memory=")) {
+            millpond.arg("--memory=256MiB");
+        }
         self.running
             .add_node(name, millpond, &self.addrs[join], flags)
             .unwrap();

@@ -147,10 +147,12 @@ impl ChangeService {
         if is_implicit {
             return Box::pin(self.announce_emptied_parents(removed)).await;
         }
-        // Removals at the same time may each have counted on the other's entry.
+        // Removals at the same time may each have counted on the other's entry. A removal or rename of
+        // the directory itself must not be undone.
         let is_other = |other: &PathChange| {
             other.concerns_listing(parent)
                 && other.path != removed.path
+                && other.path != parent
                 && !other.path.contains(UNFINISHED)
         };
         if ticket.is_some_and(|ticket| self.metadata.coherence.may_cache(ticket, is_other)) {

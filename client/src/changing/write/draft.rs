@@ -110,6 +110,8 @@ struct DraftState {
     /// is the last one known, and `None` only if the draft was discarded.
     path: Option<Box<str>>,
     identity: Identity,
+    /// True if the file has lost its name to another one, and not by a rename.
+    is_overtaken: bool,
     content: ContentMap,
     /// A random number that changes whenever the draft gets bytes that were not written to it.
     stamp: u64,
@@ -247,6 +249,7 @@ impl Draft {
                 truncations: 0,
                 path: Some(target.path.as_str().into()),
                 identity: Identity::named_now(None),
+                is_overtaken: false,
                 content,
                 stamp,
                 shared_stamp: stamp,

@@ -23,6 +23,7 @@ class Allowance(Enum):
     WHOLE_FILE_OR_RANGES = SEMANTICS, "the last `close` wins, with its whole file"
     TRUNCATION_REPLACES = SEMANTICS, "its next upload replaces the file"
     EMPTYING_COMES_LATER = SEMANTICS, "An `open` or `truncate` that empties the file then counts as the later call"
+    RENAME_HIDES_APPEND = PROBLEMS, "you keep the version from before that append"
     LOCK_COVERS_ONE_INODE = PROBLEMS, "the lock does not cover the first descriptor"
     NEW_FILE_IS_NOT_STORED = SEMANTICS, "Other hosts cannot see a new file before its first upload"
     PREFIX_DISAPPEARS = GATEWAY, "a prefix disappears with its last object"

@@ -29,6 +29,8 @@ class Copy:
     is_outdated: bool = False
     # Whether the host cannot tell if the file still has its name.
     is_in_doubt: bool = False
+    # Whether another host has given it a mode or time.
+    has_foreign_attributes: bool = False
     has_appender: bool = False
     # Whether it was ever granted a lock that holds between hosts.
     was_locked: bool = False

@@ -131,6 +131,7 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
             if copy is draft:
                 continue
             self.apply_attribute(copy.node, is_certain=copy.is_current and not copy.is_dirty)
+            copy.has_foreign_attributes |= copy.host != self.host
             # With write-back, new attributes count as a replacement.
             if self.setup.is_write_back and copy.host != self.host:
                 copy.node.mode = None
@@ -156,6 +157,9 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
             if self.goes_with(copy, path):
                 copy.is_removed_here = True
             if self.is_affected(copy, path, is_rename=False):
+                if copy.has_foreign_attributes:
+                    # The host may not have asked for them while the store had the file.
+                    copy.node.mode = copy.node.time = None
                 copy.place = None
         super().remove(path)
 
@@ -179,6 +183,8 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
                 copy.is_moved_elsewhere |= not goes_along
                 if not goes_along:
                     self.renumber(copy)
+                    if copy.shorter_bases and self.choices.may(Allowance.RENAME_HIDES_APPEND):
+                        self.outdate(copy)
             if goes_along:
                 copy.old_names += (copy.path,)
                 copy.path = moved(copy.path, old, new)

@@ -242,13 +242,14 @@ impl Draft {
             let unlinked = state.identity.unlinked();
             (unlinked, state.has_appends(), state.follows_path())
         };
-        // A new file without bytes, such as a lock file, has nothing to keep.
-        let is_blank = self.below().is_none() && self.size() == 0;
+        // A new file without bytes, such as a lock file, has nothing to keep if its name has one.
+        let is_overtaken = self.state().is_overtaken;
+        let is_needless = is_overtaken && self.below().is_none() && self.size() == 0;
         match unlinked {
             _ if follows_path => Ok(UploadRight::Full),
             None if is_unsure && !self.has_moving_appends() => Ok(UploadRight::OverBase),
             None => Ok(UploadRight::Full),
-            Some(how) if (how == Unlinked::Removed || is_blank) && !has_appends => {
+            Some(how) if (how == Unlinked::Removed || is_needless) && !has_appends => {
                 tracing::warn!(
                     path = self.path(),
                     "another host has removed or replaced this file while it was open here, so \
@@ -272,6 +273,7 @@ impl Draft {
     /// replace nor be merged with.
     pub(super) fn strand(&self) {
         if self.sighting().is_some() {
+            self.state().is_overtaken = true;
             self.unlink(Unlinked::Stranded);
         }
     }
