@@ -210,12 +210,15 @@ impl FillReader {
         }
     }
 
+    /// Reports whether the fill has yet to get its memory.
+    pub(crate) fn lacks_memory(&self) -> bool {
+        (self.memory.as_ref()).is_some_and(|memory| memory.0.get().is_none())
+    }
+
     /// Waits until the fill has its memory, or has ended.
-    pub(crate) async fn wait_for_memory(&mut self) {
-        let memory = self.memory.as_deref();
-        let is_waiting = || memory.is_some_and(|memory| memory.0.get().is_none());
-        let has_it = |it: &FillProgress| it.outcome.is_some() || !is_waiting();
-        let _ = self.progress.wait_for(has_it).await;
+    pub(crate) async fn wait_for_memory(&self) {
+        let has_it = |it: &FillProgress| it.outcome.is_some() || !self.lacks_memory();
+        let _ = self.progress.clone().wait_for(has_it).await;
     }
 
     /// Returns another reader of the same fill.

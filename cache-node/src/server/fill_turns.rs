@@ -3,6 +3,9 @@
 //! A block counts against that memory until its replies have memory of their own. While it is
 //! short, callers take turns. One that [lags](Reply::is_lagging) gets none of its second half, and
 //! its waiting replies give up their blocks if another fill needs the room.
+//!
+//! Replies wait for their own memory while they hold that of fills, so none may wait the other way
+//! round. One whose block was evicted while it waited gives its memory back, unless it can fill at once.
 
 use std::time::Duration;
 
@@ -26,10 +29,14 @@ impl NodeService {
         let needs_memory = || !self.fills.is_filling_or_cached(&job.block);
         let turn = self.wait_for_turn(reply, job.block_len(), needs_memory);
         let turn = turn.await?;
-        let mut joined = self.fills.join(job)?;
-        if let (Some(_), JoinedFill::Filling(reader)) = (turn.as_ref(), &mut joined) {
+        let joined = self.fills.join(job)?;
+        if let JoinedFill::Filling(reader) = &joined
+            && reader.lacks_memory()
+        {
+            reply.release_memory();
             reader.wait_for_memory().await;
         }
+        drop(turn);
         Ok(joined)
     }
 
@@ -41,9 +48,11 @@ impl NodeService {
         len: u32,
         needs_memory: impl Fn() -> bool,
     ) -> Result<Option<OwnedMutexGuard<()>>, RequestRefusal> {
-        if !reply.is_lagging() && self.fills.has_memory(len) || !needs_memory() {
+        let can_send = !reply.is_lagging() || reply.has_memory();
+        if can_send && self.fills.has_memory(len) || !needs_memory() {
             return Ok(None);
         }
+        reply.release_memory();
         let turn = reply.turn();
         let waiting = async {
             let turn = turn.await;

@@ -175,3 +175,31 @@ async fn a_caller_that_has_stopped_leaves_memory_for_the_cold_reads_of_others() 
     assert_eq!(node.metrics.ufs_bytes.get(), world.data.len() as u64);
     node.server.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reply_whose_block_was_evicted_does_not_wait_for_the_replies_behind_it() {
+    let blocks = u64::from(FILL_MEMORY) / BLOCK * 3 / 4;
+    let world = World::new(blocks).await;
+    let (node, blocked, metrics) = narrow_node(&world).await;
+    let block = Block::new(world.written(0).bytes);
+    node.store.insert(world.block(0), block).await;
+    let meanwhile = async {
+        until("the read waits", || metrics.in_flight.get() >= 2).await;
+        node.store.remove(&world.block(0)).await;
+        let read = async |index| {
+            let request = world.request(NodeOp::Read, index);
+            world.ask(&node, &request).await.unwrap();
+        };
+        let resume = async {
+            let is_over_half = || node.metrics.ufs_bytes.get() > u64::from(FILL_MEMORY) / 2;
+            until("the later reads hold their blocks", is_over_half).await;
+            // The caller lags after half a second.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            blocked.resumed.cancel();
+        };
+        tokio::join!(join_all((1..blocks).map(read)), resume);
+    };
+    let tier = read_behind_stopped_reader(&world, &node, &blocked, meanwhile).await;
+    assert_eq!(tier, Tier::Ufs);
+    node.server.shutdown().await;
+}

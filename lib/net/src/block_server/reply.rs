@@ -186,6 +186,18 @@ impl Reply {
         self.memory().has_room(len)
     }
 
+    /// Reports whether the response has [reserved](Self::reserve) its memory.
+    #[doc(hidden)]
+    pub fn has_memory(&self) -> bool {
+        self.stream.state.reserved.lock().is_some()
+    }
+
+    /// Frees that memory, for a response that has to wait for something else first.
+    #[doc(hidden)]
+    pub fn release_memory(&self) {
+        self.stream.state.release();
+    }
+
     /// Reports whether the caller takes its responses so slowly that they wait long for memory.
     #[doc(hidden)]
     pub fn is_lagging(&self) -> bool {
