@@ -26,6 +26,8 @@ SCENARIOS = {
         cpus=128,
         node=Node(64 * MIB),
     ),
+    # A connection keeps the buffer of its last upload.
+    "many-uploaders": Scenario("gateway", 40 * MIB, ((Load("writes", 2400, 47_000, threads=600),),), is_s3=True),
     # Together they have both doors, both transports, each kind of load, and a node without a disk and with a quota.
     **{f"seed-{seed}": generate(seed, SMALL) for seed in (0, 17, 19)},
 }

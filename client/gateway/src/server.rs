@@ -234,7 +234,11 @@ impl GatewayServer {
             buckets: options.buckets,
             admission,
             listings: KeyListings::new(fs.clone(), Arc::clone(&memory.listings)),
-            space: UploadSpace::new(options.staging_dir, fs.config().staging_size),
+            space: UploadSpace::new(
+                options.staging_dir,
+                fs.config().staging_size,
+                fs.config().memory,
+            ),
             versioned: VersionedMounts::new(fs.clone()),
             keeps_digests: Default::default(),
             completions: Default::default(),

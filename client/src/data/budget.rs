@@ -40,6 +40,8 @@ pub(crate) struct MemoryBudget {
     hedge: Pool,
     /// For data that waits to be written to the local disk tier.
     spill: Pool,
+    /// The most that the tier lends to reads that join several pieces in a buffer of their own.
+    joining: Pool,
 }
 
 /// Most memory for data that waits for the disk.
@@ -49,6 +51,10 @@ const MOST_SPILLED: u64 = 64 << 20;
 /// Most memory for short files that are being written.
 // Beyond this they are staged on disk, which is as fast.
 const MOST_DRAFTED: u64 = 64 << 20;
+
+/// Longest read whose result counts as the client's memory. A mount or gateway makes no longer ones,
+/// and a program that does gets a buffer of its own.
+pub(crate) const MOST_JOINED: u64 = 2 * TRANSFER;
 
 impl MemoryBudget {
     /// Divides `memory` bytes. `disk` says whether there is a disk tier.
@@ -84,12 +90,18 @@ impl MemoryBudget {
             demand: Pool::new(demand),
             hedge: Pool::new(hedge),
             spill: Pool::new(spill),
+            joining: Pool::new(in_flight),
         })
     }
 
     /// Waits for memory for a transfer of `bytes`, at most a piece, that a reader waits for.
     pub(crate) async fn take_demand(&self, bytes: u32) -> MemoryPermit {
         self.demand.wait(bytes).await
+    }
+
+    /// Waits until the tier may lend `bytes`, at most [`MOST_JOINED`], to a read of several pieces.
+    pub(crate) async fn take_joining(&self, bytes: u32) -> MemoryPermit {
+        self.joining.wait(bytes).await
     }
 
     /// Returns memory for a second transfer of `bytes`; `None` if there is none at present.

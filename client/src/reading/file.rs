@@ -22,9 +22,11 @@ use self::hash_check::HandleCheck;
 pub(crate) use self::hash_check::HashChecks;
 use self::read_ahead::{HandleReadAhead, ReadState};
 use crate::attr::Attr;
+use crate::data::budget::{MOST_JOINED, MemoryPermit};
 use crate::data::disk::{Backing, DiskReader};
 use crate::data::fetch::{FetchMode, OpenFile, PieceRange};
 use crate::data::memory::PieceData;
+use crate::data::memory::TierReservation;
 use crate::error::ClientError;
 use crate::pieces::{PieceSpan, TRANSFER};
 use crate::read_times::Hop;
@@ -314,6 +316,7 @@ impl FileHandle {
             (Some(first), Some(second)) => {
                 let total = u64::from(len).min(self.file.size - offset) as usize;
                 let spans = [first, second].into_iter().chain(spans);
+                let _memory = self.memory_for_joining(total as u64).await;
                 let mut whole = BytesMut::with_capacity(total);
                 Box::pin(self.gather(spans, &mut whole, mode, deadline, &mut counted)).await?;
                 whole.freeze()
@@ -321,6 +324,17 @@ impl FileHandle {
         };
         self.count_read(counted);
         Ok(data)
+    }
+
+    /// Waits for memory for a result of `len` bytes that is copied together. Any number of readers may
+    /// be waiting for their last piece.
+    async fn memory_for_joining(&self, len: u64) -> Option<(MemoryPermit, TierReservation)> {
+        if len > MOST_JOINED {
+            return None;
+        }
+        let data = &self.service.data;
+        let permit = data.budget.take_joining(len as u32).await;
+        Some((permit, data.memory.lend(len)))
     }
 
     /// Copies the bytes of `spans` into `out`. They are fetched a few spans at a time, so that a read may be larger than

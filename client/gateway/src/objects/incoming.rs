@@ -75,11 +75,12 @@ impl ReservedBytes {
 
 impl UploadSpace {
     /// Returns space for `limit` bytes of all objects together, in files in the directory `dir`.
-    pub(crate) fn new(dir: PathBuf, limit: u64) -> Self {
+    /// Short ones may take an eighth of the client's `memory`.
+    pub(crate) fn new(dir: PathBuf, limit: u64, memory: u64) -> Self {
         Self {
             dir,
             bytes: ByteBudget::new(limit).into(),
-            memory: ByteBudget::new(MEMORY_LIMIT).into(),
+            memory: ByteBudget::new(MEMORY_LIMIT.min(memory / 8)).into(),
         }
     }
 
@@ -298,7 +299,7 @@ mod tests {
     #[tokio::test]
     async fn objects_take_space_until_they_are_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let space = UploadSpace::new(dir.path().to_owned(), 1_000_000);
+        let space = UploadSpace::new(dir.path().to_owned(), 1_000_000, 1 << 30);
         let first = receive(&space, 600_000).await.unwrap();
         assert_eq!(first.read(599_998..600_000).await.unwrap(), [7, 7][..]);
         let refused = receive(&space, 600_000).await.unwrap_err();
@@ -312,8 +313,7 @@ mod tests {
     #[tokio::test]
     async fn short_objects_wait_in_files_when_there_is_no_memory() {
         let dir = tempfile::tempdir().unwrap();
-        let mut space = UploadSpace::new(dir.path().to_owned(), 1_000_000);
-        space.memory = ByteBudget::new(15).into();
+        let space = UploadSpace::new(dir.path().to_owned(), 1_000_000, 8 * 15);
         let objects = [receive(&space, 10).await, receive(&space, 10).await];
         let objects = objects.map(Result::unwrap);
         assert!(matches!(objects[0].content, IncomingContent::Memory(..)));
