@@ -275,19 +275,27 @@ fn an_emptied_implicit_directory_stays_for_a_slow_rename_into_it() {
 }
 
 #[test]
-fn an_empty_lock_file_that_is_removed_before_its_maker_has_opened_it_stays_removed() {
+fn a_lock_file_that_is_removed_before_its_maker_has_opened_it_stays_removed() {
     const PATH: &str = "/data/lock";
-    let mut cluster = SimulatedCluster::start_with(1, &[], &crate::tests::small());
-    let (made, began) = run_on(&mut cluster, 0, async |fs| {
-        let began = millpond_net::clock::now();
-        let made = fs.make_file(PATH, &Attributes::default()).await;
-        (made.unwrap(), began)
-    });
-    run_on(&mut cluster, 1, async |fs| fs.unlink(PATH).await.unwrap());
-    let found = run_on(&mut cluster, 0, async move |fs| {
-        let writer = fs.open_made(PATH, made, began).await.unwrap();
-        writer.close().await.unwrap();
-        fs.look_up(PATH).await.unwrap().attr
-    });
-    assert_eq!(found, None);
+    for (seed, writes) in [(1, false), (2, true)] {
+        let mut cluster = SimulatedCluster::start_with(seed, &[], &crate::tests::small());
+        let (made, began) = run_on(&mut cluster, 0, async |fs| {
+            let began = millpond_net::clock::now();
+            (
+                fs.make_file(PATH, &Attributes::default()).await.unwrap(),
+                began,
+            )
+        });
+        run_on(&mut cluster, 1, async |fs| fs.unlink(PATH).await.unwrap());
+        let found = run_on(&mut cluster, 0, async move |fs| {
+            let writer = fs.open_made(PATH, made, began).await.unwrap();
+            writer.draft().check_creation().await;
+            if writes {
+                writer.write(0, Bytes::from("owner")).await.unwrap();
+            }
+            writer.close().await.unwrap();
+            fs.look_up(PATH).await.unwrap().attr
+        });
+        assert_eq!(found, None);
+    }
 }

@@ -215,7 +215,7 @@ pub(in crate::adapter) async fn create(
             _ => {}
         }
     }
-    let user = attributes.uid;
+    let (user, is_stored) = (attributes.uid, own_file.is_some());
     let created = match own_file {
         Some(attr) => mount.fs.open_made(&path, attr, began).await,
         None => mount.fs.create(&path, attributes, exclusive).await,
@@ -247,6 +247,10 @@ pub(in crate::adapter) async fn create(
         {
             let passed = mount.kernel.passthrough.count_open(ino.0, || None);
             if passed.is_none() {
+                // Only now, because a removed file gets no inode, and the kernel would make it again.
+                if is_stored {
+                    Box::pin(draft.check_creation()).await;
+                }
                 return Ok((entry, valid, opened));
             }
             mount.inodes.lock().detach(ino.0);

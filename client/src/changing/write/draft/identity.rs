@@ -189,27 +189,45 @@ impl Draft {
     #[doc(hidden)]
     pub fn check_name(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if self.ask_fate().await == NameFate::Unsure {
-                Box::pin(self.strand_if_replaced()).await;
+            if self.ask_fate().await == NameFate::Unsure && Box::pin(self.is_replaced()).await {
+                self.strand();
             }
         })
     }
 
-    /// [Strands](Self::strand) the draft unless the store has its base version.
-    async fn strand_if_replaced(&self) {
-        let (metadata, base) = (&self.service.metadata, self.below());
-        let Some(path) = self.path() else { return };
-        let Ok(found) = metadata.find(&path).await else {
+    /// Finds out whether a call of another host has taken the file while this client was making it.
+    /// The call may also have taken the file before it, so only the store can tell.
+    #[doc(hidden)]
+    pub async fn check_creation(&self) {
+        let Some((path, seen)) = self.sighting() else {
             return;
+        };
+        let mut before = Sighting::at(seen.asked, seen.version);
+        let how = match self.service.metadata.settled_fate(&path, &mut before).await {
+            NameFate::Removed => Unlinked::Removed,
+            NameFate::Moved => Unlinked::Stranded,
+            _ => return,
+        };
+        if self.is_replaced().await {
+            self.unlink(how);
+        }
+    }
+
+    /// Reports whether the store is known to have another version than the base, or none.
+    async fn is_replaced(&self) -> bool {
+        let (metadata, base) = (&self.service.metadata, self.below());
+        let Some(path) = self.path() else {
+            return false;
+        };
+        let Ok(found) = metadata.find(&path).await else {
+            return false;
         };
         let present = match found.known {
             PathState::Present(attr) => attr.file_id,
             PathState::Absent => None,
         };
         // The other version may be the one that this draft is sending.
-        if present != base && !metadata.is_changing(&path) && self.below() == base {
-            self.strand();
-        }
+        present != base && !metadata.is_changing(&path) && self.below() == base
     }
 
     /// Reports whether `present`, which was just found at the path, is a version of the draft's file.
