@@ -350,7 +350,15 @@ impl WriteBackUfs {
     }
 
     pub(super) async fn make_directory(&self, path: &str, attributes: &Attributes) -> Result<()> {
-        match Details::new(EntryKind::Directory, attributes, self.store.abilities()).to_text() {
+        let mut details = Details::new(EntryKind::Directory, attributes, self.store.abilities());
+        // A directory without a marker goes with its last entry. The marker that keeps it has no
+        // attributes of its own, and must not undo those that are still in the log.
+        if *attributes == Attributes::default() {
+            for amendment in self.logged(path).amendments(false) {
+                details.amend(&amendment);
+            }
+        }
+        match details.to_text() {
             Some(details) => self.make_entry(path, Change::MakeDir, details).await,
             None => {
                 self.write_through(&[path], self.store.create_dir(path, attributes))
