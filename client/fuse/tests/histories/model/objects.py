@@ -121,7 +121,7 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         if change.kind == "append" or has_base:
             return False
         if copy.place is None and not copy.has_appender and change.kind != "map-write":
-            return copy.is_outdated or self.world.may_be_untold
+            return copy.is_outdated or copy.is_moved_elsewhere or self.world.may_be_untold
         return not copy.is_current and not (change.is_locked and self.follows_locks(copy))
 
     def refuse_write(self, descriptor: Descriptor[Copy]) -> None:

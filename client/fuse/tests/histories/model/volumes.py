@@ -48,13 +48,16 @@ class VolumeRules(CallRules[OpenFile]):
         return next((file for file in self.world.files() if file.node is node and file.host == self.host), None)
 
     def others_may_flush(self, node: Node) -> None:
-        for file in self.world.files():
-            if file.node is node and file.host != self.host and file.changes:
-                count = self.choices.pick(Allowance.VOLUME_FLUSHES, range(len(file.changes) + 1))
-                if any(change.kind == "map-write" for change in file.changes[:count][:-1]):
-                    # The kernel may still have that page, while the mount has the later writes.
-                    raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
-                self.flush(file, count)
+        written = [file for file in self.world.files() if file.node is node and file.changes]
+        # This host's own flush shows only if that of another host follows it.
+        if all(file.host == self.host for file in written):
+            return
+        for file in sorted(written, key=lambda file: file.host != self.host):
+            count = self.choices.pick(Allowance.VOLUME_FLUSHES, range(len(file.changes) + 1))
+            if any(change.kind == "map-write" for change in file.changes[:count][:-1]):
+                # The kernel may still have that page, while the mount has the later writes.
+                raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
+            self.flush(file, count)
 
     def flush(self, file: OpenFile, count: int) -> None:
         """Stores the first `count` changes."""
