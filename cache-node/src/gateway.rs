@@ -9,7 +9,8 @@ use millpond_client::ClientConfig;
 use millpond_gateway::{
     Bucket, Buckets, CertificateFiles, GatewayError, GatewayOptions, GatewayServer,
 };
-use millpond_process::UsageError;
+use millpond_process::memory::allow_beyond_limit;
+use millpond_process::{Size, UsageError};
 
 use crate::config::{NodeConfig, NodeSettings};
 use crate::node::{self, Ready};
@@ -17,6 +18,9 @@ use crate::own_client;
 
 /// Subdirectory of the data directory with the gateway's state.
 const STATE_DIR: &str = "gateway";
+
+/// Memory that the gateway may use beside the node's `--memory`.
+const GATEWAY_MEMORY: Size = Size::mib(416);
 
 /// Returns the checked settings of the gateway; `None` if the node has none.
 pub(crate) fn options(settings: &NodeSettings) -> Result<Option<GatewayOptions>, UsageError> {
@@ -100,6 +104,7 @@ async fn serve(
         coordinators: node.coordinators.clone(),
         ..ClientConfig::default()
     };
+    allow_beyond_limit(GATEWAY_MEMORY.bytes());
     let fs = own_client::connect(node, STATE_DIR, config).await?;
     let served = async {
         let server = GatewayServer::start(fs.clone(), options).await;

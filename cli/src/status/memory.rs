@@ -64,10 +64,7 @@ impl MountMemory {
     /// Returns the output lines.
     pub(super) fn lines(&self) -> Vec<String> {
         let short = match self.cache_limit < self.cache_capacity {
-            true => format!(
-                ", {} while the host or its control group is short of memory",
-                human(self.cache_limit)
-            ),
+            true => format!(", {} while memory is short", human(self.cache_limit)),
             false => String::new(),
         };
         let mut lines = vec![
@@ -130,11 +127,11 @@ mod tests {
         let parts = memory.cached + memory.reading + memory.writing + memory.metadata;
         assert_eq!(parts + (60 + 30 + 20) * MIB, memory.resident);
         let text = memory.lines().join("\n");
-        assert!(!text.contains("short of memory"), "{text}");
+        assert!(!text.contains("is short"), "{text}");
         stats.client.memory.tier_limit = 100 * MIB;
         stats.allocated_bytes = None;
         let text = MountMemory::of(&stats).lines().join("\n");
-        assert!(text.contains("100.0 MiB while the host"), "{text}");
+        assert!(text.contains("100.0 MiB while memory is short"), "{text}");
         assert!(!text.contains("allocator"), "{text}");
     }
 }

@@ -11,7 +11,7 @@ use crate::config::{BadSize, ConfigError, Size};
 use crate::crypto::init_crypto;
 use crate::error::{ProcessError, UsageError};
 use crate::limits::{raise_open_files, usable_cpus};
-use crate::memory::{allocator, trimming};
+use crate::memory::{allocator, overrun, trimming};
 
 /// Longest time for which tasks that ignore the shutdown may delay the end of the process.
 const TASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,7 +47,9 @@ pub fn main_within<E: Into<anyhow::Error>>(
     options: RunOptions,
     future: impl Future<Output = Result<(), E>>,
 ) -> ExitCode {
-    trimming::raise_limit(memory.map_or(0, Size::bytes));
+    let limit = memory.map_or(0, Size::bytes);
+    trimming::raise_limit(limit);
+    overrun::set_limit(limit);
     let cpus = usable_cpus(memory);
     // Before the runtime starts threads.
     allocator::tune_for(cpus);

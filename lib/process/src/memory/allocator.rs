@@ -16,6 +16,7 @@ use nix::unistd::{SysconfVar, sysconf};
 use super::huge_pages::{self, HugePages};
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 use super::recycler::MAPPED;
+use super::short_buffers::{self, ShortBuffers};
 use crate::limits::usable_cpus;
 
 /// The allocator's memory in bytes.
@@ -98,6 +99,9 @@ pub fn trim() {
     if let Some(pages) = huge_pages::reserved() {
         pages.release();
     }
+    if let Some(buffers) = short_buffers::reserved() {
+        buffers.release();
+    }
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     // SAFETY: malloc_trim takes the allocator's own locks and has no preconditions.
     unsafe {
@@ -123,12 +127,15 @@ pub fn heap() -> Option<Heap> {
         let kept = super::recycler::kept();
         let (huge_used, huge_kept) =
             huge_pages::reserved().map_or((0, 0), HugePages::used_and_kept);
+        let (short_used, short_free) =
+            short_buffers::reserved().map_or((0, 0), ShortBuffers::used_and_free);
         let unused = kept + super::sparse::untouched();
-        let in_use = ((info.uordblks + info.hblkhd) as u64).saturating_sub(unused) + huge_used;
+        let in_use =
+            ((info.uordblks + info.hblkhd) as u64).saturating_sub(unused) + huge_used + short_used;
         Some(Heap {
             // Other buffers may be partly unwritten too.
             in_use: in_use.min(resident().map_or(u64::MAX, Resident::own)),
-            free: info.fordblks as u64 + kept + huge_kept,
+            free: info.fordblks as u64 + kept + huge_kept + short_free,
         })
     }
     #[cfg(not(all(target_os = "linux", target_env = "gnu")))]

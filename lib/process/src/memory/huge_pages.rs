@@ -8,12 +8,11 @@
 
 use std::alloc::Layout;
 use std::ops::Range;
-use std::ptr::{self, null_mut};
+use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
-
+use super::addresses::{map, reserve_slots};
 use super::slot_map::{MAX_RUN, SLOT, SLOTS_PER_PAGE, SlotMap};
 use super::trimming;
 
@@ -67,33 +66,16 @@ pub(super) fn owner_of(buffer: *mut u8) -> Option<&'static HugePages> {
 }
 
 impl HugePages {
-    /// Reserves twice as many addresses as the host has memory, since half of each huge page may be unused.
     fn reserve() -> Option<Self> {
-        // Unused addresses count against these limits, which schedulers of batch jobs set.
-        for resource in [Resource::RLIMIT_AS, Resource::RLIMIT_DATA] {
-            if getrlimit(resource).ok()?.0 != RLIM_INFINITY {
-                return None;
-            }
-        }
         // With pages of 64 KiB a huge one has 512 MiB, all of which one buffer would take.
         let size = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size");
         if size.is_ok_and(|size| size.trim().parse() != Ok(HUGE_PAGE)) {
             return None;
         }
-        let memory = usize::try_from(nix::sys::sysinfo::sysinfo().ok()?.ram_total()).ok()?;
-        let words = (2 * memory).div_ceil(64 * SLOT);
-        let (map_len, len) = (2 * words * size_of::<u64>(), words * 64 * SLOT);
-        // SAFETY: the kernel chooses the place.
-        let start = unsafe { map(None, map_len + HUGE_PAGE + len) }?;
-        // SAFETY: the beginning of the new mapping is aligned and zeroed, is never unmapped, and lies before `first`.
-        let slot_bits = unsafe {
-            // The kernel joins parts of a mapping again only if it was written before it was split.
-            start.write_volatile(0);
-            std::slice::from_raw_parts_mut(start.cast::<u64>(), 2 * words)
-        };
-        let first = (start.expose_provenance() + map_len).next_multiple_of(HUGE_PAGE);
+        let (slot_bits, addresses) = reserve_slots(SLOT, HUGE_PAGE)?;
+        let len = addresses.len();
         let pages = Self {
-            addresses: first..first + len,
+            addresses,
             slots: Mutex::new(SlotMap::new(slot_bits)),
             fresh_from: AtomicUsize::new(0),
         };
@@ -221,32 +203,6 @@ impl HugePages {
 
     fn slots(&self) -> MutexGuard<'_, SlotMap<'static>> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Maps `len` bytes of zeros, which take no memory until they are written.
-///
-/// # Safety
-/// If `at` is given, nobody uses the memory there.
-unsafe fn map(at: Option<*mut u8>, len: usize) -> Option<*mut u8> {
-    let access = libc::PROT_READ | libc::PROT_WRITE;
-    let fixed = if at.is_some() { libc::MAP_FIXED } else { 0 };
-    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | fixed;
-    // SAFETY: only memory that the caller has given up is replaced.
-    unsafe {
-        let start = libc::mmap(
-            at.unwrap_or_else(null_mut).cast(),
-            len,
-            access,
-            flags,
-            -1,
-            0,
-        );
-        if start == libc::MAP_FAILED {
-            return None;
-        }
-        libc::madvise(start, len, libc::MADV_NOHUGEPAGE);
-        Some(start.cast())
     }
 }
 

@@ -1,5 +1,5 @@
 //! The global allocator of all programs: the system's, which aligns large buffers and keeps a few of them for reuse.
-//! Pieces, blocks and parts come from [`huge_pages`]. The default feature `allocator` installs it.
+//! Pieces, blocks and parts come from [`huge_pages`], and small files from [`short_buffers`]. The default feature `allocator` installs it.
 #![allow(
     unsafe_code,
     reason = "an allocator is implemented, and its callers keep its rules"
@@ -9,7 +9,7 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 
-use super::{c_heap, huge_pages, sparse, trimming};
+use super::{c_heap, huge_pages, short_buffers, sparse, trimming};
 
 /// Allocations of at least this many bytes have mappings of their own, see [`tune`](super::allocator::tune).
 pub(super) const MAPPED: usize = 256 << 10;
@@ -157,7 +157,7 @@ const fn system_layout(layout: Layout) -> Layout {
     }
 }
 
-// SAFETY: the address of a buffer shows whether it is in huge pages, and those never reach the system's allocator.
+// SAFETY: the address of a buffer shows whether it is in huge pages or a short one, and those never reach the system's allocator.
 // All other memory is that allocator's. A buffer that is kept was given back by its user, is in
 // one slot, and leaves it in one exchange; so it has one user at a time. Each buffer whose size has a
 // number of steps has room for all of them, however it was allocated, and is only used again for
@@ -170,6 +170,11 @@ unsafe impl GlobalAlloc for Recycler {
             return buffer;
         }
         trimming::before_taking(layout.size());
+        if let Some(buffers) = short_buffers::serving(layout)
+            && let Some(buffer) = buffers.allocate(layout.size())
+        {
+            return buffer;
+        }
         if let Some(steps) = kept_steps(layout.size())
             && layout.align() <= ALIGNMENT
             && let Some(buffer) = self.reuse(steps)
@@ -184,6 +189,10 @@ unsafe impl GlobalAlloc for Recycler {
         if let Some(pages) = huge_pages::owner_of(buffer) {
             // SAFETY: the caller promises that this is the buffer's layout, and gives the buffer up.
             return unsafe { pages.free(buffer, layout.size()) };
+        }
+        if let Some(buffers) = short_buffers::owner_of(buffer) {
+            // SAFETY: as above.
+            return unsafe { buffers.free(buffer, layout.size()) };
         }
         if layout.size() > MAX_ALIGNED_ZEROS {
             sparse::remove(buffer);
@@ -201,6 +210,7 @@ unsafe impl GlobalAlloc for Recycler {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         if !(MAPPED..=MAX_ALIGNED_ZEROS).contains(&layout.size())
             && c_heap::is_aligned_anyway(layout.size(), layout.align())
+            && short_buffers::serving(layout).is_none()
         {
             trimming::before_taking(layout.size());
             let buffer = c_heap::allocate_zeros(layout.size());
@@ -220,10 +230,14 @@ unsafe impl GlobalAlloc for Recycler {
     }
 
     unsafe fn realloc(&self, buffer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller promises that `size` makes a valid layout.
+        let resized = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };
         // The system keeps the place in its page of a buffer with a mapping of its own, and gives any place to others.
         if (size < MAPPED || layout.size() >= MAPPED)
             && c_heap::is_aligned_anyway(size, layout.align())
             && huge_pages::owner_of(buffer).is_none()
+            && short_buffers::owner_of(buffer).is_none()
+            && short_buffers::serving(resized).is_none()
         {
             trimming::before_taking(size.saturating_sub(layout.size()));
             if layout.size() > MAX_ALIGNED_ZEROS {
@@ -232,10 +246,9 @@ unsafe impl GlobalAlloc for Recycler {
             // SAFETY: the buffer is of the C heap, and the caller makes the other promises.
             return unsafe { c_heap::resize(buffer, room(size)) };
         }
-        // SAFETY: the caller promises that `size` makes a valid layout. Both buffers have the bytes that are copied, and
-        // the old one is not used any more.
+        // SAFETY: both buffers have the bytes that are copied, and the old one is not used any more.
         unsafe {
-            let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+            let moved = self.alloc(resized);
             if !moved.is_null() {
                 moved.copy_from_nonoverlapping(buffer, layout.size().min(size));
                 self.dealloc(buffer, layout);
@@ -319,8 +332,11 @@ mod tests {
 
     #[test]
     fn buffers_keep_their_content_however_their_size_changes() {
+        short_buffers::enable();
         let sizes = [
             100,
+            1000,
+            20_000,
             200_000,
             MAPPED - 1,
             MAPPED,

@@ -1,9 +1,9 @@
-//! Records which MiBs ("slots") of a range of addresses are taken, and which buffers are kept for reuse. Pure, and never
+//! Records which equal parts ("slots") of a range of addresses are taken, and which buffers are kept for reuse. Pure, and never
 //! allocates, because the allocator uses it.
 
 use std::ops::Range;
 
-/// Size of a slot in bytes.
+/// Size in bytes of a slot in huge pages.
 pub(super) const SLOT: usize = 1 << 20;
 
 /// Slots in a huge page.

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 
-use super::allocator;
+use super::{allocator, overrun};
 
 /// Bytes that a thread allocates between two looks at the resident memory.
 // A cache can replace all of its content within a second, so a timer would come too late.
@@ -61,7 +61,7 @@ pub(super) fn trim_if_due() {
     let is_due = || {
         let limit = LIMIT.load(Relaxed);
         let allowed = limit.saturating_sub(YIELDED.load(Relaxed));
-        limit > 0 && own_memory() > ceiling(allowed, AFTER_TRIM.load(Relaxed))
+        limit > 0 && own_memory() > ceiling(allowed, after_trim())
     };
     if is_due() {
         // Other threads wait here, or they would take memory faster than one can give it back.
@@ -75,6 +75,12 @@ pub(super) fn trim_if_due() {
 /// Notes the memory that a trim has left.
 pub(super) fn note_trim() {
     AFTER_TRIM.store(own_memory(), Relaxed);
+    overrun::announce_trim();
+}
+
+/// Returns the resident bytes that the last trim has left.
+pub(super) fn after_trim() -> u64 {
+    AFTER_TRIM.load(Relaxed)
 }
 
 /// Returns the most resident bytes that cause no trim.

@@ -1,16 +1,17 @@
-//! Shrinks a cache while memory is short, and returns freed memory to the system.
+//! Shrinks a cache while memory is short or the process exceeds its limit, and returns freed memory to the system.
 
 use std::time::{Duration, Instant};
 
+use super::overrun::{self, Trims};
 use super::relief::{CacheAllowance, MemoryShortage};
 use super::system::SystemMemory;
-use super::{allocator, huge_pages, trimming};
+use super::{allocator, huge_pages, short_buffers, trimming};
 use crate::config::Size;
 
 /// Interval between two readings of the system's memory.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time after which unused huge pages go back to the system.
+/// Time after which unused huge pages go back to the system, and an overrun is measured again.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Bytes in which lent memory is counted, so that the cache is not resized for every change.
@@ -34,6 +35,7 @@ pub trait ShrinkableCache: Send + Sync + 'static {
 /// `least`. Runs until it is dropped.
 pub async fn watch(cache: impl ShrinkableCache, least: u64, most: u64) {
     huge_pages::keep_until_idle();
+    short_buffers::enable();
     // The limit of a process that has stated none is that of its cache.
     trimming::raise_limit(most);
     let mut watcher = MemoryWatcher {
@@ -41,12 +43,18 @@ pub async fn watch(cache: impl ShrinkableCache, least: u64, most: u64) {
         system: SystemMemory::detect(),
         allowance: CacheAllowance::new(least, most),
         most,
+        share: most,
+        room: most,
         limit: most,
         read_at: Instant::now(),
         released_at: Instant::now(),
     };
+    let trims = Trims::listen();
     loop {
-        tokio::time::sleep(READ_INTERVAL).await;
+        match &trims {
+            Some(trims) => _ = tokio::time::timeout(READ_INTERVAL, watcher.follow(trims)).await,
+            None => tokio::time::sleep(READ_INTERVAL).await,
+        }
         // The files of the system may take some milliseconds, and longer when memory is short.
         let turn = tokio::task::spawn_blocking(move || {
             watcher.check();
@@ -67,6 +75,10 @@ struct MemoryWatcher<C> {
     allowance: CacheAllowance,
     /// The limit of the cache while memory is not short.
     most: u64,
+    /// The part of its allowance that the cache has not lent.
+    share: u64,
+    /// The bytes that the rest of the process left to the cache at the last trim.
+    room: u64,
     /// The limit that the cache was given last.
     limit: u64,
     read_at: Instant,
@@ -75,6 +87,24 @@ struct MemoryWatcher<C> {
 }
 
 impl<C: ShrinkableCache> MemoryWatcher<C> {
+    /// Adjusts the limit of the cache after each trim. Never returns.
+    async fn follow(&mut self, trims: &Trims) {
+        loop {
+            trims.next().await;
+            self.room = overrun::room_for_cache(trimming::after_trim(), self.cache.used());
+            self.apply_limit();
+        }
+    }
+
+    /// Limits the cache to its share and its room.
+    fn apply_limit(&mut self) {
+        // Reads need some of the cache, however much other uses take.
+        let limit = (self.share.min(self.room)).max(self.allowance.allowed() / 4);
+        if std::mem::replace(&mut self.limit, limit) != limit {
+            self.cache.limit(limit);
+        }
+    }
+
     /// Reads the system's memory, adjusts the limit of the cache, and returns freed memory to the system.
     fn check(&mut self) {
         let (before, gave_way) = (self.allowance.allowed(), self.allowance.gives_way());
@@ -85,11 +115,8 @@ impl<C: ShrinkableCache> MemoryWatcher<C> {
         let used = self.cache.used() + lent;
         let shortage = self.allowance.update(readings, passed, used);
         let allowed = self.allowance.allowed();
-        // Reads need some of the cache, however much is lent.
-        let limit = allowed.saturating_sub(lent).max(allowed / 4);
-        if std::mem::replace(&mut self.limit, limit) != limit {
-            self.cache.limit(limit);
-        }
+        self.share = allowed.saturating_sub(lent);
+        self.apply_limit();
         match (gave_way, self.allowance.gives_way()) {
             (false, true) => warn_of_shortage(shortage.as_ref(), allowed),
             (true, false) => {
@@ -103,10 +130,13 @@ impl<C: ShrinkableCache> MemoryWatcher<C> {
             true => allocator::trim(),
             false => trimming::trim_if_due(),
         }
-        if self.released_at.elapsed() >= IDLE_INTERVAL
-            && let Some(pages) = huge_pages::reserved()
-        {
-            pages.release_idle();
+        if self.released_at.elapsed() >= IDLE_INTERVAL {
+            if self.room < self.share {
+                // Only a trim shows whether the cache may grow again.
+                allocator::trim();
+            } else if let Some(pages) = huge_pages::reserved() {
+                pages.release_idle();
+            }
             self.released_at = Instant::now();
         }
     }
