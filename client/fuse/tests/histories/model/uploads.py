@@ -29,6 +29,10 @@ class UploadRules(VersionRules):
             return
         if copy.is_in_doubt and self.choices.may(Allowance.FILE_IN_DOUBT):
             stored = self.world.names.get(copy.path)
+            if stored and copy.base is None and not copy.node.data and self.choices.may(Allowance.FILE_IN_DOUBT):
+                # A new file without bytes has nothing to keep.
+                copy.place = None
+                return
             if (stored.data if stored else None) != copy.base:
                 self.fail(copy, "ESTALE")
             copy.place = copy.path
