@@ -117,7 +117,8 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         """Tells whether a change may fail for lack of the version that it changes."""
         if copy.is_abandoned:
             return True
-        has_base = any(earlier.kind != "append" for earlier in copy.changes)
+        # The kernel may still have what was written through a mapping.
+        has_base = any(earlier.kind in ("write", "resize") for earlier in copy.changes)
         if change.kind == "append" or has_base:
             return False
         if copy.place is None and not copy.has_appender and change.kind != "map-write":

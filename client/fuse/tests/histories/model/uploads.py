@@ -103,6 +103,8 @@ class UploadRules(VersionRules):
         copy.mark_stored()
         copy.place = copy.path
         copy.is_moved_elsewhere = False
+        if copy.is_outdated and self.choices.may(Allowance.OWN_LINES_MOVE):
+            copy.rebase(self.world.names[copy.path])
 
     def place_appends(self, copy: Copy, old: str) -> str:
         """Returns the file with the appends of a copy that another host has overtaken."""
@@ -114,7 +116,7 @@ class UploadRules(VersionRules):
             is_certain = copy.place == copy.path and self.must_be_download(copy)
             if is_certain or self.choices.may(Allowance.SAME_DOWNLOAD):
                 return max(old, own, key=len)
-        if copy.place != copy.path or has_shrunk:
+        if copy.place != copy.path or has_shrunk or not old:
             # Its tail alone would be a wrong file.
             is_tail = copy.is_moved_elsewhere and bool(copy.base) and self.must_be_download(copy)
             if is_tail or self.choices.may(Allowance.DOWNLOAD_WAS_RENAMED):
