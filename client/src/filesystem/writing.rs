@@ -85,6 +85,18 @@ impl FileSystem {
         Box::pin(self.services.changing.open_for_writing(path, truncate))
     }
 
+    /// Sends the lines that handles on earlier versions of the normalized `path` have appended.
+    ///
+    /// # Errors
+    /// The errors of [`Draft::flush`].
+    #[doc(hidden)]
+    pub fn flush_earlier_appends<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(self.services.changing.drafts.flush_unlisted(path))
+    }
+
     /// Opens another handle on `draft`, whose base is the version that the normalized `path` has now.
     ///
     /// # Errors

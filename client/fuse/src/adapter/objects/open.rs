@@ -147,6 +147,7 @@ pub(super) async fn open_writer(mount: &Arc<MountState>, ino: INodeNo) -> Result
             return Ok(Writer::reopen(&draft));
         }
         // The draft comes up to date first. A later version would get a draft of its own otherwise.
+        (mount.fs.flush_earlier_appends(&path).await).map_err(failed)?;
         let found = open_latest(mount, &path, || mount.fs.look_up(&path)).await;
         if let Some(version) = found.map_err(failed)?.attr.and_then(|attr| attr.file_id)
             && version_switch::switch_or_detach(mount, ino.0, version).await
