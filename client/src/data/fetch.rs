@@ -200,6 +200,8 @@ impl DataService {
         let FetchPlan {
             mut here, flights, ..
         } = self.start_fetches(file, part, mode);
+        // The others could not be freed while this waits.
+        here.retain(|extent| extent.range().start < range.end && range.start < extent.range().end);
         for flight in flights {
             match timeout_at(deadline, flight.outcome_for_reader(deadline)).await {
                 Ok(Some(fetched)) => here.push(fetched?),

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_names::{NameFate, Sighting};
@@ -317,7 +317,7 @@ impl FileHandle {
                 let total = u64::from(len).min(self.file.size - offset) as usize;
                 let spans = [first, second].into_iter().chain(spans);
                 let _memory = self.memory_for_joining(total as u64).await;
-                let mut whole = BytesMut::with_capacity(total);
+                let mut whole = BytesMut::zeroed(total);
                 Box::pin(self.gather(spans, &mut whole, mode, deadline, &mut counted)).await?;
                 whole.freeze()
             }
@@ -342,24 +342,25 @@ impl FileHandle {
     async fn gather(
         &self,
         spans: impl Iterator<Item = PieceSpan> + Send,
-        out: &mut (impl BufMut + Send),
+        mut out: &mut [u8],
         mode: FetchMode,
         deadline: Instant,
         counted: &mut OriginBytes,
     ) -> Result<(), ClientError> {
         let fetch = |span: PieceSpan| {
             let (service, file) = (Arc::clone(&self.service), Arc::clone(&self.file));
+            let place;
+            (place, out) = std::mem::take(&mut out).split_at_mut(span.len as usize);
             async move {
-                service
-                    .data
-                    .read_part(&file, part(span), mode, deadline)
-                    .await
+                let read = service.data.read_part(&file, part(span), mode, deadline);
+                read.await.map(|part| (part, place))
             }
         };
         let fetched: Vec<_> = spans.map(fetch).collect();
-        let mut parts = stream::iter(fetched).buffered(PARALLEL_PIECES);
-        while let Some(part) = parts.try_next().await? {
-            part.copy_out(out, counted);
+        // A part that waited for those before it would keep its whole piece from being freed.
+        let mut parts = stream::iter(fetched).buffer_unordered(PARALLEL_PIECES);
+        while let Some((part, mut place)) = parts.try_next().await? {
+            part.copy_out(&mut place, counted);
         }
         Ok(())
     }

@@ -131,12 +131,12 @@ impl FileHandle {
     }
 
     /// Fills `out`, which lies within the file, through the memory tier.
-    async fn fetch_into(&self, offset: u64, mut out: &mut [u8]) -> Result<(), ClientError> {
+    async fn fetch_into(&self, offset: u64, out: &mut [u8]) -> Result<(), ClientError> {
         let (cluster, len, started) = (&self.service.cluster, out.len() as u32, Instant::now());
         let mode = self.read_ahead(offset, len, ReadState::Open);
         let (spans, deadline) = (self.plan(offset, len), started + cluster.config.deadline);
         let mut counted = OriginBytes::default();
-        let gathered = self.gather(spans, &mut out, mode, deadline, &mut counted);
+        let gathered = self.gather(spans, out, mode, deadline, &mut counted);
         let gathered = gathered.await;
         self.count_read(counted);
         self.file.account.count_wait(started.elapsed());
