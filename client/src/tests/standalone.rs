@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::TryStreamExt as _;
+use futures::{FutureExt as _, TryStreamExt as _};
 use millpond_proto::ErrorKind;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -92,6 +92,24 @@ async fn a_read_larger_than_the_memory_of_the_client_works() {
     assert!(got == data[3..]);
     assert_eq!(fs.sources().total(), 40 * MIB - 3);
     assert!(fs.services.data.memory.live_bytes() <= 8 * MIB);
+}
+
+#[tokio::test]
+async fn a_read_that_waits_for_one_piece_keeps_no_other_from_being_freed() {
+    let (store, uri) = fresh_store();
+    let data = pattern(1, 20 * MIB);
+    store.put("big", data.clone());
+    let fs = standalone(&uri, small()).await;
+    let (file, service) = (fs.open("/big").await.unwrap(), &fs.services.data);
+    file.read(10 * MIB, 8192).await.unwrap();
+    let take = || tokio::task::unconstrained(service.budget.take_demand(4096)).now_or_never();
+    let all_transfers: Vec<_> = std::iter::from_fn(take).collect();
+    let mut across = std::pin::pin!(file.read(10 * MIB - 4096, 8192));
+    assert!(futures::poll!(&mut across).is_pending());
+    service.memory.clear();
+    assert_eq!(service.memory.live_bytes(), 0);
+    drop(all_transfers);
+    assert!(across.await.unwrap() == expected(&data, 10 * MIB - 4096, 8192));
 }
 
 #[tokio::test]
