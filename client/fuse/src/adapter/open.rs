@@ -58,7 +58,8 @@ pub(super) fn open(
     let request = async move {
         let opened = match file {
             Stored::Object(object) if writes => {
-                Box::pin(objects::open_for_writing(&task, object)).await
+                let appends = flags.0 & libc::O_APPEND != 0;
+                Box::pin(objects::open_for_writing(&task, object, appends)).await
             }
             Stored::Object(object) => objects::open_for_reading(&task, object).await,
             Stored::Volume(file) => {

@@ -12,7 +12,7 @@ use crate::adapter::attempt::Attempt;
 use crate::adapter::entry::{self, KernelEntry};
 use crate::adapter::open::{open_draft, open_stored, register_draft_open, undo_open};
 use crate::adapter::resolve::ObjectIno;
-use crate::adapter::{setid_bits, sqlite_wal};
+use crate::adapter::{close, setid_bits, sqlite_wal};
 use crate::inode::Event;
 use crate::kernel_cache::files;
 use crate::lock_scope;
@@ -94,8 +94,12 @@ fn open_unless_other(
 pub(in crate::adapter) async fn open_for_writing(
     mount: &Arc<MountState>,
     object: ObjectIno,
+    appends: bool,
 ) -> Result<FuseFile, Errno> {
     let ino = INodeNo(object.get());
+    if appends {
+        settle_exclusive_creation(mount, ino.0).await?;
+    }
     // Another host has removed the file. After ESTALE the kernel looks the name up again, and
     // creates the file if the program has asked for that.
     let stale_if_gone = |errno| match errno {
@@ -109,6 +113,21 @@ pub(in crate::adapter) async fn open_for_writing(
         version_switch::switch_or_detach(mount, ino.0, version).await;
     }
     open_draft(mount, ino, draft, Some(writer))
+}
+
+/// Uploads the file of `ino` if it was made with `O_EXCL` and is still empty, as a rotated log is.
+/// Lines in its draft would be given up with it if another host stores its own first. Fails with
+/// `ESTALE` if that has happened, so that the kernel opens the other file.
+async fn settle_exclusive_creation(mount: &Arc<MountState>, ino: u64) -> Result<(), Errno> {
+    let draft = mount.inodes.lock().draft(ino);
+    let Some(draft) = draft.filter(|it| it.must_be_new() && it.size() == 0) else {
+        return Ok(());
+    };
+    let flushing = async { draft.flush().await.map(drop) };
+    match Box::pin(close::update_inode(mount, ino, &draft, flushing)).await {
+        Err(_) if draft.is_given_up() => Err(Errno::ESTALE),
+        sent => sent.map_err(|error| log_failure("open", &error)),
+    }
 }
 
 /// Fails with `ESTALE` if the name of `ino` goes back to the inode that is writing `draft`. The

@@ -21,7 +21,16 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         for copy in self.own_copies():
             if copy.place == path and copy.is_outdated and not copy.is_dirty and self.world.descriptors_of(copy):
                 self.may_follow(copy)
+        if self.step.has("append") and not self.step.has("excl"):
+            self.settle_exclusive_creation(path)
         return self.open_file(path)
+
+    def settle_exclusive_creation(self, path: str) -> None:
+        for copy in self.own_copies():
+            is_due = copy.place == path and copy.is_exclusive and not copy.node.data
+            if is_due and (copy.is_current or self.choices.may(Allowance.APPENDER_UPLOADS)):
+                with suppress(Refusal):
+                    self.upload(copy)
 
     def open_file(self, path: str) -> Answer:
         node = self.find_to_open()

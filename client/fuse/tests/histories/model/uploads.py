@@ -29,8 +29,7 @@ class UploadRules(VersionRules):
             return
         if copy.is_in_doubt and self.choices.may(Allowance.FILE_IN_DOUBT):
             stored = self.world.names.get(copy.path)
-            if stored and copy.base is None and not copy.node.data and self.choices.may(Allowance.FILE_IN_DOUBT):
-                # A new file without bytes has nothing to keep.
+            if stored and copy.base is None and not copy.node.data and self.choices.may(Allowance.NOTHING_TO_KEEP):
                 copy.place = None
                 return
             if (stored.data if stored else None) != copy.base:
@@ -116,7 +115,7 @@ class UploadRules(VersionRules):
             is_certain = copy.place == copy.path and self.must_be_download(copy)
             if is_certain or self.choices.may(Allowance.SAME_DOWNLOAD):
                 return max(old, own, key=len)
-        if copy.place != copy.path or has_shrunk or not old:
+        if copy.place != copy.path or has_shrunk or copy.path not in self.world.names:
             # Its tail alone would be a wrong file.
             is_tail = copy.is_moved_elsewhere and bool(copy.base) and self.must_be_download(copy)
             if is_tail or self.choices.may(Allowance.DOWNLOAD_WAS_RENAMED):

@@ -155,6 +155,12 @@ impl Draft {
         self.state().identity.unlinked().is_some()
     }
 
+    /// Reports whether the file was created exclusively, and the store has yet to confirm that.
+    #[doc(hidden)]
+    pub fn must_be_new(&self) -> bool {
+        self.state().exclusive
+    }
+
     /// Reports whether the file was removed or replaced, by this client or by another.
     #[doc(hidden)]
     pub fn is_removed(&self) -> bool {
