@@ -104,6 +104,8 @@ class UploadRules(VersionRules):
         copy.is_moved_elsewhere = False
         if copy.is_outdated and self.choices.may(Allowance.OWN_LINES_MOVE):
             copy.rebase(self.world.names[copy.path])
+            # A later open need not share it.
+            copy.is_outdated = True
 
     def place_appends(self, copy: Copy, old: str) -> str:
         """Returns the file with the appends of a copy that another host has overtaken."""
