@@ -64,7 +64,10 @@ impl MountMemory {
     /// Returns the output lines.
     pub(super) fn lines(&self) -> Vec<String> {
         let short = match self.cache_limit < self.cache_capacity {
-            true => format!(", {} while memory is short", human(self.cache_limit)),
+            true => format!(
+                ", but {} while other uses or programs need the memory",
+                human(self.cache_limit)
+            ),
             false => String::new(),
         };
         let mut lines = vec![
@@ -127,11 +130,11 @@ mod tests {
         let parts = memory.cached + memory.reading + memory.writing + memory.metadata;
         assert_eq!(parts + (60 + 30 + 20) * MIB, memory.resident);
         let text = memory.lines().join("\n");
-        assert!(!text.contains("is short"), "{text}");
+        assert!(!text.contains("while other uses"), "{text}");
         stats.client.memory.tier_limit = 100 * MIB;
         stats.allocated_bytes = None;
         let text = MountMemory::of(&stats).lines().join("\n");
-        assert!(text.contains("100.0 MiB while memory is short"), "{text}");
+        assert!(text.contains("100.0 MiB while other uses"), "{text}");
         assert!(!text.contains("allocator"), "{text}");
     }
 }

@@ -6,6 +6,12 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+/// The rule aims below the limit by this fraction of it, since a process grows on until the next trim.
+const HEADROOM_DIVISOR: u64 = 16;
+
+/// Most bytes by which it aims below the limit.
+const MAX_HEADROOM: u64 = 32 << 20;
+
 /// The limit that the user has given the process, in bytes; 0 if there is none.
 static LIMIT: AtomicU64 = AtomicU64::new(0);
 
@@ -40,7 +46,9 @@ pub(super) fn announce_trim() {
 
 /// Returns the most bytes for a cache that held `used` of the `resident` bytes that a trim has left.
 pub(super) fn room_for_cache(resident: u64, used: u64) -> u64 {
-    (LIMIT.load(Relaxed) + BEYOND_LIMIT.load(Relaxed) + used).saturating_sub(resident)
+    let limit = LIMIT.load(Relaxed);
+    let aim = limit - (limit / HEADROOM_DIVISOR).min(MAX_HEADROOM);
+    (aim + BEYOND_LIMIT.load(Relaxed) + used).saturating_sub(resident)
 }
 
 impl Trims {

@@ -17,7 +17,7 @@ const CHECK_BYTES: usize = 1 << 20;
 
 /// Bytes by which a process must have grown since the last trim.
 // Otherwise one that needs more than its limit would trim all the time.
-const MIN_GROWTH: u64 = 8 << 20;
+pub(super) const MIN_GROWTH: u64 = 8 << 20;
 
 /// The limit of the process in bytes; 0 while it has none.
 static LIMIT: AtomicU64 = AtomicU64::new(0);

@@ -91,8 +91,13 @@ impl<C: ShrinkableCache> MemoryWatcher<C> {
     async fn follow(&mut self, trims: &Trims) {
         loop {
             trims.next().await;
-            self.room = overrun::room_for_cache(trimming::after_trim(), self.cache.used());
+            let (used, before) = (self.cache.used(), self.limit);
+            self.room = overrun::room_for_cache(trimming::after_trim(), used);
             self.apply_limit();
+            // Otherwise the process would grow on, while the allocator keeps what was evicted.
+            if self.limit + trimming::MIN_GROWTH <= used.min(before) {
+                allocator::trim();
+            }
         }
     }
 
