@@ -411,6 +411,10 @@ impl ChangeService {
             notes.into_iter().flatten().collect()
         };
         let checked = async {
+            // A file that another host has taken while this call waited must not get the new name.
+            for draft in self.drafts.at_and_below(&source.path) {
+                draft.check_heard_name();
+            }
             if change::parent(&source.path) != change::parent(&target.path) {
                 Box::pin(self.check_parent_in_turn(target)).await?;
             }
