@@ -18,6 +18,7 @@ class Allowance(Enum):
     FOLLOWS_LOCKED_FILE = CALLS, "follows what other hosts write in place also between locks"
     OWN_LINES_MOVE = SEMANTICS, "it sees that host's new lines right behind the version that the host knows"
     OWN_DATA_OR_THEIRS = SEMANTICS, "it sees written data at once, through any descriptor or mapping"
+    OLD_VERSION_IS_ANOTHER_CLIENT = SEMANTICS, "counts as another client until its next upload"
     NOBODY_HAS_HEARD = SEMANTICS, "if neither the mount's process nor any running cache node remembers it"
     FILE_IN_DOUBT = SEMANTICS, "are uploaded if the store still has the version that was opened or last uploaded"
     NOTHING_TO_KEEP = SEMANTICS, "A new file without bytes has nothing to keep, and is dropped in place of that failure"

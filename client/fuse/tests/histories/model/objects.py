@@ -243,7 +243,13 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             return
         # A file that was written without a lock still wins as a whole.
         is_unlocked = any(not change.is_locked and change.kind != "append" for change in copy.changes)
-        if not (is_unlocked and self.choices.may(Allowance.WHOLE_FILE_OR_RANGES)):
+        if is_unlocked and self.choices.may(Allowance.WHOLE_FILE_OR_RANGES):
+            return
+        has_unsent_twin = copy.is_outdated and any(twin.is_dirty for twin in self.twins(copy))
+        if has_unsent_twin and self.choices.may(Allowance.OLD_VERSION_IS_ANOTHER_CLIENT):
+            copy.rebase(stored)
+            copy.is_outdated = True
+        else:
             self.follow(copy, stored)
 
     def after_loss(self, descriptor: Descriptor[Copy]) -> None:
