@@ -1,6 +1,7 @@
 //! Write-back through the gateway, clients without credentials, and the CSI driver.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::process::Stdio;
 
 use millpond_process::ready;
@@ -113,6 +114,42 @@ fn a_gateway_puts_copies_lists_and_deletes_before_the_store_has_anything() {
     };
     check();
     pond.assert_ships(&tree_of(&[("copies/", b""), ("copies/b", b"second")]));
+    check();
+}
+
+#[test]
+fn a_new_mode_keeps_a_directory_whose_last_key_is_deleted_before_shipping() {
+    let Some(pond) = Fixture::without_write_back(1, 2, &[]) else {
+        return;
+    };
+    pond.set_option("posix_attributes=full");
+    let pond = pond.with_layout("2");
+    let gateway = Gateway::start(&pond);
+    pond.block_shipping();
+    let set_mode =
+        |path| fs::set_permissions(pond.at(path), Permissions::from_mode(0o700)).unwrap();
+    for key in ["kept/inner/a", "gone/a", "file/a"] {
+        gateway.expect(200, &format!("PUT {key}"), &[], b"1");
+    }
+    set_mode("kept/inner");
+    for key in ["kept/inner/a", "gone/a", "file/a"] {
+        gateway.expect(204, &format!("DELETE {key}"), &[], b"");
+    }
+    // The mode of a file that has taken a directory's name brings no directory back.
+    gateway.expect(200, "PUT file", &[], b"2");
+    gateway.expect(200, "PUT later", &[], b"3");
+    set_mode("file");
+    let check = || {
+        pond.run(&["fs", "refresh", "-r", "/data"]);
+        let inner = fs::metadata(pond.at("kept/inner")).unwrap();
+        assert_eq!((inner.is_dir(), inner.mode() & 0o777), (true, 0o700));
+        assert_eq!(fs::read_dir(pond.at("kept")).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(pond.at("kept/inner")).unwrap().count(), 0);
+        assert_eq!(fs::read(pond.at("file")).unwrap(), b"2");
+        assert!(!pond.at("gone").exists());
+    };
+    check();
+    pond.flush();
     check();
 }
 

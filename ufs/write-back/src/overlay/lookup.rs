@@ -7,7 +7,7 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_proto::path::join;
 use millpond_ufs::ufs::EntryStream;
 use millpond_ufs::{Metadata, NamePage, UfsEntry, UfsError};
-use millpond_write_log::{Change, Expected, Record, WriteLog, ancestors};
+use millpond_write_log::{Change, Expected, Record, RecordState, WriteLog, ancestors};
 
 use super::logged::{Logged, last_known};
 use super::outage::{Answer, store_is_down};
@@ -117,7 +117,8 @@ impl WriteBackUfs {
             (
                 logged,
                 last_known(log, path).cloned(),
-                pending_below(log, path).any(|(_, record)| !record.change.is_removal()),
+                pending_below(log, path).any(|(_, record)| !record.change.is_removal())
+                    || awaits_marker(log, path),
                 covers(log, split(path).0),
             )
         });
@@ -258,6 +259,7 @@ impl WriteBackUfs {
             let is_made = log
                 .latest(dir)
                 .is_some_and(|it| it.is_pending() && it.change == Change::MakeDir);
+            let is_made = is_made || awaits_marker(log, dir);
             (pending_names(log, dir, ""), covers(log, dir), is_made)
         });
         let pending = pending?;
@@ -339,10 +341,22 @@ pub(super) fn pending_below<'a>(
         .into_iter()
         .flat_map(|_| log.pending());
     let members = candidates.filter_map(move |record| Some((below(dir, &record.path)?, record)));
-    members.filter(|(_, record)| {
-        log.latest(&record.path)
-            .is_some_and(|latest| latest.number == record.number)
+    members.filter(|(_, record)| match record.change {
+        Change::SetAttributes => awaits_marker(log, &record.path),
+        _ => (log.latest(&record.path)).is_some_and(|latest| latest.number == record.number),
     })
+}
+
+/// Reports whether a pending change of attributes keeps a directory at `path` that the store may
+/// not have yet. Its shipping makes a marker, so the directory outlasts the files that made it.
+fn awaits_marker(log: &WriteLog, path: &str) -> bool {
+    let was_unshipped_at = |member: &str, number: u64| {
+        let mut history = log.history(member);
+        let last = history.find(|it| it.number < number && it.state != RecordState::Skipped);
+        last.is_some_and(|it| it.is_pending() && !it.change.is_removal())
+    };
+    let mut amendments = log.amendments(path, u64::MAX).filter(|it| it.is_pending());
+    amendments.any(|it| (log.paths_below(path)).any(|member| was_unshipped_at(member, it.number)))
 }
 
 /// Reports whether a record waits for `path`, or for something below it.
@@ -376,6 +390,7 @@ fn pending_names(log: &WriteLog, dir: &str, start: &str) -> Result<BTreeMap<Stri
     let (mut names, mut parents) = (BTreeMap::new(), HashSet::new());
     for (path, record) in pending_below(log, dir).filter(|(path, _)| path.starts_with(start)) {
         match path.split_once('/') {
+            None if record.change == Change::SetAttributes => _ = parents.insert(path),
             None => _ = names.insert(path.to_owned(), Pending::Entry(metadata_of(record)?)),
             Some((name, _)) if !record.change.is_removal() => _ = parents.insert(name),
             Some(_) => {}
