@@ -116,6 +116,8 @@ pub use error::{UfsError, UfsOp};
 pub use hub::ContentHasher;
 pub use metadata::{EntryKind, Metadata, NamePage, SortedKeys, UfsEntry};
 pub use metrics::UfsMetrics;
+#[doc(hidden)]
+pub use object::posix::default_permissions;
 pub use open::{open, open_limited};
 pub use options::{OptionSpec, all_options, known_options};
 pub use ufs::{Ufs, probe, read_to_bytes};

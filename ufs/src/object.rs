@@ -30,7 +30,7 @@ mod paged_keys;
 mod pager;
 mod parts;
 mod permanent_refusal;
-mod posix;
+pub(crate) mod posix;
 mod refusal_text;
 mod rename;
 mod resolver;

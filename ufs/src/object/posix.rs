@@ -218,7 +218,7 @@ const fn type_bits(kind: EntryKind) -> u32 {
 }
 
 /// Returns the permissions of a new object of `kind` if its creator gives none.
-const fn default_permissions(kind: EntryKind) -> u32 {
+pub const fn default_permissions(kind: EntryKind) -> u32 {
     match kind {
         EntryKind::File | EntryKind::Special(_) => 0o644,
         EntryKind::Directory => 0o755,

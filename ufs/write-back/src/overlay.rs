@@ -38,6 +38,7 @@ use millpond_proto::Mount;
 use millpond_ufs::Ufs;
 use millpond_write_log::Layout;
 
+pub(crate) use self::logged::awaits_marker;
 use self::marking::Marks;
 use self::outage::StoreWatch;
 use crate::{Cluster, LogCopy};

@@ -3,6 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::process::Stdio;
+use std::time::{Duration, SystemTime};
 
 use millpond_process::ready;
 use millpond_s3_fixture::{HttpReply, S3Client};
@@ -118,13 +119,15 @@ fn a_gateway_puts_copies_lists_and_deletes_before_the_store_has_anything() {
 }
 
 #[test]
-fn a_new_mode_keeps_a_directory_whose_last_key_is_deleted_before_shipping() {
+fn new_attributes_keep_a_directory_whose_last_key_is_deleted_before_shipping() {
     let Some(pond) = Fixture::without_write_back(1, 2, &[]) else {
         return;
     };
     pond.set_option("posix_attributes=full");
     let pond = pond.with_layout("2");
     let gateway = Gateway::start(&pond);
+    gateway.expect(200, "PUT shipped/a", &[], b"1");
+    pond.flush();
     pond.block_shipping();
     let set_mode =
         |path| fs::set_permissions(pond.at(path), Permissions::from_mode(0o700)).unwrap();
@@ -135,6 +138,12 @@ fn a_new_mode_keeps_a_directory_whose_last_key_is_deleted_before_shipping() {
     for key in ["kept/inner/a", "gone/a", "file/a"] {
         gateway.expect(204, &format!("DELETE {key}"), &[], b"");
     }
+    // The store has this directory until the deletion is shipped, which is before its new time.
+    gateway.expect(204, "DELETE shipped/a", &[], b"");
+    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000);
+    let shipped = fs::File::open(pond.at("shipped")).unwrap();
+    shipped.set_modified(time).unwrap();
+    assert_eq!(shipped.metadata().unwrap().modified().unwrap(), time);
     // The mode of a file that has taken a directory's name brings no directory back.
     gateway.expect(200, "PUT file", &[], b"2");
     gateway.expect(200, "PUT later", &[], b"3");
@@ -147,6 +156,7 @@ fn a_new_mode_keeps_a_directory_whose_last_key_is_deleted_before_shipping() {
         assert_eq!(fs::read_dir(pond.at("kept/inner")).unwrap().count(), 0);
         assert_eq!(fs::read(pond.at("file")).unwrap(), b"2");
         assert!(!pond.at("gone").exists());
+        assert!(pond.at("shipped").is_dir());
     };
     check();
     pond.flush();

@@ -21,7 +21,7 @@ use super::lease::Lease;
 use super::sending::part_len;
 use crate::details::{Amendment, Details, is_same_content, state_of};
 use crate::failure::{Failure, Result, if_found};
-use crate::overlay::split;
+use crate::overlay::{awaits_marker, split};
 use crate::shared_dir::{check_mark, drop_foreign_owner, parent_time};
 use crate::write_id::{is_id_for, write_id_at};
 
@@ -201,8 +201,20 @@ impl Shipment<'_> {
         let is_meant = |there: &Metadata| {
             there.is_directory() || self.record.claim().is_some() || is_expected(expected, there)
         };
-        if if_found(store.stat(path).await)?.filter(is_meant).is_none() {
-            return Ok(None);
+        let needs_marker = || {
+            !store.abilities().local_files && self.shipper.log.read(|log| awaits_marker(log, path))
+        };
+        match if_found(store.stat(path).await)? {
+            Some(there) if is_meant(&there) => {}
+            // The directory has gone with a key whose deletion was shipped before.
+            None if needs_marker() => {
+                let none = Attributes::default();
+                match self.lease.within(store.create_dir(path, &none)).await {
+                    Err(error) if is_in_the_way(&error) => {}
+                    made => made?,
+                }
+            }
+            _ => return Ok(None),
         }
         let Amendment {
             mut change, tags, ..

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use millpond_ufs::Metadata;
-use millpond_write_log::{Record, WriteLog, ancestors};
+use millpond_ufs::{Metadata, default_permissions};
+use millpond_write_log::{Expected, Record, WriteLog, ancestors};
 
 use super::WriteBackUfs;
 use crate::details::{Amendment, is_same_content, stored_version};
@@ -97,8 +97,25 @@ impl Logged {
         }
         if metadata.is_directory() {
             metadata.mtime = self.dir_time.or(metadata.mtime);
+            if self.is_amended() {
+                // Its marker will have a mode, and mounts show a time that was set only beside one.
+                (metadata.mode).get_or_insert_with(|| default_permissions(metadata.kind));
+            }
         }
     }
+}
+
+/// Reports whether a pending change of attributes keeps a directory at `path`. Its shipping makes a
+/// marker, so the directory outlasts the keys below it that the log puts and deletes.
+pub(crate) fn awaits_marker(log: &WriteLog, path: &str) -> bool {
+    let amendments = || log.amendments(path, u64::MAX);
+    let is_file = || {
+        log.latest(path).is_some_and(|it| it.content().is_some())
+            || amendments().any(|it| matches!(it.replaces, Expected::Version(_)))
+    };
+    amendments().next().is_some_and(|it| it.is_pending())
+        && log.paths_below(path).next().is_some()
+        && !is_file()
 }
 
 /// Returns the record that answers for `path` while the store is down. None does after a change in

@@ -7,9 +7,9 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_proto::path::join;
 use millpond_ufs::ufs::EntryStream;
 use millpond_ufs::{Metadata, NamePage, UfsEntry, UfsError};
-use millpond_write_log::{Change, Expected, Record, RecordState, WriteLog, ancestors};
+use millpond_write_log::{Change, Expected, Record, WriteLog, ancestors};
 
-use super::logged::{Logged, last_known};
+use super::logged::{Logged, awaits_marker, last_known};
 use super::outage::{Answer, store_is_down};
 use super::{WriteBackUfs, below, split};
 use crate::details::{metadata_of, state_of};
@@ -342,21 +342,16 @@ pub(super) fn pending_below<'a>(
         .flat_map(|_| log.pending());
     let members = candidates.filter_map(move |record| Some((below(dir, &record.path)?, record)));
     members.filter(|(_, record)| match record.change {
-        Change::SetAttributes => awaits_marker(log, &record.path),
+        // Only the last one counts, so that each path is examined once.
+        Change::SetAttributes => {
+            let mut amendments = log.amendments(&record.path, u64::MAX);
+            amendments
+                .next()
+                .is_some_and(|last| last.number == record.number)
+                && awaits_marker(log, &record.path)
+        }
         _ => (log.latest(&record.path)).is_some_and(|latest| latest.number == record.number),
     })
-}
-
-/// Reports whether a pending change of attributes keeps a directory at `path` that the store may
-/// not have yet. Its shipping makes a marker, so the directory outlasts the files that made it.
-fn awaits_marker(log: &WriteLog, path: &str) -> bool {
-    let was_unshipped_at = |member: &str, number: u64| {
-        let mut history = log.history(member);
-        let last = history.find(|it| it.number < number && it.state != RecordState::Skipped);
-        last.is_some_and(|it| it.is_pending() && !it.change.is_removal())
-    };
-    let mut amendments = log.amendments(path, u64::MAX).filter(|it| it.is_pending());
-    amendments.any(|it| (log.paths_below(path)).any(|member| was_unshipped_at(member, it.number)))
 }
 
 /// Reports whether a record waits for `path`, or for something below it.
