@@ -42,7 +42,7 @@ pub(crate) async fn follow_changes(
         let Some(first) = first else {
             return;
         };
-        let mut batch = HashSet::from([first]);
+        let mut batch = vec![first];
         batch.extend(std::iter::from_fn(|| changes.try_next()));
         apply_changes(&mount, batch).await;
         changes.confirm();
@@ -54,7 +54,7 @@ pub(crate) async fn follow_changes(
 pub(crate) fn invalidate_everything(mount: &Arc<MountState>) {
     let task = Arc::clone(mount);
     mount.spawn_service(async move {
-        apply_changes(&task, HashSet::from([PathChange::everything()])).await;
+        apply_changes(&task, vec![PathChange::everything()]).await;
     });
 }
 
@@ -63,12 +63,13 @@ pub(crate) fn invalidate_everything(mount: &Arc<MountState>) {
 /// Most paths need only their attributes dropped, which takes no lock: the kernel asks for them
 /// before each use, and looks the name up again if they are another file's. Pages belong to a
 /// version, and are dropped when another one is opened.
-async fn apply_changes(mount: &Arc<MountState>, changes: HashSet<PathChange>) {
+async fn apply_changes(mount: &Arc<MountState>, changes: Vec<PathChange>) {
     let task = Arc::clone(mount);
     let dropped = mount.spawn_blocking(move || {
-        let affected = changes
-            .iter()
-            .flat_map(|change| find_affected(&task, change));
+        // The times of directories depend on the order, so the last of equal changes counts.
+        let mut seen = HashSet::new();
+        let last: Vec<_> = changes.iter().rev().filter(|it| seen.insert(*it)).collect();
+        let affected = (last.into_iter().rev()).flat_map(|change| find_affected(&task, change));
         drop_attributes_of(&task, affected.collect())
     });
     let Some(by_name) = dropped.await.ok().filter(|by_name| !by_name.is_empty()) else {
