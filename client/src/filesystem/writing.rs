@@ -97,7 +97,7 @@ impl FileSystem {
         Box::pin(self.services.changing.drafts.flush_unlisted(path))
     }
 
-    /// Opens another handle on `draft`, whose base is the version that the normalized `path` has now.
+    /// Opens another handle on `draft`, whose base the normalized `path` has now, with `attr`.
     ///
     /// # Errors
     /// Refused as `ReadOnly`. `Stale` if that is another file.
@@ -106,8 +106,9 @@ impl FileSystem {
         &'a self,
         path: &'a str,
         draft: &'a Arc<Draft>,
+        attr: &'a Attr,
     ) -> BoxFuture<'a, Result<Writer, ClientError>> {
-        Box::pin(self.services.changing.reopen(path, draft))
+        Box::pin(self.services.changing.reopen(path, draft, attr))
     }
 
     /// Cuts the file `path` to `size`, or extends it with zeros. The store has the new size when this returns, unless

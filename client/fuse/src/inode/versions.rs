@@ -182,7 +182,9 @@ impl InodeTable {
         draft: &Arc<Draft>,
         event: fn(Option<FileId>) -> Event,
     ) -> Result<Actions, Replaced> {
-        let is_replaced = self.is_replaced(ino);
+        // No name leads to a file that this mount has removed, so another look-up would not help.
+        let is_nameless = |open: Arc<Draft>| Arc::ptr_eq(&open, draft) && draft.path().is_none();
+        let is_replaced = self.is_replaced(ino) && !self.draft(ino).is_some_and(is_nameless);
         let inode = self.inodes.get_mut(&ino).ok_or(Replaced)?;
         if is_replaced {
             return Err(Replaced);

@@ -3,6 +3,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
@@ -90,6 +91,28 @@ fn a_file_is_in_the_store_when_it_is_closed() {
     assert_eq!(errno(File::create_new(rig.path("new"))), libc::EEXIST);
     drop(open);
     assert_eq!(errno(File::create_new(rig.path("small"))), libc::EEXIST);
+}
+
+#[test]
+fn a_removed_file_is_opened_again_through_its_descriptor() {
+    let (_store, uri) = local();
+    let Some(rig) = Rig::writable(&uri) else {
+        return;
+    };
+    let path = rig.path("temporary");
+    for is_writable in [true, false] {
+        std::fs::write(&path, "one").unwrap();
+        let mut options = OpenOptions::new();
+        let file = options.read(true).write(is_writable).open(&path).unwrap();
+        std::fs::remove_file(&path).unwrap();
+        std::fs::write(&path, "another file").unwrap();
+        let again = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let mut appender = OpenOptions::new().append(true).open(&again).unwrap();
+        appender.write_all(b" two").unwrap();
+        drop(appender);
+        assert_eq!(std::fs::read_to_string(&again).unwrap(), "one two");
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "another file");
+    }
 }
 
 #[test]

@@ -111,11 +111,12 @@ impl ChangeService {
         Ok(writer)
     }
 
-    /// Opens another handle on `draft`, whose base is the version that `path` has now.
+    /// Opens another handle on `draft`, whose base `path` has now, with `attr`.
     pub(crate) async fn reopen(
         &self,
         path: &str,
         draft: &Arc<Draft>,
+        attr: &Attr,
     ) -> Result<Writer, ClientError> {
         self.cluster.writable_target("write", path).await?;
         self.begin_open(path).await?;
@@ -124,6 +125,7 @@ impl ChangeService {
                 path: path.to_owned(),
             });
         }
+        draft.show_attributes(attr);
         self.drafts.list(path, draft);
         Ok(Writer::reopen(draft))
     }
@@ -228,6 +230,7 @@ impl ChangeService {
         self.check_draft_name(&target.path).await;
         let is_same = |there: &Draft| may_share(there, purpose) && there.stands_for(id);
         let joined = self.drafts.join_or_insert(&target.path, draft, is_same);
+        joined.show_attributes(&attr);
         Ok(Writer::of(joined))
     }
 

@@ -38,6 +38,10 @@ pub(in crate::adapter) async fn open_for_reading(
         )
     };
     if let Some(draft) = &written {
+        // A file that this mount has removed can be opened again through `/dev/fd`.
+        if draft.path().is_none() {
+            return open_draft(mount, ino, Arc::clone(draft), None);
+        }
         if Box::pin(same_file::detach_unlinked_draft(mount, ino.0, draft)).await {
             return Err(Errno::ESTALE);
         }
@@ -115,12 +119,12 @@ pub(in crate::adapter) async fn open_for_writing(
     open_draft(mount, ino, draft, Some(writer))
 }
 
-/// Uploads the file of `ino` if it was made with `O_EXCL` and is still empty, as a rotated log is.
+/// Uploads the file of `ino` if it was made with `O_EXCL`, as a rotated log is, and is not stored yet.
 /// Lines in its draft would be given up with it if another host stores its own first. Fails with
 /// `ESTALE` if that has happened, so that the kernel opens the other file.
 async fn settle_exclusive_creation(mount: &Arc<MountState>, ino: u64) -> Result<(), Errno> {
     let draft = mount.inodes.lock().draft(ino);
-    let Some(draft) = draft.filter(|it| it.must_be_new() && it.size() == 0) else {
+    let Some(draft) = draft.filter(|it| it.must_be_new()) else {
         return Ok(());
     };
     let flushing = async { draft.flush().await.map(drop) };
@@ -168,11 +172,12 @@ pub(super) async fn open_writer(mount: &Arc<MountState>, ino: INodeNo) -> Result
         // The draft comes up to date first. A later version would get a draft of its own otherwise.
         (mount.fs.flush_earlier_appends(&path).await).map_err(failed)?;
         let found = open_latest(mount, &path, || mount.fs.look_up(&path)).await;
-        if let Some(version) = found.map_err(failed)?.attr.and_then(|attr| attr.file_id)
+        if let Some(attr) = found.map_err(failed)?.attr
+            && let Some(version) = attr.file_id
             && version_switch::switch_or_detach(mount, ino.0, version).await
             && mount.inodes.lock().current_path(ino.0) == draft.path()
         {
-            return (mount.fs.reopen_for_writing(&path, &draft).await).map_err(failed);
+            return (mount.fs.reopen_for_writing(&path, &draft, &attr).await).map_err(failed);
         }
     }
     let opened = open_latest(mount, &path, || mount.fs.open_for_writing(&path, false)).await;

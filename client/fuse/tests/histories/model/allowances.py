@@ -15,6 +15,7 @@ class Allowance(Enum):
     OLD_VERSION_IS_GONE = SEMANTICS, "the old version as far as it is cached, and then gets `ESTALE`"
     DELETED_VERSION_IS_GONE = SEMANTICS, "as far as it is cached, and then gets `ESTALE` or `ENOENT`"
     FOLLOWS_GROWTH = SEMANTICS, "and the new file begins with those bytes"
+    ONLY_OTHERS_ANNOUNCE = SEMANTICS, "Another client of the cluster has written only beyond the old end"
     FOLLOWS_LOCKED_FILE = CALLS, "follows what other hosts write in place also between locks"
     OWN_LINES_MOVE = SEMANTICS, "it sees that host's new lines right behind the version that the host knows"
     OWN_DATA_OR_THEIRS = SEMANTICS, "it sees written data at once, through any descriptor or mapping"

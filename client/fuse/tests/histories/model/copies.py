@@ -57,6 +57,11 @@ class Copy:
         return bool(self.changes) or self.base is None
 
     @property
+    def seems_unchanged(self) -> bool:
+        """Tells whether the mount may have got no change, because the kernel keeps what a mapping has written."""
+        return self.base is not None and all(change.kind == "map-write" for change in self.changes)
+
+    @property
     def is_in_place(self) -> bool:
         return self.place == self.path and not self.is_moved_elsewhere and not self.is_abandoned
 

@@ -160,6 +160,8 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
                 if copy.has_foreign_attributes:
                     # The host may not have asked for them while the store had the file.
                     copy.node.mode = copy.node.time = None
+                if copy.host != self.host:
+                    self.may_miss_appends(copy)
                 copy.place = None
         super().remove(path)
 
@@ -183,11 +185,15 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
                 copy.is_moved_elsewhere |= not goes_along
                 if not goes_along:
                     self.renumber(copy)
-                    if copy.shorter_bases and self.choices.may(Allowance.RENAME_HIDES_APPEND):
-                        self.outdate(copy)
+                    self.may_miss_appends(copy)
             if goes_along:
                 copy.old_names += (copy.path,)
                 copy.path = moved(copy.path, old, new)
+
+    def may_miss_appends(self, copy: Copy) -> None:
+        """Lets a reader whose file loses its name keep a version from before appends that it has not seen."""
+        if copy.shorter_bases and self.choices.may(Allowance.RENAME_HIDES_APPEND):
+            self.outdate(copy)
 
     def is_affected(self, copy: Copy, path: str, is_rename: bool) -> bool:
         """Tells whether a removal or rename of `path` takes the file of `copy` along."""

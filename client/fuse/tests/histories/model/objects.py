@@ -27,7 +27,7 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
 
     def settle_exclusive_creation(self, path: str) -> None:
         for copy in self.own_copies():
-            is_due = copy.place == path and copy.is_exclusive and not copy.node.data
+            is_due = copy.place == path and copy.is_exclusive
             if is_due and (copy.is_current or self.choices.may(Allowance.APPENDER_UPLOADS)):
                 with suppress(Refusal):
                     self.upload(copy)

@@ -152,7 +152,10 @@ class UploadRules(VersionRules):
             if writer and copy.host != writer.host:
                 copy.rival_locks |= names[path].append_locks
             is_told = is_append and old is not None and not self.world.may_be_untold
-            if is_told and copy.is_current and not copy.is_dirty and not copy.has_appender:
+            follows = is_told and copy.is_current and not copy.is_dirty and not copy.has_appender
+            if follows and writer and writer.host == copy.host and not writer.is_in_place:
+                follows = not self.choices.may(Allowance.ONLY_OTHERS_ANNOUNCE)
+            if follows:
                 copy.shorter_bases += (copy.base or "",)
                 copy.rebase(names[path])
             else:

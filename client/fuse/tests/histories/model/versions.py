@@ -46,7 +46,7 @@ class VersionRules(Rules[Copy]):
             allowance = Allowance.FOLLOWS_LOCKED_FILE
         elif copy.only_appends and not (copy.is_common_download and self.step.verb in ("append", "fsync", "close")):
             allowance = Allowance.OWN_LINES_MOVE
-        elif has_grown and not copy.is_dirty and not copy.is_common_download:
+        elif has_grown and copy.seems_unchanged and not copy.is_common_download:
             allowance = Allowance.FOLLOWS_GROWTH
         else:
             return copy

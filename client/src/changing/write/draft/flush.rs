@@ -223,7 +223,8 @@ impl Draft {
         }
         // No other client need hear of an upload that is known not to happen.
         self.check_heard_name();
-        if self.is_unlinked() && Box::pin(self.upload_right()).await? == UploadRight::None {
+        let was_unlinked = self.is_unlinked();
+        if was_unlinked && Box::pin(self.upload_right()).await? == UploadRight::None {
             return Ok(());
         }
         let metadata = &self.service.metadata;
@@ -284,7 +285,7 @@ impl Draft {
             self.service.note_written(&target, &attr);
             metadata.cache_written(&target.path, attr, begun);
         }
-        if self.shows_former_file() {
+        if was_unlinked || self.shows_former_file() {
             // A kernel has seen these writes go to another file than that of the path.
             Box::pin(metadata.publish_and_wait(change_of(&target.path))).await;
         }

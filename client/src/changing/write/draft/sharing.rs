@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, FileId, Refusal};
 
+use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::changing::write::content::ContentMap;
 use crate::changing::write::staging::staged::Staged;
@@ -175,6 +176,16 @@ impl Draft {
                 self.state().replace_base(to);
             }
         })
+    }
+
+    /// Shows `stored`, the latest attributes of the path, if the draft is that version unchanged.
+    // Another host's `chmod` makes no new version in some stores.
+    pub(crate) fn show_attributes(&self, stored: &Attr) {
+        let mut state = self.state();
+        let is_base = (state.base.as_ref()).is_some_and(|it| Some(it.file_id()) == stored.file_id);
+        if is_base && !state.content.is_changed() {
+            state.shown = stored.clone();
+        }
     }
 
     /// Reports whether `error` means that another client changed the file, and its changes can be merged.
