@@ -22,6 +22,7 @@ class Allowance(Enum):
     OLD_VERSION_IS_ANOTHER_CLIENT = SEMANTICS, "counts as another client until its next upload"
     NOBODY_HAS_HEARD = SEMANTICS, "if neither the mount's process nor any running cache node remembers it"
     FILE_IN_DOUBT = SEMANTICS, "are uploaded if the store still has the version that was opened or last uploaded"
+    NAME_HAD_ANOTHER_FILE = SEMANTICS, "it is stored unless its host has found another file under the name by then"
     NOTHING_TO_KEEP = SEMANTICS, "A new file without bytes has nothing to keep, and is dropped in place of that failure"
     WHOLE_FILE_OR_RANGES = SEMANTICS, "the last `close` wins, with its whole file"
     TRUNCATION_REPLACES = SEMANTICS, "its next upload replaces the file"

@@ -208,15 +208,16 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         if copy.place != path:
             copy.is_in_doubt = True
             return False
+        may_have_seen = copy.is_in_doubt and copy.is_outdated and not copy.is_exclusive
+        if may_have_seen and self.choices.may(Allowance.NAME_HAD_ANOTHER_FILE):
+            # The host has seen the file that goes now, and its changes have had no place since.
+            copy.is_moved_elsewhere, copy.is_in_doubt = True, False
+            return False
         if is_rename or copy.is_exclusive:
             return False
         if self.step.verb == "rename":
             # The calling host may only have replaced a new file of its own, which nobody hears of.
             return path in self.world.names or not self.choices.may(Allowance.NEW_FILE_IS_NOT_STORED)
-        if copy.is_in_doubt and copy.is_outdated and self.choices.may(Allowance.FILE_IN_DOUBT):
-            # The host has seen the file that goes now, and its changes have had no place since.
-            copy.is_moved_elsewhere, copy.is_in_doubt = True, False
-            return False
         # It has removed a file of its own. Only a new file without bytes has nothing to keep.
         copy.is_in_doubt = True
         return not copy.node.data and self.choices.may(Allowance.NEW_FILE_IS_NOT_STORED)
