@@ -234,6 +234,9 @@ pub(super) fn kernel_attr(mount: &MountState, ino: u64, attr: &Attr) -> Result<F
     let fresh = mount.attr_defaults.file_attr(ino, attr);
     let mut inodes = mount.inodes.lock();
     inodes.update_attr(ino, attr.file_id, &fresh);
+    if let Some(draft) = inodes.draft(ino) {
+        draft.show_attributes(attr);
+    }
     match inodes.note_attributes(ino, kind, attr.file_id) {
         Ok(Some(pinned_attr)) => Ok(pinned_attr),
         Ok(None) => {

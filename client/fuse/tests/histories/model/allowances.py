@@ -18,6 +18,10 @@ class Allowance(Enum):
     ONLY_OTHERS_ANNOUNCE = SEMANTICS, "Another client of the cluster has written only beyond the old end"
     FOLLOWS_LOCKED_FILE = CALLS, "follows what other hosts write in place also between locks"
     OWN_LINES_MOVE = SEMANTICS, "it sees that host's new lines right behind the version that the host knows"
+    WRITER_KEEPS_ATTRIBUTES = (
+        SEMANTICS,
+        "While the file has unsent changes, its host shows the attributes that it last saw",
+    )
     OWN_DATA_OR_THEIRS = SEMANTICS, "it sees written data at once, through any descriptor or mapping"
     OLD_VERSION_IS_ANOTHER_CLIENT = SEMANTICS, "counts as another client until its next upload"
     NOBODY_HAS_HEARD = SEMANTICS, "if neither the mount's process nor any running cache node remembers it"
@@ -70,6 +74,7 @@ class Allowance(Enum):
     DIRECTORY_HIDES_FILE = CALLS, "only the directory `a`. It hides the object `a`"
     CHANGED_OUTSIDE = SEMANTICS, "By default, you see it after a time to live (TTL) of one second"
     MAPPINGS_WRITE_PAGES = SEMANTICS, "Data that you write through `mmap`"
+    ONLY_HOLDERS_MAPPINGS = CALLS, "Writes through a mapping count only if the holder has made them"
     OPEN_DIRECTORY = SEMANTICS, "A descriptor of a directory stays with its path"
 
     def __init__(self, page: str, sentence: str) -> None:

@@ -4,11 +4,18 @@ from abc import ABC, abstractmethod
 from dataclasses import replace
 
 from model.allowances import Allowance
-from model.choices import Refusal
+from model.choices import Refusal, Undecided
+from model.files import Change
 from model.locks import WHOLE_FILE, Lock, range_bits
 from model.rules import Rules
 from model.world import Descriptor, File
 from steps import Answer
+
+
+def check_mappings_are_locked(changes: list[Change]) -> None:
+    """Ends the comparison if the kernel may keep one of the `changes` beyond the end of a lock."""
+    if any(change.kind == "map-write" and not change.is_locked for change in changes):
+        raise Undecided(Allowance.ONLY_HOLDERS_MAPPINGS)
 
 
 class LockRules(Rules[File], ABC):

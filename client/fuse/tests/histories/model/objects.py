@@ -8,6 +8,7 @@ from model.calls import CallRules
 from model.choices import Refusal
 from model.copies import Copy
 from model.files import Change, Node, is_within
+from model.locking import check_mappings_are_locked
 from model.locks import range_bits
 from model.object_names import ObjectNameRules
 from model.world import Descriptor
@@ -117,6 +118,8 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             self.may_lack_base(copy)
         if self.may_refuse(copy, change) and self.choices.may(Allowance.OLD_VERSION_IS_GONE):
             self.fail(copy, "ESTALE", "ENOENT", *(["EIO"] if copy.is_abandoned else []))
+        if copy.has_foreign_attributes and not copy.is_dirty and self.choices.may(Allowance.WRITER_KEEPS_ATTRIBUTES):
+            copy.node.mode = None
         self.stage(copy, change)
         self.note_append_locks(copy)
         if change.kind == "append" and any(lock.is_exclusive for lock in self.world.locks.of_process(self.step.actor)):
@@ -180,6 +183,7 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             else:
                 self.may_upload(copy, Allowance.APPENDS_UNDER_LOCK)
         if passes_on:
+            check_mappings_are_locked(own.changes)
             self.upload(own)
         else:
             self.may_upload(own, Allowance.LOCK_UPLOADS)

@@ -67,6 +67,10 @@ class VersionRules(Rules[Copy]):
         if copy.is_outdated and copy.has_mapped_writes:
             raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
         for twin in self.twins(copy):
+            if self.stays_apart(twin, copy):
+                self.renumber(copy)
+                self.renumber(twin)
+                continue
             copy.changes += twin.changes
             copy.has_appender |= twin.has_appender
             copy.was_locked |= twin.was_locked
@@ -77,9 +81,17 @@ class VersionRules(Rules[Copy]):
         copy.rebase(stored)
         return copy
 
+    def stays_apart(self, twin: Copy, locked: Copy) -> bool:
+        """Tells whether the unchanged `twin` keeps an inode of its own when `locked` moves to its version."""
+        own, theirs = ({it.inode for it in self.world.descriptors_of(copy)} for copy in (locked, twin))
+        may_stay = locked.has_tried_lock and not twin.is_dirty and own.isdisjoint(theirs)
+        return may_stay and self.choices.may(Allowance.LOCK_COVERS_ONE_INODE)
+
     def before_version_goes(self, path: str, writer: Copy | None = None) -> None:
         """Any host may have moved on to the stored version, though no call has shown that."""
         for copy in self.world.files():
+            if copy.path == path and copy.has_tried_lock:
+                self.may_be_unaware(copy)
             is_writers_twin = writer is not None and copy.host == writer.host
             if copy.place == path and copy.is_outdated and not is_writers_twin and self.world.descriptors_of(copy):
                 self.may_follow(copy)

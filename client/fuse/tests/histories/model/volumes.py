@@ -6,6 +6,7 @@ from model.allowances import Allowance
 from model.calls import CallRules
 from model.choices import Undecided
 from model.files import Change, Node, ancestors_of, apply_all, new_directory
+from model.locking import check_mappings_are_locked
 from model.world import Descriptor
 from steps import Answer
 
@@ -169,6 +170,7 @@ class VolumeRules(CallRules[OpenFile]):
 
     def before_lock_changes(self, descriptor: Descriptor[OpenFile], passes_on: bool) -> None:
         if passes_on:
+            check_mappings_are_locked(descriptor.file.changes)
             self.sync(descriptor)
 
     def after_grant(self, descriptor: Descriptor[OpenFile]) -> None:

@@ -180,7 +180,8 @@ impl Draft {
 
     /// Shows `stored`, the latest attributes of the path, if the draft is that version unchanged.
     // Another host's `chmod` makes no new version in some stores.
-    pub(crate) fn show_attributes(&self, stored: &Attr) {
+    #[doc(hidden)]
+    pub fn show_attributes(&self, stored: &Attr) {
         let mut state = self.state();
         let is_base = (state.base.as_ref()).is_some_and(|it| Some(it.file_id()) == stored.file_id);
         if is_base && !state.content.is_changed() {
