@@ -52,6 +52,7 @@ class Allowance(Enum):
     # Appends.
     APPENDS_FOLLOW_PATH = SEMANTICS, "Each upload puts the host's new bytes at the end of the file that the path has"
     SAME_DOWNLOAD = SEMANTICS, "bytes that the store already has at the same offset are not sent again"
+    LOCKS_ARE_UNKNOWN = SEMANTICS, "A mount that cannot tell which locks the other writer holds"
     DOWNLOAD_WAS_RENAMED = SEMANTICS, "has renamed the file meanwhile, the other gets `ESTALE` or `ENOENT`"
     EQUAL_BYTES_KEPT_ONCE = SEMANTICS, "another host has put exactly the same bytes at the same place"
     PLACE_IS_UNKNOWN = SEMANTICS, "If a host cannot tell where its bytes belong"

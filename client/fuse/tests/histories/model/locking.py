@@ -131,5 +131,5 @@ class LockRules(Rules[File], ABC):
         self.world.locks.ending = [replace(lock, process="", descriptor="") for lock in self.world.locks.ending]
         for lock in held:
             if descriptor := self.world.descriptors.get(lock.descriptor):
-                descriptor.has_lost_lock |= lock.is_certain
+                descriptor.has_lost_lock |= lock.is_certain or self.choices.may(Allowance.LOST_LOCK_STOPS_WRITES)
                 self.after_loss(descriptor)

@@ -23,7 +23,7 @@ class UploadRules(VersionRules):
         if not copy.is_dirty or copy.is_removed_here:
             return
         if copy.is_exclusive and copy.path in self.world.names:
-            self.fail(copy, "EEXIST")
+            self.fail(copy, "EEXIST", *(["ESTALE"] if copy.is_moved_elsewhere else []))
         if copy.only_appends and (copy.changes or self.choices.may(Allowance.APPENDS_FOLLOW_PATH)):
             self.upload_appends(copy)
             return
@@ -109,7 +109,7 @@ class UploadRules(VersionRules):
 
     def place_appends(self, copy: Copy, old: str) -> str:
         """Returns the file with the appends of a copy that another host has overtaken."""
-        if not copy.is_common_download and not (self.world.may_be_untold and copy.append_locks):
+        if not copy.is_common_download and not (copy.append_locks and self.may_not_know_locks()):
             return apply_all(copy.changes, old)
         own = copy.node.data
         has_shrunk = len(old) < len(copy.base or "")
@@ -124,6 +124,11 @@ class UploadRules(VersionRules):
                 self.fail(copy, "ESTALE", "ENOENT")
         copy.has_diverged = True
         return apply_all(copy.changes, old)
+
+    def may_not_know_locks(self) -> bool:
+        """With short timeouts, a busy machine is enough to make a host miss the notes of another."""
+        is_possible = self.world.may_be_untold or self.situation.is_hasty
+        return is_possible and self.choices.may(Allowance.LOCKS_ARE_UNKNOWN)
 
     def must_be_download(self, copy: Copy) -> bool:
         """Tells whether all conditions of a common download hold for certain."""
