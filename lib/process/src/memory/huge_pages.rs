@@ -14,7 +14,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use super::addresses::{map, reserve_slots};
 use super::slot_map::{MAX_RUN, SLOT, SLOTS_PER_PAGE, SlotMap};
-use super::trimming;
+use super::trimming::Grant;
 
 /// Size of a huge page in bytes.
 const HUGE_PAGE: usize = SLOTS_PER_PAGE * SLOT;
@@ -39,15 +39,19 @@ pub(super) struct HugePages {
 /// The range of the global allocator; `None` if it could not be reserved.
 static RESERVED: OnceLock<Option<HugePages>> = OnceLock::new();
 
+/// Reports whether `layout` is that of a piece, block or part.
+pub(super) fn fits(layout: Layout) -> bool {
+    let size = layout.size();
+    (SLOT..=MAX_RUN * SLOT).contains(&size) && size.is_power_of_two() && layout.align() <= SLOT
+}
+
 /// Returns a buffer for `layout`; `None` if it has another size, or no addresses are left.
 pub(super) fn allocate(layout: Layout) -> Option<*mut u8> {
-    let size = layout.size();
-    let fits = (SLOT..=MAX_RUN * SLOT).contains(&size) && size.is_power_of_two();
-    if !fits || layout.align() > SLOT {
+    if !fits(layout) {
         return None;
     }
     let pages = RESERVED.get_or_init(HugePages::reserve).as_ref()?;
-    pages.allocate(size / SLOT)
+    pages.allocate(layout.size() / SLOT)
 }
 
 /// Returns the range of the global allocator, once it has one.
@@ -91,7 +95,7 @@ impl HugePages {
         }
         // These slots are too scattered for this buffer.
         self.release_slots(count, ALWAYS_KEPT);
-        trimming::before_taking(count * SLOT);
+        let _grant = Grant::new(count.max(SLOTS_PER_PAGE) * SLOT);
         let run = self.slots().take(count.max(SLOTS_PER_PAGE))?;
         let is_fresh = run.start >= self.fresh_from.load(Ordering::Relaxed);
         // SAFETY: nobody else has these slots.

@@ -47,8 +47,16 @@ pub(super) fn announce_trim() {
 /// Returns the most bytes for a cache that held `used` of the `resident` bytes that a trim has left.
 pub(super) fn room_for_cache(resident: u64, used: u64) -> u64 {
     let limit = LIMIT.load(Relaxed);
-    let aim = limit - (limit / HEADROOM_DIVISOR).min(MAX_HEADROOM);
-    (aim + BEYOND_LIMIT.load(Relaxed) + used).saturating_sub(resident)
+    (limit - headroom() + BEYOND_LIMIT.load(Relaxed) + used).saturating_sub(resident)
+}
+
+/// Returns the bytes by which the aim lies below the limit, if it does.
+pub(super) fn aim_below_limit() -> u64 {
+    headroom().saturating_sub(BEYOND_LIMIT.load(Relaxed))
+}
+
+fn headroom() -> u64 {
+    (LIMIT.load(Relaxed) / HEADROOM_DIVISOR).min(MAX_HEADROOM)
 }
 
 impl Trims {

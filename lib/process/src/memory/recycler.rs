@@ -35,6 +35,9 @@ const MAX_KEPT_SIZE: usize = (ALIGNMENT - 1) * STEP;
 /// The sizes of these buffers are rounded up to a multiple of this many bytes, so that more users can share them.
 const STEP: usize = 32 << 10;
 
+/// Bytes of the smallest pages that Linux uses.
+const MIN_PAGE: usize = 4 << 10;
+
 /// The most buffers that are kept.
 const MAX_KEPT: usize = 8;
 
@@ -157,6 +160,20 @@ const fn system_layout(layout: Layout) -> Layout {
     }
 }
 
+/// Returns a buffer of the C heap whose pages are resident, as those of [`huge_pages`] would be.
+/// Otherwise the rule for trims would learn of it only when its data arrive.
+fn allocate_resident(layout: Layout) -> *mut u8 {
+    let _grant = trimming::Grant::new(layout.size());
+    let buffer = c_heap::allocate(layout);
+    if !buffer.is_null() {
+        for offset in (0..layout.size()).step_by(MIN_PAGE) {
+            // SAFETY: the buffer has this size, and no user yet.
+            unsafe { buffer.add(offset).write_volatile(0) };
+        }
+    }
+    buffer
+}
+
 // SAFETY: the address of a buffer shows whether it is in huge pages or a short one, and those never reach the system's allocator.
 // All other memory is that allocator's. A buffer that is kept was given back by its user, is in
 // one slot, and leaves it in one exchange; so it has one user at a time. Each buffer whose size has a
@@ -181,7 +198,10 @@ unsafe impl GlobalAlloc for Recycler {
         {
             return buffer;
         }
-        c_heap::allocate(system_layout(layout))
+        match huge_pages::fits(layout) {
+            true => allocate_resident(system_layout(layout)),
+            false => c_heap::allocate(system_layout(layout)),
+        }
     }
 
     /// Keeps the buffer for reuse if buffers of its size are kept. Otherwise frees it.

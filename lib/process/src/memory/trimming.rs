@@ -1,4 +1,4 @@
-//! The rule by which freed memory goes back to the system: all of it, when the process exceeds its
+//! The rule by which freed memory goes back to the system: all of it, when the process reaches its
 //! limit and has grown since the last trim.
 //!
 //! The arenas of the heap and the huge pages cannot use what the others have freed. When long files
@@ -28,12 +28,37 @@ static YIELDED: AtomicU64 = AtomicU64::new(0);
 /// The resident bytes that the last trim has left.
 static AFTER_TRIM: AtomicU64 = AtomicU64::new(0);
 
+/// The bytes of all [`Grant`]s.
+static GRANTED: AtomicU64 = AtomicU64::new(0);
+
+/// The bytes of [`GRANTED`] at the end of the last trim.
+static GRANTED_AT_TRIM: AtomicU64 = AtomicU64::new(0);
+
 // Not the mutex of `parking_lot`, which allocates while it waits.
 static TURN: Mutex<()> = Mutex::new(());
 
 thread_local! {
     /// Bytes that this thread has allocated since its last look.
     static UNCHECKED: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Bytes that count as resident until this is dropped, because their thread is about to touch them.
+// Otherwise many threads would pass the check before the first has taken its pages.
+pub(super) struct Grant(u64);
+
+impl Grant {
+    /// Counts `size` bytes, and applies the rule.
+    pub(super) fn new(size: usize) -> Self {
+        GRANTED.fetch_add(size as u64, Relaxed);
+        trim_if_due();
+        Self(size as u64)
+    }
+}
+
+impl Drop for Grant {
+    fn drop(&mut self) {
+        GRANTED.fetch_sub(self.0, Relaxed);
+    }
 }
 
 /// Gives the process a limit of at least `bytes`.
@@ -60,8 +85,10 @@ pub(super) fn before_taking(size: usize) {
 pub(super) fn trim_if_due() {
     let is_due = || {
         let limit = LIMIT.load(Relaxed);
-        let allowed = limit.saturating_sub(YIELDED.load(Relaxed));
-        limit > 0 && own_memory() > ceiling(allowed, after_trim())
+        // A cache shrinks only after a trim, and that must come before the margin is needed.
+        let allowed = limit.saturating_sub(YIELDED.load(Relaxed) + overrun::aim_below_limit());
+        let left = after_trim() + GRANTED_AT_TRIM.load(Relaxed);
+        limit > 0 && GRANTED.load(Relaxed) + own_memory() > ceiling(allowed, left)
     };
     if is_due() {
         // Other threads wait here, or they would take memory faster than one can give it back.
@@ -75,6 +102,7 @@ pub(super) fn trim_if_due() {
 /// Notes the memory that a trim has left.
 pub(super) fn note_trim() {
     AFTER_TRIM.store(own_memory(), Relaxed);
+    GRANTED_AT_TRIM.store(GRANTED.load(Relaxed), Relaxed);
     overrun::announce_trim();
 }
 
