@@ -56,10 +56,13 @@ class Scale:
     limits: tuple[int, ...]
     max_count: int
     max_size: int
+    threads: tuple[int, ...] = (1, 4, 16, 64, 256)
 
 
 SMALL = Scale(limits=(40, 64, 96), max_count=500, max_size=64 * MIB)
-LARGE = Scale(limits=(40, 64, 128, 256, 256, 512, 1024), max_count=40_000, max_size=GIB)
+LARGE = Scale(
+    limits=(40, 64, 128, 256, 256, 512, 1024), max_count=80_000, max_size=GIB, threads=(1, 4, 16, 64, 256, 900)
+)
 
 
 def generate(seed: int, scale: Scale) -> Scenario:
@@ -97,6 +100,8 @@ def in_chart(seed: int) -> Scenario:
     node = Node(memory=3 * GIB, has_disk=random.random() < 0.5)
     loads = (
         Load("rows", 12_000, 128 * KIB, threads=32),
+        # Many fills take new pages at once, while the cache frees short buffers.
+        Load("rows", 52_000, 16 * KIB),
         Load("files", 16, 256 * MIB, threads=16),
         *(draw_load(random, door, 1280 * MIB, LARGE) for _ in range(2)),
     )
@@ -115,11 +120,13 @@ def draw_load(random: Random, door: Door, volume: int, scale: Scale) -> Load:
         count=min(max(volume // size, 1), scale.max_count),
         size=size,
         is_equal=random.random() < 0.6,
-        threads=random.choice((1, 4, 16, 64, 256)),
+        threads=random.choice(scale.threads),
         call=max(draw_size(random, scale.max_size), volume // scale.max_count),
     )
     if kind == "stalled":
-        return replace(load, count=load.threads, size=max(2 * volume // load.threads, 4 * MIB))
+        # All have to be connected at once, and a small gateway lets further ones wait.
+        threads = min(load.threads, 256)
+        return replace(load, threads=threads, count=threads, size=max(2 * volume // threads, 4 * MIB))
     # Each new file waits for the disk.
     return replace(load, count=min(load.count, scale.max_count // 10)) if kind == "writes" else load
 

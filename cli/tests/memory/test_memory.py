@@ -28,6 +28,8 @@ SCENARIOS = {
     ),
     # A connection keeps the buffer of its last upload.
     "many-uploaders": Scenario("gateway", 40 * MIB, ((Load("writes", 2400, 47_000, threads=600),),), is_s3=True),
+    # The buffers of all connections grow at once.
+    "long-uploads": Scenario("gateway", 64 * MIB, ((Load("writes", 700, 600 * KIB, threads=700),),)),
     # Together they have both doors, both transports, each kind of load, and a node without a disk and with a quota.
     **{f"seed-{seed}": generate(seed, SMALL) for seed in (0, 17, 19)},
 }

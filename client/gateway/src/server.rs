@@ -4,13 +4,14 @@
 //! |---|---|
 //! | `tls`, `file_watch` | the certificate; changes of files |
 //! | `router`, `web` | the choice of the API for a request; virtual hosts and CORS |
-//! | `connections`, `request_body`, `memory` | the limits of connections and requests |
+//! | `connections`, `paced_stream`, `request_body`, `memory` | the limits of connections and requests |
 //! | `metrics`, `probes` | the metrics of requests; `/_health`, `/_ready` and `/_metrics` |
 
 pub(crate) mod connections;
 pub(crate) mod file_watch;
 pub(crate) mod memory;
 mod metrics;
+mod paced_stream;
 mod probes;
 pub(crate) mod request_body;
 pub(crate) mod router;

@@ -1,13 +1,11 @@
 //! The connections of a gateway, and the times after which silent ones are closed.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
-use hyper::{Request, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use socket2::SockRef;
@@ -16,7 +14,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::memory::{HeldMemory, MemoryPool, SMALL_BODY};
+use super::memory::MemoryPool;
+use super::paced_stream::PacedStream;
 use super::router::ApiRouter;
 use super::tls::ServerCertificate;
 
@@ -100,18 +99,6 @@ impl ConnectionAcceptor {
         }
     }
 
-    /// Reports whether a connection may stay open with a grown buffer, and puts the memory for that
-    /// into `held`. Such buffers leave half of the pool to new connections.
-    fn may_keep_buffer(&self, held: &OnceLock<HeldMemory>) -> bool {
-        if held.get().is_none()
-            && self.memory.used() < self.memory.limit() / 2
-            && let Some(memory) = self.memory.try_take(2 * READ_BUFFER)
-        {
-            held.get_or_init(|| memory);
-        }
-        held.get().is_some()
-    }
-
     /// Serves the requests that come through `stream`. After the stop, it ends with the request in progress.
     /// `is_private` is true if nobody else can read the stream.
     async fn serve_requests(
@@ -131,17 +118,16 @@ impl ConnectionAcceptor {
             .keep_alive_interval(IDLE_TIMEOUT)
             .keep_alive_timeout(SEND_TIMEOUT);
         let has_request = AtomicBool::new(false);
-        let grown_buffer = OnceLock::new();
         let service = service_fn(|request| {
             has_request.store(true, Relaxed);
-            let is_last = grows_buffer(&request) && !self.may_keep_buffer(&grown_buffer);
-            Arc::clone(&self.router).answer(request, is_private, is_last)
+            Arc::clone(&self.router).answer(request, is_private)
         });
         // hyper's timers begin only when the first bytes have told the version of HTTP.
         let is_silent = async {
             tokio::time::sleep(IDLE_TIMEOUT).await;
             !has_request.load(Relaxed)
         };
+        let stream = PacedStream::new(stream, Arc::clone(&self.memory));
         let connection = server.serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
         let ended = tokio::select! {
@@ -159,11 +145,4 @@ impl ConnectionAcceptor {
             );
         }
     }
-}
-
-/// Reports whether the body of `request` may make the buffer of its connection grow. hyper keeps that
-/// until the connection ends.
-fn grows_buffer(request: &Request<Incoming>) -> bool {
-    let len = request.body().size_hint().upper();
-    request.version() <= Version::HTTP_11 && len.is_none_or(|len| len > SMALL_BODY as u64)
 }

@@ -67,15 +67,13 @@ impl ApiRouter {
         }
     }
 
-    /// Answers `request`. `is_private` is true if it came over TLS or the loopback device, and `is_last`
-    /// if its connection has to end.
+    /// Answers `request`. `is_private` is true if it came over TLS or the loopback device.
     // The span has neither query nor headers, which carry signatures.
     #[tracing::instrument(name = "request", level = "debug", skip_all, fields(method = %request.method(), path = request.uri().path()))]
     pub(crate) async fn answer(
         self: Arc<Self>,
         mut request: Request<Incoming>,
         is_private: bool,
-        is_last: bool,
     ) -> Result<HttpResponse, Infallible> {
         let started = Instant::now();
         // HTTP/2 has the host in the URI.
@@ -83,7 +81,7 @@ impl ApiRouter {
             request.headers_mut().entry(HOST).or_insert(host);
         }
         let is_head = request.method() == Method::HEAD;
-        let is_last = is_last || corrections::spoils_connection(&request);
+        let is_last = corrections::spoils_connection(&request);
         let origin = self.web.allowed_origin(request.headers());
         let mut route = Route {
             operation: "Unknown",
