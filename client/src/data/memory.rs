@@ -36,6 +36,8 @@ pub(crate) struct LocalMemory {
     /// The tier's capacity, readable without the lock.
     capacity: AtomicU64,
     live: Arc<AtomicU64>,
+    /// Bytes of the evicted buffers that reservations keep.
+    evicted: AtomicU64,
     waiting: RoomQueue,
 }
 
@@ -65,6 +67,7 @@ impl LocalMemory {
             tier: Mutex::new(PieceCache::new(capacity)),
             capacity: AtomicU64::new(capacity),
             live: Arc::new(AtomicU64::new(0)),
+            evicted: AtomicU64::new(0),
             waiting: RoomQueue::default(),
         })
     }
@@ -176,6 +179,8 @@ impl LocalMemory {
             left: bytes,
             evicted: gone.iter().map(|extent| extent.buffer()).collect(),
         };
+        self.evicted
+            .fetch_add(room.evicted_bytes(), Ordering::Relaxed);
         room.prepare(0);
         Some(room)
     }
@@ -274,6 +279,11 @@ impl LocalMemory {
     pub(crate) fn live_bytes(&self) -> u64 {
         self.live.load(Ordering::Relaxed)
     }
+
+    /// Returns those bytes, and the evicted ones that stay until new data needs their room.
+    pub(crate) fn occupied_bytes(&self) -> u64 {
+        self.live_bytes() + self.evicted.load(Ordering::Relaxed)
+    }
 }
 
 impl TierReservation {
@@ -291,12 +301,17 @@ impl TierReservation {
 
     /// Frees evicted buffers until `bytes` of the reservation are free. Call it just before allocating them.
     pub(crate) fn prepare(&mut self, bytes: u64) {
-        let mut occupied: u64 = self.evicted.iter().map(|buffer| buffer.len() as u64).sum();
+        let mut occupied = self.evicted_bytes();
         while occupied + bytes > self.left
             && let Some(buffer) = self.evicted.pop()
         {
             occupied -= buffer.len() as u64;
+            (self.tier.evicted).fetch_sub(buffer.len() as u64, Ordering::Relaxed);
         }
+    }
+
+    fn evicted_bytes(&self) -> u64 {
+        self.evicted.iter().map(|buffer| buffer.len() as u64).sum()
     }
 
     /// Changes the reservation to `bytes`, and evicts cached data if it grows.

@@ -151,7 +151,7 @@ impl FileSystem {
         let data = &self.services.data;
         let (drafts, sending) = self.services.changing.staging.memory_used();
         MemoryUse {
-            cached: data.memory.live_bytes(),
+            cached: data.memory.occupied_bytes(),
             promised: data.memory.reserved(),
             tier_limit: data.memory.capacity(),
             tier_capacity: data.budget.tier,

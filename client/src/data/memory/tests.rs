@@ -361,7 +361,7 @@ proptest! {
         prop_assert!(tier.bytes() >= live);
         drop(tier);
         memory.clear();
-        prop_assert_eq!(memory.live_bytes(), 0);
+        prop_assert_eq!(memory.occupied_bytes(), 0);
         prop_assert_eq!(memory.tier.lock().bytes(), 0);
     }
 }
