@@ -29,6 +29,7 @@ class Allowance(Enum):
     NAME_HAD_ANOTHER_FILE = SEMANTICS, "it is stored unless its host has found another file under the name by then"
     NOTHING_TO_KEEP = SEMANTICS, "A new file without bytes has nothing to keep, and is dropped in place of that failure"
     WHOLE_FILE_OR_RANGES = SEMANTICS, "the last `close` wins, with its whole file"
+    EXTENSION_CUTS_NOTHING = CALLS, "A truncation that has made the file longer on its host cuts off nothing"
     TRUNCATION_REPLACES = SEMANTICS, "its next upload replaces the file"
     EMPTYING_COMES_LATER = SEMANTICS, "An `open` or `truncate` that empties the file then counts as the later call"
     RENAME_HIDES_APPEND = PROBLEMS, "you keep the version from before that append"

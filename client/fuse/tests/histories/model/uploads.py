@@ -72,6 +72,7 @@ class UploadRules(VersionRules):
             copy.mark_stored()
             return
         if stored and copy.is_outdated and self.merges(copy):
+            self.may_keep_longer_end(copy, stored)
             copy.rebase(stored)
         self.store(path, copy.node, copy)
         copy.mark_stored()
@@ -86,6 +87,16 @@ class UploadRules(VersionRules):
         if all(change.is_locked and change.kind != "resize" for change in copy.changes):
             return True
         return self.choices.may(Allowance.WHOLE_FILE_OR_RANGES)
+
+    def may_keep_longer_end(self, copy: Copy, stored: Node) -> None:
+        """Lets a merge drop the truncations that have only extended the copy, to less than the stored size."""
+        data, kept = copy.base or "", []
+        for change in copy.changes:
+            extends = change.kind == "resize" and len(data) <= change.offset < len(stored.data)
+            if not (extends and not change.is_locked and self.choices.may(Allowance.EXTENSION_CUTS_NOTHING)):
+                kept.append(change)
+            data = change.apply(data)
+        copy.changes = kept
 
     def upload_appends(self, copy: Copy) -> None:
         stored = self.world.names.get(copy.path)

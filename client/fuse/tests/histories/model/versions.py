@@ -90,8 +90,10 @@ class VersionRules(Rules[Copy]):
     def before_version_goes(self, path: str, writer: Copy | None = None) -> None:
         """Any host may have moved on to the stored version, though no call has shown that."""
         for copy in self.world.files():
-            if copy.path == path and copy.has_tried_lock:
-                self.may_be_unaware(copy)
+            if copy.path == path:
+                if copy.has_tried_lock:
+                    self.may_be_unaware(copy)
+                self.may_take_for_append(copy)
             is_writers_twin = writer is not None and copy.host == writer.host
             if copy.place == path and copy.is_outdated and not is_writers_twin and self.world.descriptors_of(copy):
                 self.may_follow(copy)
