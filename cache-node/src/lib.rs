@@ -91,6 +91,7 @@ pub fn run_with_args(args: NodeArgs) -> BoxFuture<'static, anyhow::Result<()>> {
 #[doc(hidden)]
 pub fn run_command(command: NodeCommand) -> BoxFuture<'static, anyhow::Result<()>> {
     let NodeCommand { args, disk_reserve } = command;
+    millpond_process::memory::allow_beyond_limit(memory::BESIDE_MEMORY);
     Box::pin(async move {
         let settings = NodeSettings::load(&args)?;
         if args.print_config {

@@ -5,12 +5,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use millpond_cache_node::{NodeCommand, run_command};
-use millpond_process::Size;
-use millpond_process::memory::allow_beyond_limit;
 use millpond_process::run::{RunOptions, main_within};
-
-/// The part of a node's margin that it may use for good. The rest is for its code and for peaks.
-const BESIDE_MEMORY: Size = Size::mib(32);
 
 /// Run a cache node, which caches blocks of a cluster's files and serves them to clients
 ///
@@ -30,6 +25,5 @@ struct NodeCli {
 fn main() -> ExitCode {
     let cli = NodeCli::parse();
     let memory = cli.command.memory();
-    allow_beyond_limit(BESIDE_MEMORY.bytes());
     main_within(memory, RunOptions::default(), run_command(cli.command))
 }

@@ -11,6 +11,9 @@ use millpond_store::BlockStore;
 
 use crate::quotas::Quotas;
 
+/// Bytes of a node's margin that it may use for good. The rest is for its code and for peaks.
+pub(crate) const BESIDE_MEMORY: u64 = 32 << 20;
+
 /// Smallest value of `--memory`.
 pub const MIN_MEMORY: Size = Size::mib(64);
 

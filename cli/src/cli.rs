@@ -108,6 +108,7 @@ impl MillpondCli {
         match &self.command {
             MillpondCommand::Mount(args) => args.memory_limit(),
             MillpondCommand::Gateway(args) => args.memory_limit(&self.log),
+            MillpondCommand::DevNode(args) => args.memory_limit(),
             _ => None,
         }
     }

@@ -4,7 +4,7 @@
 
 use millpond_cache_node::NodeCommand;
 use millpond_coordinator::CoordinatorCommand;
-use millpond_process::UsageError;
+use millpond_process::{Size, UsageError};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
@@ -47,6 +47,12 @@ pub(crate) async fn node(args: DevNodeArgs) -> anyhow::Result<()> {
     args.parent.end_with_parent()?;
     millpond_cache_node::run_command(args.args).await?;
     Ok(())
+}
+
+impl DevNodeArgs {
+    pub(crate) fn memory_limit(&self) -> Option<Size> {
+        self.args.memory()
+    }
 }
 
 impl ParentArgs {
