@@ -5,8 +5,8 @@
 //! replace short ones in a cache, or short ones long ones, the process would hold the memory of both.
 
 use std::cell::Cell;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, PoisonError};
 
 use super::{allocator, overrun};
@@ -36,6 +36,9 @@ static GRANTED_AT_TRIM: AtomicU64 = AtomicU64::new(0);
 
 // Not the mutex of `parking_lot`, which allocates while it waits.
 static TURN: Mutex<()> = Mutex::new(());
+
+/// True while the holder of [`TURN`] trims.
+static IS_TRIMMING: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
     /// Bytes that this thread has allocated since its last look.
@@ -90,12 +93,25 @@ pub(super) fn trim_if_due() {
         let left = after_trim() + GRANTED_AT_TRIM.load(Relaxed);
         limit > 0 && GRANTED.load(Relaxed) + own_memory() > ceiling(allowed, left)
     };
+    if IS_TRIMMING.load(Relaxed) || is_due() {
+        trim_if(is_due);
+    }
+}
+
+/// Gives all freed memory back now.
+pub(super) fn trim() {
+    trim_if(|| true);
+}
+
+/// Waits for a running trim, and makes one if it `is_due` then.
+// Threads that went on would take memory faster than one can give it back, and what they take
+// would count as left by the trim.
+fn trim_if(is_due: impl Fn() -> bool) {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     if is_due() {
-        // Other threads wait here, or they would take memory faster than one can give it back.
-        let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        if is_due() {
-            allocator::trim();
-        }
+        IS_TRIMMING.store(true, Relaxed);
+        allocator::trim();
+        IS_TRIMMING.store(false, Relaxed);
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::overrun::{self, Trims};
 use super::relief::{CacheAllowance, MemoryShortage};
 use super::system::SystemMemory;
-use super::{allocator, huge_pages, short_buffers, trimming};
+use super::{huge_pages, short_buffers, trimming};
 use crate::config::Size;
 
 /// Interval between two readings of the system's memory.
@@ -96,7 +96,7 @@ impl<C: ShrinkableCache> MemoryWatcher<C> {
             self.apply_limit();
             // Otherwise the process would grow on, while the allocator keeps what was evicted.
             if self.limit + trimming::MIN_GROWTH <= used.min(before) {
-                allocator::trim();
+                trimming::trim();
             }
         }
     }
@@ -132,13 +132,13 @@ impl<C: ShrinkableCache> MemoryWatcher<C> {
         trimming::yield_bytes(self.most - allowed);
         match allowed < before {
             // Other processes gain nothing while the allocator keeps what the cache has freed.
-            true => allocator::trim(),
+            true => trimming::trim(),
             false => trimming::trim_if_due(),
         }
         if self.released_at.elapsed() >= IDLE_INTERVAL {
             if self.room < self.share {
                 // Only a trim shows whether the cache may grow again.
-                allocator::trim();
+                trimming::trim();
             } else if let Some(pages) = huge_pages::reserved() {
                 pages.release_idle();
             }
