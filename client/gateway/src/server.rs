@@ -26,10 +26,10 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
 use millpond_client::FileSystem;
+use millpond_net::address::listen_tcp;
 use millpond_process::{SharedRegistry, shared_registry};
 use millpond_proto::ErrorKind;
 use millpond_ufs::uri::is_on_own_disks;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -206,7 +206,7 @@ impl GatewayServer {
         created.map_err(|source| GatewayError::Staging { dir, source })?;
         let addr = options.listen;
         let failed = |source| GatewayError::Listen { addr, source };
-        let listener = TcpListener::bind(addr).await.map_err(failed)?;
+        let listener = listen_tcp(addr).map_err(failed)?;
         let addr = listener.local_addr().map_err(failed)?;
         if !addr.ip().is_loopback() && certificate.is_none() {
             tracing::warn!(%addr, "data is sent without encryption to everybody who has an access key");

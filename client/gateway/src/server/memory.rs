@@ -21,8 +21,8 @@ pub(crate) const SMALL_BODY: usize = 16 << 10;
 /// Bytes by which the cache shrinks at a time. Most requests then need not lock it.
 const LOAN_STEP: usize = 2 << 20;
 
-/// Fewest bytes of all pools together. A process may exceed its limit by this much.
-const MIN_MEMORY: usize = 64 << 20;
+/// Fewest bytes of all pools together. With the smallest limits, they come out of the margin.
+const MIN_MEMORY: usize = 48 << 20;
 
 /// Longest time that a request waits for memory.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(20);
