@@ -4,7 +4,7 @@ import ctypes
 import os
 import re
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -75,6 +75,7 @@ class Rig:
         self.cluster = Cluster(cleanup, directory)
         self.store = directory / "files/data"
         self.watched: list[tuple[str, int, Process]] = []
+        self.most_code: dict[str, int] = {}
         run("cc", "-shared", "-fPIC", "-o", directory / "cpus.so", Path(__file__).with_name("cpus.c"))
 
     def run(self) -> list[Peak]:
@@ -86,8 +87,18 @@ class Rig:
         connect = self.start_door()
         for phase in phases:
             with ThreadPoolExecutor(len(phase)) as pool:
-                list(pool.map(lambda work: work.run(connect), phase))
-        return [Peak(role, setting, peak_of(process)) for role, setting, process in self.watched]
+                running = [pool.submit(work.run, connect) for work in phase]
+                while wait(running, timeout=0.1).not_done:
+                    self.note_code()
+                for work in running:
+                    work.result()
+        self.note_code()
+        return [Peak(role, setting, peak_of(process, self.most_code[role])) for role, setting, process in self.watched]
+
+    def note_code(self) -> None:
+        """Records the most resident code of each process. The kernel may unmap some of it after the peak."""
+        for role, _, process in self.watched:
+            self.most_code[role] = max(self.most_code.get(role, 0), status_of(process)["RssFile"])
 
     def start_door(self) -> Callable[[], Files]:
         """Starts all processes. Returns the function that connects a thread to the mount or gateway."""
@@ -150,13 +161,17 @@ class Rig:
         return group
 
 
-def peak_of(process: Process) -> int:
-    """Returns the most bytes that `process` has had resident."""
+def status_of(process: Process) -> dict[str, int]:
+    """Returns the sizes that the kernel reports for `process`, in bytes."""
     assert process.child.poll() is None, f"ended with {process.child.returncode}: {process.log.read_text()}"
     status = Path(f"/proc/{process.child.pid}/status").read_text()
-    fields = {name: int(kib) << 10 for name, kib in re.findall(r"(\w+):\s+(\d+) kB", status)}
+    return {name: int(kib) << 10 for name, kib in re.findall(r"(\w+):\s+(\d+) kB", status)}
+
+
+def peak_of(process: Process, code: int) -> int:
+    """Returns the most bytes that `process` has had resident. Its `code` had at most so many."""
     is_debug = program("millpond").parent.name == "debug"
-    return fields["VmHWM"] - is_debug * max(fields["RssFile"] - OPTIMISED_CODE, 0)
+    return status_of(process)["VmHWM"] - is_debug * max(code - OPTIMISED_CODE, 0)
 
 
 def unmount(point: Path) -> None:
