@@ -399,25 +399,17 @@ async fn fill_block(guard: &FillGuard, job: &FillJob) -> Result<Tier, FillError>
         return Ok(tier);
     }
     let policy = fill.policy.lock().await;
-    if let Some(allowance) = &job.allowance
-        && !allowance
-            .admit(
-                &inner.store,
-                job.block,
-                job.block_len(),
-                *policy,
-                job.demand,
-            )
-            .await
-    {
-        // The quota leaves no room for the block. Its readers have received the bytes already.
-        return Ok(tier);
-    }
     let block = block
         .with_policy(*policy)
         .with_ttl(job.ttl)
         .with_demand(job.demand);
-    inner.store.insert_ahead(job.block, block, unread).await;
+    let (store, id, len) = (&inner.store, job.block, job.block_len());
+    let insert = store.insert_ahead(id, block, unread);
+    match &job.allowance {
+        None => drop(insert.await),
+        // If the quota leaves no room for the block, its readers have the bytes all the same.
+        Some(quota) => _ = (quota.insert(store, id, len, *policy, job.demand, insert)).await,
+    }
     Ok(tier)
 }
 

@@ -236,6 +236,31 @@ impl Allowance {
         }
     }
 
+    /// Runs `insert`, which puts `block` into `store`, if the quota admits the block. Returns `false` if it does not.
+    pub(crate) async fn insert(
+        &self,
+        store: &BlockStore,
+        block: BlockId,
+        len: u32,
+        policy: Policy,
+        demand: Demand,
+        insert: impl Future,
+    ) -> bool {
+        let admit = || self.admit(store, block, len, policy, demand);
+        if !admit().await {
+            return false;
+        }
+        insert.await;
+        // Before it was stored, it may have given way to another block, or have been taken for evicted.
+        let is_counted =
+            (self.quotas.accounts.lock().get(&self.mount)).is_some_and(|it| it.contains(&block));
+        let stays = is_counted || admit().await;
+        if !stays {
+            store.remove(&block).await;
+        }
+        stays
+    }
+
     /// Adds a new block to the mount's account and removes others from `store` to make room for it. Returns `false` if
     /// the quota does not admit the block, which must then not be stored.
     pub async fn admit(
@@ -463,6 +488,34 @@ mod tests {
         assert!(admit(1).await && !admit(2).await);
         quotas.reconcile(&view, NodeId(1), &store);
         assert!(admit(2).await && admit(3).await && store.is_pinned(&block(0)));
+    }
+
+    #[tokio::test]
+    async fn a_block_counts_whatever_happens_while_it_is_being_stored() {
+        for is_displaced in [true, false] {
+            let store = BlockStore::open(StoreConfig::new(8 << 20, None, None));
+            let store = store.await.unwrap();
+            let block = |index| BlockId::new(FileId([1; 16]), index);
+            let view = view(1, "64KiB", &[100]);
+            let mount = view.mounts.iter().next().unwrap();
+            let quotas = Arc::new(Quotas::default());
+            let allowance = quotas.allowance(mount, &view, NodeId(1)).unwrap();
+            let put = |index| store.insert(block(index), Block::new("a".into()));
+            let (policy, read) = (Policy::default(), Demand::Read);
+            let slowly = async {
+                if is_displaced {
+                    let other = allowance.insert(&store, block(1), BLOCK, policy, read, put(1));
+                    assert!(other.await);
+                } else {
+                    quotas.reconcile(&view, NodeId(1), &store);
+                }
+                put(0).await
+            };
+            let first = allowance.insert(&store, block(0), BLOCK, policy, read, slowly);
+            assert!(first.await);
+            assert_eq!(store.list().await, [block(0)]);
+            assert_eq!(quotas.snapshot(), [(mount.id, vec![(block(0), BLOCK)])]);
+        }
     }
 
     #[tokio::test]

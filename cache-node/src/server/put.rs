@@ -122,21 +122,16 @@ impl NodeService {
         {
             return Ok((PutOutcome::Full, Tier::None));
         }
-        if let Some(allowance) = allowance
-            && !allowance
-                .admit(
-                    &self.store,
-                    request.block,
-                    request.len,
-                    policy,
-                    Demand::Read,
-                )
-                .await
-        {
-            return Ok((PutOutcome::Full, Tier::None));
+        let (store, id, len) = (&self.store, request.block, request.len);
+        let insert = store.insert(id, block.with_policy(policy).with_ttl(ttl));
+        match allowance {
+            None => drop(insert.await),
+            Some(quota) => {
+                if !(quota.insert(store, id, len, policy, Demand::Read, insert)).await {
+                    return Ok((PutOutcome::Full, Tier::None));
+                }
+            }
         }
-        let block = block.with_policy(policy).with_ttl(ttl);
-        self.store.insert(request.block, block).await;
         if let Some(source) = renamed {
             self.renames.forward(request.block.file, source);
         }

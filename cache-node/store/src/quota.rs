@@ -64,6 +64,12 @@ impl Quota {
         Some(gone.into_iter().map(|(id, ())| id).collect())
     }
 
+    /// Reports whether a block is in the account, without counting a use.
+    #[doc(hidden)]
+    pub fn contains(&self, block: &BlockId) -> bool {
+        self.blocks.peek(block).is_some()
+    }
+
     /// Counts a reader's miss of a block that is not fetched.
     #[doc(hidden)]
     pub fn count_miss(&mut self, block: &BlockId) {
