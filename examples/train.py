@@ -4,6 +4,8 @@ docs/start/training.md runs it on a mount. It uses a GPU if there is one.
 """
 
 import argparse
+import signal
+import threading
 import time
 from pathlib import Path
 
@@ -14,6 +16,9 @@ from torch.utils.data import DataLoader
 from torchvision import datasets, transforms
 
 CLASSES = 4
+
+# Set by SIGTERM, with which Slurm and Kubernetes announce the end of a job.
+cancelled = threading.Event()
 
 
 def make_model() -> nn.Module:
@@ -45,6 +50,8 @@ def train_epoch(
         # item() waits for the GPU. Without it, the GPU's work would count as waiting for the next batch.
         losses.append(loss.item())
         step_ended = time.perf_counter()
+        if cancelled.is_set():
+            break
     return sum(losses) / len(losses), waited / (step_ended - started)
 
 
@@ -64,6 +71,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--checkpoints", type=Path, required=True, help="directory for the checkpoints of this run")
     parser.add_argument("--epochs", type=int, default=2, help="number of the last epoch (default: %(default)s)")
     parser.add_argument("--workers", type=int, default=2, help="processes that read images (default: %(default)s)")
+    parser.add_argument("--save-every", type=int, default=1, help="epochs between checkpoints (default: %(default)s)")
     return parser.parse_args()
 
 
@@ -94,13 +102,22 @@ def main() -> None:
         model.load_state_dict(load_file(arguments.weights))
         print(f"loaded {arguments.weights.name}")
 
+    def save(epoch: int) -> str:
+        path = arguments.checkpoints / f"epoch-{epoch:04}.pt"
+        save_checkpoint({"model": model.state_dict(), "optimizer": optimizer.state_dict(), "epoch": epoch}, path)
+        return f"saved {path.name}"
+
+    signal.signal(signal.SIGTERM, lambda *_: cancelled.set())
     for epoch in range(finished_epochs + 1, arguments.epochs + 1):
         # A resumed run then shuffles as an uninterrupted one would.
         torch.manual_seed(epoch)
         loss, waiting_share = train_epoch(model, optimizer, loader, device)
-        path = arguments.checkpoints / f"epoch-{epoch:04}.pt"
-        save_checkpoint({"model": model.state_dict(), "optimizer": optimizer.state_dict(), "epoch": epoch}, path)
-        print(f"epoch {epoch}: loss {loss:.3f}, waited for data {waiting_share:.0%} of the time, saved {path.name}")
+        if cancelled.is_set():
+            # The next run begins this epoch again, with the weights of now.
+            raise SystemExit(f"cancelled in epoch {epoch}, {save(epoch - 1)}")
+        report = f"epoch {epoch}: loss {loss:.3f}, waited for data {waiting_share:.0%} of the time"
+        is_due = epoch % arguments.save_every == 0 or epoch == arguments.epochs
+        print(f"{report}, {save(epoch)}" if is_due else report, flush=True)
 
 
 if __name__ == "__main__":

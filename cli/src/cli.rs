@@ -37,6 +37,7 @@ enum MillpondCommand {
     Dev(Box<dev::DevArgs>),
     Mount(Box<mount::MountArgs>),
     Umount(mount::UmountArgs),
+    Run(Box<mount::RunArgs>),
     Upgrade(mount::UpgradeArgs),
     Gateway(Box<gateway::GatewayArgs>),
     Csi(Box<csi::CsiArgs>),
@@ -92,11 +93,18 @@ enum MillpondCommand {
 }
 
 impl MillpondCli {
+    /// Returns the arguments of `millpond run`, if that is the command.
+    pub(crate) fn run_args(&self) -> Option<&mount::RunArgs> {
+        match &self.command {
+            MillpondCommand::Run(args) => Some(args),
+            _ => None,
+        }
+    }
+
     /// Returns the settings of the runtime for this command.
     pub(crate) fn run_options(&self) -> RunOptions {
         // A thread for each CPU of a large host would be most of a supervisor's memory.
-        let only_waits =
-            matches!(&self.command, MillpondCommand::Mount(args) if args.is_supervisor());
+        let only_waits = matches!(&self.command, MillpondCommand::Mount(args) if args.only_waits());
         RunOptions {
             worker_threads: only_waits.then_some(2),
         }
@@ -202,6 +210,7 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
         MillpondCommand::Dev(_)
         | MillpondCommand::AccessLog(_)
         | MillpondCommand::Mount(_)
+        | MillpondCommand::Run(_)
         | MillpondCommand::Gateway(_)
         | MillpondCommand::Csi(_)
         | MillpondCommand::DevCoordinator(_)

@@ -6,7 +6,7 @@ use clap::Command;
 
 /// The commands of each task, as in `docs/use/files.md`.
 const GROUPS: [(&str, &str); 10] = [
-    ("Start", "dev mount umount upgrade gateway"),
+    ("Start", "dev mount umount run upgrade gateway"),
     ("Work with files", "fs du gc"),
     ("Make and check storage", "format fsck volume write-back"),
     ("Choose what is cached", "load pin unpin free job"),

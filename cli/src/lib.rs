@@ -8,7 +8,7 @@
 //! | `connect` | flags and connections of commands that use a cluster or a store |
 //! | `cluster_access` | the coordinators and credentials of a command that names none |
 //! | `output` | everything that is printed |
-//! | `mount` | `millpond mount`, `umount` and `upgrade` |
+//! | `mount` | `millpond mount`, `umount`, `run` and `upgrade` |
 //! | `gateway` | the S3 endpoint for the files of a cluster |
 //! | `csi` | the driver for Kubernetes |
 //! | `local_mount` | access to mounts on this host through their control files |
@@ -105,8 +105,16 @@ fn run(args: Vec<OsString>) -> ExitCode {
     if mount::helper::is_helper(args.first()) {
         return mount::helper::run(args.into_iter().skip(1));
     }
+    if mount::job::witness::is_witness(args.first()) {
+        return mount::job::witness::serve();
+    }
+    let (args, command) = mount::job::split_line(args);
     let matches = flag_order::parse(&args);
     let cli = matches.and_then(|matches| cli::MillpondCli::from_arg_matches(&matches));
     let cli = cli.unwrap_or_else(|error| mistakes::with_remedy(error, &args).exit());
+    if let Some(run_args) = cli.run_args() {
+        // Without the runtime's threads, with which no process can enter a namespace.
+        return mount::job::run(run_args, &args, &command);
+    }
     millpond_process::run::main_within(cli.memory_limit(), cli.run_options(), cli::run(cli))
 }

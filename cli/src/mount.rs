@@ -1,4 +1,4 @@
-//! The commands `millpond mount`, `umount` and `upgrade`.
+//! The commands `millpond mount`, `umount`, `run` and `upgrade`.
 //!
 //! A mount is one process. It checks the mount point, opens the cluster's namespace or one store, and only then mounts.
 //! So a wrong address, key or bucket is an error message, and not a directory whose every use fails.
@@ -6,6 +6,7 @@
 mod background;
 mod ending;
 pub(crate) mod helper;
+pub(crate) mod job;
 mod link;
 mod locks;
 mod memory;
@@ -16,6 +17,7 @@ mod supervised;
 mod supervisor;
 mod umount;
 mod upgrade;
+mod work_dirs;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,8 +31,10 @@ use millpond_process::{
     shutdown, telemetry,
 };
 use millpond_proto::ErrorKind;
+use tokio_util::sync::CancellationToken;
 
 use crate::options::{StoreLimitArgs, parse_option};
+pub(crate) use job::RunArgs;
 pub(crate) use locks::describe_locks;
 pub use memory::BESIDE_DATA;
 pub(crate) use memory::{MemoryCollector, data_limit, names_limit, shrink_under_pressure};
@@ -121,6 +125,14 @@ pub(crate) struct MountArgs {
     #[arg(long, hide = true)]
     check_start: bool,
 
+    /// Marks the process that keeps the mount of `millpond run` for its commands.
+    #[arg(long, hide = true)]
+    job_keeper: bool,
+
+    /// Marks the processes of a mount of `millpond run`, and names the directory for their files.
+    #[arg(long, hide = true, value_name = "DIR")]
+    job_dir: Option<PathBuf>,
+
     /// Acts as if the kernel could not repeat requests, for tests of what happens before Linux 6.9.
     #[arg(long, hide = true)]
     without_resend: bool,
@@ -150,8 +162,21 @@ Examples:
 
 impl MountArgs {
     /// Reports whether this process is the supervisor of the mount.
-    pub(crate) const fn is_supervisor(&self) -> bool {
+    const fn is_supervisor(&self) -> bool {
         self.detached || self.supervise
+    }
+
+    /// Reports whether this process only waits for others, which serve the mount.
+    pub(crate) const fn only_waits(&self) -> bool {
+        self.is_supervisor() || self.job_keeper
+    }
+
+    /// Returns a token that is cancelled when the mount is to end.
+    fn stop_token(&self) -> CancellationToken {
+        match &self.job_dir {
+            Some(dir) => job::JobDir::at(dir).stop_token(),
+            None => shutdown::token(),
+        }
     }
 
     /// Returns the memory limit, if the settings can be read ahead of the command.
@@ -202,6 +227,10 @@ async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::R
     if args.check_start {
         return check_start(args, &setup).await;
     }
+    if args.job_keeper {
+        logging::init(&settings.log)?;
+        return job::keeper::run(&args.dir, setup.client.staging_dir.as_deref()).await;
+    }
     if args.background && !args.detached {
         return background::start(&args.dir, &setup.state_dir(&args.dir)).await;
     }
@@ -212,7 +241,7 @@ async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::R
     setup.mount.survives_process = supervisor.is_open();
     let collector = settings.otlp_endpoint.as_deref();
     telemetry::init(&settings.log, "millpond-mount", collector)?;
-    let stop = shutdown::token();
+    let stop = args.stop_token();
     let takeover = supervisor.takeover().await?;
     let dir = match &takeover {
         Some(takeover) => takeover.dir().to_owned(),
@@ -251,19 +280,27 @@ async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::R
         Some(takeover) => Ok(Some(mount.take_over(takeover).await?)),
         None => mount.mount(args).await,
     };
-    let listener = fs
-        .is_volume(&setup.mount.subtree)
-        .then(|| ending::EndListener::new(&dir));
+    let listener = ending::EndListener::new(&dir);
     let result = match mounted {
         Ok(Some(mounted)) => mount.serve(mounted, &readiness, &stop).await,
         other => other.map(drop),
     };
     readiness.set_not_ready("unmounted");
-    let _waiting = listener.flatten().map(ending::EndListener::announce);
-    // After the unmount, during which programs still close files. This uploads closed files that no store has yet.
-    fs.shutdown().await;
+    let waiting = listener.map(ending::EndListener::announce);
+    // After the unmount, during which programs still close files.
+    match &args.job_dir {
+        Some(job_dir) => job::JobDir::at(job_dir).finish(&fs).await?,
+        None => {
+            // The log and `millpond status` have told of earlier failures.
+            fs.take_not_stored();
+            fs.shutdown_after_uploads(stop).await;
+        }
+    }
     if let Some(admin) = admin {
         admin.shutdown().await;
+    }
+    if let Some(waiting) = waiting {
+        waiting.finish(&fs.take_not_stored());
     }
     result
 }
@@ -306,11 +343,12 @@ async fn open_file_system(
 ) -> anyhow::Result<FileSystem> {
     let mut client = setup.client.clone();
     client.state_dir = setup.state_dir(dir);
+    let work_dir = setup.work_dir(dir, is_takeover);
     // A directory rename in an object store takes many steps. If this process dies, the next mount at `dir` reads the
     // journal and completes the rename.
-    client.rename_journal = Some(setup.state_dir(dir).join("renames"));
+    client.rename_journal = Some(work_dir.join(work_dirs::RENAMES));
     if client.staging_dir.is_none() && !client.read_only {
-        client.staging_dir = create_default_staging(&setup.state_dir(dir));
+        client.staging_dir = work_dirs::create_staging(&work_dir);
     }
     if let Some(MountSource::Store(source)) = &args.source {
         let options = setup.options.clone();
@@ -348,24 +386,6 @@ async fn open_file_system(
         check_subtree(&fs, &setup.mount.subtree).await?;
     }
     Ok(fs)
-}
-
-/// Creates the staging directory below `state_dir`. Returns `None`, after a warning, if that fails.
-fn create_default_staging(state_dir: &Path) -> Option<PathBuf> {
-    let dir = state_dir.join("staging");
-    match std::fs::create_dir_all(&dir) {
-        Ok(()) => Some(dir),
-        Err(error) => {
-            // Not fatal: files can be written without it, they only do not survive a crash of this process.
-            tracing::warn!(
-                dir = %dir.display(),
-                %error,
-                "cannot create the staging directory: if this mount is killed, files that are \
-                 being written are lost; name another directory with --staging-dir"
-            );
-            None
-        }
-    }
 }
 
 /// Checks that `subtree` is a directory of the namespace.

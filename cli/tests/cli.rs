@@ -47,8 +47,10 @@ mod cli {
     mod released;
     mod replaced_files;
     mod retention;
+    mod run;
     mod s3_server;
     mod same_file;
+    mod shared_hosts;
     mod shared_option;
     mod small_changes;
     mod small_reads;
@@ -79,6 +81,7 @@ mod cli {
         pub(super) mod mounted_cluster;
         #[expect(dead_code, reason = "the tests of `millpond-bench` use the rest")]
         pub(super) mod network;
+        pub(super) mod ordinary_user;
         pub(super) mod process;
         pub(super) mod python;
         pub(super) mod readers;

@@ -34,6 +34,7 @@ use millpond_proto::{ClusterView, MetadataTrust, MountPath};
 use millpond_ufs::{Abilities, Space};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use tokio_util::sync::CancellationToken;
 
 use crate::attr::StatFs;
 use crate::cluster::locks::ClusterLocks;
@@ -131,7 +132,16 @@ impl FileSystem {
     ///   to arrive.
     /// - A formatted volume first gets the upkeep that is due, which may include a backup of its database.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.services.shutdown())
+        let hurry = CancellationToken::new();
+        hurry.cancel();
+        self.shutdown_after_uploads(hurry)
+    }
+
+    /// Does the same as [`shutdown`](Self::shutdown), but the 20 s begin only when `hurry` is
+    /// cancelled.
+    #[doc(hidden)]
+    pub fn shutdown_after_uploads(&self, hurry: CancellationToken) -> BoxFuture<'_, ()> {
+        Box::pin(async move { self.services.shutdown(&hurry).await })
     }
 
     /// Reports whether `other` is a clone of this file system.

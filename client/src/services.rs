@@ -18,6 +18,7 @@ use crate::error::ClientError;
 use crate::metadata::{MetadataService, remote_changes};
 use crate::reading::ReadService;
 use crate::reading::prefetch::Prefetch;
+use tokio_util::sync::CancellationToken;
 
 /// The services of one client.
 #[derive(Debug)]
@@ -60,11 +61,12 @@ impl Services {
     }
 
     /// Ends the client: sends the files that were closed, then stops all tasks and closes all connections.
-    pub(crate) async fn shutdown(&self) {
+    /// The time for these files is limited once `hurry` is cancelled.
+    pub(crate) async fn shutdown(&self, hurry: &CancellationToken) {
         // The disk tier is drained before the tasks are stopped, because its writers are tasks.
         let (cluster, disk) = (&self.cluster, self.data.disk.as_ref());
         let limit = cluster.config.deadline.min(LAST_SENDS);
-        self.changing.drafts.shut_down(limit).await;
+        self.changing.drafts.shut_down(hurry, limit).await;
         if let Some(peers) = &cluster.peers {
             let flushed = tokio::time::timeout(LAST_NOTICES, self.metadata.flush_batches());
             let _ = tokio::join!(flushed, cluster.report_last_usage());

@@ -62,6 +62,12 @@ pub struct CoordinatorCommand {
     #[arg(long, value_name = "DURATION", env = "MILLPOND_FORGET_NODES_AFTER")]
     #[arg(value_parser = humantime::parse_duration)]
     pub(crate) forget_nodes_after: Option<Duration>,
+    /// Of this host's users, serve only your own and root without a token
+    ///
+    /// Use it on a host that you share with others. Without it, they can administer the cluster,
+    /// unless --listen names an address of the network. The --config file has no key for it.
+    #[arg(long, env = "MILLPOND_ONLY_OWN_USER")]
+    pub(crate) only_own_user: bool,
 }
 
 millpond_process::settings! {

@@ -34,7 +34,7 @@ use crate::config::{CoordinatorConfig, FirstStart};
 use crate::data_dir::{CoordinatorDataDir, DataDirError};
 use crate::engine::CommandRefused;
 use crate::engine::command::latest_format;
-use crate::group::{CoordinatorPeers, IncomingConnections, listen_on_loopback};
+use crate::group::{CoordinatorPeers, IncomingConnections, TrustedLocals, listen_on_loopback};
 use crate::liveness::NodeLiveness;
 use crate::measurements::Measurements;
 use crate::metrics::CoordinatorMetrics;
@@ -85,6 +85,15 @@ impl Coordinator {
         config: CoordinatorConfig,
         timeouts: Timeouts,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Self::start_with(config, timeouts, false)
+    }
+
+    /// Does the same as [`with_timeouts`](Self::with_timeouts), with the flag `--only-own-user`.
+    pub(crate) fn start_with(
+        config: CoordinatorConfig,
+        timeouts: Timeouts,
+        only_own_user: bool,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             // Before everything else, so that a second process with this directory changes nothing.
             let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
@@ -102,6 +111,8 @@ impl Coordinator {
             };
             let listener = listen_tcp(config.listen).map_err(failed)?;
             let addr = listener.local_addr().map_err(failed)?;
+            let locals = TrustedLocals::at(addr, only_own_user);
+            locals.warn_of_neighbours();
             if config.open_join && !addr.ip().is_loopback() {
                 tracing::warn!(
                     %addr,
@@ -157,7 +168,7 @@ impl Coordinator {
             // one.
             let stop = context.stop.clone();
             let incoming =
-                IncomingConnections::new(listener, loopback, &context.peers, &tasks, stop);
+                IncomingConnections::new(listener, loopback, locals, &context.peers, &tasks, stop);
             tasks.spawn(tasks::serve_calls(Arc::clone(&context), incoming));
             // Already during the start, which may be waiting for the lost majority. The operator then compares the gauges of
             // all coordinators, to continue with the one that knows most.
@@ -167,7 +178,9 @@ impl Coordinator {
                 Ok(cluster) => {
                     startup::warn_of_short_leases(&context);
                     tasks::start_cluster_tasks(&context, &tasks, config.death_timeout);
-                    website.open(&context);
+                    if let Some(admin) = &admin {
+                        website.open(&context, locals, admin.addr().port());
+                    }
                     readiness.set_ready();
                     tasks.spawn(tasks::report_fitness(
                         Arc::clone(&context),

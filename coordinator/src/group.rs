@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `admin` | calls for tokens by a process that knows the secret, such as a setup job |
 //! | `listener` | one port for TLS between coordinators, and for all other callers |
-//! | `own_host` | an additional port on loopback, for administrators of this host |
+//! | `own_host` | the users of this host who need no token, and an additional port for them |
 //! | `peers` | calls to other coordinators |
 
 mod admin;
@@ -20,6 +20,6 @@ mod peers;
 
 pub use admin::{GroupAdmin, GroupCallError};
 pub use listener::{Caller, IncomingConnections};
-pub(crate) use own_host::listen_on_loopback;
+pub(crate) use own_host::{TrustedLocals, listen_on_loopback};
 pub use peers::CoordinatorPeers;
 pub(crate) use peers::{ENTER_TIMEOUT, MAX_MESSAGE, call_within};

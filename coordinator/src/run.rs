@@ -23,6 +23,7 @@ pub fn run_with_args(args: CoordinatorArgs) -> BoxFuture<'static, anyhow::Result
         args,
         patience: 1,
         forget_nodes_after: None,
+        only_own_user: false,
     })
 }
 
@@ -35,6 +36,7 @@ pub fn run_command(command: CoordinatorCommand) -> BoxFuture<'static, anyhow::Re
         args,
         patience,
         forget_nodes_after,
+        only_own_user,
     } = command;
     Box::pin(async move {
         let settings = args.settings()?;
@@ -53,8 +55,13 @@ pub fn run_command(command: CoordinatorCommand) -> BoxFuture<'static, anyhow::Re
                 "coordinator {id} is the only member of its group: start it again, without --recover\n"
             ));
         }
+        if only_own_user && config.open_join {
+            let message = "--open-join serves everybody: leave it or --only-own-user out";
+            return Err(UsageError::new(message).into());
+        }
         let timeouts = Timeouts::with_patience(patience);
-        serve(config, timeouts, forget_nodes_after, shutdown::token()).await
+        let start = Coordinator::start_with(config, timeouts, only_own_user);
+        serve(start, forget_nodes_after, shutdown::token()).await
     })
 }
 
@@ -76,19 +83,18 @@ pub fn run(
     config: CoordinatorConfig,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
-    serve(config, Timeouts::USUAL, None, shutdown)
+    serve(Coordinator::start(config), None, shutdown)
 }
 
 fn serve(
-    config: CoordinatorConfig,
-    timeouts: Timeouts,
+    start: BoxFuture<'static, Result<Coordinator, StartError>>,
     forget_nodes_after: Option<Duration>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
         // Starting can take as long as a majority of the group is missing, so a signal must be able to end it.
         let started = tokio::select! {
-            started = Coordinator::with_timeouts(config, timeouts) => started,
+            started = start => started,
             () = shutdown.cancelled() => return Ok(()),
         };
         let coordinator = match started {

@@ -31,6 +31,7 @@ use axum::routing::{get, post};
 
 use self::cluster::RingShares;
 use self::reply::ApiError;
+use crate::group::TrustedLocals;
 use crate::service::CoordinatorContext;
 
 /// Largest body of a request, in bytes.
@@ -40,14 +41,28 @@ const MAX_BODY: usize = 256 << 10;
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Website {
     /// Set when the coordinator is in its group. The admin endpoint starts earlier, and ends later.
-    context: Arc<OnceLock<Weak<CoordinatorContext>>>,
+    opened: Arc<OnceLock<Opened>>,
     ring: Arc<RingShares>,
+}
+
+/// The coordinator behind the routes.
+#[derive(Debug)]
+struct Opened {
+    context: Weak<CoordinatorContext>,
+    /// The users who may look without a token.
+    locals: TrustedLocals,
+    /// The port of the admin endpoint.
+    port: u16,
 }
 
 impl Website {
     /// Lets the routes use the coordinator from now on.
-    pub(crate) fn open(&self, context: &Arc<CoordinatorContext>) {
-        self.context.get_or_init(|| Arc::downgrade(context));
+    pub(crate) fn open(&self, context: &Arc<CoordinatorContext>, locals: TrustedLocals, port: u16) {
+        self.opened.get_or_init(|| Opened {
+            context: Arc::downgrade(context),
+            locals,
+            port,
+        });
     }
 
     /// Returns all routes. The module `openapi` describes them.

@@ -1,16 +1,19 @@
-//! Lets `millpond umount` wait until the process of a volume has made its backup and ended its
-//! session. The kernel does not wait for that.
+//! Lets `millpond umount` wait for the last work of a mount: uploads, and the backup of a volume.
+//! The kernel does not wait for that.
 //!
 //! The command connects to a socket before it unmounts. The process sends one byte once it has
-//! lost its mount, and closes the connection when it is done.
+//! lost its mount. When it is done, it sends the files that it could not store, as JSON.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
+use std::sync::mpsc;
 use std::time::Duration;
 
+use anyhow::{Context as _, ensure};
+use millpond_client::Unsent;
 use millpond_fuse::mountinfo::{self, MountEntry};
 use millpond_proto::checksum::crc32c;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
@@ -18,8 +21,12 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 /// Longest wait for the process to lose its mount. It keeps one that a container still has.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest wait for its last work, which goes on afterwards.
-const LAST_WORK_TIMEOUT: Duration = Duration::from_secs(600);
+/// Longest wait for a mount to take the kernel's last requests.
+const CLOSES_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The byte that says that the mount is gone, and that a list of files will follow. Volumes up to
+/// release 0.8.0 send 0, and no list.
+const UNMOUNTED: u8 = 1;
 
 /// Connections that can wait. Each failed attempt to unmount leaves one until the mount's end.
 const BACKLOG: i32 = 4096;
@@ -37,12 +44,65 @@ impl EndListener {
         Some(Self(socket.into()))
     }
 
-    /// Tells all who wait that the mount is gone. They go on waiting until the result is dropped.
-    pub(super) fn announce(self) -> Vec<UnixStream> {
+    /// Tells all who wait that the mount is gone.
+    pub(super) fn announce(self) -> Waiting {
         let connections = self.0.incoming().map_while(Result::ok);
-        let tell = |mut stream: UnixStream| stream.write_all(&[0]).is_ok().then_some(stream);
-        connections.filter_map(tell).collect()
+        let tell =
+            |mut stream: UnixStream| stream.write_all(&[UNMOUNTED]).is_ok().then_some(stream);
+        Waiting(connections.filter(is_trusted).filter_map(tell).collect())
     }
+}
+
+/// Reports whether root or this process's user is at the other end of `stream`.
+fn is_trusted(stream: &UnixStream) -> bool {
+    let peer = rustix::net::sockopt::socket_peercred(stream);
+    peer.is_ok_and(|peer| peer.uid.is_root() || peer.uid == rustix::process::geteuid())
+}
+
+/// The commands that wait for the mount's last work.
+#[derive(Debug)]
+pub(super) struct Waiting(Vec<UnixStream>);
+
+impl Waiting {
+    /// Ends their wait, and tells them of the files that are `not_stored`.
+    pub(super) fn finish(self, not_stored: &[Unsent]) {
+        let list = serde_json::to_vec(not_stored).unwrap_or_default();
+        for mut stream in self.0 {
+            // A command that was stopped must not keep this process.
+            let _ = stream.set_write_timeout(Some(UNMOUNT_TIMEOUT));
+            let _ = stream.write_all(&list);
+        }
+    }
+}
+
+/// Waits until the mount at `dir` has heard of all files that programs have closed so far.
+///
+/// The kernel reports the last close of a file in the background, and an unmount drops what it has
+/// not yet delivered. The mount would take such a file for unfinished.
+pub(super) fn let_closes_arrive(dir: &Path) {
+    let (dir, (answered, answer)) = (dir.to_owned(), mpsc::sync_channel(1));
+    // This request comes after the others. It has a thread of its own, because the mount may hang.
+    std::thread::spawn(move || answered.send(rustix::fs::statfs(&dir).is_ok()));
+    let _ = answer.recv_timeout(CLOSES_TIMEOUT);
+}
+
+/// Fails with a message that names the files, if there are any that are `not_stored`.
+pub(super) fn check_stored(not_stored: &[Unsent]) -> anyhow::Result<()> {
+    let describe = |Unsent {
+                        path, why, kept, ..
+                    }: &Unsent| match kept.as_os_str().is_empty() {
+        true => format!("\n  {path} ({why}): what was written is lost"),
+        false => format!(
+            "\n  {path} ({why}): what was written is in {}",
+            kept.display()
+        ),
+    };
+    let lines: String = not_stored.iter().map(describe).collect();
+    ensure!(
+        lines.is_empty(),
+        "the store lacks changes of these files:{lines}"
+    );
+    Ok(())
 }
 
 /// A connection to an [`EndListener`].
@@ -59,16 +119,26 @@ impl EndWaiter {
         (user.is_root() || Some(user.as_raw()) == mount.owner).then(|| Self(socket.into()))
     }
 
-    /// Blocks until the process is done, or a limit is reached.
-    pub(super) fn wait(mut self) -> io::Result<()> {
+    /// Blocks until the process is done. Returns earlier if it keeps its mount.
+    ///
+    /// # Errors
+    /// If it could not store a file, or has died.
+    pub(super) fn wait(mut self) -> anyhow::Result<()> {
         self.0.set_nonblocking(false)?;
-        for limit in [UNMOUNT_TIMEOUT, LAST_WORK_TIMEOUT] {
-            self.0.set_read_timeout(Some(limit))?;
-            if self.0.read_exact(&mut [0]).is_err() {
-                break;
-            }
+        self.0.set_read_timeout(Some(UNMOUNT_TIMEOUT))?;
+        let (mut first, mut list) = ([0], Vec::new());
+        if self.0.read_exact(&mut first).is_err() {
+            return Ok(());
         }
-        Ok(())
+        self.0.set_read_timeout(None)?;
+        let _ = self.0.read_to_end(&mut list);
+        if first != [UNMOUNTED] {
+            return Ok(());
+        }
+        let not_stored: Vec<Unsent> = serde_json::from_slice(&list).ok().context(
+            "the mount's process has ended before its last uploads; mount again to finish them",
+        )?;
+        check_stored(&not_stored)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Messages with file descriptors between a supervisor, its mount's process, and `millpond upgrade`.
+//! Messages with file descriptors between the processes of a mount, and the commands that use them.
 //!
 //! The two ends may be different releases. So messages are JSON, and later releases only add to them.
 
@@ -94,8 +94,13 @@ impl Link {
 
     /// Connects to the supervisor of the mount with the number `device`.
     pub(super) fn to_supervisor(device: (u32, u32)) -> io::Result<Self> {
+        Self::connect(&address(device)?)
+    }
+
+    /// Connects to the listener at `address`.
+    pub(super) fn connect(address: &SocketAddrUnix) -> io::Result<Self> {
         let socket = new_socket()?;
-        rustix::net::connect(&socket, &address(device)?)?;
+        rustix::net::connect(&socket, address)?;
         Self::new(socket)
     }
 
@@ -182,9 +187,19 @@ impl AsFd for Link {
 
 /// Listens for `millpond upgrade`, as the supervisor of the mount with the number `device`.
 pub(super) fn listen(device: (u32, u32)) -> io::Result<UnixListener> {
+    into_listener(bind(&address(device)?)?)
+}
+
+/// Returns a socket that listens for links at `address`.
+pub(super) fn bind(address: &SocketAddrUnix) -> io::Result<OwnedFd> {
     let socket = new_socket()?;
-    rustix::net::bind(&socket, &address(device)?)?;
-    rustix::net::listen(&socket, 16)?;
+    rustix::net::bind(&socket, address)?;
+    rustix::net::listen(&socket, libc::SOMAXCONN)?;
+    Ok(socket)
+}
+
+/// Registers a socket of [`bind`] with the runtime.
+pub(super) fn into_listener(socket: OwnedFd) -> io::Result<UnixListener> {
     let listener = net::UnixListener::from(socket);
     listener.set_nonblocking(true)?;
     UnixListener::from_std(listener)

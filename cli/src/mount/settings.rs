@@ -19,7 +19,7 @@ use millpond_proto::sizing::Limits;
 use serde::{Deserialize, Serialize};
 
 use super::source::MountSource;
-use super::{MountArgs, memory};
+use super::{MountArgs, memory, work_dirs};
 use crate::options::option_map;
 
 /// The settings as they are written: defaults, overridden by the file, the environment and the flags.
@@ -80,6 +80,10 @@ impl MountSettings {
         )?;
         settings.has_locks = has_locks;
         settings.apply_source(args);
+        // The output of `millpond run` is that of its command.
+        if (args.job_keeper || args.job_dir.is_some()) && settings.log == LogConfig::default() {
+            settings.log = args.log.config_or("warn");
+        }
         Ok(settings)
     }
 
@@ -205,6 +209,10 @@ impl MountSetup {
     pub(super) fn apply_arguments(&mut self, args: &MountArgs) -> Result<(), UsageError> {
         self.is_supervised = args.supervised || args.supervised_again;
         self.mount.resend = !args.without_resend;
+        if let Some(dir) = &args.job_dir {
+            self.state_dir.get_or_insert_with(|| dir.clone());
+            self.client.staging_dir = Some(dir.join(work_dirs::STAGING));
+        }
         if !args.budget.is_empty() && !matches!(args.source, Some(MountSource::Store(_))) {
             return Err(UsageError::new(
                 "--ufs-bandwidth and --ufs-requests need a store as SOURCE; for the stores of a cluster, \
@@ -226,6 +234,14 @@ impl MountSetup {
             self.mount.fs_name = format!("{}{subtree}", coordinators.join(","));
         }
         Ok(())
+    }
+
+    /// Returns the directory for the unfinished work of the mount at `dir`.
+    pub(super) fn work_dir(&self, dir: &Path, is_takeover: bool) -> PathBuf {
+        match self.state_dir.is_none() && config::ordinary_user().is_some() {
+            true => work_dirs::of_this_host(&self.state_dir(dir), is_takeover),
+            false => self.state_dir(dir),
+        }
     }
 
     /// Returns the state directory of the mount at `dir`.

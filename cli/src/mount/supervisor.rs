@@ -26,7 +26,6 @@ use std::time::Duration;
 use anyhow::bail;
 use millpond_fuse::takeover::KeptMount;
 use millpond_fuse::{dead, mountinfo};
-use millpond_process::shutdown;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use tokio::net::UnixListener;
@@ -47,7 +46,7 @@ pub(super) async fn run(args: &MountArgs) -> anyhow::Result<()> {
     let mut supervisor = Supervisor {
         dir: args.dir.clone(),
         is_detached: args.detached,
-        stop: shutdown::token(),
+        stop: args.stop_token(),
         program: Program::own()?,
         kept: None,
         device: None,

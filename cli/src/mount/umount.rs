@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use millpond_fuse::unmount::{Force, UnmountError, find_ours, unmount};
 
-use super::ending::EndWaiter;
+use super::ending::{EndWaiter, let_closes_arrive};
 
 /// Unmount a directory that millpond mounted
 ///
-/// If the mount is in use, the command tries again for two seconds. After the unmount, the mount's
-/// process exits by itself. For a formatted volume, the command waits for the mount's last backup
-/// of the volume's database.
+/// If the mount is in use, the command tries again for two seconds. After the unmount, it waits for
+/// the mount's last uploads, and fails if one of them does. For a formatted volume, it also waits
+/// for the last backup of the volume's database. With --lazy or --force it does not wait.
 ///
 /// The command also cleans up a mount whose process has died ("transport endpoint is not
 /// connected").
@@ -59,12 +59,16 @@ pub(crate) async fn run_umount(args: UmountArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Unmounts `dir`. After a clean unmount of a formatted volume, waits for its last backup.
+/// Unmounts `dir`. After a clean unmount, waits for the last work of the mount.
 fn unmount_and_wait(dir: &Path, force: Force) -> anyhow::Result<()> {
     let (_, mount) = find_ours(dir)?;
     let waiter = (force == Force::Clean).then(|| EndWaiter::connect(&mount));
+    let Some(waiter) = waiter.flatten() else {
+        return Ok(unmount(dir, force)?);
+    };
+    let_closes_arrive(&mount.mount_point);
     unmount(dir, force)?;
-    Ok(waiter.flatten().map_or(Ok(()), EndWaiter::wait)?)
+    waiter.wait()
 }
 
 /// Number of times that the unmount of a mount in use is tried again.

@@ -82,7 +82,8 @@ fn program_table(program: &Command) -> String {
 fn collect_rows(parent: &Command, prefix: &str, found: &mut Vec<(String, Vec<String>)>) {
     for command in parent.get_subcommands().filter(|it| !it.is_hide_set()) {
         let name = format!("{prefix}{}", command.get_name());
-        if name == "mount" {
+        // `run` has the flags of `mount`.
+        if name == "mount" || name == "run" {
             continue;
         }
         for cells in rows(command, Help::Summary) {

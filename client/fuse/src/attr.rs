@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::callers::creators::Creators;
 use crate::directory_times::DirectoryTimes;
 use crate::mounting::options::MountOptions;
+use crate::only_user::OnlyUser;
 
 /// Owner, mode and time for files whose store records none. Converts [`Attr`] into [`FileAttr`].
 #[derive(Debug, Clone)]
@@ -22,6 +23,7 @@ pub(crate) struct AttrDefaults {
     epoch: SystemTime,
     pub(crate) directory_times: DirectoryTimes,
     pub(crate) creators: Creators,
+    only_user: Option<OnlyUser>,
 }
 
 impl AttrDefaults {
@@ -35,6 +37,7 @@ impl AttrDefaults {
             epoch: now,
             directory_times: DirectoryTimes::new(),
             creators: Creators::new(options),
+            only_user: OnlyUser::of_namespace(),
         }
     }
 
@@ -74,6 +77,9 @@ impl AttrDefaults {
         self.directory_times.apply(&mut shown, attr);
         if attr.uid.is_none() {
             self.creators.apply(&mut shown);
+        }
+        if let Some(user) = self.only_user {
+            user.apply(&mut shown);
         }
         shown
     }

@@ -18,6 +18,7 @@
 //! | `kernel_cache` | decides what the kernel caches, and keeps that current |
 //! | `callers` | the programs that send requests |
 //! | `attr`, `directory_times` | converts the client's attributes into the kernel's; times of directories |
+//! | `only_user` | owners in a user namespace with one user |
 //! | `quota` | a limit on the sum of the sizes of all files |
 //! | `volumes` | the state that requests on formatted volumes share |
 //! | [`control`] | the virtual directory `.millpond`: statistics, settings, hints |
@@ -47,6 +48,7 @@ mod lock_scope;
 pub mod metrics;
 mod mount_state;
 mod mounting;
+mod only_user;
 mod open_files;
 mod quota;
 mod reply;

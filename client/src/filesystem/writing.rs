@@ -196,4 +196,11 @@ impl FileSystem {
     pub fn unsent(&self) -> Vec<Unsent> {
         self.services.changing.unsent()
     }
+
+    /// Returns the files that this client could not store since the last call, at most the latest
+    /// 100. [`Unsent::kept`] may be the staging directory, and is empty if the bytes are lost.
+    #[doc(hidden)]
+    pub fn take_not_stored(&self) -> Vec<Unsent> {
+        self.services.changing.staging.not_stored.take()
+    }
 }

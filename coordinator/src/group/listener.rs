@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
 
-use super::own_host;
+use super::own_host::TrustedLocals;
 use super::peers::CoordinatorPeers;
 
 /// First byte of a TLS handshake record (RFC 8446, 5.1). HTTP/2 begins with a different one.
@@ -70,10 +70,11 @@ pub struct IncomingConnections {
 
 impl IncomingConnections {
     /// Accepts connections of `listener` until `stop` is cancelled. `loopback` is the additional port for
-    /// administrators of this host, if there is one.
+    /// administrators of this host, if there is one. `locals` need no token at either.
     pub fn new(
         listener: TcpListener,
         loopback: Option<TcpListener>,
+        locals: TrustedLocals,
         peers: &Arc<CoordinatorPeers>,
         tasks: &TaskTracker,
         stop: CancellationToken,
@@ -81,13 +82,7 @@ impl IncomingConnections {
         // One place is enough, because each identified connection has a task of its own that waits for it.
         let (sender, ready) = mpsc::channel(1);
         let unidentified = Arc::new(Semaphore::new(MAX_UNIDENTIFIED));
-        let loopback = loopback.map(|listener| (listener, TrustedLocals::OwnUser));
-        // A caller can also come from loopback to a network address of this host.
-        let locals = match listener.local_addr() {
-            Ok(addr) if own_host::includes_loopback(addr) => TrustedLocals::All,
-            _ => TrustedLocals::OwnUser,
-        };
-        for (listener, locals) in [(listener, locals)].into_iter().chain(loopback) {
+        for listener in [listener].into_iter().chain(loopback) {
             let acceptor = ConnectionAcceptor {
                 listener,
                 locals,
@@ -108,15 +103,6 @@ impl Stream for IncomingConnections {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.ready.poll_recv(cx).map(|next| next.map(Ok))
     }
-}
-
-/// The users of this host who may do everything without a token.
-#[derive(Debug, Clone, Copy)]
-enum TrustedLocals {
-    /// Every user.
-    All,
-    /// Root, and the user of this process.
-    OwnUser,
 }
 
 /// Accepts connections of one port, and identifies their callers.
@@ -182,11 +168,7 @@ async fn identify_caller(
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if first != [TLS_HANDSHAKE] {
-        let is_own_host = addr.ip().is_loopback()
-            && match locals {
-                TrustedLocals::All => true,
-                TrustedLocals::OwnUser => own_host::is_own_user(&stream).await,
-            };
+        let is_own_host = locals.include(addr, stream.local_addr()?.port()).await;
         let caller = Caller {
             addr,
             uses_tls: false,

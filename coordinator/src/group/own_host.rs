@@ -1,20 +1,25 @@
-//! An additional port on loopback, for commands on the coordinator's own host when `--listen` names a network address.
+//! Commands on the coordinator's own host: the users who need no token, and an additional port for them.
 //!
 //! `millpond` connects to 127.0.0.1:7000 by default, and only the coordinator's own host can create the first token of
 //! a cluster. A coordinator that listens at 10.0.0.1 therefore also listens at 127.0.0.1 with the same port. There only
 //! root and the coordinator's own user may do everything without a token: they can read its files anyway.
 
+use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use tokio::net::{TcpListener, TcpStream};
+use rustix::process::geteuid;
+use tokio::net::TcpListener;
+
+/// The lowest user ID that Linux distributions give to people.
+const FIRST_ORDINARY_USER: u32 = 1000;
 
 /// State of an open connection in `/proc/net/tcp`. A closed connection has no owner there, and would look like one of
 /// root.
 const ESTABLISHED: &str = "01";
 
 /// Reports whether a server that listens at `addr` listens on loopback.
-pub(super) const fn includes_loopback(addr: SocketAddr) -> bool {
+const fn includes_loopback(addr: SocketAddr) -> bool {
     let ip = addr.ip().to_canonical();
     ip.is_loopback() || ip.is_unspecified()
 }
@@ -38,34 +43,80 @@ pub(crate) async fn listen_on_loopback(addr: SocketAddr) -> Option<TcpListener> 
     }
 }
 
-/// Reports whether root or this process's user owns the other end of `stream`, a connection on loopback.
-pub(super) async fn is_own_user(stream: &TcpStream) -> bool {
-    let (Ok(own), Ok(peer)) = (stream.local_addr(), stream.peer_addr()) else {
-        return false;
-    };
-    let table = match peer {
-        SocketAddr::V4(_) => "/proc/net/tcp",
-        SocketAddr::V6(_) => "/proc/net/tcp6",
-    };
-    // Read on a blocking thread: the table is long when thousands of clients are connected.
-    let read = tokio::task::spawn_blocking(move || {
-        let table = BufReader::new(std::fs::File::open(table).ok()?);
-        let mut lines = table.lines().map_while(Result::ok);
-        lines.find_map(|line| connection_owner(&line, peer, own))
-    });
-    let uid = read.await.ok().flatten();
-    uid.is_some_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw())
+/// The users of this host who need no token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TrustedLocals {
+    /// Every user.
+    All,
+    /// Root, and the user of this process.
+    OwnUser,
 }
 
-/// Returns the id of the user who owns the connection from `local` to `remote`, if this line of `/proc/net/tcp`
-/// describes it.
-fn connection_owner(line: &str, local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+impl TrustedLocals {
+    /// Returns the users that a coordinator trusts if it listens at `addr`.
+    pub(crate) const fn at(addr: SocketAddr, only_own_user: bool) -> Self {
+        match includes_loopback(addr) && !only_own_user {
+            true => Self::All,
+            false => Self::OwnUser,
+        }
+    }
+
+    /// Reports whether one of these users has the connection from `peer` to `port`.
+    pub(crate) async fn include(self, peer: SocketAddr, port: u16) -> bool {
+        peer.ip().to_canonical().is_loopback()
+            && (self == Self::All || is_own_user(peer, port).await)
+    }
+
+    /// Warns if a person's coordinator, unlike that of root or a service, trusts all users.
+    pub(crate) fn warn_of_neighbours(self) {
+        if self == Self::All && geteuid().as_raw() >= FIRST_ORDINARY_USER {
+            tracing::warn!(
+                "every user of this host can administer this cluster and get its stores' keys; \
+                 if others can log in here, start the coordinator with --only-own-user"
+            );
+        }
+    }
+}
+
+/// Reports whether root or this process's user has the connection from `peer` on loopback to `port`.
+async fn is_own_user(peer: SocketAddr, port: u16) -> bool {
+    // Read on a blocking thread: the tables are long when thousands of clients are connected.
+    let read = tokio::task::spawn_blocking(move || {
+        let mut places = vec![];
+        let ipv6 = match peer.ip().to_canonical() {
+            IpAddr::V4(ip) => {
+                places.push(("/proc/net/tcp", IpAddr::V4(ip)));
+                // Some programs reach IPv4 addresses through a socket of IPv6.
+                ip.to_ipv6_mapped()
+            }
+            IpAddr::V6(ip) => ip,
+        };
+        places.push(("/proc/net/tcp6", IpAddr::V6(ipv6)));
+        let mut owners = Vec::new();
+        for (table, ip) in places {
+            let from = proc_net_address(SocketAddr::new(ip, peer.port()));
+            let lines = File::open(table).map(|it| BufReader::new(it).lines());
+            let lines = lines.into_iter().flatten().map_while(Result::ok);
+            owners.extend(lines.filter_map(|line| connection_owner(&line, &from, port)));
+        }
+        owners
+    });
+    let owners = read.await.unwrap_or_default();
+    let is_trusted = |owner: &Option<u32>| [Some(0), Some(geteuid().as_raw())].contains(owner);
+    // Connections to different addresses of this host can have the same two ports.
+    !owners.is_empty() && owners.iter().all(is_trusted)
+}
+
+/// Returns the user of the connection `from` an address to `port`, if this line of `/proc/net/tcp`
+/// describes one. The inner `None` stands for a connection that is not open.
+fn connection_owner(line: &str, from: &str, port: u16) -> Option<Option<u32>> {
     let mut fields = line.split_whitespace().skip(1);
-    let is_it = fields.next()? == proc_net_address(local)
-        && fields.next()? == proc_net_address(remote)
-        && fields.next()? == ESTABLISHED;
+    if fields.next()? != from || !fields.next()?.ends_with(&format!(":{port:04X}")) {
+        return None;
+    }
+    let is_open = fields.next()? == ESTABLISHED;
     // The queues, the timer and the retransmissions are between the state and the user.
-    fields.nth(3).filter(|_| is_it)?.parse().ok()
+    Some(fields.nth(3)?.parse().ok().filter(|_| is_open))
 }
 
 /// Formats an address as `/proc/net/tcp` does, which prints each four bytes as one number in the machine's byte order.
@@ -92,25 +143,26 @@ mod tests {
                 "   3: {client} {server} {state} 00000000:00000000 00:00000000 00000000  1000        0 51 1"
             )
         };
-        let read = |line: &str| connection_owner(line, addr(40_000), addr(7000));
-        assert_eq!(read(&line("01")), Some(1000));
+        let read = |line: &str| connection_owner(line, &client, 7000);
+        assert_eq!(read(&line("01")), Some(Some(1000)));
         // A connection in TIME_WAIT is listed with root as its owner.
-        assert_eq!(read(&line("06")), None);
-        assert_eq!(
-            connection_owner(&line("01"), addr(7000), addr(40_000)),
-            None
-        );
+        assert_eq!(read(&line("06")), Some(None));
+        assert_eq!(connection_owner(&line("01"), &server, 40_000), None);
         assert_eq!(read("  sl  local_address rem_address   st tx_queue"), None);
     }
 
     #[tokio::test]
     async fn a_connection_of_this_process_belongs_to_its_user() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = TcpStream::connect(listener.local_addr().unwrap()).await;
-        let (server, _) = listener.accept().await.unwrap();
-        assert!(is_own_user(&server).await);
+        let port = listener.local_addr().unwrap().port();
+        let client = tokio::net::TcpStream::connect(("127.0.0.1", port)).await;
+        let (_server, peer) = listener.accept().await.unwrap();
+        assert!(is_own_user(peer, port).await);
+        // A port for IPv4 and IPv6 sees the caller so.
+        let mapped = (Ipv4Addr::LOCALHOST.to_ipv6_mapped(), peer.port());
+        assert!(is_own_user(mapped.into(), port).await);
         drop(client);
-        assert!(!is_own_user(&server).await, "nobody has the other end");
+        assert!(!is_own_user(peer, port).await, "nobody has the other end");
     }
 
     #[tokio::test]

@@ -164,9 +164,8 @@ impl ControlService {
         let from_loopback = caller.addr.ip().to_canonical().is_loopback();
         Err(denied(match from_loopback {
             true => format!(
-                "this coordinator listens at {}, so on its own host only root and its own user may {} without a \
-                 token: run the command as one of them, or give it a token with --token-file",
-                self.context.addr,
+                "on this coordinator's host only root and its own user may {} without a token: run \
+                 the command as one of them, or give it a token with --token-file",
                 right.name()
             ),
             false => format!(

@@ -4,7 +4,6 @@
 //! nobody may change anything: any web page can make a browser send a request.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Weak;
 
 use axum::extract::{ConnectInfo, FromRequestParts};
 use axum::http::request::Parts;
@@ -36,26 +35,23 @@ impl FromRequestParts<Website> for WebCaller {
                 "this coordinator is not in its group yet; /readyz says why",
             )
         };
-        let context = website
-            .context
-            .get()
-            .and_then(Weak::upgrade)
-            .ok_or_else(starting)?;
+        let opened = website.opened.get().ok_or_else(starting)?;
+        let context = opened.context.upgrade().ok_or_else(starting)?;
         let addr = parts
             .extensions
             .get::<ConnectInfo<SocketAddr>>()
             .ok_or_else(|| ApiError::internal("a request without a connection"))?
             .0;
         let bearer = bearer(&parts.headers)?;
-        // Where --listen leaves loopback out, other users of the host are not trusted.
+        // Where --listen leaves loopback out, everybody needs a token.
         let trusts_host = context.addr.ip().is_loopback() || context.addr.ip().is_unspecified();
         let caller = Caller {
             addr,
             // Tokens count only on such connections.
             uses_tls: bearer.is_some(),
             is_own_host: trusts_host
-                && addr.ip().to_canonical().is_loopback()
-                && is_meant_for_loopback(&parts.headers),
+                && is_meant_for_loopback(&parts.headers)
+                && opened.locals.include(addr, opened.port).await,
             holder: None,
             authority: None,
         };

@@ -127,12 +127,11 @@ fn extract<T: DeserializeOwned>(layers: &Figment, file: Option<&Path>) -> Result
 ///
 /// This is `/var/lib/millpond/<role>` for root, else `$XDG_DATA_HOME/millpond/<role>`, else
 /// `~/.local/share/millpond/<role>`. Without a home directory it lies in a directory of the user in the system's
-/// temporary one.
+/// temporary one. The root of a user namespace counts as root only if it may write there.
 pub fn default_data_dir(role: &str) -> PathBuf {
-    let uid = nix::unistd::geteuid();
-    if uid.is_root() {
-        return Path::new("/var/lib/millpond").join(role);
-    }
+    let Some(uid) = ordinary_user() else {
+        return Path::new(SYSTEM_DIR).join(role);
+    };
     let absolute = |name| {
         std::env::var_os(name)
             .map(PathBuf::from)
@@ -143,6 +142,33 @@ pub fn default_data_dir(role: &str) -> PathBuf {
         .map(|data| data.join("millpond"))
         .unwrap_or_else(|| std::env::temp_dir().join(format!("millpond-{uid}")))
         .join(role)
+}
+
+/// The parent of root's data directories.
+const SYSTEM_DIR: &str = "/var/lib/millpond";
+
+/// Returns the ID of the user whose home has the default directories; `None` for root.
+#[doc(hidden)]
+pub fn ordinary_user() -> Option<u32> {
+    let uid = nix::unistd::geteuid();
+    if !uid.is_root() {
+        return Some(uid.as_raw());
+    }
+    // Each line has an ID in this namespace, that ID outside, and a count.
+    let map = std::fs::read_to_string("/proc/self/uid_map").ok()?;
+    let outside = |line: &str| {
+        line.trim()
+            .strip_prefix("0 ")?
+            .split_whitespace()
+            .next()?
+            .parse()
+            .ok()
+    };
+    let user = map.lines().find_map(outside).filter(|user| *user != 0)?;
+    // The root of a container has directories of its own.
+    let nearest = Path::new(SYSTEM_DIR).ancestors().find(|dir| dir.exists())?;
+    let denied = nix::unistd::access(nearest, nix::unistd::AccessFlags::W_OK).is_err();
+    denied.then_some(user)
 }
 
 /// An error in the configuration. The user has to correct it, so the process ends with exit code 2.

@@ -219,8 +219,17 @@ fn chown(fd: BorrowedFd<'_>, stat: &Stat, uid: Option<u32>, gid: Option<u32>) ->
     if uid.is_none() && gid.is_none() {
         return Ok(());
     }
-    rustix::fs::chownat(fd, "", uid, gid, AtFlags::EMPTY_PATH)
+    let is_hidden = uid.is_none_or(|it| it.as_raw() == HIDDEN_ID)
+        && gid.is_none_or(|it| it.as_raw() == HIDDEN_ID);
+    match rustix::fs::chownat(fd, "", uid, gid, AtFlags::EMPTY_PATH) {
+        // The owner of the former file cannot be passed on. That is no reason to refuse its content.
+        Err(Errno::INVAL) if is_hidden => Ok(()),
+        changed => changed,
+    }
 }
+
+/// The ID that the kernel shows for a user or group which this process's user namespace lacks.
+const HIDDEN_ID: u32 = 65534;
 
 /// Returns the extended attributes of an open file. Those that this process may not read are left
 /// out.

@@ -103,6 +103,7 @@ fn check_mounted(dir: &Path) -> Result<(), MountError> {
         None => Ok(()),
         // The trigger of an automount is there to be mounted over.
         Some(entry) if entry.fs_type == "autofs" => Ok(()),
+        Some(entry) if entry.fs_type == "tmpfs" && entry.source == PLACEHOLDER => Ok(()),
         Some(entry) if entry.fs_type.starts_with("fuse") && answers_dead(&mount_point) => {
             Err(MountError::Dead { dir: mount_point })
         }
@@ -113,6 +114,11 @@ fn check_mounted(dir: &Path) -> Result<(), MountError> {
         }),
     }
 }
+
+/// The source of an empty, read-only tmpfs that is there to be mounted over. It refuses the writes
+/// of programs that outlive the mount.
+#[doc(hidden)]
+pub const PLACEHOLDER: &str = "no-mount";
 
 /// The device through which FUSE file systems talk to the kernel.
 const DEVICE: &str = "/dev/fuse";

@@ -129,7 +129,8 @@ millpond_process::settings! {
     mount_flags: Vec<MountFlag> => Vec<MountFlag> = Vec::new(),
     /// Directory that holds written data until it is uploaded [default: STATE_DIR/staging]
     ///
-    /// If this mount is killed, the next mount finds the data there.
+    /// If this mount is killed, the next mount finds the data there. In a user's default state
+    /// directory, each host has its own.
     #[arg(long, value_name = "DIR")]
     staging_dir: Option<PathBuf> => Option<PathBuf> = None,
     /// Size limit of --staging-dir [default: 16GiB]

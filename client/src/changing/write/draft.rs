@@ -132,6 +132,8 @@ struct DraftState {
     change: AttributeChange,
     /// Time of the last change of the content.
     modified: SystemTime,
+    /// The time of the last change that a copy among the unsent files has.
+    rescued: Option<SystemTime>,
     /// True if the file must not exist when it is sent.
     exclusive: bool,
     /// True if the store has the file only as the empty one that its exclusive creation has made.
@@ -252,6 +254,7 @@ impl Draft {
                 path: Some(target.path.as_str().into()),
                 identity: Identity::named_now(None),
                 is_overtaken: false,
+                rescued: None,
                 content,
                 stamp,
                 shared_stamp: stamp,

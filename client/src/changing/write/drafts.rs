@@ -9,7 +9,8 @@ use std::time::Duration;
 use millpond_proto::change::is_below;
 use millpond_ufs::RenameMode;
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::attr::InodeId;
 use crate::error::ClientError;
@@ -191,28 +192,36 @@ impl Drafts {
         self.ending.load(Ordering::Relaxed)
     }
 
-    /// Ends all drafts within about `limit`: sends logs and files that were closed, and leaves those that are open in
-    /// the staging directory.
-    pub(crate) async fn shut_down(&self, limit: Duration) {
+    /// Ends all drafts: sends logs and files that were closed, and leaves those that are open in the
+    /// staging directory. Gives up about `limit` after `hurry` is cancelled.
+    pub(crate) async fn shut_down(&self, hurry: &CancellationToken, limit: Duration) {
         self.ending.store(true, Ordering::Relaxed);
         let ends = self.all().into_iter().map(|draft| async move {
-            if timeout(limit, draft.handle(Event::ShutDown)).await.is_ok() {
-                return;
+            let too_late = async {
+                hurry.cancelled().await;
+                sleep(limit).await;
+            };
+            tokio::select! {
+                biased;
+                _ = draft.handle(Event::ShutDown) => return,
+                () = too_late => {}
             }
+            let path = draft.path().unwrap_or_default();
             let late = ClientError::Timeout {
                 action: "sending",
-                path: draft.path().unwrap_or_default(),
+                path: path.clone(),
                 after: limit,
             };
-            match draft.is_recoverable() {
-                true => tracing::error!(
-                    path = draft.path(),
-                    error = &late as &dyn std::error::Error,
-                    "a file that was being closed is not in its store yet; the next mount with this \
-                     staging directory sends it"
-                ),
-                false => rescue::keep_unsent(&draft, &late).await,
+            if !draft.is_recoverable() {
+                return rescue::keep_unsent(&draft, &late).await;
             }
+            draft.note_not_stored(&path, &late.to_string(), None);
+            tracing::error!(
+                path,
+                error = &late as &dyn std::error::Error,
+                "a file that was being closed is not in its store yet; the next mount with this \
+                 staging directory sends it"
+            );
         });
         futures::future::join_all(ends).await;
     }

@@ -30,7 +30,7 @@ use crate::data::memory::{LocalMemory, TierReservation};
 use crate::records::SharedRecords;
 
 use super::recovery::note;
-use super::recovery::unsent::UnsentDir;
+use super::recovery::unsent::{NotStored, UnsentDir};
 use part_buffers::PartBuffers;
 
 /// Bytes per second that the page cache takes. A program waits for each write, so slower direct ones do not pay.
@@ -58,6 +58,7 @@ pub(crate) struct Staging {
     reserve: u8,
     /// Disk space of files that could not be sent. It counts as staged.
     unsent: AtomicU64,
+    pub(crate) not_stored: NotStored,
     freeing: Mutex<()>,
     /// Memory for all short drafts.
     memory: ByteBudget,
@@ -105,6 +106,7 @@ impl Staging {
             disk: ByteBudget::new(limit),
             reserve,
             unsent: AtomicU64::new(0),
+            not_stored: NotStored::default(),
             freeing: Mutex::new(()),
             memory: ByteBudget::new(memory.drafts),
             memory_files: ByteBudget::new(

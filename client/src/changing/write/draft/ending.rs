@@ -1,5 +1,6 @@
 //! Does what the [life](super::life) of a draft decides.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::changing::write::upload::early_upload::UploadState;
 use crate::changing::write::upload::plan::Edit;
 use crate::error::ClientError;
 
-use super::life::{Action, Change, Event, Flaw, Life, WRITER_KILLED};
+use super::life::{Action, Change, Event, Flaw, Life, NOT_CLOSED, WRITER_KILLED};
 use super::{Draft, DraftState, log_timer};
 
 /// Longest wait for a store to abort an upload. If it takes longer, `millpond gc` or the next mount removes its parts.
@@ -142,6 +143,8 @@ impl Draft {
     pub(crate) async fn handle_locked(&self, event: Event) -> Result<(), ClientError> {
         let action = self.state().raise(event);
         match action {
+            // A shutdown that meets a failing upload would keep the file a second time.
+            Action::SendOrKeep if self.is_rescued() => {}
             Action::Send | Action::SendOrKeep => match (self.send_changes(None).await, action) {
                 // The program learns of it now, and must be able to open the file anew.
                 (Err(error), Action::Send)
@@ -225,6 +228,25 @@ impl Draft {
         }
     }
 
+    /// Reports whether the unsent files have a copy with the last change.
+    fn is_rescued(&self) -> bool {
+        let state = self.state();
+        state.rescued == Some(state.modified)
+    }
+
+    /// Records that the store lacks the changes. They are in the file `copy`, or in the staging
+    /// directory, or lost.
+    pub(crate) fn note_not_stored(&self, path: &str, why: &str, copy: Option<&Path>) {
+        if copy.is_some() {
+            let mut state = self.state();
+            state.rescued = Some(state.modified);
+        }
+        let staging = &self.service.staging;
+        let notes = staging.notes().filter(|_| self.is_recoverable());
+        let kept = copy.or_else(|| Some(notes?.dir()));
+        staging.not_stored.add(path, why, kept);
+    }
+
     /// Ends the early upload for good. Returns the path, if there are written bytes that must be kept.
     async fn stop_sending(&self) -> Option<String> {
         let path = self.path().filter(|_| self.is_changed())?;
@@ -257,6 +279,8 @@ impl Draft {
             Err(error) => Err(error),
         };
         self.state().path = None;
+        let copy = kept.as_ref().ok().and_then(Option::as_ref);
+        self.note_not_stored(&path, WRITER_KILLED, copy.map(|it| &*it.kept));
         const KILLED: &str = "a program was killed while it wrote this file, so its store keeps the version that it has";
         match kept {
             Ok(Some(unsent)) => tracing::warn!(path, kept = %unsent.kept.display(), "{KILLED}"),
@@ -281,6 +305,7 @@ impl Draft {
         if self.state().raise(Event::Staged) != Action::Report {
             return;
         }
+        self.note_not_stored(&path, NOT_CLOSED, None);
         match staged {
             Ok(_) if self.is_recoverable() => tracing::warn!(
                 path,

@@ -1,11 +1,13 @@
 //! Files that were written and never reached their stores. They are kept in the staging directory.
 
+use std::collections::VecDeque;
 use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use millpond_disk::make_private_dir;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::changing::ChangeService;
@@ -31,6 +33,34 @@ pub struct Unsent {
     /// Ranges that were not available, and are zeros in the file.
     #[serde(default)]
     pub missing: Vec<Range<u64>>,
+}
+
+/// The latest files that this client could not store, whether or not their bytes are kept.
+#[derive(Debug, Default)]
+pub(crate) struct NotStored(Mutex<VecDeque<Unsent>>);
+
+/// Most files that [`NotStored`] remembers.
+const MAX_NOT_STORED: usize = 100;
+
+impl NotStored {
+    /// Remembers the file `path`. `kept` is the file or directory with its bytes, if they exist.
+    pub(crate) fn add(&self, path: &str, why: &str, kept: Option<&Path>) {
+        let mut files = self.0.lock();
+        if files.len() == MAX_NOT_STORED {
+            files.pop_front();
+        }
+        files.push_back(Unsent {
+            path: path.to_owned(),
+            kept: kept.map(Path::to_owned).unwrap_or_default(),
+            why: why.to_owned(),
+            missing: Vec::new(),
+        });
+    }
+
+    /// Returns the files and forgets them.
+    pub(crate) fn take(&self) -> Vec<Unsent> {
+        std::mem::take(&mut *self.0.lock()).into()
+    }
 }
 
 /// The directory of the files that could not be sent.
@@ -77,11 +107,9 @@ impl UnsentDir {
 
     /// Removes the oldest file that nobody has finished. Returns `false` if there is none.
     pub(crate) fn remove_oldest_unfinished(&self) -> bool {
-        // A description names the path at which its file was made, and the directory may have moved since.
-        let kept_at = |unsent: Unsent| {
-            let kept = self.0.join(unsent.kept.file_name()?);
+        let kept_at = |Unsent { kept, path, .. }| {
             let since = fs::metadata(description_path(&kept)).and_then(|it| it.modified());
-            Some((since.ok()?, kept, unsent.path))
+            Some((since.ok()?, kept, path))
         };
         let all = self.list().into_iter();
         let unfinished = all.filter(|unsent| [WRITER_KILLED, NOT_CLOSED].contains(&&*unsent.why));
@@ -112,7 +140,11 @@ impl UnsentDir {
         };
         let kept = paths.iter().filter(|path| !is_about(path));
         kept.filter_map(|path| match fs::read(description_path(path)) {
-            Ok(text) => serde_json::from_slice(&text).ok(),
+            Ok(text) => Some(Unsent {
+                // The file may have been moved since it was described.
+                kept: path.clone(),
+                ..serde_json::from_slice(&text).ok()?
+            }),
             // This is the description of a file that its user has removed.
             Err(_) if path.to_string_lossy().ends_with(ABOUT) => None,
             Err(_) => Some(Unsent {

@@ -1,0 +1,310 @@
+//! `millpond run`, for a user without root.
+
+use millpond_s3_fixture::{Need, S3Op, lacks};
+
+use super::support::mount_fixture::wait_for;
+use super::support::ordinary_user::OrdinaryUser;
+
+/// Makes the kernel refuse user namespaces, as it does for every process in a changed root.
+const NO_NAMESPACES: &str = r#"
+mkdir bin/root; mount --rbind / bin/root
+setpriv() { chroot "$OLDPWD/bin/root" env -C "$HOME" setpriv "$@"; }
+"#;
+
+/// A Python program that fills `m/mapped` through a mapping whose file it has closed.
+pub(super) const WRITE_MAPPED: &str = r#"
+cat >mapped.py <<'END'
+import ctypes, os
+libc, size = ctypes.CDLL(None), 2_000_000
+libc.mmap.restype = ctypes.c_void_p
+file = os.open("m/mapped", os.O_RDWR | os.O_CREAT)
+os.ftruncate(file, size)
+at = libc.mmap(None, ctypes.c_size_t(size), 3, 1, file, ctypes.c_long(0))
+os.close(file)
+ctypes.memset(at, ord("x"), size)
+END
+"#;
+
+#[test]
+fn the_command_has_a_private_mount_and_gives_its_status() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    user.store.put("lake", "in", "sample\n");
+    user.store
+        .put("lake", "script", "#!/bin/sh\necho from the mount\n");
+    let output = user.shell(
+        r#"
+        echo typed | run sh -c 'cat - m/in; id -u; grep CapEff /proc/self/status; echo 1 >m/out; exit 7'
+        echo status $?
+        FLAGS="--file-mode 755" run m/script
+        (cd m; millpond run s3://lake . -- cat in)
+        run bash -c 'touch started; await test -e seen' &
+        await test -e started; ls m; touch seen; wait
+        run sh -c 'kill -USR1 $$' 2>/dev/null & wait $! 2>/dev/null; echo status $?
+        ls tmp m"#,
+    );
+    let expected = "typed\nsample\n4242\nCapEff:\t0000000000000000\nstatus 7\nfrom the mount\n\
+                    sample\nstatus 138\nm:\n\ntmp:\n";
+    assert_eq!(output, expected);
+    assert_eq!(user.stored("out").unwrap(), "1\n");
+}
+
+#[test]
+fn mistakes_are_named_before_the_command_starts() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    for (line, status, cause) in [
+        ("s3://lake m", 2, "name a command after `--`"),
+        (
+            "s3://lake m -- no-such-program",
+            127,
+            "cannot run no-such-program",
+        ),
+        ("s3://lake m -- /etc/passwd", 126, "Permission denied"),
+        ("s3://lake m -- m/missing", 127, "cannot run m/missing"),
+        ("s3://lake missing -- touch ran", 1, "mkdir -p missing"),
+        ("s3://lake . -- touch ran", 1, "is not empty"),
+        (
+            "s3://no-bucket m -- touch ran",
+            1,
+            "cannot mount s3://no-bucket",
+        ),
+        (
+            "s3://lake m --background -- touch ran",
+            2,
+            "leave out --background",
+        ),
+        (
+            "s3://lake m --staging-dir /usr/x -- touch ran",
+            1,
+            "name a local disk",
+        ),
+    ] {
+        let output = user.shell(&format!("millpond run {line}; echo status $?; ls tmp"));
+        assert!(output.contains(cause), "{line}: {output}");
+        assert!(
+            output.ends_with(&format!("status {status}\n")),
+            "{line}: {output}"
+        );
+        assert!(!user.path("ran").exists(), "{line}");
+    }
+}
+
+#[test]
+fn ranks_share_a_mount_which_outlasts_the_first() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    user.store.put("lake", "in", "sample\n");
+    let output = user.shell(
+        r#"
+        export SLURM_JOB_ID=1 SLURM_STEP_ID=0
+        rank() { run bash -c "readlink /proc/self/ns/{user,mnt} >>spaces; touch up$1; $2; cat m/in >m/out$1"; }
+        (rank 0 'await test -e up1 -a -e up2 -a -e up3'; touch first-has-ended) &
+        await test -e up0
+        for n in 1 2 3; do (rank $n 'await test -e first-has-ended'; true) & done
+        wait; sort -u spaces | wc -l; ls tmp"#,
+    );
+    assert_eq!(output, "2\n");
+    for rank in 0..4 {
+        assert_eq!(user.stored(&format!("out{rank}")).unwrap(), "sample\n");
+    }
+    assert_eq!(user.store.fetches().len(), 1);
+}
+
+#[test]
+fn other_jobs_and_other_stores_get_their_own_mounts() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    let output = user.shell(
+        r#"
+        job='readlink /proc/self/ns/mnt >>spaces; await test -e go'
+        millpond run s3://lake m -- bash -c "$job" &
+        millpond run s3://lake/ m -- bash -c "$job" &
+        AWS_REGION=eu-west-1 millpond run s3://lake m -- bash -c "$job" &
+        for id in 1 2; do SLURM_JOB_ID=$id SLURM_STEP_ID=0 millpond run s3://lake m -- bash -c "$job" & done
+        await awk 'END { exit NR != 5 }' spaces; touch go; wait; sort -u spaces | wc -l"#,
+    );
+    assert_eq!(output, "5\n");
+}
+
+#[test]
+fn each_signal_reaches_the_command_once_and_the_mount_stays() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    if lacks(&[Need::Tool("python3")]) {
+        return;
+    }
+    // Signals with a number above 34 are queued, so that none hides its double.
+    let output = user.shell(
+        r#"
+        cat >job.py <<'END'
+import signal
+signals = signal.valid_signals()
+signal.pthread_sigmask(signal.SIG_BLOCK, signals)
+with open("got", "w", buffering=1) as got:
+    while (number := signal.sigwait(signals)) != 60:
+        print(int(number), file=got)
+with open("m/last", "w") as file:
+    file.write(open("got").read())
+END
+        setsid millpond run s3://lake m -- python3 job.py & run=$!
+        await test -e got
+        send() { kill -"$1" -- "$2"; await grep -qx "$1" got; }
+        send 10 $run; send 12 $run; send 1 $run; send 40 $run; send 41 -$run
+        trap '' 15 42; send 42 -1; send 15 $run
+        kill -60 $run; wait $run; echo status $?"#,
+    );
+    assert_eq!(output, "status 0\n");
+    assert_eq!(user.stored("last").unwrap(), "10\n12\n1\n40\n41\n42\n15\n");
+}
+
+#[test]
+fn the_mount_outlasts_sigterm_to_all_and_its_own_crash_but_not_its_job() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    let output = user.shell(
+        r#"
+        mount_process() { grep -lsa -e '--supervise[d]' /proc/[0-9]*/cmdline | cut -d/ -f3; }
+        millpond run s3://lake m -- bash -c 'trap "" TERM; exec 3>m/open; echo 1 >&3; touch up; await test -e go; echo 2 >&3' &
+        await test -e up; kill -TERM -1; kill -KILL $(mount_process); touch go; wait $!; echo status $?
+        millpond run s3://lake m -- bash -c '(touch up2; await test -e gone; touch m/late; touch tried) & sleep 600' &
+        await test -e up2; kill -KILL $!; wait 2>/dev/null
+        is_gone() { [ -z "$(mount_process)$(ls tmp)" ]; }
+        await is_gone; touch gone; await test -e tried; ls m"#,
+    );
+    assert!(output.contains("status 0\n"), "{output}");
+    assert!(output.ends_with("Read-only file system\n"), "{output}");
+    assert_eq!(user.stored("open").unwrap(), "1\n2\n");
+}
+
+#[test]
+fn the_end_waits_for_uploads_and_names_a_file_that_is_not_stored() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    if lacks(&[Need::Tool("python3")]) {
+        return;
+    }
+    user.store.faults().set_bandwidth(Some(2_000_000));
+    let output = user.shell(&format!(
+        "{WRITE_MAPPED} run python3 mapped.py; echo status $?"
+    ));
+    assert!(output.ends_with("status 0\n"), "{output}");
+    assert!(user.stored("mapped").unwrap() == "x".repeat(2_000_000));
+
+    // A shell ignores the error of `close`.
+    let script = "run bash -c 'touch up; await test -e go; echo refused >m/a'; echo status $?; cat tmp/*/staging/unsent/*a";
+    let script = user.start("", script);
+    wait_for("the command", || user.path("up").exists());
+    user.store.faults().fail_next_of(S3Op::Write, 1000, 403);
+    std::fs::write(user.path("go"), "").unwrap();
+    let output = script.output();
+    assert!(output.contains("these files:\n  /a ("), "{output}");
+    assert!(output.ends_with("status 1\nrefused\n"), "{output}");
+    user.store.faults().clear();
+
+    let output = user.shell(
+        r#"
+        rm -r tmp/*
+        echo 'print("open", file=(b := open("m/b", "w")), flush=True); open("written", "w"); input()' >open.py
+        run bash -c 'sleep 600 | python3 open.py & await test -e written'
+        echo status $?
+        millpond mount s3://lake m --state-dir tmp/* --background >/dev/null 2>&1; millpond umount m
+        cat tmp/*/staging/unsent/*b"#,
+    );
+    assert!(output.contains("/b (it was not closed)"), "{output}");
+    assert!(output.ends_with("status 1\nopen\n"), "{output}");
+}
+
+#[test]
+fn a_terminal_has_job_control_and_its_ctrl_c_spares_the_mount() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    if lacks(&[Need::Tool("script")]) {
+        return;
+    }
+    // The outer shell stops and continues `run`. The inner one does so with its own job.
+    let output = user.shell(
+        r#"
+        echo 'echo $$ >$1; exec sleep 600' >job
+        is() { await test -s $1; await grep -q "^State:.$2" /proc/$(cat $1)/status; }
+        is_foreground() { await awk '{ exit $5 != $8 }' /proc/$(cat $1)/stat; }
+        say() { echo "$1; touch $2"; await test -e $2; }
+        {
+            echo 'millpond run s3://lake m -- sh job outer'; is outer S
+            printf '\032'; is outer T; say true stopped
+            echo fg; is outer S; is_foreground outer; printf '\003'; await test ! -e /proc/$(cat outer)
+            say 'echo $? >status' interrupted
+            echo 'millpond run s3://lake m -- bash --norc'
+            echo 'sh job inner'; is inner S; printf '\032'; is inner T
+            echo fg; is inner S; is_foreground inner; printf '\003'; await test ! -e /proc/$(cat inner)
+            say 'echo saved >m/last' saved; echo 'exit 5'; say 'echo $? >>status' ended; echo exit
+        } | script -qc 'bash --norc' typed >/dev/null
+        cat status || cat typed"#,
+    );
+    assert_eq!(output, "130\n5\n");
+    assert_eq!(user.stored("last").unwrap(), "saved\n");
+}
+
+#[test]
+fn without_user_namespaces_fusermount_serves_one_job_at_a_directory() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    if lacks(&[Need::Tool("fusermount3")]) {
+        return;
+    }
+    let script = r#"
+        export SLURM_JOB_ID=1 SLURM_STEP_ID=0
+        run bash -c 'touch up; await test -e go; echo 0 >m/first' &
+        await test -e up; run sh -c 'echo 1 >m/second'; ls m
+        SLURM_JOB_ID=2 run echo started 2>&1 | grep -o 'started\|is a mount point already'
+        touch go; wait; ls m tmp"#;
+    let output = user.start(NO_NAMESPACES, script).output();
+    assert_eq!(output, "second\nis a mount point already\nm:\n\ntmp:\n");
+    assert_eq!(user.stored("first").unwrap(), "0\n");
+
+    let neither = format!("mount --bind /dev/null $(command -v fusermount3); {NO_NAMESPACES}");
+    let output = user.start(&neither, "run echo started").output();
+    assert!(
+        output.contains("allow unprivileged user namespaces"),
+        "{output}"
+    );
+}
+
+#[test]
+fn files_of_other_owners_keep_the_rights_that_they_give_to_others() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    let before = r#"
+        cd $HOME; mkdir -m 777 store store/open; echo 1 | tee store/theirs >store/hers
+        chown $ID:77 store/hers"#;
+    let script = r#"
+        millpond run file://$PWD/store m -- sh -c 'echo 2 >m/open/new; echo 2 >>m/hers; test -w m/theirs || cat m/theirs'
+        cat store/open/new store/hers"#;
+    assert_eq!(user.start(before, script).output(), "1\n2\n1\n2\n");
+}
+
+#[test]
+fn the_mount_is_not_bound_to_the_cpu_of_its_first_rank() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    let output = user.shell(
+        r#"
+        cpus() { sed -n 's/^Cpus_allowed_list:.//p' /proc/$1/status; }; export -f cpus
+        all=$(cpus self); one=${all%%[-,]*}
+        taskset -c $one millpond run s3://lake m -- bash -c '
+            cpus self; cpus $(grep -lsa -e "--supervise[d]" /proc/[0-9]*/cmdline | cut -d/ -f3)' >seen
+        printf '%s\n' $one $all | diff - seen"#,
+    );
+    assert_eq!(output, "");
+}
