@@ -70,7 +70,7 @@ pub(crate) struct LoadOrder {
     /// The replicas without those of the jobs that have not ended, and may yet be cancelled.
     settled_replicas: u8,
     max_rate: Option<u64>,
-    /// The author of its last finished order, but no team in place of an operator: its token may end.
+    /// The author of the latest of its finished orders, but no team in place of an operator: its token may end.
     pub(crate) by: String,
     /// The bytes of one copy; `None` until a job has listed them.
     pub(crate) bytes: Option<u64>,
@@ -125,7 +125,12 @@ impl LoadOrders {
 
     /// Makes the paths of `job` pinned loads. A repeated order never lowers the replicas.
     pub(super) fn add(&mut self, job: &Job) {
-        for path in &job.spec.paths {
+        self.add_paths(job, &job.spec.paths);
+    }
+
+    /// Does the same as [`add`](Self::add) for some of its `paths`.
+    fn add_paths<'a>(&mut self, job: &Job, paths: impl IntoIterator<Item = &'a MountPath>) {
+        for path in paths {
             let known = self.by_path.get(path);
             let order = LoadOrder {
                 replicas: known.map_or(1, |it| it.replicas).max(job.spec.replicas),
@@ -140,8 +145,9 @@ impl LoadOrders {
         }
     }
 
-    /// Records the end of `job`. Cancelling a user's job takes its order back.
-    fn note_end(&mut self, job: &Job, role: JobRole) {
+    /// Records the end of `job`. Cancelling a user's job takes its order back. The `overtaken` paths
+    /// keep their author and rate.
+    fn note_end(&mut self, job: &Job, role: JobRole, overtaken: &BTreeSet<&MountPath>) {
         let is_cancelled = job.state == JobState::Cancelled;
         let failure = match job.progress.failures.first() {
             _ if is_cancelled && role == JobRole::Orders => None,
@@ -157,7 +163,8 @@ impl LoadOrders {
                 JobRole::Orders => {
                     let settled = order.settled_replicas.max(job.spec.replicas);
                     order.settled_replicas = settled.min(order.replicas);
-                    if is_by_team(&order.by) || !is_by_team(&job.by) {
+                    let may_own = is_by_team(&order.by) || !is_by_team(&job.by);
+                    if may_own && !overtaken.contains(path) {
                         order.by.clone_from(&job.by);
                         order.max_rate = job.spec.max_rate;
                     }
@@ -198,15 +205,25 @@ impl JobTable {
         if ended.role == JobRole::None {
             return;
         }
-        self.loads.note_end(&ended.job, ended.role);
+        let orders = self
+            .records
+            .values()
+            .filter(|it| it.role == JobRole::Orders);
+        let orders = orders.map(|it| &it.job);
+        // A later order of the same standing decides, also if it has finished first.
+        let has_overtaken = |other: &&Job| {
+            other.id > id
+                && !other.state.is_active()
+                && other.state != JobState::Cancelled
+                && is_by_team(&other.by) == is_by_team(&ended.job.by)
+        };
+        let overtaken = (orders.clone().filter(has_overtaken)).flat_map(|it| &it.spec.paths);
+        (self.loads).note_end(&ended.job, ended.role, &overtaken.collect());
         if ended.role == JobRole::Orders && ended.job.state == JobState::Cancelled {
             // Others may have ordered the same paths meanwhile.
-            let records = self.records.values();
-            for other in records.filter(|it| it.role == JobRole::Orders) {
-                let shares = |path| ended.job.spec.paths.contains(path);
-                if other.job.state.is_active() && other.job.spec.paths.iter().any(shares) {
-                    self.loads.add(&other.job);
-                }
+            for other in orders.filter(|it| it.state.is_active()) {
+                let is_shared = |path: &&MountPath| ended.job.spec.paths.contains(path);
+                (self.loads).add_paths(other, other.spec.paths.iter().filter(is_shared));
             }
             self.loads.retain_pinned(&self.pins);
         }

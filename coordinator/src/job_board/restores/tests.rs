@@ -310,3 +310,48 @@ fn an_order_outlasts_a_team_and_a_cancelled_job_but_not_its_mount() {
     assert!(leader.table.end_loads_in(&path, &leader.view.mounts));
     assert!(leader.table.loads.by_path.is_empty());
 }
+
+#[test]
+fn the_later_order_decides_also_if_it_finishes_first() {
+    let mut leader = Leader::after_load(&[]);
+    let [earlier, later] = [("earlier", Some(1)), ("later", None)].map(|(by, max_rate)| {
+        let spec = JobSpec {
+            pin: true,
+            max_rate,
+            ..load()
+        };
+        leader.order(by, spec)
+    });
+    leader.end(later, 0, None);
+    leader.end(earlier, 0, None);
+    leader.present = 0;
+    let restore = leader.restore_within(60).unwrap();
+    let restore = leader.table.job(restore).unwrap();
+    assert_eq!(
+        (&*restore.by, restore.spec.max_rate),
+        ("later (restore)", None)
+    );
+}
+
+#[test]
+fn a_cancel_leaves_the_other_paths_of_a_running_job_alone() {
+    let mut leader = Leader::after_load(&[]);
+    let other = MountPath::parse("/data/other").unwrap();
+    let mut both = JobSpec {
+        pin: true,
+        ..load()
+    };
+    let one = both.clone();
+    both.paths.push(other.clone());
+    leader.order("first", both);
+    // As after `unpin` and a plain `pin`.
+    leader.table.loads.by_path.remove(&other);
+    let cancel = JobOp::Cancel {
+        id: leader.order("second", one),
+        progress: JobProgress::default(),
+        now_ms: 0,
+    };
+    assert!(apply(&mut leader.table, &cancel));
+    assert_eq!(leader.table.loads.by_path.len(), 1);
+    assert!(leader.table.pins.contains(&other));
+}
