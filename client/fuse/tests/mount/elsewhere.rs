@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 
-use crate::mount::support::{Rig, S3Server, local, wait_for};
+use crate::mount::support::{Rig, S3Server, errno, local, wait_for};
 
 /// Runs `test` on a local directory, and on a bucket that stores attributes.
 fn on_each_store(test: impl Fn(&str, &BTreeMap<String, String>)) {
@@ -349,4 +349,19 @@ fn a_rewrite_whose_time_was_set_back_is_not_taken_for_a_chmod() {
         };
         change_open_local_file(read_len, rewrite, check);
     }
+}
+
+#[test]
+fn a_descriptor_is_stale_and_not_missing_after_a_rename_that_no_cluster_has_told() {
+    on_each_store(|uri, options| {
+        let (Some(here), Some(there)) = (mount(uri, options), mount(uri, options)) else {
+            return;
+        };
+        fs::write(there.path("f"), "content").unwrap();
+        let file = File::options().write(true).open(here.path("f")).unwrap();
+        fs::rename(there.path("f"), there.path("g")).unwrap();
+        assert_eq!(errno(file.set_modified(SystemTime::now())), libc::ESTALE);
+        drop(file);
+        assert!(!there.path("f").exists());
+    });
 }

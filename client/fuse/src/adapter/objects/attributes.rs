@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use fuser::{Errno, FileAttr, FileHandle, INodeNo};
 use millpond_client::{ClientError, Draft, Writer};
+use millpond_proto::ErrorKind;
 use tracing::Instrument;
 
 use super::lookup::look_up_path;
@@ -216,15 +217,9 @@ pub(in crate::adapter) async fn set_attributes(
         };
         wanted.attributes.mode = mode.and_then(setid_bits::remaining);
     }
-    if let Some(draft) = &draft {
-        same_file::detach_unlinked_draft(mount, ino.0, draft).await;
-    }
-    let own = (draft.as_ref()).filter(|draft| draft.is_changed() || draft.is_removed());
-    if let Some(draft) = own
-        && draft.attributes_changed(&wanted.attributes)
-    {
-        let attr = mount.attr_defaults.file_attr(ino.0, &draft.attr());
-        return Ok((attr, Duration::ZERO));
+    let in_draft = || set_in_draft(mount, ino.0, draft.as_deref(), &wanted);
+    if let Some(answer) = in_draft().await {
+        return Ok(answer);
     }
     let path = mount.inodes.lock().current_path(ino.0);
     let path = path.ok_or(Errno::ESTALE)?;
@@ -235,8 +230,13 @@ pub(in crate::adapter) async fn set_attributes(
             // The path has another file, which the kernel finds when it repeats the call.
             return Err(Errno::ESTALE);
         }
-        let set = mount.fs.set_attributes(&path, change).await;
-        let attr = set.map_err(failed)?;
+        let attr = match mount.fs.set_attributes(&path, change).await {
+            // Another host has just taken the name away.
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return in_draft().await.ok_or_else(|| gone(mount, ino.0));
+            }
+            set => set.map_err(failed)?,
+        };
         if attr.is_dir() && wanted.attributes.mtime.is_some() {
             mount.attr_defaults.directory_times.note_set_time(ino.0);
         }
@@ -254,6 +254,25 @@ pub(in crate::adapter) async fn set_attributes(
         }
         (None, None) => Err(gone(mount, ino.0)),
     }
+}
+
+/// Makes the `wanted` changes in the `draft` of `ino`, if that is to be uploaded or has lost its
+/// name. Returns the answer then.
+async fn set_in_draft(
+    mount: &Arc<MountState>,
+    ino: u64,
+    draft: Option<&Draft>,
+    wanted: &SetattrRequest,
+) -> Option<(FileAttr, Duration)> {
+    let draft = draft?;
+    same_file::detach_unlinked_draft(mount, ino, draft).await;
+    let is_own = draft.is_changed() || draft.is_removed();
+    (is_own && draft.attributes_changed(&wanted.attributes)).then(|| {
+        (
+            mount.attr_defaults.file_attr(ino, &draft.attr()),
+            Duration::ZERO,
+        )
+    })
 }
 
 /// Sets the size of `object`, through the handle `fh` if there is one. Extends it with zeros.
