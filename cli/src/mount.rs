@@ -19,6 +19,7 @@ mod umount;
 mod upgrade;
 mod work_dirs;
 
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -185,6 +186,24 @@ impl MountArgs {
         Some(settings.mount.memory_limit)
     }
 
+    /// Refuses a pipe as the settings file, for a caller whose later processes read that again.
+    fn check_config_is_file(&self) -> Result<(), UsageError> {
+        let is_pipe = |path: &&Path| {
+            let kind = std::fs::metadata(path).map(|it| it.file_type());
+            kind.is_ok_and(|it| it.is_fifo() || it.is_socket())
+        };
+        self.config
+            .as_deref()
+            .filter(is_pipe)
+            .map_or(Ok(()), |pipe| {
+                Err(UsageError::new(format!(
+                    "--config {} is a pipe, but several processes of this mount have to read it: \
+                 name a file",
+                    pipe.display()
+                )))
+            })
+    }
+
     /// Checks for common mistakes in SOURCE and DIR.
     fn check_order(&self) -> Result<(), UsageError> {
         // The checks look at DIR. A successor would wait there for the mount that it is to serve.
@@ -218,6 +237,9 @@ pub(crate) async fn run(args: MountArgs) -> anyhow::Result<()> {
 /// Does the part of this process: starts a supervisor, is one, or serves the mount.
 async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::Result<()> {
     args.check_order()?;
+    if (args.background || args.is_supervisor()) && !args.print_config {
+        args.check_config_is_file()?;
+    }
     let settings = MountSettings::load(args)?;
     if args.print_config {
         return settings.print();

@@ -13,6 +13,7 @@
 //! | `job_dir` | the mount's files; the order to end, and the result |
 //! | `namespace` | makes and enters the private namespace |
 //! | `command` | the user's command, and its signals |
+//! | `terminal` | a command that stops itself while it has the terminal |
 //! | `witness` | tells whether the command has got a signal already |
 
 mod command;
@@ -20,6 +21,7 @@ mod job_dir;
 pub(super) mod keeper;
 mod meeting;
 mod namespace;
+mod terminal;
 pub(crate) mod witness;
 
 use std::ffi::OsString;
@@ -96,6 +98,7 @@ fn run_with_mount(
     command: &[OsString],
 ) -> anyhow::Result<ExitStatus> {
     args.check_order()?;
+    args.check_config_is_file()?;
     let settings = MountSettings::load(args)?;
     if args.print_config {
         return settings.print().map(|()| ExitStatus::default());

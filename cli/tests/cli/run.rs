@@ -76,6 +76,7 @@ fn mistakes_are_named_before_the_command_starts() {
             2,
             "leave out --background",
         ),
+        ("s3://lake m --config <(true) -- touch ran", 2, "is a pipe"),
         (
             "s3://lake m --staging-dir /usr/x -- touch ran",
             1,
@@ -223,6 +224,36 @@ fn the_end_waits_for_uploads_and_names_a_file_that_is_not_stored() {
 }
 
 #[test]
+fn a_job_succeeds_if_it_makes_up_for_a_killed_writer_or_clears_its_temporary_files() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    if lacks(&[Need::Tool("python3")]) {
+        return;
+    }
+    for (afterwards, status) in [
+        ("echo whole >m/a", 0),
+        ("echo whole >m/b; mv m/b m/a", 0),
+        ("rm m/a", 0),
+        ("echo more >>m/a", 1),
+        ("echo whole >m/b", 1),
+    ] {
+        user.store.put("lake", "a", "old\n");
+        let output = user.shell(&format!(
+            r#"
+            rm -rf tmp/*
+            echo 'import os; os.write(os.open("m/a", os.O_WRONLY | os.O_TRUNC), b"half"); os.kill(os.getpid(), 9)' >killed.py
+            run bash -c 'python3 killed.py; await sh -c "ls tmp/*/staging/unsent/*.json"; {afterwards}'
+            echo status $?"#
+        ));
+        let expected = format!("status {status}\n");
+        assert!(output.ends_with(&expected), "{afterwards}: {output}");
+    }
+    let output = user.shell("run sh -c 'echo 1 >m/c; rm -r tmp/*'; echo status $?; ls tmp");
+    assert_eq!(output, "status 0\n");
+}
+
+#[test]
 fn a_terminal_has_job_control_and_its_ctrl_c_spares_the_mount() {
     let Some(user) = OrdinaryUser::new() else {
         return;
@@ -245,6 +276,8 @@ fn a_terminal_has_job_control_and_its_ctrl_c_spares_the_mount() {
             echo 'millpond run s3://lake m -- bash --norc'
             echo 'sh job inner'; is inner S; printf '\032'; is inner T
             echo fg; is inner S; is_foreground inner; printf '\003'; await test ! -e /proc/$(cat inner)
+            say 'echo $$ >shell' named; echo suspend; is shell T; say true suspended
+            echo fg; is shell S; is_foreground shell
             say 'echo saved >m/last' saved; echo 'exit 5'; say 'echo $? >>status' ended; echo exit
         } | script -qc 'bash --norc' typed >/dev/null
         cat status || cat typed"#,

@@ -72,3 +72,12 @@ def test_a_save_at_the_signal_outlasts_the_cache_of_its_allocation(site: Site) -
     saved = cancel_while_training(Job(site, ALLOCATION, "--nodes=2", f"sh -c 'exec {train}'"), tasks=2)
     stored = [site.shell(f"millpond fs ls s3://data/tutorial/cached-{rank}").strip() for rank in (0, 1)]
     assert sorted(stored) == sorted(saved)
+
+
+def test_an_allocation_starts_again_after_a_requeue(site: Site) -> None:
+    job = Job(site, ALLOCATION, "--nodes=2 --open-mode=append", "sh -c 'echo up; test -e again || exec sleep 600'")
+    wait_until(lambda: job.output.count("up\n") == 2, "the first start", pause=0.3)
+    site.shell(f"touch again; scontrol requeue {job.id}")
+    wait_until(lambda: "JobState=PENDING" in site.shell(f"scontrol show job {job.id}"), "the requeue", pause=0.3)
+    site.shell(f"scontrol update job={job.id} StartTime=now")
+    assert job.succeed().count("up\n") == 4

@@ -203,4 +203,12 @@ impl FileSystem {
     pub fn take_not_stored(&self) -> Vec<Unsent> {
         self.services.changing.staging.not_stored.take()
     }
+
+    /// Returns the same without forgetting it, together with the [unsent](Self::unsent) files of
+    /// earlier processes.
+    #[doc(hidden)]
+    pub fn all_not_stored(&self) -> Vec<Unsent> {
+        let not_stored = &self.services.changing.staging.not_stored;
+        not_stored.joined_with(self.unsent())
+    }
 }

@@ -15,6 +15,7 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal, raise};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{AccessFlags, Pid, access, getpgid, getpgrp};
 
+use super::terminal;
 use super::witness::Witness;
 use crate::output::notice;
 
@@ -95,12 +96,18 @@ impl<'a> UserCommand<'a> {
                 return Ok(status);
             }
             let signal = match received.read_signal() {
-                Ok(Some(signal)) => signal.ssi_signo.cast_signed(),
+                Ok(Some(signal)) => signal,
                 Ok(None) | Err(Errno::EINTR) => continue,
                 Err(error) => return Err(error.into()),
             };
-            if signal != libc::SIGCHLD {
-                pass_on(signal, &child, &mut witness);
+            match signal.ssi_signo.cast_signed() {
+                libc::SIGCHLD
+                    if signal.ssi_code == libc::CLD_STOPPED && signal.ssi_pid == child.id() =>
+                {
+                    terminal::stop_with(Pid::from_raw(child.id().cast_signed()));
+                }
+                libc::SIGCHLD => {}
+                number => pass_on(number, &child, &mut witness),
             }
         }
     }

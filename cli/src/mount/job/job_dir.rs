@@ -77,14 +77,12 @@ impl JobDir {
     /// Ends the client `fs` after all its uploads, and records the files that it has not stored.
     pub(in crate::mount) async fn finish(&self, fs: &FileSystem) -> io::Result<()> {
         fs.shutdown_after_uploads(CancellationToken::new()).await;
-        // The directory also has those of earlier processes.
-        let mut files = fs.unsent();
-        for file in fs.take_not_stored() {
-            if !(files.iter()).any(|it| (&it.path, &it.kept) == (&file.path, &file.kept)) {
-                files.push(file);
-            }
-        }
-        let result = fs::File::options().write(true).open(self.0.join(RESULT))?;
+        let files = fs.all_not_stored();
+        // The job may have emptied its directory for temporary files.
+        make_private_dir(&self.0)?;
+        let mut options = fs::File::options();
+        let result =
+            (options.write(true).create(true).truncate(false)).open(self.0.join(RESULT))?;
         Ok(serde_json::to_writer(result, &files)?)
     }
 

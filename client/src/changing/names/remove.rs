@@ -47,6 +47,7 @@ impl ChangeService {
         let call = remove_checked(removal, || target.ufs.stat(&target.below));
         self.remove_with_draft(path, self.make_removal(&target, Removed::File, call))
             .await?;
+        self.staging.not_stored.supersede(path);
         self.keep_empty_parent(&target, ticket).await;
         Ok(())
     }

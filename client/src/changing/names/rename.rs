@@ -87,6 +87,9 @@ impl ChangeService {
             true => self.rename_at_once(&source, &target, mode).await,
             false => self.rename_by_copy(&source, &target, mode).await,
         }?;
+        if mode != RenameMode::Exchange {
+            self.staging.not_stored.supersede(to);
+        }
         self.move_drafts(from, to, mode, held).await;
         Box::pin(self.move_written(from, to)).await;
         Ok(())

@@ -106,6 +106,11 @@ impl DraftState {
         })
     }
 
+    /// Reports whether a program has written the file from its start, and keeps nothing of it.
+    fn is_wholly_new(&self) -> bool {
+        self.content.base() == 0 && self.content.size() > 0 && !self.only_appends()
+    }
+
     /// Returns the condition of an upload. `store_checks` says that a condition costs no request.
     pub(super) fn condition(&self, store_checks: bool, news: News) -> Condition {
         let is_careful = (self.others).needs_condition(self.only_appends(), store_checks, news);
@@ -243,6 +248,7 @@ impl Draft {
             changes.insert(0, note.to_change(&target.path));
         }
         changes.extend(self.lock_notes(&target.path));
+        let is_wholly_new = self.state().is_wholly_new();
         let seen = metadata.seen(&target.path);
         let sending = async {
             let has_edit = edit.is_some();
@@ -282,6 +288,9 @@ impl Draft {
             self.service.drafts.insert(&target.path, &shared);
         }
         if let Some(attr) = sent? {
+            if is_wholly_new {
+                self.service.staging.not_stored.supersede(&target.path);
+            }
             self.service.note_written(&target, &attr);
             metadata.cache_written(&target.path, attr, begun);
         }

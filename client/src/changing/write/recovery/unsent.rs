@@ -37,7 +37,14 @@ pub struct Unsent {
 
 /// The latest files that this client could not store, whether or not their bytes are kept.
 #[derive(Debug, Default)]
-pub(crate) struct NotStored(Mutex<VecDeque<Unsent>>);
+pub(crate) struct NotStored(Mutex<VecDeque<Failure>>);
+
+#[derive(Debug)]
+struct Failure {
+    file: Unsent,
+    /// True if a program has replaced or removed the file since, and so does not miss it.
+    is_superseded: bool,
+}
 
 /// Most files that [`NotStored`] remembers.
 const MAX_NOT_STORED: usize = 100;
@@ -45,21 +52,45 @@ const MAX_NOT_STORED: usize = 100;
 impl NotStored {
     /// Remembers the file `path`. `kept` is the file or directory with its bytes, if they exist.
     pub(crate) fn add(&self, path: &str, why: &str, kept: Option<&Path>) {
-        let mut files = self.0.lock();
-        if files.len() == MAX_NOT_STORED {
-            files.pop_front();
+        let mut failures = self.0.lock();
+        if failures.len() == MAX_NOT_STORED {
+            // One that is missed stays as long as possible.
+            let oldest = failures.iter().position(|it| it.is_superseded);
+            failures.remove(oldest.unwrap_or(0));
         }
-        files.push_back(Unsent {
+        let file = Unsent {
             path: path.to_owned(),
             kept: kept.map(Path::to_owned).unwrap_or_default(),
             why: why.to_owned(),
             missing: Vec::new(),
+        };
+        failures.push_back(Failure {
+            file,
+            is_superseded: false,
         });
     }
 
-    /// Returns the files and forgets them.
+    /// Records that the store has taken the removal of `path`, or a wholly new file there.
+    pub(crate) fn supersede(&self, path: &str) {
+        for failure in self.0.lock().iter_mut() {
+            failure.is_superseded |= failure.file.path == path;
+        }
+    }
+
+    /// Returns the files that are still missed, and forgets all.
     pub(crate) fn take(&self) -> Vec<Unsent> {
-        std::mem::take(&mut *self.0.lock()).into()
+        let failures = std::mem::take(&mut *self.0.lock()).into_iter();
+        let missed = failures.filter(|it| !it.is_superseded);
+        missed.map(|it| it.file).collect()
+    }
+
+    /// Returns the files that are still missed, together with those of `kept` that are not known.
+    pub(crate) fn joined_with(&self, mut kept: Vec<Unsent>) -> Vec<Unsent> {
+        let failures = self.0.lock();
+        kept.retain(|file| !failures.iter().any(|it| it.file.kept == file.kept));
+        let missed = failures.iter().filter(|it| !it.is_superseded);
+        kept.extend(missed.map(|it| it.file.clone()));
+        kept
     }
 }
 
