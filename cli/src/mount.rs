@@ -186,18 +186,18 @@ impl MountArgs {
         Some(settings.mount.memory_limit)
     }
 
-    /// Refuses a pipe as the settings file, for a caller whose later processes read that again.
+    /// Refuses a pipe or stdin as the settings file, for a caller whose later processes read that again.
     fn check_config_is_file(&self) -> Result<(), UsageError> {
         let is_pipe = |path: &&Path| {
             let kind = std::fs::metadata(path).map(|it| it.file_type());
-            kind.is_ok_and(|it| it.is_fifo() || it.is_socket())
+            *path == Path::new("/dev/stdin") || kind.is_ok_and(|it| it.is_fifo() || it.is_socket())
         };
         self.config
             .as_deref()
             .filter(is_pipe)
             .map_or(Ok(()), |pipe| {
                 Err(UsageError::new(format!(
-                    "--config {} is a pipe, but several processes of this mount have to read it: \
+                    "--config {} is a pipe or stdin, but several processes of this mount have to read it: \
                  name a file",
                     pipe.display()
                 )))

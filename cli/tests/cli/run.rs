@@ -237,6 +237,8 @@ fn a_job_succeeds_if_it_makes_up_for_a_killed_writer_or_clears_its_temporary_fil
         ("rm m/a", 0),
         ("echo more >>m/a", 1),
         ("echo whole >m/b", 1),
+        ("mv m/a m/b; mv m/b m/a", 1),
+        ("printf end | dd of=m/a bs=1 seek=9 conv=notrunc", 1),
     ] {
         user.store.put("lake", "a", "old\n");
         let output = user.shell(&format!(
@@ -251,6 +253,18 @@ fn a_job_succeeds_if_it_makes_up_for_a_killed_writer_or_clears_its_temporary_fil
     }
     let output = user.shell("run sh -c 'echo 1 >m/c; rm -r tmp/*'; echo status $?; ls tmp");
     assert_eq!(output, "status 0\n");
+}
+
+#[test]
+fn a_job_fails_if_it_ignores_a_failed_write() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    let full = "mount -t tmpfs -o size=1m,uid=$ID none $TMPDIR";
+    let script = "run sh -c 'head -c 20M /dev/urandom >m/a; true'; echo status $?";
+    let output = user.start(full, script).output();
+    assert!(output.contains("these files:\n  /a ("), "{output}");
+    assert!(output.ends_with("status 1\n"), "{output}");
 }
 
 #[test]

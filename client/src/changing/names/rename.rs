@@ -88,7 +88,7 @@ impl ChangeService {
             false => self.rename_by_copy(&source, &target, mode).await,
         }?;
         if mode != RenameMode::Exchange {
-            self.staging.not_stored.supersede(to);
+            self.staging.not_stored.follow_rename(from, to);
         }
         self.move_drafts(from, to, mode, held).await;
         Box::pin(self.move_written(from, to)).await;

@@ -166,6 +166,9 @@ impl Draft {
             },
             Action::Refuse(flaw) => return Err(self.flaw_error(flaw)),
             Action::Discard(flaw) => {
+                if let Some((flaw, path)) = flaw.zip(self.path()) {
+                    (self.service.staging.not_stored).add(&path, &flaw.to_string(), None);
+                }
                 let error = flaw.map(|flaw| self.flaw_error(flaw));
                 self.discard();
                 return error.map_or(Ok(()), Err);

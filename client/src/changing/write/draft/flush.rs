@@ -106,9 +106,13 @@ impl DraftState {
         })
     }
 
-    /// Reports whether a program has written the file from its start, and keeps nothing of it.
+    /// Reports whether a program has written all bytes of the file anew, and not as a log.
     fn is_wholly_new(&self) -> bool {
-        self.content.base() == 0 && self.content.size() > 0 && !self.only_appends()
+        let content = &self.content;
+        content.base() == 0
+            && content.size() > 0
+            && content.prefix() == content.size()
+            && !self.only_appends()
     }
 
     /// Returns the condition of an upload. `store_checks` says that a condition costs no request.

@@ -77,6 +77,14 @@ impl NotStored {
         }
     }
 
+    /// Records that the file at `from` has replaced that at `to`. It still lacks what it lacked.
+    pub(crate) fn follow_rename(&self, from: &str, to: &str) {
+        self.supersede(to);
+        for failure in self.0.lock().iter_mut().filter(|it| it.file.path == from) {
+            to.clone_into(&mut failure.file.path);
+        }
+    }
+
     /// Returns the files that are still missed, and forgets all.
     pub(crate) fn take(&self) -> Vec<Unsent> {
         let failures = std::mem::take(&mut *self.0.lock()).into_iter();
