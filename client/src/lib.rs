@@ -92,6 +92,8 @@ pub use millpond_volume::ForkGuard;
 pub use read_times::{HopTimes, ReadTimes};
 pub use reading::cached_object::CachedObject;
 pub use reading::file::FileHandle;
+#[doc(hidden)]
+pub use reading::open_object::ObjectUse;
 pub use reading::prefetch::{HintList, PrefetchProgress, Trace};
 #[doc(hidden)]
 pub use reading::saved_version::SavedOpenTime;

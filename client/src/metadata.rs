@@ -7,6 +7,7 @@
 //! | `owner`, `late_owner` | the same questions to the cache node that owns a directory; when the store is asked in its place |
 //! | `flat_trees` | requests to a node that it list a tree, or a page of it |
 //! | `path_proofs` | directories that are not looked up, because their files prove them |
+//! | `expired_files` | attributes that a read renews |
 //! | `without_lease` | the answers that serve one `open` while nothing can be cached |
 //! | `outage`, `last_known` | stores that are down; the expired answers that serve meanwhile |
 //! | `object_info`, `new_keys` | headers and user metadata of objects; objects that a HEAD finds without a look-up |
@@ -21,6 +22,7 @@ pub(crate) mod append_note;
 pub(crate) mod cache;
 pub(crate) mod change_batches;
 pub(crate) mod change_feed;
+mod expired_files;
 mod flat_trees;
 pub(crate) mod key_answers;
 mod last_known;

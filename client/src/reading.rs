@@ -3,6 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `open`, `file` | from a path to the version that is read; a handle on it |
+//! | `open_object`, `read_as_look_up` | the same for a gateway; small files whose read renews their attributes |
 //! | `shared_plans`, `plan_run` | the read-ahead that all handles of a file or a model share; its fetches and fills |
 //! | `next_opens` | look-ups ahead of the opens of a model's shards |
 //! | `cached_object` | short objects in memory, read without a handle |
@@ -12,8 +13,10 @@ pub(crate) mod cached_object;
 pub(crate) mod file;
 mod next_opens;
 pub(crate) mod open;
+pub(crate) mod open_object;
 mod plan_run;
 pub(crate) mod prefetch;
+pub(crate) mod read_as_look_up;
 pub(crate) mod saved_version;
 mod shared_plans;
 

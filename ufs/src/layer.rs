@@ -38,6 +38,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
 use crate::metadata::{Metadata, NamePage, SortedKeys};
+use crate::object::NextDescription;
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs, choose_and_read};
 use crate::write::{
@@ -179,6 +180,10 @@ impl<L: UfsLayer> Ufs for L {
         range: Range<u64>,
     ) -> Result<ByteStream, UfsError> {
         self.wrap_read(path, version, range).await
+    }
+
+    fn describe_next_read(&self, path: &str) -> Option<NextDescription> {
+        self.inner().describe_next_read(path)
     }
 
     async fn read_chosen(

@@ -117,6 +117,8 @@ pub use hub::ContentHasher;
 pub use metadata::{EntryKind, Metadata, NamePage, SortedKeys, UfsEntry};
 pub use metrics::UfsMetrics;
 #[doc(hidden)]
+pub use object::NextDescription;
+#[doc(hidden)]
 pub use object::posix::default_permissions;
 pub use open::{open, open_limited};
 pub use options::{OptionSpec, all_options, known_options};

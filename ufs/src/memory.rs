@@ -16,8 +16,8 @@ use parking_lot::{Mutex, RwLock};
 use crate::error::{UfsError, UfsOp};
 use crate::memory::upload::{MemoryUpload, PendingUpload};
 use crate::object::{
-    ExtraHeaders, HeadResult, ObjectBackend, ObjectMeta, ObjectWriter, RawPage, RawUploads,
-    TagBackend, tags_from_header, tags_to_header,
+    DescribedObject, ExtraHeaders, HeadResult, ObjectBackend, ObjectMeta, ObjectWriter, RawPage,
+    RawUploads, TagBackend, tags_from_header, tags_to_header,
 };
 use crate::object_call::ObjectTags;
 use crate::ufs::ByteStream;
@@ -333,6 +333,19 @@ impl ObjectBackend for Arc<MemoryStore> {
         version: &FileVersion,
         range: Range<u64>,
     ) -> Result<ByteStream, UfsError> {
+        Ok(self.get_described(key, version, range).await?.0)
+    }
+
+    fn describes_reads(&self) -> bool {
+        true
+    }
+
+    async fn get_described(
+        &self,
+        key: &str,
+        version: &FileVersion,
+        range: Range<u64>,
+    ) -> Result<(ByteStream, Option<DescribedObject>), UfsError> {
         let act = || {
             let error =
                 |kind, cause: &str| UfsError::new(kind, UfsOp::Read, self.uri_of(key), cause);
@@ -347,7 +360,8 @@ impl ObjectBackend for Arc<MemoryStore> {
                 let cause = format!("bytes {range:?} are not within its {len} bytes");
                 return Err(error(ErrorKind::Invalid, &cause));
             };
-            Ok(futures::stream::iter([Ok(data)]).boxed())
+            let found = (object.meta(key), object.extra, None);
+            Ok((futures::stream::iter([Ok(data)]).boxed(), Some(found)))
         };
         let len = range.end.saturating_sub(range.start);
         self.request(UfsOp::Read, key, len, act).await

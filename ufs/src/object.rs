@@ -5,6 +5,7 @@
 //! store.
 
 mod attributes;
+mod awaited_reads;
 pub(crate) mod azure;
 mod backend;
 mod backslash;
@@ -53,9 +54,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
 
+pub use awaited_reads::NextDescription;
 pub(crate) use backend::{
-    ExtraHeaders, HeadResult, JoinBackend, ObjectBackend, ObjectMeta, ObjectWriter, RawPage,
-    RawUploads, TagBackend,
+    DescribedObject, ExtraHeaders, HeadResult, JoinBackend, ObjectBackend, ObjectMeta,
+    ObjectWriter, RawPage, RawUploads, TagBackend,
 };
 pub(crate) use call_log::is_throttled;
 pub(crate) use exact_length::check_length;
@@ -71,6 +73,7 @@ use crate::held::HeldVersion;
 use crate::metadata::{Metadata, NamePage, SortedKeys};
 use crate::metrics::UfsMetrics;
 use crate::name::{self, KeyPrefix, UNFINISHED};
+use crate::object::awaited_reads::AwaitedReads;
 use crate::object::backslash::TriedBackslash;
 use crate::object::changes::{DirectoryMode, Expected};
 use crate::object::headers::ContentTypes;
@@ -114,6 +117,7 @@ struct ObjectTree {
     backslash: TriedBackslash,
     /// The latest objects that were copied onto themselves.
     self_copies: parking_lot::Mutex<VecDeque<attributes::SelfCopy>>,
+    awaited_reads: Arc<AwaitedReads>,
 }
 
 impl ObjectUfs {
@@ -144,6 +148,7 @@ impl ObjectUfs {
             is_unordered: AtomicBool::new(false),
             backslash: TriedBackslash::default(),
             self_copies: parking_lot::Mutex::default(),
+            awaited_reads: Arc::default(),
         })))
     }
 
@@ -257,8 +262,25 @@ impl Ufs for ObjectUfs {
         }
         let key = self.0.key(UfsOp::Read, path)?;
         let len = range.end - range.start;
-        let stream = self.0.backend.get(&key, version, range).await?;
+        // A read of a version id says nothing about the latest object.
+        let waiter = self.0.awaited_reads.take(path);
+        let stream = match waiter.filter(|_| matches!(version, FileVersion::ETag(_))) {
+            None => self.0.backend.get(&key, version, range).await?,
+            Some(waiter) => {
+                let (stream, found) = self.0.backend.get_described(&key, version, range).await?;
+                if let Some(found) = found {
+                    // The waiter may have given up.
+                    let _ = waiter.send(self.0.info_of(found));
+                }
+                stream
+            }
+        };
         Ok(check_length(stream, len, self.0.object_uri(path)))
+    }
+
+    fn describe_next_read(&self, path: &str) -> Option<NextDescription> {
+        let describes = self.0.backend.describes_reads();
+        describes.then(|| self.0.awaited_reads.add(path))
     }
 
     async fn read_link(&self, path: &str) -> Result<String, UfsError> {

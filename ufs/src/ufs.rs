@@ -15,6 +15,7 @@ use crate::error::{UfsError, UfsOp, if_found};
 use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
 use crate::metadata::{Metadata, NamePage, SortedKeys, UfsEntry};
+use crate::object::NextDescription;
 use crate::object_call::{ObjectAnswer, ObjectCall, answer_for_plain_files};
 use crate::write::{
     Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
@@ -144,6 +145,14 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         version: &FileVersion,
         range: Range<u64>,
     ) -> Result<ByteStream, UfsError>;
+
+    /// Has the next read of the file at `path` describe it, as [`ObjectCall::Describe`] would.
+    /// Returns `None` if the reads of this store tell nothing.
+    #[doc(hidden)]
+    fn describe_next_read(&self, path: &str) -> Option<NextDescription> {
+        let _ = path;
+        None
+    }
 
     /// Reads the range that `choose` returns once the request can be sent, which may be after a
     /// wait for a free slot. The caller can then ask for what others came to need meanwhile, or for

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use millpond_names::{Answer, Miss, NameCache, NameLimits, NameState, age_in_ms, describe_key};
+use millpond_names::{
+    Answer, Miss, NameCache, NameLimits, NameState, age_in_ms, describe_key, is_same_state,
+};
 use millpond_net::clock;
 use millpond_proto::PathChange;
 use millpond_proto::change::parent;
@@ -73,22 +75,29 @@ impl NewKeys {
 }
 
 impl NodeMetadata {
-    /// Answers [`TreeCall::NewKey`](millpond_names::TreeCall::NewKey). A name that was looked up or
-    /// listed is left to look-ups.
+    /// Answers [`TreeCall::NewKey`](millpond_names::TreeCall::NewKey). Of the names that were looked
+    /// up or listed, it describes only expired files, and leaves any news of them to look-ups.
     pub(crate) async fn describe_new_key(
         self: &Arc<Self>,
         at: ResolvedPath,
         max_age_ms: u64,
     ) -> Option<(ObjectInfo, u64)> {
-        if self.last_known_name(&at).await.is_some() {
-            return None;
+        let expired = match self.last_known_name(&at).await {
+            None => None,
+            Some((NameState::Present(known), asked_at))
+                if !known.is_directory() && age_in_ms(asked_at, clock::now()) >= max_age_ms =>
+            {
+                Some(known)
+            }
+            Some(_) => return None,
+        };
+        let mut valid = self.valid_key(&at.path, max_age_ms);
+        if valid.is_none() {
+            let ask = || Arc::clone(self).ask_for_new_key(at.clone(), max_age_ms);
+            self.new_keys.running.join(at.path.clone(), ask).await?;
+            valid = self.valid_key(&at.path, max_age_ms);
         }
-        if let Some(valid) = self.valid_key(&at.path, max_age_ms) {
-            return Some(valid);
-        }
-        let ask = || Arc::clone(self).ask_for_new_key(at.clone(), max_age_ms);
-        self.new_keys.running.join(at.path.clone(), ask).await?;
-        self.valid_key(&at.path, max_age_ms)
+        valid.filter(|(info, _)| expired.is_none_or(|it| is_same_state(&info.metadata, &it)))
     }
 
     /// Returns the cached description of `path` with its age, if that is below `max_age_ms`.

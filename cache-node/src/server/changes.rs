@@ -46,6 +46,9 @@ impl NodeService {
                 check_path_access(caller, &call.path)?;
                 to.encode(&self.metadata.fate(&call))
             }
+            Added::FillAndDescribe(call, to) => {
+                to.encode(&self.fill_and_describe(caller, call).await?)
+            }
         }?)
     }
 

@@ -1,12 +1,16 @@
 //! Fills blocks for a client that will read them soon, but has no memory or bandwidth for them yet.
 
 use bytes::Bytes;
+use millpond_names::calls::added::FillAndDescribe;
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
-use millpond_proto::MountId;
-use millpond_proto::wire::frame::{NodeRequest, SPARSE_FILL_LEN, STREAM_FILL_LEN, Tier};
+use millpond_net::tls::PeerIdentity;
+use millpond_proto::wire::frame::{NodeOp, NodeRequest, SPARSE_FILL_LEN, STREAM_FILL_LEN, Tier};
+use millpond_proto::{BlockId, MountId};
 use millpond_store::Policy;
+use millpond_ufs::object_call::ObjectInfo;
 
+use super::access::check_path_access;
 use super::validation::BlockRange;
 use super::{NodeService, RequestRefusal, send_answer};
 use crate::fill::{FillError, FillJob, JoinedFill};
@@ -55,6 +59,47 @@ impl NodeService {
         let tier = reader.next(range.end() - 1, range.end()).await?.tier;
         reply.effort().started_fill = reader.caused_store_read();
         Ok(tier)
+    }
+
+    /// Fills the only block of a file, and returns the description that the store sends with it.
+    /// Returns `None` at once if the block is here or on its way, or might not stay.
+    pub(super) async fn fill_and_describe(
+        &self,
+        caller: &PeerIdentity,
+        FillAndDescribe { source, size }: FillAndDescribe,
+    ) -> Result<Option<ObjectInfo>, RequestRefusal> {
+        let mount = self.known_mount(source.mount).await?;
+        check_path_access(caller, mount.path.as_str())?;
+        let ufs = self.open_ufs(&mount).await?;
+        let file = ufs.file_id(&ufs.object_uri(&source.path), &source.version, size);
+        let block = BlockId::new(file, 0);
+        if self.fills.is_filling_or_cached(&block) {
+            return Ok(None);
+        }
+        let Some(description) = ufs.describe_next_read(&source.path) else {
+            return Ok(None);
+        };
+        let request = NodeRequest {
+            len: u32::try_from(size).unwrap_or(u32::MAX),
+            file_size: size,
+            source: Some(source),
+            ..NodeRequest::new(NodeOp::Read, self.view.load().epoch(), block)
+        };
+        let range = BlockRange::from_request(&request, self.view.load().view().block_size)?;
+        let job = self.fill_job(&request, &range).await?;
+        if !self.fills.admit_ahead(&job, self.room_for(&job)) {
+            return Ok(None);
+        }
+        // Not behind the readers, since a look-up waits for it.
+        let JoinedFill::Filling(mut reader) = self.fills.join(job)? else {
+            return Ok(None);
+        };
+        Ok(tokio::select! {
+            biased;
+            info = description.arrived() => info,
+            // Another node had the block.
+            _ = reader.finished() => None,
+        })
     }
 
     /// Returns the bytes of unread blocks like that of `job` that the tiers are sure to keep for a while.

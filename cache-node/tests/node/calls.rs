@@ -140,7 +140,8 @@ fn calls_about_trees_keep_their_bytes_and_senders() {
 fn added_calls_keep_their_bytes() {
     for wire in variants::<AddedCall>("AddedCall") {
         let (call, _) = Added::from_wire(wire.clone()).unwrap();
-        let sent = check_answer!(call, Added in added: Begin AwaitTurn WasUnlinked AskFate);
+        let sent = check_answer!(call, Added in added: Begin AwaitTurn WasUnlinked AskFate
+            FillAndDescribe);
         let query = PathQuery::Store {
             mount: MountId(0),
             call: encode(&wire).unwrap(),

@@ -260,6 +260,7 @@ fn a_job_fails_if_it_ignores_a_failed_write() {
     let Some(user) = OrdinaryUser::new() else {
         return;
     };
+    user.store.put("lake", "a", "old\n");
     let full = "mount -t tmpfs -o size=1m,uid=$ID none $TMPDIR";
     let script = "run sh -c 'head -c 20M /dev/urandom >m/a; true'; echo status $?";
     let output = user.start(full, script).output();

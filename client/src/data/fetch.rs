@@ -10,6 +10,7 @@
 //! | `bypass` | which of them is asked first |
 //! | `store_read`, `combined` | requests to the store; one request for many pieces |
 //! | `batch` | one request to a node for many small files |
+//! | `describing` | the fetch of a small file that also brings its attributes |
 //! | `beginning` | the first bytes of a range, ahead of the others |
 //! | `retained`, `renamed` | versions that their store has lost; that have another name now |
 
@@ -20,6 +21,7 @@ mod batch;
 mod beginning;
 mod bypass;
 mod combined;
+mod describing;
 pub(crate) mod fill_ahead;
 pub(crate) mod in_flight;
 mod link_limit;

@@ -15,6 +15,7 @@ use crate::cluster::namespace;
 use crate::error::ClientError;
 use crate::reading::cached_object::CachedObject;
 use crate::reading::file::FileHandle;
+use crate::reading::open_object::ObjectUse;
 
 impl FileSystem {
     /// Has local directories take this client's changes as an object store does: each survives a power failure when it
@@ -49,6 +50,23 @@ impl FileSystem {
             if let Ok(path) = namespace::normalize(path) {
                 self.services.metadata.learn_key(path).await;
             }
+        })
+    }
+
+    /// Opens the object at `path` for a request with this `usage`. That includes
+    /// [`learn_key`](Self::learn_key), unless a read or the request itself tells the version.
+    ///
+    /// # Errors
+    /// The errors of [`open`](Self::open).
+    #[doc(hidden)]
+    pub fn open_object<'a>(
+        &'a self,
+        path: &'a str,
+        usage: ObjectUse<'a>,
+    ) -> BoxFuture<'a, Result<Arc<FileHandle>, ClientError>> {
+        Box::pin(async move {
+            let path = namespace::normalize(path)?;
+            self.services.reading.open_object(path, usage).await
         })
     }
 

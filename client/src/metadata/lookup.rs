@@ -159,6 +159,18 @@ impl MetadataService {
         let asking = timeout_at(deadline, self.ask_and_cache(path, false));
         let late = |_| self.cluster.timeout_error("looking up", path);
         let (known, asked) = asking.await.map_err(late)??;
+        let answer = self.to_answer(path, known, asked);
+        Ok(self.watch_if_directory(path, answer).await)
+    }
+
+    /// Returns the answer for callers, to whom the question `asked` has shown `path` as `known`.
+    /// Notes what follows from it for the directories above.
+    pub(super) fn to_answer(
+        &self,
+        path: &str,
+        known: PathState,
+        asked: LookupContext,
+    ) -> CachedAnswer {
         let left = remaining(asked.at, known.validity(asked.trust), clock::now());
         // An older absence comes from a node's listing, which has cost the store nothing.
         if matches!(known, PathState::Absent) && !left.is_zero() {
@@ -173,8 +185,7 @@ impl MetadataService {
             .coherence
             .may_cache(asked.ticket, |it| it.concerns(path));
         let valid = if may_cache { left } else { Duration::ZERO };
-        let answer = CachedAnswer { known, valid };
-        Ok(self.watch_if_directory(path, answer).await)
+        CachedAnswer { known, valid }
     }
 
     /// Returns the context for a question about `scope` that is put to the store behind `mount`

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::MetadataService;
 use super::cache::{LookupContext, PathState};
 use super::object_info::stamp_of;
+use crate::attr::Attr;
 use crate::cluster::target::Target;
 use crate::coherence::reader::Scope;
 
@@ -22,20 +23,23 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MetadataService {
     /// Caches the attributes and headers of the object at the normalized `path`, where a look-up may
-    /// cost a LIST. Any failure is left to the look-up.
+    /// cost a LIST, or a HEAD beside that for the headers. Any failure is left to the look-up.
     pub(crate) async fn learn_key(self: &Arc<Self>, path: &str) {
         let snapshot = self.cluster.snapshot();
-        let may_cost_list = match self.cache.last_known(path, &snapshot) {
+        let may_save_request = match self.cache.last_known(path, &snapshot) {
             None => true,
-            // A node's look-up does not rely on what it has told gateways.
             Some((known, _)) => {
-                self.cluster.peers.is_some()
-                    && known.metadata().is_some_and(|it| !it.is_directory())
+                let lacks_headers =
+                    |attr: Arc<Attr>| self.cached_object_info(path, &attr).is_none();
+                known.metadata().is_some_and(|it| !it.is_directory())
                     && self.cache.get(path, &snapshot, clock::now()).is_none()
+                    // A node's look-up does not rely on what it has told gateways.
+                    && (self.cluster.peers.is_some()
+                        || self.expired_file(path).is_some_and(lacks_headers))
             }
         };
         drop(snapshot);
-        if !may_cost_list || self.trust_of(path).presence().is_zero() || self.is_pending(path) {
+        if !may_save_request || self.trust_of(path).presence().is_zero() || self.is_pending(path) {
             return;
         }
         let asking = self
@@ -61,6 +65,24 @@ impl MetadataService {
         let asked = self.lookup_context(&snapshot, Some(target.mount), Scope::Entries(dir));
         let (info, at) = self.describe_new_key(&target).await?;
         let attr = target.attr(info.metadata.clone());
+        self.cache_headers(path, &attr, info, asked).await?;
+        self.cache.put(
+            path,
+            PathState::Present(Arc::new(attr)),
+            LookupContext { at, ..asked },
+        );
+        Some(())
+    }
+
+    /// Caches `info` for the file `path` with `attr`. Returns `None` if a change since the question
+    /// `asked` forbids that.
+    pub(super) async fn cache_headers(
+        &self,
+        path: &str,
+        attr: &Attr,
+        info: ObjectInfo,
+        asked: LookupContext,
+    ) -> Option<()> {
         // Decided once the entry exists, so that a later change removes it.
         let fetch = async {
             let may_cache = self
@@ -68,17 +90,8 @@ impl MetadataService {
                 .may_cache(asked.ticket, |it| it.concerns(path));
             may_cache.then_some(info).ok_or(())
         };
-        self.cache
-            .infos
-            .get_or_fetch(path, stamp_of(&attr)?, fetch)
-            .await
-            .ok()?;
-        self.cache.put(
-            path,
-            PathState::Present(Arc::new(attr)),
-            LookupContext { at, ..asked },
-        );
-        Some(())
+        let cached = self.cache.infos.get_or_fetch(path, stamp_of(attr)?, fetch);
+        cached.await.ok().map(drop)
     }
 
     /// Asks the owner of the directory, or the store if there is none. Returns the description, and

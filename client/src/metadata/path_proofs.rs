@@ -37,9 +37,11 @@ fn is_bare_directory(state: &NameState) -> bool {
 
 impl MetadataService {
     /// Does the same as [`find_for_reader`](Self::find_for_reader), but may presume a directory.
+    /// Tries `by_read` before it asks for a path.
     pub(crate) async fn find_on_path(
         self: &Arc<Self>,
         path: &str,
+        by_read: impl Future<Output = Option<CachedAnswer>>,
     ) -> Result<CachedAnswer, ClientError> {
         if let Some(hit) = self.cached_state(path) {
             return Ok(self.use_hit(path, hit).await);
@@ -50,6 +52,9 @@ impl MetadataService {
         let trust = self.present_trust(path);
         if trust.mode != MetadataMode::Ttl {
             return self.find_uncached_for_reader(path).await;
+        }
+        if let Some(file) = by_read.await {
+            return Ok(file);
         }
         if let Some(presumed) = Box::pin(self.presume_directory(path, trust.presence())).await {
             return Ok(presumed);

@@ -22,6 +22,7 @@ use crate::metadata::cache::PathState;
 use crate::metrics::CacheOutcome;
 use crate::reading::ReadService;
 use crate::reading::file::FileHandle;
+use crate::reading::read_as_look_up::Asker;
 
 /// Longest time that opening a cached file waits for the database of its volume.
 const REVALIDATE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,7 +64,12 @@ impl ReadService {
     /// Opens the file `path` in the version that the store has, for a reader.
     pub(crate) async fn open(self: &Arc<Self>, path: &str) -> Result<Arc<FileHandle>, ClientError> {
         let began = clock::now();
-        let opened = self.open_file(namespace::normalize(path)?).await;
+        let path = namespace::normalize(path)?;
+        let opened = async {
+            let attr = self.look_up_to_read(path, Some(Asker::Program)).await?;
+            Ok((self.file_in_version(path, &attr).await?, attr))
+        };
+        let opened = opened.await;
         self.cluster.accounts.count_look_up(began, &opened);
         let (file, attr) = opened?;
         self.note_open(&file.path, file.size, &file.record);
@@ -170,12 +176,20 @@ impl ReadService {
         path: &str,
     ) -> Result<(OpenFile, Arc<Attr>), ClientError> {
         let attr = self.look_up_for_open(path).await?;
+        Ok((self.file_in_version(path, &attr).await?, attr))
+    }
+
+    /// Returns everything needed to read the normalized `path` in the version that `attr` names.
+    pub(super) async fn file_in_version(
+        &self,
+        path: &str,
+        attr: &Attr,
+    ) -> Result<OpenFile, ClientError> {
         let snapshot = self.cluster.snapshot();
         let place = snapshot.view().mounts.resolve(path);
         let (mount, below) = place.ok_or_else(|| ClientError::not_a_file(path))?;
         let ufs = self.cluster.open_store(&snapshot, mount.id).await?;
-        let file = self.file_at(path, mount.id, below.to_owned(), ufs, &attr)?;
-        Ok((file, attr))
+        self.file_at(path, mount.id, below.to_owned(), ufs, attr)
     }
 
     /// Returns the attributes of the normalized `path`, with the version that an open reads. They come from the cache
@@ -183,6 +197,16 @@ impl ReadService {
     pub(crate) async fn look_up_for_open(
         self: &Arc<Self>,
         path: &str,
+    ) -> Result<Arc<Attr>, ClientError> {
+        self.look_up_to_read(path, None).await
+    }
+
+    /// Does the same as [`look_up_for_open`](Self::look_up_for_open). For an `asker`, a read may
+    /// take the place of the look-up.
+    async fn look_up_to_read(
+        self: &Arc<Self>,
+        path: &str,
+        asker: Option<Asker>,
     ) -> Result<Arc<Attr>, ClientError> {
         // The look-ups are boxed, so that an open from the cache does not pay for the size of their futures.
         match self.metadata.cached(path).map(|believed| believed.known) {
@@ -205,10 +229,17 @@ impl ReadService {
                 self.cluster.metrics.count_metadata(CacheOutcome::Hit);
                 known.attr_of(path)
             }
-            None => Box::pin(self.metadata.find_for_reader(path))
-                .await?
-                .known
-                .attr_of(path),
+            None => {
+                let finding = async {
+                    if let Some(asker) = asker
+                        && let Some(found) = self.look_up_by_read(path, asker).await
+                    {
+                        return Ok(found);
+                    }
+                    self.metadata.find_for_reader(path).await
+                };
+                Box::pin(finding).await?.known.attr_of(path)
+            }
         }
     }
 

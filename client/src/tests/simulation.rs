@@ -8,6 +8,7 @@
 //! | `workload`, `faults`, `history`, `invariants` | the calls, the faults, and the checks of answers and of the protocol |
 //! | `seeds`, `leases`, `waits`, `blocks` | the tests: random runs; cases of the lease protocol; how long calls wait for a node; which blocks stay cached |
 //! | `cold_start` | ten hosts for each node that begin to read at once |
+//! | `round_trips` | the table of what a small file costs on each way in |
 //! | `sharing` | clients that append to, rename and lock the same files |
 //! | `listing_costs`, `trees`, `walks`, `look_ups` | the table of what names cost; cases of loaded trees, walks and single names |
 
@@ -23,6 +24,7 @@ mod listing_costs;
 mod look_ups;
 pub(super) mod network;
 pub(super) mod one_runtime;
+mod round_trips;
 mod seeds;
 mod sharing;
 mod slow_parties;

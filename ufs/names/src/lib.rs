@@ -40,7 +40,7 @@ pub use demand::{Demand, EarnedListing, LONG_LIFETIME, Miss};
 pub use flat_listing::{ChangedPaths, DirectoryScan, FlatListing, FlatMiss, PageKeys};
 pub use key_ranges::{KeyRange, KeyRequest, KeysOutOfOrder, RangePlan};
 pub use listing::{Listed, ListingId, PageContent, PageId, Search};
-pub use look_up::{describe_key, look_up};
+pub use look_up::{describe_key, is_same_state, look_up};
 pub use name_group::NameGroup;
 pub use page::NamesPage;
 pub use tree_calls::{

@@ -11,6 +11,7 @@ use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal, SpecialFile};
 use super::frames::{FRAME, MOST_FRAMES};
 use super::upload::EncodedUpload;
 use super::{EncodedUfs, etag};
+use crate::NextDescription;
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
 use crate::inodes::InodeStore;
@@ -37,6 +38,11 @@ impl Ufs for EncodedUfs {
 
     fn list_without_attributes(&self, dir: &str) -> EntryStream {
         self.list(dir)
+    }
+
+    // A response describes the encoded object, and not the file.
+    fn describe_next_read(&self, _: &str) -> Option<NextDescription> {
+        None
     }
 
     fn lists_cheaply(&self) -> bool {

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use async_trait::async_trait;
 use bytes::Bytes;
 use millpond_proto::FileVersion;
+use reqwest::header::HeaderMap;
 
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
@@ -16,6 +17,9 @@ use crate::object_call::{JoinEnd, KeyBatch, KeyQuery, PartMove};
 use crate::object_call::{ObjectTags, VersionPage, VersionQuery, Versioning};
 use crate::ufs::ByteStream;
 use crate::write::{Abilities, Condition, Space, UnfinishedUpload, Upload};
+
+/// An object with its headers, and the id of its version if the store keeps versions.
+pub(crate) type DescribedObject = (ObjectMeta, ExtraHeaders, Option<String>);
 
 /// A flat set of keys. It knows nothing of files, directories or mounts.
 #[async_trait]
@@ -122,6 +126,22 @@ pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
         range: Range<u64>,
     ) -> Result<ByteStream, UfsError>;
 
+    /// Reports whether it implements [`get_described`](Self::get_described).
+    fn describes_reads(&self) -> bool {
+        false
+    }
+
+    /// Does the same as [`get`](Self::get), and also describes the object if the response proves
+    /// it to be the latest one.
+    async fn get_described(
+        &self,
+        key: &str,
+        version: &FileVersion,
+        range: Range<u64>,
+    ) -> Result<(ByteStream, Option<DescribedObject>), UfsError> {
+        Ok((self.get(key, version, range).await?, None))
+    }
+
     /// Returns the part of the store's client that describes and changes objects.
     fn writer(&self) -> &dyn ObjectWriter;
 }
@@ -136,6 +156,11 @@ pub(crate) trait ObjectWriter: Debug + Send + Sync + 'static {
     /// Returns the object at `key`, which may be a directory marker, and its headers. Returns
     /// `None` if there is no object.
     async fn describe(&self, key: &str) -> Result<Option<(ObjectMeta, ExtraHeaders)>, UfsError>;
+
+    /// Returns the same for the `headers` of a response that has the whole object at `key`.
+    fn parse_description(&self, _key: &str, _headers: HeaderMap) -> Option<DescribedObject> {
+        None
+    }
 
     /// Tests once whether the store checks the conditions of writes. There is no object at `key`,
     /// and none is left there.
@@ -277,7 +302,7 @@ pub(crate) trait VersionBackend: Send + Sync {
         &self,
         key: &str,
         id: Option<&str>,
-    ) -> Result<Option<(ObjectMeta, ExtraHeaders, Option<String>)>, UfsError>;
+    ) -> Result<Option<DescribedObject>, UfsError>;
 
     /// Lists versions of the keys that begin with `below`. Paths are keys without that prefix.
     async fn list_versions(

@@ -32,6 +32,15 @@ pub(super) struct BucketReader {
     pub(super) failures: Arc<Failures>,
 }
 
+/// The response to a read, whose bytes are still to come.
+pub(super) struct ReadResponse {
+    pub(super) stream: ByteStream,
+    /// The store's checksum, if the bytes are the whole object.
+    pub(super) sum: Option<StoreChecksum>,
+    /// Its headers if the log keeps them, with the length of the whole object.
+    pub(super) headers: Option<http::HeaderMap>,
+}
+
 impl BucketReader {
     /// Returns the canonical URI of the object at `key`.
     pub(super) fn uri_of(&self, key: &str) -> String {
@@ -46,15 +55,14 @@ impl BucketReader {
         })
     }
 
-    /// Reads the bytes `range` of the object at `key` in `version`. Returns the store's checksum
-    /// too if they are the whole object.
+    /// Reads the bytes `range` of the object at `key` in `version`, and records the call in `log`.
     pub(super) async fn get(
         &self,
         key: &str,
         version: &FileVersion,
         range: Range<u64>,
-    ) -> Result<(ByteStream, Option<StoreChecksum>), UfsError> {
-        let log = CallLog::new(None);
+        log: Arc<CallLog>,
+    ) -> Result<ReadResponse, UfsError> {
         let uri = self.uri_of(key);
         let fail = |kind, cause: &str| Err(UfsError::new(kind, UfsOp::Read, &uri, cause));
         let mut options = GetOptions {
@@ -105,11 +113,19 @@ impl BucketReader {
         }
         let is_whole = range == (0..result.meta.size);
         let sum = log.state().sum.filter(|_| is_whole);
+        let mut headers = log.take_headers();
+        if let Some(headers) = &mut headers {
+            headers.insert(http::header::CONTENT_LENGTH, result.meta.size.into());
+        }
         let failures = Arc::clone(&self.failures);
         let stream = result.into_stream().map(move |piece| {
             piece.map_err(|error| failures.explain(UfsOp::Read, uri.clone(), &log, &error))
         });
-        Ok((stream.boxed(), sum))
+        Ok(ReadResponse {
+            stream: stream.boxed(),
+            sum,
+            headers,
+        })
     }
 }
 

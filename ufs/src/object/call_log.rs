@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use http::HeaderMap;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -64,6 +65,8 @@ pub(crate) struct CallLog {
     /// The kind of listing, if the call is one.
     listing: Option<Listing>,
     state: Mutex<CallState>,
+    /// The headers of the last good response, if the caller wants them.
+    headers: Option<Mutex<HeaderMap>>,
 }
 
 /// A kind of listing.
@@ -110,7 +113,23 @@ impl CallLog {
             started: Instant::now(),
             listing,
             state: Mutex::default(),
+            headers: None,
         })
+    }
+
+    /// Begins the log of a read whose caller will [take the headers](Self::take_headers).
+    pub(crate) fn with_headers() -> Arc<Self> {
+        Arc::new(Self {
+            started: Instant::now(),
+            listing: None,
+            state: Mutex::default(),
+            headers: Some(Mutex::default()),
+        })
+    }
+
+    /// Returns the headers of the last good response, if this log keeps them.
+    pub(crate) fn take_headers(&self) -> Option<HeaderMap> {
+        Some(std::mem::take(&mut *self.headers.as_ref()?.lock()))
     }
 
     /// Returns the time since the call began.
@@ -226,6 +245,9 @@ impl LoggingClient {
         if !is_error && !is_listing {
             log.record_attempt(AttemptEnd::Status(status.as_u16(), None));
             log.state.lock().sum = StoreChecksum::from_headers(response.headers());
+            if let Some(headers) = &log.headers {
+                headers.lock().clone_from(response.headers());
+            }
             return Ok(response);
         }
         // Both kinds of documents are small, and the store's client would collect them anyway. It

@@ -128,6 +128,16 @@ impl<'a> StoreRequest<'a> {
 }
 
 impl StoreAnswer {
+    pub(super) const fn without_body(headers: HeaderMap) -> Self {
+        let body = Bytes::new();
+        Self { headers, body }
+    }
+
+    /// Reports whether a cache in front of the store has kept a response with these `headers`.
+    pub(super) fn is_from_cache(headers: &HeaderMap) -> bool {
+        headers.get("age").is_some_and(|age| age != "0")
+    }
+
     /// Returns the value of a header.
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()

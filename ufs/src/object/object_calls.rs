@@ -5,7 +5,7 @@ use millpond_proto::ErrorKind;
 use millpond_proto::FileVersion;
 use reqwest::header::{HeaderName, HeaderValue};
 
-use super::backend::{JoinBackend, TagBackend, VersionBackend};
+use super::backend::{DescribedObject, JoinBackend, TagBackend, VersionBackend};
 use super::{ExtraHeaders, ObjectTree, tags_to_header};
 use crate::digest::{ContentDigest, DIGEST, is_split};
 use crate::error::{UfsError, UfsOp};
@@ -203,7 +203,12 @@ impl ObjectTree {
             }
             (versions, id) => versions?.describe_version(key, id).await?,
         };
-        let (object, mut extra, version_id) = found.ok_or_else(|| self.not_found(op, path))?;
+        let found = found.ok_or_else(|| self.not_found(op, path))?;
+        Ok(ObjectAnswer::Info(Box::new(self.info_of(found))))
+    }
+
+    /// Returns the description that callers get of an object.
+    pub(super) fn info_of(&self, (object, mut extra, version_id): DescribedObject) -> ObjectInfo {
         extra.user.remove(NONCE);
         if self.writer().has_s3_etags() {
             adopt_etag(&object, &mut extra);
@@ -230,11 +235,11 @@ impl ObjectTree {
             user: extra.user,
             tags: Default::default(),
         };
-        Ok(ObjectAnswer::Info(Box::new(ObjectInfo {
+        ObjectInfo {
             metadata,
             headers,
             version_id,
-        })))
+        }
     }
 
     /// Creates or replaces the marker of the directory at `path`.

@@ -11,12 +11,14 @@ use object_store::GetOptions;
 use object_store::list::{PaginatedListOptions, PaginatedListResult};
 
 use crate::error::{UfsError, UfsOp};
-use crate::object::backend::{Backslash, HeadResult, ObjectBackend, ObjectWriter, RawPage};
+use crate::object::backend::{
+    Backslash, DescribedObject, HeadResult, ObjectBackend, ObjectWriter, RawPage,
+};
 use crate::object::bucket_reader::{
-    BucketClient, BucketReader, is_directory, is_stub, modified_version, to_meta,
+    BucketClient, BucketReader, ReadResponse, is_directory, is_stub, modified_version, to_meta,
 };
 use crate::object::call_log::{CallLog, Listing};
-use crate::object::client::SignedClient;
+use crate::object::client::{SignedClient, StoreAnswer};
 use crate::object::failure::{S3_KEYS, is_missing_object};
 use crate::object::listing_xml::{next_token, no_token};
 use crate::object::retry::RetryBackoff;
@@ -96,6 +98,31 @@ impl StoreBackend {
             lists_from_any_key,
             ..self
         }
+    }
+
+    /// Returns the bytes of the `response` to a read of `range`, which are compared with the store's
+    /// checksum if it has one.
+    fn verified(
+        &self,
+        response: ReadResponse,
+        key: &str,
+        version: &FileVersion,
+        range: Range<u64>,
+    ) -> ByteStream {
+        let ReadResponse { stream, sum, .. } = response;
+        let Some(sum) = sum else {
+            return stream;
+        };
+        let (uri, len) = (self.uri_of(key), range.end);
+        if self.service != StoreService::Azure {
+            return sum.verify(stream, len, uri, None);
+        }
+        let (bucket, key, version) = (Arc::clone(&self.bucket), key.to_owned(), version.clone());
+        let reread = async move {
+            let response = bucket.get(&key, &version, range, CallLog::new(None));
+            Ok(response.await?.stream)
+        };
+        sum.verify(stream, len, uri, Some(reread.boxed()))
     }
 
     /// Requests a page of the keys that begin with `prefix`. `log` gets their exact names.
@@ -295,20 +322,27 @@ impl ObjectBackend for StoreBackend {
         version: &FileVersion,
         range: Range<u64>,
     ) -> Result<ByteStream, UfsError> {
-        let (stream, sum) = self.bucket.get(key, version, range.clone()).await?;
-        let Some(sum) = sum else {
-            return Ok(stream);
-        };
-        let uri = self.uri_of(key);
-        if self.service != StoreService::Azure {
-            return Ok(sum.verify(stream, range.end, uri, None));
-        }
-        let (bucket, key, version) = (Arc::clone(&self.bucket), key.to_owned(), version.clone());
-        let reread = {
-            let range = range.clone();
-            async move { Ok(bucket.get(&key, &version, range).await?.0) }
-        };
-        Ok(sum.verify(stream, range.end, uri, Some(reread.boxed())))
+        let log = CallLog::new(None);
+        let response = self.bucket.get(key, version, range.clone(), log).await?;
+        Ok(self.verified(response, key, version, range))
+    }
+
+    fn describes_reads(&self) -> bool {
+        true
+    }
+
+    async fn get_described(
+        &self,
+        key: &str,
+        version: &FileVersion,
+        range: Range<u64>,
+    ) -> Result<(ByteStream, Option<DescribedObject>), UfsError> {
+        let log = CallLog::with_headers();
+        let mut response = self.bucket.get(key, version, range.clone(), log).await?;
+        let headers = response.headers.take();
+        let headers = headers.filter(|it| !StoreAnswer::is_from_cache(it));
+        let found = headers.and_then(|it| self.writer.parse_description(key, it));
+        Ok((self.verified(response, key, version, range), found))
     }
 
     fn writer(&self) -> &dyn ObjectWriter {

@@ -15,6 +15,7 @@ use millpond_proto::{ErrorKind, FileId, FileVersion, Lock, SpecialFile, StoreKin
 
 use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
 use super::{CONDITIONAL_UPLOAD, CallCarrier, CarriedCall, MAX_DATA};
+use crate::NextDescription;
 use crate::error::{UfsError, UfsOp};
 use crate::held::HeldVersion;
 use crate::inodes::{BlockMap, InodeStore, LockOutcome, PatchUpload, Patched};
@@ -197,6 +198,11 @@ impl Ufs for RemoteUfs {
     // `RemoteCall` has none of the next seven. They do what the trait does by default.
     fn list_without_attributes(&self, dir: &str) -> EntryStream {
         self.list(dir)
+    }
+
+    // Only the bytes come back from the other process.
+    fn describe_next_read(&self, _: &str) -> Option<NextDescription> {
+        None
     }
 
     fn lists_cheaply(&self) -> bool {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderName, HeaderValue};
 use hyper::{HeaderMap, StatusCode};
-use millpond_client::{CachedObject, ClientError, FileHandle, FileSystem};
+use millpond_client::{CachedObject, ClientError, FileHandle, FileSystem, ObjectUse};
 use millpond_proto::{ErrorKind, FileVersion};
 use millpond_ufs::digest::ContentDigest;
 use millpond_ufs::object_call::ObjectInfo;
@@ -219,6 +219,29 @@ impl ObjectRead {
         Some(())
     }
 
+    /// Returns the use that this request makes of the latest version.
+    // Programs that synchronize send a HEAD for each object in order, and read none. Readers of
+    // ranges skip most bytes.
+    fn usage(&self) -> ObjectUse<'_> {
+        let conditions = &self.conditions;
+        let is_certain = self.version_id.is_none()
+            && conditions.if_none_match.is_none()
+            && conditions.if_modified_since.is_none();
+        let first_bytes = match (self.range, self.part) {
+            _ if !self.wants_body => return ObjectUse::Describe,
+            (None, None) => return ObjectUse::Whole { is_certain },
+            (Some(dto::Range::Int { first: 0, last }), _) if is_certain => {
+                last.map_or(u64::MAX, |last| last.saturating_add(1))
+            }
+            _ => 0,
+        };
+        let etag = match &conditions.if_match {
+            Some(dto::ETagCondition::ETag(etag)) if is_certain => Some(etag.value()),
+            _ => None,
+        };
+        ObjectUse::Part { first_bytes, etag }
+    }
+
     /// Finds the requested version, with its description if that is cached.
     async fn find(&self, fs: &FileSystem) -> S3Result<FoundObject> {
         let path = match (&self.place, self.version_id.as_deref()) {
@@ -235,14 +258,7 @@ impl ObjectRead {
             }
             (KeyPath::Marker(_), Some(_)) => return Err(is_marker()),
         };
-        fs.learn_key(path).await;
-        // Programs that synchronize send a HEAD for each object in order, and read none. Readers of ranges skip most bytes.
-        let opening = if self.wants_body && self.range.is_none() && self.part.is_none() {
-            fs.open(path)
-        } else {
-            fs.open_without_prefetch(path)
-        };
-        let opened = match opening.await {
+        let opened = match fs.open_object(path, self.usage()).await {
             Err(ClientError::NotAFile { .. }) => Box::pin(lookup::open_hidden(fs, path)).await,
             opened => opened,
         };

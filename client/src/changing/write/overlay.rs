@@ -18,6 +18,7 @@ use crate::error::ClientError;
 use crate::metadata::cache::Directory;
 use crate::metadata::listing::{self, ListingPage, Pages};
 use crate::metadata::lookup::LookupAnswer;
+use crate::reading::read_as_look_up::Asker;
 
 use super::draft::Draft;
 
@@ -44,7 +45,8 @@ impl ChangeService {
         }
     }
 
-    /// Does the same as [`look_up`](Self::look_up), but may presume that a directory still exists.
+    /// Does the same as [`look_up`](Self::look_up), but may presume that a directory still exists,
+    /// and may read a small file in place of its look-up.
     pub(crate) async fn look_up_on_path(&self, path: &str) -> Result<LookupAnswer, ClientError> {
         let path = namespace::normalize(path)?;
         self.check_draft_name(path).await;
@@ -52,7 +54,8 @@ impl ChangeService {
             Some(drafted) => Ok(drafted),
             None => {
                 let began = clock::now();
-                let found = self.metadata.find_on_path(path).await;
+                let by_read = self.reading.look_up_by_read(path, Asker::Program);
+                let found = self.metadata.find_on_path(path, by_read).await;
                 self.cluster.accounts.count_look_up(began, &found);
                 Ok(self.with_own_changes(path, found?.into()))
             }

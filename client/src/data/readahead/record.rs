@@ -145,6 +145,12 @@ impl DirectoryRecord {
         credit.try_into().unwrap_or(0)
     }
 
+    /// Reports whether reads in or above this directory have earned `bytes`, and a guess may spend
+    /// them. A guess that asks this costs nothing while programs only look at attributes.
+    pub(crate) fn has_earned(&self, bytes: u64) -> bool {
+        self.credit() >= bytes && self.and_above().any(|it| it.own_credit() >= signed(bytes))
+    }
+
     /// Reports whether the rest of a piece may be fetched with a read of it. That may overdraw the
     /// credit, because the guesses that look further ahead often have all of it on its way.
     pub(crate) fn pays_for_rest_of_piece(&self) -> bool {

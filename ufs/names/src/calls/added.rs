@@ -1,6 +1,8 @@
 //! The calls that were added after 0.7.0. Nodes that do not know one refuse it as `Invalid`.
 
+use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::{FileId, PathChange};
+use millpond_ufs::object_call::ObjectInfo;
 use serde::{Deserialize, Serialize};
 
 use crate::turns::TurnRequest;
@@ -30,6 +32,10 @@ pub enum AddedCall {
         answered_age_us: u64,
         client: u64,
     },
+    FillAndDescribe {
+        source: BlockSource,
+        size: u64,
+    },
 }
 
 calls! {
@@ -53,4 +59,8 @@ calls! {
     AskFate { path: String, version: Option<FileId>, is_blank: bool, asked_age_us: u64, answered_age_us: u64, client: u64 }
         -> NameFate,
         from All, as [AddedCall::AskFate { path, version, is_blank, asked_age_us, answered_age_us, client }];
+    /// Has the only block of a file of `size` bytes filled. Answered with the description that the
+    /// store sends with the bytes; with `None` if this call causes no such read.
+    FillAndDescribe { source: BlockSource, size: u64 } -> Option<ObjectInfo>,
+        from All, as [AddedCall::FillAndDescribe { source, size }];
 }

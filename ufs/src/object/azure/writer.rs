@@ -13,13 +13,16 @@ use millpond_proto::backoff::Backoff;
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use object_store::azure::{AzureCredential, AzureCredentialProvider};
 use reqwest::Method;
+use reqwest::header::HeaderMap;
 
 use crate::error::{UfsError, UfsOp};
 use crate::object::azure::listing::list_blobs;
 use crate::object::azure::metadata_names;
 use crate::object::azure::upload::AzureUpload;
 use crate::object::backend::StorageFeatures;
-use crate::object::backend::{ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads, TagBackend};
+use crate::object::backend::{
+    DescribedObject, ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads, TagBackend,
+};
 use crate::object::client::{FailedRequest, SignedClient, StoreAnswer, StoreRequest, content_md5};
 use crate::object::nonce::{self, Authorship};
 use crate::object_call::ObjectTags;
@@ -297,6 +300,12 @@ impl ObjectWriter for AzureWriter {
             return Ok(None);
         }
         self.parse_head(op, key, &answer).map(Some)
+    }
+
+    fn parse_description(&self, key: &str, headers: HeaderMap) -> Option<DescribedObject> {
+        let answer = StoreAnswer::without_body(headers);
+        let (object, extra) = self.parse_head(UfsOp::GetAttributes, key, &answer).ok()?;
+        Some((object, extra, None))
     }
 
     async fn headers(&self, op: UfsOp, key: &str) -> Result<Option<ExtraHeaders>, UfsError> {

@@ -79,7 +79,7 @@ impl S3Writer {
         head: &StoreAnswer,
         object: &ObjectMeta,
     ) -> Result<(), UfsError> {
-        if head.header("age").is_none_or(|age| age == "0") {
+        if !StoreAnswer::is_from_cache(&head.headers) {
             return Ok(());
         }
         let request = StoreRequest::new(Method::GET, UfsOp::List, "")

@@ -6,11 +6,30 @@ use reqwest::Method;
 use super::writer::S3Writer;
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
-use crate::object::backend::{ExtraHeaders, ObjectMeta, TagBackend, VersionBackend};
-use crate::object::client::{StoreRequest, etag_version, xml_time};
+use crate::object::backend::{DescribedObject, TagBackend, VersionBackend};
+use crate::object::client::{StoreAnswer, StoreRequest, etag_version, xml_time};
 use crate::object::xml;
 use crate::object_call::{ListedVersion, ObjectTags, VersionPage, VersionQuery, Versioning};
 use crate::object_call::{STORE_ENCRYPTION, TAG_COUNT};
+
+impl S3Writer {
+    /// Returns the version of the object at `key` that the headers of `answer` describe.
+    pub(super) fn parse_version(
+        &self,
+        key: &str,
+        answer: &StoreAnswer,
+    ) -> Result<DescribedObject, UfsError> {
+        let (object, mut extra) = self.parse_head(UfsOp::GetAttributes, key, answer)?;
+        let reported = |name| Some((name, answer.header(name)?.to_owned()));
+        extra.system.extend(
+            [STORE_ENCRYPTION, TAG_COUNT]
+                .into_iter()
+                .filter_map(reported),
+        );
+        let id = answer.header("x-amz-version-id");
+        Ok((object, extra, id.map(str::to_owned)))
+    }
+}
 
 #[async_trait]
 impl VersionBackend for S3Writer {
@@ -32,7 +51,7 @@ impl VersionBackend for S3Writer {
         &self,
         key: &str,
         id: Option<&str>,
-    ) -> Result<Option<(ObjectMeta, ExtraHeaders, Option<String>)>, UfsError> {
+    ) -> Result<Option<DescribedObject>, UfsError> {
         let op = UfsOp::GetAttributes;
         let answer = match self.send_head(&request(Method::HEAD, op, key, id)).await {
             Ok(answer) => answer,
@@ -45,17 +64,11 @@ impl VersionBackend for S3Writer {
         if id.is_some_and(|id| id != found.unwrap_or("null")) {
             return Ok(None);
         }
-        let (object, mut extra) = self.parse_head(op, key, &answer)?;
+        let described = self.parse_version(key, &answer)?;
         if id.is_none() {
-            self.check_not_outdated(&answer, &object).await?;
+            self.check_not_outdated(&answer, &described.0).await?;
         }
-        let reported = |name| Some((name, answer.header(name)?.to_owned()));
-        extra.system.extend(
-            [STORE_ENCRYPTION, TAG_COUNT]
-                .into_iter()
-                .filter_map(reported),
-        );
-        Ok(Some((object, extra, found.map(str::to_owned))))
+        Ok(Some(described))
     }
 
     async fn list_versions(

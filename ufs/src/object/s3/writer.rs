@@ -11,6 +11,7 @@ use crc_fast::CrcAlgorithm;
 use md5::{Digest, Md5};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use reqwest::Method;
+use reqwest::header::HeaderMap;
 use tokio::sync::OnceCell;
 
 use super::conditions::CopyChecks;
@@ -23,7 +24,7 @@ use super::missing_features::{
 use crate::error::{UfsError, UfsOp};
 use crate::object::backend::StorageFeatures;
 use crate::object::backend::{
-    ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads, TagBackend, VersionBackend,
+    DescribedObject, ExtraHeaders, ObjectMeta, ObjectWriter, RawUploads, TagBackend, VersionBackend,
 };
 use crate::object::client::{
     FailedRequest, SignedClient, StoreAnswer, StoreRequest, content_md5, encode_key, etag_version,
@@ -479,6 +480,15 @@ impl ObjectWriter for S3Writer {
             }
             None => Ok(None),
         }
+    }
+
+    fn parse_description(&self, key: &str, headers: HeaderMap) -> Option<DescribedObject> {
+        let answer = StoreAnswer::without_body(headers);
+        if self.versions().is_some() {
+            return self.parse_version(key, &answer).ok();
+        }
+        let (object, extra) = self.parse_head(UfsOp::GetAttributes, key, &answer).ok()?;
+        Some((object, extra, None))
     }
 
     async fn headers(&self, op: UfsOp, key: &str) -> Result<Option<ExtraHeaders>, UfsError> {

@@ -460,6 +460,7 @@ pub(crate) async fn attributes_and_links_are_kept(store: &dyn Store) {
 }
 
 /// The headers and user metadata of a file stay with it and its copies, until others are given.
+/// A read that describes its file tells the same.
 pub(crate) async fn headers_are_kept_by_puts_uploads_and_copies(store: &dyn Store) {
     let ufs = store.ufs().await;
     let text_map =
@@ -493,6 +494,11 @@ pub(crate) async fn headers_are_kept_by_puts_uploads_and_copies(store: &dyn Stor
     };
     for path in ["put", "uploaded", "copied"] {
         let mut info = describe(path).await;
+        if let Some(next) = ufs.describe_next_read(path) {
+            let version = info.metadata.version.as_ref().unwrap();
+            read_to_bytes(&*ufs, path, version, 1..3).await.unwrap();
+            assert_eq!(next.arrived().await.as_ref(), Some(&info), "{path}");
+        }
         // GCS and Azure encrypt every object, and say so.
         info.headers
             .standard

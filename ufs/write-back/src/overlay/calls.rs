@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_proto::{FileId, FileVersion, Refusal, SpecialFile};
+use millpond_ufs::NextDescription;
 use millpond_ufs::held::HeldVersion;
 use millpond_ufs::inodes::InodeStore;
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
@@ -56,6 +57,11 @@ impl Ufs for WriteBackUfs {
 
     fn list_without_attributes(&self, dir: &str) -> EntryStream {
         self.list(dir)
+    }
+
+    // The log may have a later state than the store.
+    fn describe_next_read(&self, _: &str) -> Option<NextDescription> {
+        None
     }
 
     fn lists_cheaply(&self) -> bool {
