@@ -188,9 +188,11 @@ impl MountArgs {
 
     /// Refuses a pipe or stdin as the settings file, for a caller whose later processes read that again.
     fn check_config_is_file(&self) -> Result<(), UsageError> {
+        const STDIN: [&str; 3] = ["/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"];
         let is_pipe = |path: &&Path| {
             let kind = std::fs::metadata(path).map(|it| it.file_type());
-            *path == Path::new("/dev/stdin") || kind.is_ok_and(|it| it.is_fifo() || it.is_socket())
+            STDIN.map(Path::new).contains(path)
+                || kind.is_ok_and(|it| it.is_fifo() || it.is_socket())
         };
         self.config
             .as_deref()

@@ -235,6 +235,8 @@ fn a_job_succeeds_if_it_makes_up_for_a_killed_writer_or_clears_its_temporary_fil
         ("echo whole >m/a", 0),
         ("echo whole >m/b; mv m/b m/a", 0),
         ("rm m/a", 0),
+        ("mv m/a m/b; echo whole >m/a", 0),
+        ("python3 sparse.py", 0),
         ("echo more >>m/a", 1),
         ("echo whole >m/b", 1),
         ("mv m/a m/b; mv m/b m/a", 1),
@@ -245,6 +247,7 @@ fn a_job_succeeds_if_it_makes_up_for_a_killed_writer_or_clears_its_temporary_fil
             r#"
             rm -rf tmp/*
             echo 'import os; os.write(os.open("m/a", os.O_WRONLY | os.O_TRUNC), b"half"); os.kill(os.getpid(), 9)' >killed.py
+            echo 'f = open("m/a", "wb"); f.seek(9); f.write(b"end"); f.close()' >sparse.py
             run bash -c 'python3 killed.py; await sh -c "ls tmp/*/staging/unsent/*.json"; {afterwards}'
             echo status $?"#
         ));

@@ -106,13 +106,12 @@ impl DraftState {
         })
     }
 
-    /// Reports whether a program has written all bytes of the file anew, and not as a log.
+    /// Reports whether a program has emptied the file or written all its bytes, and not as a log.
     fn is_wholly_new(&self) -> bool {
         let content = &self.content;
-        content.base() == 0
-            && content.size() > 0
-            && content.prefix() == content.size()
-            && !self.only_appends()
+        let was_emptied = self.base.as_ref().is_some_and(|it| it.attr().size > 0);
+        let has_no_gap = content.size() > 0 && content.prefix() == content.size();
+        content.base() == 0 && (was_emptied || has_no_gap) && !self.only_appends()
     }
 
     /// Returns the condition of an upload. `store_checks` says that a condition costs no request.

@@ -42,8 +42,16 @@ pub(crate) struct NotStored(Mutex<VecDeque<Failure>>);
 #[derive(Debug)]
 struct Failure {
     file: Unsent,
+    /// The path to which it was written, before any rename.
+    first_path: String,
     /// True if a program has replaced or removed the file since, and so does not miss it.
     is_superseded: bool,
+}
+
+impl Failure {
+    fn is_about(&self, path: &str) -> bool {
+        self.file.path == path || self.first_path == path
+    }
 }
 
 /// Most files that [`NotStored`] remembers.
@@ -66,6 +74,7 @@ impl NotStored {
         };
         failures.push_back(Failure {
             file,
+            first_path: path.to_owned(),
             is_superseded: false,
         });
     }
@@ -73,15 +82,17 @@ impl NotStored {
     /// Records that the store has taken the removal of `path`, or a wholly new file there.
     pub(crate) fn supersede(&self, path: &str) {
         for failure in self.0.lock().iter_mut() {
-            failure.is_superseded |= failure.file.path == path;
+            failure.is_superseded |= failure.is_about(path);
         }
     }
 
     /// Records that the file at `from` has replaced that at `to`. It still lacks what it lacked.
     pub(crate) fn follow_rename(&self, from: &str, to: &str) {
-        self.supersede(to);
-        for failure in self.0.lock().iter_mut().filter(|it| it.file.path == from) {
-            to.clone_into(&mut failure.file.path);
+        for failure in self.0.lock().iter_mut() {
+            match failure.file.path == from {
+                true => to.clone_into(&mut failure.file.path),
+                false => failure.is_superseded |= failure.is_about(to),
+            }
         }
     }
 
