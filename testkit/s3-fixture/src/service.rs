@@ -237,8 +237,17 @@ impl S3 for S3Handlers {
             key: input.key,
             range: range.clone(),
         });
+        let headers = object.headers.clone();
+        let tags = i32::try_from(headers.tags().len()).ok();
         let output = GetObjectOutput {
             accept_ranges: Some("bytes".to_owned()),
+            cache_control: headers.cache_control,
+            content_disposition: headers.content_disposition,
+            content_encoding: headers.content_encoding,
+            content_language: headers.content_language,
+            expires: headers.expires,
+            storage_class: headers.storage_class.map(StorageClass::from),
+            tag_count: tags.filter(|count| *count > 0),
             content_length: Some(s3_length(len)),
             content_range: input
                 .range
