@@ -19,7 +19,6 @@ use millpond_proto::clock::unix_ms;
 use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::{BlockId, BlockSize, FileId, FileVersion, MountId};
 use millpond_store::Policy;
-use millpond_ufs::hub::HubVersion;
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -81,7 +80,7 @@ pub struct CatalogEntry {
 pub(crate) enum FilePath {
     Unknown,
     Known,
-    /// A branch of the model hub has moved on from it. A reader may name it in a commit.
+    /// Its path has another object or none. A reader may name it in a snapshot or a hub's commit.
     LeftBehind,
 }
 
@@ -166,7 +165,7 @@ impl FileCatalog {
         }
         match table.get(file).and_then(|gone| gone.version) {
             None => FilePath::Unknown,
-            Some(version) if HubVersion::parse(&version).is_some() => FilePath::LeftBehind,
+            Some(FileVersion::ETag(_)) => FilePath::LeftBehind,
             Some(_) => FilePath::Known,
         }
     }

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use millpond_proto::change::parent;
 use millpond_proto::pinned_load::{Census, LoadToKeep, LoadsToKeep};
+use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
 use millpond_proto::{Mount, MountPath, MountTable, Profile};
 use millpond_store::Policy;
 use tokio::sync::watch;
 
 use crate::hub_pins::HubPins;
+use crate::ufs_table::is_snapshot;
 
 /// The pins, as this node last heard of them. Clones share them.
 #[derive(Debug, Default, Clone)]
@@ -74,7 +76,7 @@ impl Pins {
     pub fn policy(&self, mount: &Mount, below: &str) -> Policy {
         match &*self.paths.borrow() {
             Some(pins) => pins.policy(mount, below),
-            None => mount_policy(mount),
+            None => PinSet::default().policy(mount, below),
         }
     }
 }
@@ -114,7 +116,9 @@ impl PinSet {
             std::iter::successors(Some(path.as_str()), |path| parent(path))
                 .any(|path| self.0.contains(path))
         };
-        match !self.0.is_empty() && is_pinned() {
+        // Each look-up needs a snapshot's own object, which a full cache would otherwise refuse.
+        let has_rows = is_snapshot(mount) && below.starts_with(SNAPSHOT_OBJECT_PREFIX);
+        match has_rows || (!self.0.is_empty() && is_pinned()) {
             true => Policy::Pin,
             false => mount_policy(mount),
         }

@@ -57,7 +57,7 @@ use crate::quotas::Quotas;
 use crate::refusal::RequestRefusal;
 use crate::renames::Renames;
 use crate::suspects::Suspects;
-use crate::ufs_table::{UfsTable, is_hub};
+use crate::ufs_table::{UfsTable, is_hub, is_snapshot};
 use crate::usage::NodeUsage;
 use crate::view::CurrentView;
 
@@ -428,8 +428,8 @@ impl NodeService {
         // Recorded for every mount: it may get a quota, a pin or an idle time later, which then includes this file.
         if !self.quotas.catalog.touch(derived) {
             Box::pin(self.record_file(derived, &mount, source, request.file_size)).await;
-        } else if is_hub(&mount) {
-            self.revive_at_commit(derived, &mount, source);
+        } else if is_hub(&mount) || is_snapshot(&mount) {
+            Box::pin(self.take_back(derived, &mount, source)).await;
         }
         Ok(BlockOrigin { mount, ufs, source })
     }

@@ -13,7 +13,7 @@ use millpond_proto::{MetadataOptions, Mount, MountId, MountTable};
 use millpond_ufs::{StoreAccounts, Ufs, UfsContext, UfsError};
 
 /// URI and options of a UFS. Mounts that have both in common share one. If the options of a mount change, it gets
-/// another UFS. A mount with write-back, or of the model hub, always has its own.
+/// another UFS. A mount with write-back, of the model hub or of a snapshot always has its own.
 type UfsKey = (String, BTreeMap<String, String>, Option<MountId>);
 
 /// An entry of the table. The UFS may not be open yet.
@@ -32,7 +32,7 @@ pub struct UfsTable {
     pub accounts: StoreAccounts,
     /// The node's part in write-back. Without it, the stores of such mounts cannot be opened.
     pub write_back: Option<Arc<WriteBackNode>>,
-    /// The way of mounts of the model hub to the trees that the cluster has cached.
+    /// The way to the trees of the model hub, and the rows of snapshots, that the cluster has cached.
     pub(crate) files: Option<ClusterFiles>,
     opened: Mutex<HashMap<UfsKey, Arc<UfsSlot>>>,
 }
@@ -107,12 +107,17 @@ pub(crate) fn is_hub(mount: &Mount) -> bool {
     millpond_proto::StoreKind::of(&mount.ufs) == millpond_proto::StoreKind::Hub
 }
 
+/// Reports whether `mount` is of a snapshot, whose files never change.
+pub(crate) fn is_snapshot(mount: &Mount) -> bool {
+    millpond_proto::store_kind::is_snapshot(&mount.ufs)
+}
+
 /// Returns the key of a mount's UFS in the table. Options that concern only the caching of metadata are not part of it.
 fn key_of(mount: &Mount) -> UfsKey {
     (
         mount.ufs.clone(),
         MetadataOptions::store_options(&mount.ufs, &mount.options),
-        log_of(mount).or_else(|| is_hub(mount).then_some(mount.id)),
+        log_of(mount).or_else(|| (is_hub(mount) || is_snapshot(mount)).then_some(mount.id)),
     )
 }
 

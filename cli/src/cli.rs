@@ -10,7 +10,7 @@ use millpond_process::{Size, shutdown, telemetry};
 use crate::{
     access_log, audit, backup, cert, coordinators, csi, debug, dev, dev_process, doctor, explain,
     format, fs, fsck, gateway, gc, info, jobs, keys, kubernetes, locks, mount, mounts, nodes,
-    reference, ring, stats, status, token, top, volume, write_back,
+    reference, ring, snapshot, stats, status, token, top, volume, write_back,
 };
 
 /// A distributed block cache between object stores and GPU hosts
@@ -71,6 +71,7 @@ enum MillpondCommand {
     Audit(audit::AuditArgs),
     Kubernetes(kubernetes::KubernetesArgs),
     Fs(fs::FsArgs),
+    Snapshot(snapshot::SnapshotArgs),
     Gc(gc::GcArgs),
     Format(format::FormatArgs),
     Fsck(fsck::FsckArgs),
@@ -195,6 +196,7 @@ async fn run_short(command: MillpondCommand) -> anyhow::Result<()> {
         MillpondCommand::Audit(args) => audit::run(args).await,
         MillpondCommand::Kubernetes(args) => kubernetes::run(args).await,
         MillpondCommand::Fs(args) => fs::run(args).await,
+        MillpondCommand::Snapshot(args) => Box::pin(snapshot::run(args)).await,
         MillpondCommand::Gc(args) => gc::run(args).await,
         MillpondCommand::Format(args) => format::run(args).await,
         MillpondCommand::Fsck(args) => fsck::run(args).await,

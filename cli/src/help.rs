@@ -7,7 +7,7 @@ use clap::Command;
 /// The commands of each task, as in `docs/use/files.md`.
 const GROUPS: [(&str, &str); 10] = [
     ("Start", "dev mount umount run upgrade gateway"),
-    ("Work with files", "fs du gc"),
+    ("Work with files", "fs du snapshot gc"),
     ("Make and check storage", "format fsck volume write-back"),
     ("Choose what is cached", "load pin unpin free job"),
     ("See what happens", "status stats top info ring locks"),

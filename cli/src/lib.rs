@@ -22,6 +22,7 @@
 //! | `doctor`, `debug`, `access_log` | checks of host and cluster; support bundles; the requests of a mount |
 //! | `format`, `fsck`, `volume`, `erasure` | making, checking and maintaining volumes and erasure-coded stores |
 //! | `write_back` | changes that wait for the store |
+//! | `snapshot` | fixed lists of the files of a data set |
 //! | `gc` | unfinished uploads in a store |
 //! | `status`, `ring`, `audit`, `locks` | the state of a cluster, its latest changes and its file locks |
 //! | `nodes`, `coordinators`, `token`, `cert`, `backup` | administration of a cluster |
@@ -71,6 +72,7 @@ mod output;
 mod path_list;
 mod reference;
 mod ring;
+mod snapshot;
 mod stats;
 mod status;
 mod terminate;

@@ -81,6 +81,7 @@ enum MountsCommand {
   millpond mounts add /data s3://bucket/prefix --option region=eu-central-1 --dry-run
   millpond mounts add /data s3://bucket/prefix --option region=eu-central-1
   millpond mounts add /lake s3://lake --option endpoint=http://minio:9000 --option path_style=true
+  millpond mounts add /train-v1 s3://bucket/train --option snapshot=v1
   millpond mounts add /hub hf:// --option bearer_token=TOKEN
   millpond mounts add /shared s3://shared --ufs-bandwidth 500MB/s --ufs-requests 1000
   millpond mounts add /scratch file:///srv/scratch --coordinator 10.0.0.1:7000")]
@@ -187,13 +188,12 @@ pub(crate) async fn run(args: MountsArgs) -> anyhow::Result<()> {
 async fn add(args: MountsAddArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     crate::mistakes::check_added_path(&args.path)?;
     let path = parse_mount_path(&args.path)?;
-    let options = option_map(args.budget.merge(&args.options))?;
+    let mut options = option_map(args.budget.merge(&args.options))?;
+    let uri = crate::snapshot::uri_to_mount(&args.uri, &mut options).await?;
     let control = cluster.control()?;
-    let control = args.trial.prepare(&control, &args.uri, &options).await?;
+    let control = args.trial.prepare(&control, &uri, &options).await?;
     let care = args.trial.requested();
-    let mounted = control
-        .add_mount_with(&path, &args.uri, options, care)
-        .await?;
+    let mounted = control.add_mount_with(&path, &uri, options, care).await?;
     if !care.dry_run {
         wait_for_mark(&control, &mounted.mount).await;
     }
@@ -235,6 +235,10 @@ async fn update(args: MountsUpdateArgs, cluster: &ClusterArgs) -> anyhow::Result
     let set = option_map(args.budget.merge(&args.options))?;
     if set.is_empty() && args.unset.is_empty() {
         return Err(UsageError::new("nothing to change: give --option or --unset").into());
+    }
+    if set.contains_key(millpond_snapshot::SNAPSHOT_OPTION) {
+        let why = "a cluster mount cannot get another snapshot: add a new one, or remove it first";
+        return Err(UsageError::new(why).into());
     }
     if let Some(both) = args.unset.iter().find(|key| set.contains_key(*key)) {
         return Err(UsageError(format!("option {both} is both set and unset")).into());

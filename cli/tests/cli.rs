@@ -54,6 +54,7 @@ mod cli {
     mod shared_option;
     mod small_changes;
     mod small_reads;
+    mod snapshots;
     mod sqlite_wal;
     mod stopped;
     mod takeover;

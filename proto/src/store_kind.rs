@@ -3,6 +3,17 @@
 /// The text before the URI of a store, in the URI of the formatted volume in it.
 pub const VOLUME_PREFIX: &str = "volume+";
 
+/// The text before the URI of a bucket, in the URI of a snapshot of it.
+pub const SNAPSHOT_PREFIX: &str = "snapshot+";
+
+/// The beginning of the names of the objects that hold snapshots.
+pub const SNAPSHOT_OBJECT_PREFIX: &str = ".millpond-snapshots-";
+
+/// Reports whether `uri` names a snapshot. Its [`StoreKind`] is that of a bucket.
+pub fn is_snapshot(uri: &str) -> bool {
+    uri.starts_with(SNAPSHOT_PREFIX)
+}
+
 /// A kind of store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreKind {

@@ -57,6 +57,8 @@ pub struct InFlightLimit {
     pub(crate) head_start: u32,
     /// `None` if the connections that stay open after their calls have no limit.
     idle: Option<Arc<Mutex<IdleSockets>>>,
+    /// The bytes for data from which the limit was derived, or 0.
+    memory: u64,
 }
 
 /// The limit that all clients of this process share; `None` if each has its own.
@@ -69,6 +71,7 @@ impl InFlightLimit {
             pool: SlotPool::new(calls),
             head_start: Limits::SMALL.first_requests,
             idle: None,
+            memory: 0,
         }
     }
 
@@ -129,10 +132,17 @@ impl UfsContext {
             concurrency: limits.requests.min(all / 2) as usize,
             in_flight: InFlightLimit {
                 head_start: limits.first_requests,
+                memory,
                 ..in_flight
             },
             ..self
         }
+    }
+
+    /// Returns the bytes that were given to [`with_memory`](Self::with_memory), or 0.
+    #[doc(hidden)]
+    pub const fn memory(&self) -> u64 {
+        self.in_flight.memory
     }
 
     /// Returns the context for a store whose calls are counted in `usage`, too.

@@ -15,7 +15,7 @@ use super::check::{PATHS_PER_PAGE, dir_of};
 use super::{CachedFile, Reconciler};
 use crate::catalog::Depth;
 use crate::metadata::digests::file_id;
-use crate::ufs_table::is_hub;
+use crate::ufs_table::{is_hub, is_snapshot};
 
 /// Files are checked in parts, since each takes four times its usual memory meanwhile. A part with
 /// so many files ends with its directory.
@@ -60,7 +60,7 @@ impl Reconciler {
 
     /// Checks `files`, which are in the order of their paths, unless the store of `mount` is empty.
     async fn check_part(&self, mount: &Mount, mut files: Vec<CachedFile>, flat: &mut FlatCheck) {
-        if files.is_empty() {
+        if files.is_empty() || is_snapshot(mount) {
             return;
         }
         let Ok(ufs) = self.ufs.get(mount).await else {

@@ -18,6 +18,7 @@ use tracing::debug;
 use super::{CachedFile, GONE_FILE_TIMEOUT, Reconciler};
 use crate::catalog::{CatalogEntry, Depth};
 use crate::metadata::digests::file_id;
+use crate::ufs_table::is_snapshot;
 
 /// Number of directories that are checked at a time, and of paths in each.
 const PARALLEL_CHECKS: usize = 4;
@@ -53,6 +54,7 @@ impl Reconciler {
             |((mount, dir), paths)| async move {
                 let placement = self.blocks.view.load();
                 if let Some(mount) = placement.view().mounts.by_id(mount)
+                    && !is_snapshot(mount)
                     && let Ok(ufs) = self.ufs.get(mount).await
                 {
                     self.check_dir(mount, &*ufs, &dir, paths).await;

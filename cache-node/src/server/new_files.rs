@@ -9,7 +9,7 @@ use millpond_ufs::hub::HubMount;
 
 use super::NodeService;
 use crate::catalog::{CatalogEntry, Depth};
-use crate::ufs_table::is_hub;
+use crate::ufs_table::{is_hub, is_snapshot};
 
 /// Pause between two checks of a file that is gone and still being fetched.
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
@@ -66,19 +66,21 @@ impl NodeService {
         }
     }
 
-    /// Takes `file` back if its branch has left it behind, and `source` reads it in a commit.
-    pub(super) fn revive_at_commit(&self, file: FileId, mount: &Mount, source: &BlockSource) {
+    /// Takes `file` back if it is gone from its path, and `source` reads it in a snapshot or in a
+    /// commit of the hub.
+    pub(super) async fn take_back(&self, file: FileId, mount: &Mount, source: &BlockSource) {
         let Some(gone) = self.quotas.catalog.get(file).filter(|entry| entry.is_gone) else {
             return;
         };
         let place = HubMount::of(&mount.ufs).and_then(|hub| hub.in_revision(&source.path));
-        if place.is_some_and(|place| place.always_has(&source.version)) {
+        if is_snapshot(mount) || place.is_some_and(|place| place.always_has(&source.version)) {
             let rule = Some(self.pins.policy(mount, &source.path));
             let entry = CatalogEntry {
                 version: Some(source.version.clone()),
                 ..CatalogEntry::new(mount.id, &source.path, gone.size, rule)
             };
             self.quotas.catalog.replace(file, entry);
+            self.blocks().restore_rank(file).await;
         }
     }
 

@@ -62,6 +62,7 @@ pub(super) async fn run(args: MountsApplyArgs, cluster: &ClusterArgs) -> anyhow:
         std::env::var_os(name)?.into_string().ok()
     })
     .map_err(|error| UsageError(format!("{}: {error:#}", args.file.display())))?;
+    let wanted = with_snapshot_ids(&wanted).await?;
     let changes = plan(&present, &wanted, args.prune)?;
     let trial = StoreTrialArgs {
         no_check: args.no_check,
@@ -82,6 +83,17 @@ pub(super) async fn run(args: MountsApplyArgs, cluster: &ClusterArgs) -> anyhow:
         }
     }
     output::changes(args.output, &described, args.dry_run)
+}
+
+/// Returns `table` with the URIs of the snapshots that its options name.
+async fn with_snapshot_ids(table: &MountTable) -> anyhow::Result<MountTable> {
+    let mut resolved = MountTable::default();
+    for mut mount in table.iter().cloned() {
+        let uri = crate::snapshot::uri_to_mount(&mount.ufs, &mut mount.options).await;
+        mount.ufs = uri.with_context(|| format!("{} cannot be applied", mount.path))?;
+        resolved.add(mount)?;
+    }
+    Ok(resolved)
 }
 
 /// Returns the changes from `present` to `wanted`. No store leaves the table without `prune`.

@@ -34,6 +34,11 @@ impl Settings {
         mut options: BTreeMap<String, String>,
         store: BTreeMap<String, String>,
     ) -> PyResult<Self> {
+        if store.contains_key("snapshot") {
+            // A cluster that has the bucket would ignore it, and serve the live files.
+            let why = "add the snapshot with `millpond mounts add`, and use its millpond:// path";
+            return Err(bad_option("snapshot", why));
+        }
         let coordinator = options.remove("coordinator");
         let mut hasher = DefaultHasher::new();
         (&options, &store).hash(&mut hasher);

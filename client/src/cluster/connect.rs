@@ -303,7 +303,7 @@ async fn apply_views(
 pub(crate) async fn standalone(
     uri: &str,
     used: Option<&str>,
-    options: BTreeMap<String, String>,
+    mut options: BTreeMap<String, String>,
     config: ClientConfig,
     registry: &Mutex<Registry>,
 ) -> Result<Arc<ClusterService>, ClientError> {
@@ -315,6 +315,7 @@ pub(crate) async fn standalone(
             UfsMetrics::new(&mut registry),
         )
     };
+    let uri = &millpond_snapshot::expand_option(uri, &mut options)?;
     MetadataOptions::from_options(&options).map_err(|error| ClientError::Config {
         setting: "option",
         why: error.to_string(),

@@ -12,6 +12,7 @@ use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::StoreKind;
 use millpond_proto::backoff::jittered;
+use millpond_proto::store_kind::is_snapshot;
 use millpond_proto::wire::call::{CallRequest, NodeCall};
 use millpond_proto::wire::frame::NodeOp;
 use millpond_proto::wire::query::{MaxAge, PathInMount};
@@ -76,8 +77,9 @@ impl MetadataService {
             below: below.to_owned(),
         };
         let uri = &snapshot.view().mounts.by_id(mount)?.ufs;
-        // Its database answers as fast as a node, and with all the times that nodes do not keep.
-        if StoreKind::of(uri) == StoreKind::Volume {
+        // A volume's database answers as fast as a node, and with all the times that nodes do not
+        // keep. The rows of a snapshot are spread over all nodes, as blocks.
+        if StoreKind::of(uri) == StoreKind::Volume || is_snapshot(uri) {
             return None;
         }
         let mut owners = snapshot.owners(&at.ring_key(uri), OWNERS);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_net::tls::PeerRole;
 use millpond_proto::ring::MAX_WEIGHT;
-use millpond_proto::store_kind::VOLUME_PREFIX;
+use millpond_proto::store_kind::{SNAPSHOT_PREFIX, VOLUME_PREFIX, is_snapshot};
 use millpond_proto::wire::pb;
 use millpond_proto::{ClusterId, Lock, LockCall, MountPath, MountTable, NodeId};
 
@@ -283,8 +283,19 @@ fn check_ufs_uri(text: &str) -> Result<String, CallFailure> {
     let Some((scheme, rest)) = text.split_once("://") else {
         return Err(bad("it is neither a URI nor an absolute path".to_owned()));
     };
+    let has_id =
+        |(_, id): (&str, &str)| id.len() == 32 && id.bytes().all(|it| it.is_ascii_hexdigit());
+    if is_snapshot(text) && !text.rsplit_once('.').is_some_and(has_id) {
+        // Hosts that open it at different times might find different snapshots under its name.
+        let why = "it lacks the id of the snapshot, which `millpond snapshot ls` shows";
+        return Err(CallFailure::invalid(format!(
+            "UFS {:?} is not usable: {why}; end it with @NAME.ID",
+            redact_password(text)
+        )));
+    }
     let scheme = scheme
         .strip_prefix(VOLUME_PREFIX)
+        .or_else(|| scheme.strip_prefix(SNAPSHOT_PREFIX))
         .unwrap_or(scheme)
         .to_ascii_lowercase();
     if !UFS_SCHEMES.contains(&scheme.as_str()) {

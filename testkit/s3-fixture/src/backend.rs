@@ -179,6 +179,32 @@ impl Backend {
         })
     }
 
+    /// Reports whether a bucket keeps old versions.
+    pub(crate) fn keeps_versions(&self, bucket: &str) -> Result<bool, BackendError> {
+        self.with_bucket(bucket, |bucket| Ok(bucket.versioned))
+    }
+
+    /// Returns the versions of the keys that begin with `prefix`, by key, and the latest first.
+    pub(crate) fn versions(
+        &self,
+        bucket: &str,
+        prefix: &str,
+    ) -> Result<Vec<(String, Arc<Object>)>, BackendError> {
+        self.with_bucket(bucket, |bucket| {
+            let with_ids = bucket.versions.iter().map(|((key, _), it)| (key, it));
+            let others = bucket
+                .objects
+                .iter()
+                .filter(|(_, it)| it.version_id.is_none());
+            let mut found: Vec<_> = (with_ids.chain(others))
+                .filter(|(key, _)| key.starts_with(prefix))
+                .map(|(key, object)| (key.clone(), Arc::clone(object)))
+                .collect();
+            found.sort_by(|a, b| a.0.cmp(&b.0).then(b.1.version_id.cmp(&a.1.version_id)));
+            Ok(found)
+        })
+    }
+
     /// Returns the changes of a bucket since the last call, in their order. The first call begins
     /// to record them.
     ///

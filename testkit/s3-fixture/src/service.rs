@@ -380,6 +380,56 @@ impl S3 for S3Handlers {
         }))
     }
 
+    async fn get_bucket_versioning(
+        &self,
+        req: S3Request<GetBucketVersioningInput>,
+    ) -> S3Result<S3Response<GetBucketVersioningOutput>> {
+        self.begin_request(S3Op::Head).await?;
+        let is_enabled = self.shared.backend.keeps_versions(&req.input.bucket)?;
+        let enabled = BucketVersioningStatus::from_static(BucketVersioningStatus::ENABLED);
+        Ok(S3Response::new(GetBucketVersioningOutput {
+            status: is_enabled.then_some(enabled),
+            ..Default::default()
+        }))
+    }
+
+    // It ignores the delimiter, and lists no delete markers.
+    async fn list_object_versions(
+        &self,
+        req: S3Request<ListObjectVersionsInput>,
+    ) -> S3Result<S3Response<ListObjectVersionsOutput>> {
+        self.begin_request(S3Op::List).await?;
+        let (input, backend) = (req.input, &self.shared.backend);
+        let all = backend.versions(&input.bucket, input.prefix.as_deref().unwrap_or_default())?;
+        let version = |(key, object): (String, Arc<Object>)| {
+            let latest = backend.object(&input.bucket, &key, None);
+            ObjectVersion {
+                key: Some(key),
+                version_id: object.version_id.clone().or_else(|| Some("null".into())),
+                is_latest: Some(latest.is_ok_and(|latest| Arc::ptr_eq(&latest, &object))),
+                e_tag: Some(strong_etag(&object.etag)),
+                last_modified: Some(object.last_modified.into()),
+                size: Some(s3_length(object.content.len())),
+                ..Default::default()
+            }
+        };
+        let mut versions: Vec<_> = all.into_iter().map(version).collect();
+        let is_marked = |it: &ObjectVersion| {
+            it.key == input.key_marker && it.version_id == input.version_id_marker
+        };
+        versions.drain(..versions.iter().position(is_marked).map_or(0, |at| at + 1));
+        let max_keys = input.max_keys.unwrap_or(MAX_KEYS).clamp(1, MAX_KEYS) as usize;
+        let last = (versions.len() > max_keys).then(|| versions[max_keys - 1].clone());
+        versions.truncate(max_keys);
+        Ok(S3Response::new(ListObjectVersionsOutput {
+            is_truncated: Some(last.is_some()),
+            next_key_marker: last.as_ref().and_then(|it| it.key.clone()),
+            next_version_id_marker: last.and_then(|it| it.version_id),
+            versions: Some(versions),
+            ..Default::default()
+        }))
+    }
+
     async fn put_object(
         &self,
         req: S3Request<PutObjectInput>,

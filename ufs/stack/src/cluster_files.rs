@@ -1,6 +1,7 @@
 //! Reads the few files that a store itself needs from the cluster's cache.
 
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -10,6 +11,7 @@ use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_net::control::{Routing, ViewWatch};
 use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest};
 use millpond_proto::{BlockId, ErrorKind, FileId, FileVersion, MountId};
+use millpond_snapshot::{NodeCache, RangeCache, StoredObject};
 use millpond_ufs::hub::CachedFiles;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -17,16 +19,20 @@ use tokio::time::Instant;
 /// Longest time for one block. The store's own timeout usually ends the wait earlier.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Longest wait for a range of a snapshot, which the store has too.
+const PEEK_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The cache nodes of a cluster, as its stores read from them.
 #[derive(Debug, Clone)]
 pub struct ClusterFiles {
     views: watch::Receiver<Option<Arc<Routing>>>,
     nodes: BlockClient,
+    snapshot_ranges: Arc<OnceLock<RangeCache>>,
 }
 
 /// The cached files of one mount.
 #[derive(Debug)]
-struct MountFiles {
+pub(crate) struct MountFiles {
     cluster: ClusterFiles,
     mount: MountId,
 }
@@ -37,10 +43,16 @@ impl ClusterFiles {
         Self {
             views: watch.subscribe(),
             nodes,
+            snapshot_ranges: Arc::default(),
         }
     }
 
-    pub(crate) fn of(&self, mount: MountId) -> Arc<dyn CachedFiles> {
+    /// Returns the one cache for all snapshots of this process. The first caller has to `create` it.
+    pub(crate) fn snapshot_ranges(&self, create: impl FnOnce() -> RangeCache) -> RangeCache {
+        self.snapshot_ranges.get_or_init(create).clone()
+    }
+
+    pub(crate) fn of(&self, mount: MountId) -> Arc<MountFiles> {
         let cluster = self.clone();
         Arc::new(MountFiles { cluster, mount })
     }
@@ -113,5 +125,39 @@ impl CachedFiles for MountFiles {
             content.extend_from_slice(&self.cluster.read_block(&routing, request, head).await?);
         }
         Ok(content.into())
+    }
+}
+
+#[async_trait]
+impl NodeCache for MountFiles {
+    // A node fills a block after a few peeks, as for any small read.
+    async fn peek(&self, object: &StoredObject, range: Range<u64>) -> Option<Bytes> {
+        let ClusterFiles { views, nodes, .. } = &self.cluster;
+        let routing = views.borrow().clone()?;
+        let block_len = routing.view.block_size.bytes();
+        let deadline = Instant::now() + PEEK_TIMEOUT;
+        let mut content = Vec::with_capacity((range.end - range.start) as usize);
+        for index in range.start / block_len..range.end.div_ceil(block_len) {
+            let block = BlockId::new(object.id, index);
+            let owners = routing.ring.owners(&block, 2);
+            let mut owners = owners.as_slice().iter().copied();
+            let owner = owners.find(|node| !nodes.is_down(*node) && !nodes.is_suspect(*node))?;
+            let start = range.start.max(index * block_len);
+            let request = NodeRequest {
+                offset: (start % block_len) as u32,
+                len: (range.end.min((index + 1) * block_len) - start) as u32,
+                file_size: object.size,
+                source: Some(BlockSource {
+                    mount: self.mount,
+                    path: object.path.clone(),
+                    version: object.version.clone(),
+                }),
+                ..NodeRequest::new(NodeOp::Peek, routing.view.epoch, block)
+            };
+            let peer = PeerAddr::from(routing.view.member(owner)?);
+            let fetched = nodes.fetch(&peer, request, deadline).await.ok()?;
+            content.extend_from_slice(&fetched.data.bytes);
+        }
+        (content.len() as u64 == range.end - range.start).then(|| content.into())
     }
 }

@@ -2,7 +2,8 @@
 //! This package is a part of Millpond's own programs, and is not meant for others.
 //!
 //! The layers, from the inside: the driver, its limits, write-back, encryption and compression. A
-//! formatted volume has no write-back, and lies over the others.
+//! formatted volume has no write-back, and lies over the others. A snapshot lies over the driver
+//! and its limits alone.
 
 mod cluster_files;
 
@@ -10,7 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use millpond_proto::store_kind::is_snapshot;
 use millpond_proto::{Mount, StoreKind};
+use millpond_snapshot::RangeCache;
 use millpond_ufs::{Ufs, UfsContext, UfsError};
 use millpond_write_back::Cluster;
 use millpond_write_log::WRITE_BACK_OPTION;
@@ -31,7 +34,7 @@ pub enum Role<'a> {
     Trial,
 }
 
-/// Opens the store or formatted volume at `uri`, with the `options` of its driver.
+/// Opens the store, snapshot or formatted volume at `uri`, with the `options` of its driver.
 ///
 /// # Errors
 /// The errors of [`millpond_ufs::open()`] and [`millpond_volume::Volume::open`].
@@ -44,7 +47,8 @@ pub fn open<'a>(
     open_in_cluster(uri, options, context, role, None)
 }
 
-/// Does the same as [`open()`]. A mount of the model hub shares its trees through `cache`.
+/// Does the same as [`open()`]. A mount of the model hub shares its trees through `cache`, and a
+/// snapshot its rows.
 ///
 /// # Errors
 /// The errors of [`open()`].
@@ -59,10 +63,20 @@ pub fn open_in_cluster<'a>(
         if StoreKind::of(uri) == StoreKind::Volume {
             return millpond_volume::open(uri, &volume_options(options, role), context).await;
         }
+        let files = match role {
+            Role::Serve { mount, .. } => mount.zip(cache).map(|((it, _), cache)| cache.of(it.id)),
+            Role::Trial => None,
+        };
+        if is_snapshot(uri) {
+            let new_cache = || RangeCache::for_memory(context.memory());
+            let ranges = cache.map_or_else(new_cache, |it| it.snapshot_ranges(new_cache));
+            let nodes = files.map(|files| files as _);
+            return millpond_snapshot::open(uri, options, context, ranges, nodes).await;
+        }
         let mut limited = millpond_ufs::open_limited(uri, options, &context).await?;
         if let Role::Serve { mount, .. } = role {
-            if let Some(((mount, _), cache)) = mount.zip(cache) {
-                limited.share_through(cache.of(mount.id));
+            if let Some(files) = files {
+                limited.share_through(files);
             }
             match mount.and_then(|(mount, cluster)| cluster.lay_over(mount, &limited.store)) {
                 Some(overlay) => limited.store = overlay,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use millpond_proto::StoreKind;
 use millpond_proto::overlap::share_files;
+use millpond_proto::store_kind::is_snapshot;
 use millpond_proto::{Finding, Mount, MountTable};
 use millpond_write_log::Layout;
 
@@ -94,6 +95,9 @@ impl ControlService {
 /// Checks that the store of `mount` can follow a log, and follows no other one in `table`.
 fn check_store(mount: &Mount, table: &MountTable) -> Result<(), String> {
     match StoreKind::of(&mount.ufs.to_ascii_lowercase()) {
+        _ if is_snapshot(&mount.ufs) => {
+            Err("write_back needs a writable store, and a snapshot is read-only: leave it out")
+        }
         StoreKind::Volume => Err("write_back is for plain stores, not for volumes: leave it out"),
         StoreKind::Web => {
             Err("write_back needs a writable store, and HTTP is read-only: leave it out")

@@ -1,0 +1,212 @@
+//! Snapshots in a cluster: two hosts read the same files while their bucket changes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rand::{Rng as _, SeedableRng as _};
+
+use super::support::lake::Lake;
+use super::support::mount_fixture::{can_mount, wait_for};
+use super::support::process::isolated_millpond;
+
+const HOSTS: [&str; 2] = ["host-1", "host-2"];
+
+/// Runs `millpond snapshot VERB` on the data set. Returns whether it succeeds, and all that it prints.
+fn snapshot(lake: &Lake, verb: &str, more: &[&str]) -> (bool, String) {
+    let flags = lake.store_flags();
+    let mut args = [&["snapshot", verb, "s3://lake/train"], more].concat();
+    args.extend(flags.iter().map(String::as_str));
+    let output = lake.command(&args);
+    let printed = String::from_utf8([output.stdout, output.stderr].concat());
+    (output.status.success(), printed.unwrap())
+}
+
+/// Stores `count` files, makes the snapshot `v1`, and adds it as `/v1`. Returns the files.
+fn add_snapshot(lake: &Lake, count: usize) -> BTreeMap<String, String> {
+    let file = |n| (format!("class-{}/{n}", n % 5), format!("first {n:03}"));
+    let files: BTreeMap<_, _> = (0..count).map(file).collect();
+    for (path, content) in &files {
+        (lake.store).put("lake", &format!("train/{path}"), content.clone());
+    }
+    let (is_made, printed) = snapshot(lake, "create", &["v1"]);
+    assert!(is_made, "{printed}");
+    let flags = lake.store_flags();
+    let mut args = vec![
+        "mounts",
+        "add",
+        "/v1",
+        "s3://lake/train",
+        "--option=snapshot=v1",
+    ];
+    args.extend(flags.iter().map(String::as_str));
+    lake.run(&args);
+    files
+}
+
+/// Returns the paths of the files in the subdirectories of `root`, sorted.
+fn find(root: &Path) -> Vec<String> {
+    let entries = |dir: &Path| fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
+    let files = entries(root).flat_map(|dir| entries(&dir));
+    let mut paths: Vec<_> = files
+        .map(|path| path.strip_prefix(root).unwrap().display().to_string())
+        .collect();
+    paths.sort();
+    paths
+}
+
+/// Changes the bucket and the cache at random, while both hosts read the snapshot.
+fn read_during_changes(keeps_versions: bool, seed: u64) {
+    let mut lake = Lake::start(1, 2, &[]);
+    if keeps_versions {
+        lake.store.backend().keep_versions("lake").unwrap();
+    }
+    let files = add_snapshot(&lake, 60);
+    let paths: Vec<_> = files.keys().cloned().collect();
+    for host in HOSTS {
+        lake.mount_path(host, "/", isolated_millpond(), &[]);
+    }
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut changed = Vec::new();
+    for step in 0..150 {
+        let path = paths.choose(&mut rng).unwrap();
+        let key = format!("train/{path}");
+        let host = lake.path(HOSTS.choose(&mut rng).unwrap());
+        let live = host.join("data").join(&key);
+        let tree = ["/v1", "/data/train"].choose(&mut rng).unwrap();
+        let dir = format!("{tree}/class-{}", rng.random_range(0..5));
+        let choice = rng.random_range(0..12);
+        match choice {
+            0 => drop(lake.store.put("lake", &key, format!("later {step:03}"))),
+            1 => drop(lake.store.delete("lake", &key)),
+            // The live mount may fail these, if the file is gone.
+            2 => drop(fs::write(&live, format!("other {step:03}"))),
+            3 => drop(fs::remove_file(&live)),
+            4 => drop(lake.store.put("lake", &format!("{key}-new"), "")),
+            5 => drop(fs::read(&live)),
+            6 => match ["pin", "unpin", "free"].choose(&mut rng).unwrap() {
+                &"pin" => drop(lake.command(&["pin", &dir, "--wait"])),
+                command => drop(lake.command(&[command, &dir])),
+            },
+            _ => match fs::read_to_string(host.join("v1").join(path)) {
+                Ok(content) => assert_eq!(content, files[path], "seed {seed}, step {step}"),
+                Err(error) => {
+                    assert_eq!(error.raw_os_error(), Some(libc::ESTALE), "{path}");
+                    assert!(!keeps_versions && changed.contains(&path), "{path}");
+                }
+            },
+        }
+        changed.extend((choice < 4).then_some(path));
+    }
+    for host in HOSTS {
+        assert_eq!(find(&lake.path(host).join("v1")), paths);
+    }
+    let (is_whole, printed) = snapshot(&lake, "verify", &["v1"]);
+    assert_eq!(is_whole, keeps_versions, "{printed}");
+    assert!(
+        printed.contains("deleted") && printed.contains("replaced"),
+        "{printed}"
+    );
+}
+
+#[test]
+fn with_versions_two_hosts_read_the_first_bytes_whatever_changes() {
+    if can_mount() {
+        read_during_changes(true, 1);
+    }
+}
+
+#[test]
+fn without_versions_two_hosts_read_the_first_bytes_or_get_estale() {
+    if can_mount() {
+        read_during_changes(false, 2);
+    }
+}
+
+#[test]
+fn an_epoch_asks_the_store_for_no_name_and_takes_the_blocks_of_the_live_mount() {
+    if !can_mount() {
+        return;
+    }
+    let mut lake = Lake::start(1, 2, &[]);
+    let files = add_snapshot(&lake, 200);
+    lake.run(&["load", "/data/train", "--wait"]);
+    lake.store.reset_counters();
+    for host in HOSTS {
+        lake.mount_path(host, "/v1", isolated_millpond(), &[]);
+        let mut paths = find(&lake.path(host));
+        assert_eq!(paths.len(), files.len());
+        paths.shuffle(&mut StdRng::seed_from_u64(1));
+        for path in paths {
+            assert_eq!(
+                fs::read_to_string(lake.path(host).join(&path)).unwrap(),
+                files[&path]
+            );
+        }
+    }
+    let counters = lake.store.counters();
+    assert!(counters.lists == 0 && counters.heads <= 4, "{counters:?}");
+    let fetches = lake.store.fetches();
+    assert!(
+        fetches
+            .iter()
+            .all(|it| it.key.contains(".millpond-snapshots-")),
+        "{fetches:?}"
+    );
+
+    let refused = fs::write(lake.path("host-1/new"), "").unwrap_err();
+    assert_eq!(refused.raw_os_error(), Some(libc::EROFS));
+    let update = |option| lake.refused(&["mounts", "update", "/v1", "--option", option]);
+    assert!(update("snapshot=v2").contains("another snapshot"));
+    assert!(update("compression=zstd").contains("compression"));
+}
+
+#[test]
+fn a_read_of_the_snapshot_keeps_a_file_that_the_live_mount_has_lost() {
+    let lake = Lake::start(1, 1, &[]);
+    add_snapshot(&lake, 5);
+    lake.run(&["load", "/data/train", "--wait"]);
+    lake.run(&["fs", "rm", "/data/train/class-0/0"]);
+    wait_for("the file to belong to the snapshot", || {
+        assert_eq!(lake.read("/v1/class-0/0"), b"first 000");
+        lake.run(&["free", "/data/train"]);
+        lake.cached("/v1")["cached_bytes"] == 9
+    });
+}
+
+#[test]
+fn a_command_reads_a_snapshot_without_a_cluster_until_it_is_removed() {
+    let lake = Lake::start(1, 0, &[]);
+    add_snapshot(&lake, 5);
+    lake.store.put("lake", "train/added", "");
+    let flags = lake.store_flags();
+    let mut list = vec![
+        "fs",
+        "ls",
+        "/",
+        "--uri=s3://lake/train",
+        "--option=snapshot=v1",
+    ];
+    list.extend(flags.iter().map(String::as_str));
+    let listed = lake.run(&list);
+    assert!(
+        listed.contains("class-4") && !listed.contains("added"),
+        "{listed}"
+    );
+    assert!(
+        snapshot(&lake, "ls", &["--json"])
+            .1
+            .contains("\"files\": 5")
+    );
+    assert!(
+        snapshot(&lake, "create", &["v1"])
+            .1
+            .contains("already exists")
+    );
+    assert!(snapshot(&lake, "rm", &["v1"]).0);
+    for command in [&list[..], &["fs", "ls", "/v1"]] {
+        assert!(lake.refused(command).contains("has no snapshot v1"));
+    }
+}
