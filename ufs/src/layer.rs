@@ -490,6 +490,17 @@ impl<L: UfsLayer> Upload for LayeredUpload<L> {
             .await
     }
 
+    async fn complete_undated(
+        &self,
+        size: u64,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        let call = self.inner.complete_undated(size, condition);
+        self.layer
+            .wrap_call(self.info(CallCost::MovesData), call)
+            .await
+    }
+
     async fn abort(&self) -> Result<(), UfsError> {
         let call = self.inner.abort();
         self.layer.wrap_call(self.info(CallCost::Light), call).await

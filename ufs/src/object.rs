@@ -9,6 +9,7 @@ mod awaited_reads;
 pub(crate) mod azure;
 mod backend;
 mod backslash;
+pub(crate) mod body_watch;
 mod bucket_reader;
 mod call_log;
 mod changes;

@@ -2,14 +2,18 @@
 //!
 //! Memory may allow gigabytes, which on a slow link would all run into their timeouts. So a window
 //! begins narrow, and widens until a transfer takes some times as long as it did then. Where the
-//! link and the store have room, it grows by that factor in each round trip.
+//! link and the store have room, it grows by that factor in each round trip. The first transfers
+//! widen it as soon as their bytes have left. It keeps its width while it is idle.
 
 use std::ops::RangeInclusive;
+use std::pin::pin;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
+
+use crate::object::body_watch::BodyWatch;
 
 /// No window widens until transfers take longer than this: half of the default timeout of a write.
 const LONGEST_TRANSFER: Duration = Duration::from_secs(15);
@@ -28,6 +32,11 @@ struct WindowState {
     width: u32,
     /// Slots of all transfers that have arrived.
     arrived: u64,
+    /// Slots of the first transfers whose bytes have left.
+    departed: u64,
+    /// True once a transfer has ended. From then on only the store's answers count, since a proxy
+    /// may take bytes faster than the store behind it.
+    has_outcome: bool,
     /// The seconds and slots of the latest transfers that began in the narrowest window.
     narrow_seconds: f64,
     narrow_slots: f64,
@@ -42,6 +51,7 @@ pub struct Transfer<'a> {
     began: Instant,
     /// The slots that had arrived when it began.
     arrived_before: u64,
+    departed_before: u64,
     began_narrow: bool,
     /// The time that it might have taken, as a multiple of the time that it took.
     headroom: f64,
@@ -85,6 +95,7 @@ impl TransferWindow {
             slots,
             began: Instant::now(),
             arrived_before: state.arrived,
+            departed_before: state.departed,
             began_narrow: state.width == least,
             headroom: 0.0,
         }
@@ -92,6 +103,39 @@ impl TransferWindow {
 }
 
 impl Transfer<'_> {
+    /// Runs the `request` that sends the bytes. Calls `on_room` if the window may have widened
+    /// before the answer.
+    pub async fn send<T>(&self, request: impl Future<Output = T>, on_room: impl FnOnce()) -> T {
+        let mut request = pin!(request);
+        if self.began_narrow && !self.window.state.lock().has_outcome {
+            let watch = BodyWatch::default();
+            tokio::select! {
+                biased;
+                answer = watch.during(&mut request) => return answer,
+                () = watch.departure() => self.departed(),
+            }
+            on_room();
+        }
+        request.await
+    }
+
+    /// Widens the window to what the link carries in the time that a transfer may take.
+    fn departed(&self) {
+        let window = self.window;
+        let mut state = window.state.lock();
+        if state.has_outcome {
+            return;
+        }
+        state.departed += u64::from(self.slots);
+        // Half of the bytes may still be in the buffers of sockets.
+        let took = 2.0 * self.began.elapsed().as_secs_f64().max(1e-6);
+        let headroom = (LONGEST_TRANSFER.as_secs_f64() / took).min(window.slowdown);
+        let proven = ((state.departed - self.departed_before) as f64 * headroom) as u32;
+        let more = proven.min(window.widest()).saturating_sub(state.width);
+        state.width += more;
+        window.free.add_permits(more as usize);
+    }
+
     /// Ends a transfer that has succeeded.
     pub fn arrived(mut self) {
         let took = self.began.elapsed().as_secs_f64().max(1e-6);
@@ -113,6 +157,7 @@ impl Drop for Transfer<'_> {
     fn drop(&mut self) {
         let window = self.window;
         let mut state = window.state.lock();
+        state.has_outcome = true;
         let returned = (f64::from(self.slots) * self.headroom).round() as u32;
         let others = state.width - self.slots;
         // The link has shown only that it carries what arrived during this transfer.
@@ -131,14 +176,22 @@ mod tests {
     use super::*;
 
     /// Sends `count` parts of a second each over a link that carries `capacity` of them at a time.
-    /// Returns the seconds of all, and those of the slowest.
+    /// The store answers a second later. Returns the seconds of all, and those of the slowest.
     async fn send(window: &TransferWindow, count: usize, capacity: usize) -> (u64, u64) {
         let link = Semaphore::new(capacity);
         let began = Instant::now();
         let parts = (0..count).map(|_| async {
             let transfer = window.admit(8).await;
-            let _turn = link.acquire().await;
-            sleep(Duration::from_secs(1)).await;
+            let request = async {
+                let turn = link.acquire().await;
+                sleep(Duration::from_secs(1)).await;
+                drop(turn);
+                if let Some(watch) = BodyWatch::current() {
+                    watch.note_departure();
+                }
+                sleep(Duration::from_secs(1)).await;
+            };
+            transfer.send(request, || {}).await;
             let took = transfer.began.elapsed().as_secs();
             transfer.arrived();
             took
@@ -148,10 +201,30 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_free_link_is_filled_in_a_few_round_trips() {
+    async fn a_free_link_is_filled_before_the_first_answer_and_the_next_file_starts_wide() {
+        let window = TransferWindow::new(128, 960, 8);
+        assert_eq!(send(&window, 120, 1000).await.0, 3);
+        sleep(Duration::from_secs(3600)).await;
+        assert_eq!(send(&window, 120, 1000).await.0, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_proxy_that_takes_all_bytes_at_once_misleads_only_the_first_transfers() {
         let window = TransferWindow::new(128, 1024, 8);
-        let (seconds, _) = send(&window, 16 + 3 * 128, 1000).await;
-        assert!((4..=5).contains(&seconds), "{seconds}");
+        for widens in [true, false] {
+            let failing = (0..128).map(|_| async {
+                let request = async {
+                    if let Some(watch) = BodyWatch::current() {
+                        watch.note_departure();
+                    }
+                    sleep(Duration::from_secs(30)).await;
+                    window.width()
+                };
+                window.admit(8).await.send(request, || {}).await
+            });
+            let widest = join_all(failing).await.into_iter().max().unwrap();
+            assert_eq!((widest > 128, window.width()), (widens, 128));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -305,6 +305,19 @@ pub trait Upload: Debug + Send + Sync + 'static {
     /// whole object may then succeed.
     async fn complete(&self, size: u64, condition: &Condition) -> Result<Metadata, UfsError>;
 
+    /// Does the same, but returns no time of modification if that would cost another request.
+    ///
+    /// # Errors
+    /// The errors of [`complete`](Self::complete).
+    #[doc(hidden)]
+    async fn complete_undated(
+        &self,
+        size: u64,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        self.complete(size, condition).await
+    }
+
     /// Removes the parts that were sent.
     ///
     /// # Errors

@@ -36,6 +36,7 @@ mod mount {
     mod refresh;
     mod requests;
     mod s3fs;
+    mod saves;
     mod small_files;
     mod special;
     mod support;

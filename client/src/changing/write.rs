@@ -28,7 +28,7 @@ mod draft;
 mod draft_lock;
 mod drafts;
 mod fsync;
-mod open;
+pub(crate) mod open;
 pub(crate) mod overlay;
 mod recovery;
 mod staging;

@@ -249,10 +249,10 @@ impl LocalMemory {
         self.waiting.wake();
     }
 
-    /// Evicts `piece` if all of it has come from a node, and was handed out.
-    pub(crate) fn evict_if_read(&self, piece: &Piece) {
+    /// Evicts `piece` if all of it has come from one of `origins`, and was handed out.
+    pub(crate) fn evict_if_read(&self, piece: &Piece, origins: &[Origin]) {
         let gone = self.tier.lock().remove_if(&piece.id, |extents| {
-            matches!(extents, [whole] if whole.len() == piece.len && whole.is_read_copy())
+            matches!(extents, [whole] if whole.len() == piece.len && whole.is_read_copy_of(origins))
         });
         drop(gone);
     }

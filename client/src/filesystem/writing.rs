@@ -8,6 +8,7 @@ use millpond_ufs::{Attributes, Condition};
 
 use super::FileSystem;
 use crate::attr::Attr;
+use crate::changing::write::open::NameCheck;
 use crate::changing::write::{Draft, Purpose, Unsent, UploadSource, Writer};
 use crate::error::ClientError;
 
@@ -33,11 +34,27 @@ impl FileSystem {
         attributes: Attributes,
         exclusive: bool,
     ) -> BoxFuture<'a, Result<Writer, ClientError>> {
-        Box::pin(
-            self.services
-                .changing
-                .create(path, attributes, exclusive, Purpose::Shared),
-        )
+        Box::pin(self.services.changing.create(
+            path,
+            attributes,
+            NameCheck::LookUp.or_exclusive(exclusive),
+            Purpose::Shared,
+        ))
+    }
+
+    /// Does the same for a kernel, which has found the name free in the same system call.
+    ///
+    /// # Errors
+    /// The errors of [`create`](Self::create).
+    #[doc(hidden)]
+    pub fn create_looked_up<'a>(
+        &'a self,
+        path: &'a str,
+        attributes: Attributes,
+        exclusive: bool,
+    ) -> BoxFuture<'a, Result<Writer, ClientError>> {
+        let check = NameCheck::Done.or_exclusive(exclusive);
+        Box::pin((self.services.changing).create(path, attributes, check, Purpose::Shared))
     }
 
     /// Opens the file for which [`make_file`](Self::make_file) has just returned `attr`, in a call
@@ -66,11 +83,12 @@ impl FileSystem {
         attributes: Attributes,
         exclusive: bool,
     ) -> BoxFuture<'a, Result<Writer, ClientError>> {
-        Box::pin(
-            self.services
-                .changing
-                .create(path, attributes, exclusive, Purpose::Private),
-        )
+        Box::pin(self.services.changing.create(
+            path,
+            attributes,
+            NameCheck::LookUp.or_exclusive(exclusive),
+            Purpose::Private,
+        ))
     }
 
     /// Opens the file `path` for reading and writing. With `truncate` it is emptied.

@@ -125,7 +125,18 @@ impl FileHandle {
     /// read, so that the next ones reuse their buffers: new memory costs more than the copy.
     pub fn note_kept(&self, offset: u64, len: u32) {
         for span in self.plan(offset, len) {
-            self.service.data.memory.evict_if_read(&span.piece);
+            let origins = [Origin::NodeMemory, Origin::NodeDisk];
+            (self.service.data.memory).evict_if_read(&span.piece, &origins);
+        }
+    }
+
+    /// Does the same for bytes that the caller has passed on, and may be asked for again. Only pieces
+    /// that a node has just fetched leave, so the memory tier keeps them from their second read on.
+    #[doc(hidden)]
+    pub fn note_passed_on(&self, offset: u64, len: u32) {
+        let data = &self.service.data;
+        for span in self.plan(offset, len).filter(|_| !data.reads_directly()) {
+            data.memory.evict_if_read(&span.piece, &[Origin::Ufs]);
         }
     }
 

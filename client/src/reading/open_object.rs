@@ -1,7 +1,9 @@
 //! Opens a file for a request to a gateway, with as few requests to the store as its use allows.
 
+use std::ops::Range;
 use std::sync::Arc;
 
+use millpond_names::is_same_state;
 use millpond_net::clock;
 use millpond_proto::FileVersion;
 
@@ -25,11 +27,30 @@ pub enum ObjectUse<'a> {
     },
     /// It reads some bytes.
     Part {
-        /// The number of bytes from the start of the object that it is certain to read.
-        first_bytes: u64,
+        /// The start and the end of those that it is certain to read. They may lie beyond the object.
+        certain: Option<(u64, u64)>,
         /// The ETag that it demands, without quotes.
         etag: Option<&'a str>,
     },
+}
+
+impl ObjectUse<'_> {
+    /// Returns the bytes that it is certain to read, or `None` if it reads none in any case.
+    fn certain_bytes(self) -> Option<Range<u64>> {
+        match self {
+            Self::Describe => None,
+            Self::Whole { is_certain } => Some(0..if is_certain { u64::MAX } else { 0 }),
+            Self::Part { certain, .. } => Some(certain.map_or(0..0, |(start, end)| start..end)),
+        }
+    }
+}
+
+/// The result of the first steps of opening an object.
+struct Prepared {
+    /// `None` if the look-up is still needed. Its answer may be cached by now.
+    attr: Option<Arc<Attr>>,
+    /// The last known version, whose bytes are on their way.
+    begun: Option<Arc<FileHandle>>,
 }
 
 impl ReadService {
@@ -40,11 +61,12 @@ impl ReadService {
         usage: ObjectUse<'_>,
     ) -> Result<Arc<FileHandle>, ClientError> {
         let began = clock::now();
-        let found = match self.metadata.cached(path) {
+        let prepared = match self.metadata.cached(path) {
             Some(_) => None,
-            None => Box::pin(self.find_object(path, usage)).await,
+            None => Some(Box::pin(self.prepare_object(path, usage)).await),
         };
-        let attr = match found {
+        let (attr, begun) = prepared.map_or((None, None), |it| (it.attr, it.begun));
+        let attr = match attr {
             Some(attr) => Ok(attr),
             None => self.look_up_for_open(path).await,
         };
@@ -53,36 +75,61 @@ impl ReadService {
             self.cluster.accounts.count_look_up(began, &attr);
         }
         let attr = attr?;
-        let file = self.file_in_version(path, &attr).await?;
+        let is_confirmed = |it: &Arc<FileHandle>| {
+            Some(it.file_id()) == attr.file_id
+                && is_same_state(&it.attr().to_metadata(), &attr.to_metadata())
+        };
+        let handle = match begun.filter(is_confirmed) {
+            Some(handle) => handle,
+            None => Arc::new(self.handle(self.file_in_version(path, &attr).await?, attr)),
+        };
         if is_whole {
+            let file = handle.source();
             self.note_open(path, file.size, &file.record);
         }
-        Ok(Arc::new(self.handle(file, attr)))
+        Ok(handle)
     }
 
-    /// Finds an object without a valid answer in the cache. Returns `None` if that is left to a
-    /// look-up, for which the answer may be cached by then.
-    async fn find_object(self: &Arc<Self>, path: &str, usage: ObjectUse<'_>) -> Option<Arc<Attr>> {
-        let first_bytes = match usage {
-            ObjectUse::Describe => None,
-            ObjectUse::Whole { is_certain: true } => Some(u64::MAX),
-            ObjectUse::Whole { is_certain: false } => Some(0),
-            ObjectUse::Part { first_bytes, etag } => {
-                // The caller goes on with a version that it has begun to read.
-                let known = etag.and_then(|_| self.metadata.expired_file(path));
-                if let Some(named) = known.filter(|it| etag_of(it) == etag) {
-                    return Some(named);
-                }
-                Some(first_bytes)
+    /// Does what saves time before the look-up of an object without a valid answer in the cache.
+    async fn prepare_object(self: &Arc<Self>, path: &str, usage: ObjectUse<'_>) -> Prepared {
+        let found = |attr| Prepared { attr, begun: None };
+        let expired = self.metadata.expired_file(path);
+        let mut begun = None;
+        if let (Some(expired), Some(bytes)) = (expired, usage.certain_bytes()) {
+            let bytes = bytes.start..bytes.end.min(expired.size);
+            let wanted_etag = match usage {
+                ObjectUse::Part { etag, .. } => etag,
+                _ => None,
+            };
+            // The caller goes on with a version that it has begun to read.
+            if wanted_etag.is_some() && wanted_etag == etag_of(&expired) {
+                return found(Some(expired));
             }
-        };
-        if let Some(first_bytes) = first_bytes
-            && let Some(found) = (self.look_up_by_read(path, Asker::Gateway { first_bytes })).await
-        {
-            return found.known.attr_of(path).ok();
+            let reads_all = bytes == (0..expired.size);
+            if let Some(answer) = (self.look_up_by_read(path, Asker::Gateway { reads_all })).await {
+                return found(answer.known.attr_of(path).ok());
+            }
+            let is_small = reads_all && self.may_read_as_look_up(expired.size);
+            if !bytes.is_empty() && !is_small && wanted_etag.is_none() {
+                begun = self.begin_reading(path, expired, bytes).await;
+            }
         }
         self.metadata.learn_key(path).await;
-        None
+        Prepared { attr: None, begun }
+    }
+
+    /// Opens the `expired` version of `path`, and starts to fetch its `bytes`. They are cached under
+    /// that version, so nobody gets them before a look-up has named it.
+    async fn begin_reading(
+        self: &Arc<Self>,
+        path: &str,
+        expired: Arc<Attr>,
+        bytes: Range<u64>,
+    ) -> Option<Arc<FileHandle>> {
+        let file = self.file_in_version(path, &expired).await.ok()?;
+        let handle = self.handle(file, expired);
+        handle.begin_reading(bytes);
+        Some(Arc::new(handle))
     }
 }
 

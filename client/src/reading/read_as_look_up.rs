@@ -19,11 +19,16 @@ const MAX_FILE_LEN: u64 = 4 << 20;
 pub(crate) enum Asker {
     /// It may want only the attributes, so a read is a guess.
     Program,
-    /// It needs the headers, and is certain to read so many bytes from the start.
-    Gateway { first_bytes: u64 },
+    /// It needs the headers, and may be certain to read all bytes.
+    Gateway { reads_all: bool },
 }
 
 impl ReadService {
+    /// Reports whether a file of `size` bytes is short enough to be read in place of its look-up.
+    pub(super) fn may_read_as_look_up(&self, size: u64) -> bool {
+        (1..=MAX_FILE_LEN.min(self.data.layout.block_size().bytes())).contains(&size)
+    }
+
     /// Looks up the normalized `path`, which has no valid answer in the cache, by a read. Returns
     /// `None` if the usual look-up is needed.
     pub(crate) async fn look_up_by_read(
@@ -36,13 +41,13 @@ impl ReadService {
         }
         let expired = self.metadata.expired_file(path)?;
         let size = expired.size;
-        if size == 0 || size > MAX_FILE_LEN.min(self.data.layout.block_size().bytes()) {
+        if !self.may_read_as_look_up(size) {
             return None;
         }
         let may_guess =
             || self.cluster.config.readahead > 0 && self.records.of_file(path).has_earned(size);
         let reason = match asker {
-            Asker::Gateway { first_bytes } if first_bytes >= size => FetchReason::Read,
+            Asker::Gateway { reads_all: true } => FetchReason::Read,
             _ if may_guess() => FetchReason::Guess,
             _ => return None,
         };

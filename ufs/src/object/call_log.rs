@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use crate::checksum::StoreChecksum;
 use crate::layer::RequestLimiter;
+use crate::object::body_watch::BodyWatch;
 use crate::object::credentials::CredentialError;
 use crate::object::listing_xml::{ListedNames, filter_listing, take_objects};
 use crate::object::refusal_text::RefusalText;
@@ -234,7 +235,10 @@ impl LoggingClient {
         log: &CallLog,
         request: HttpRequest,
     ) -> Result<HttpResponse, HttpError> {
-        let response = self.inner.execute(request).await?;
+        let response = match BodyWatch::current() {
+            Some(watch) => Box::pin(watch.execute(&self.inner, request)).await?,
+            None => self.inner.execute(request).await?,
+        };
         let status = response.status();
         let header = |name: &str| response.headers().get(name)?.to_str().ok();
         let is_seaweed = header("server").is_some_and(|server| server.starts_with("SeaweedFS"));

@@ -463,6 +463,18 @@ impl Upload for TreeUpload {
         Ok(self.tree.metadata_of(object, &self.extra))
     }
 
+    async fn complete_undated(
+        &self,
+        size: u64,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        match self.tree.attributes.are_read() {
+            // The times that it lacks would be mixed with those in the headers.
+            true => self.complete(size, condition).await,
+            false => self.inner.complete_undated(size, condition).await,
+        }
+    }
+
     async fn abort(&self) -> Result<(), UfsError> {
         self.inner.abort().await
     }

@@ -201,6 +201,9 @@ impl PieceReader {
             None => Box::pin(self.file.read(start, len)).await?,
         };
         self.rest.start += data.len() as u64;
+        if data.len() as u64 == PIECE {
+            self.file.note_passed_on(start, len);
+        }
         Ok(data)
     }
 }

@@ -227,19 +227,19 @@ impl ObjectRead {
         let is_certain = self.version_id.is_none()
             && conditions.if_none_match.is_none()
             && conditions.if_modified_since.is_none();
-        let first_bytes = match (self.range, self.part) {
+        let certain = match (self.range, self.part) {
             _ if !self.wants_body => return ObjectUse::Describe,
             (None, None) => return ObjectUse::Whole { is_certain },
-            (Some(dto::Range::Int { first: 0, last }), _) if is_certain => {
-                last.map_or(u64::MAX, |last| last.saturating_add(1))
+            (Some(dto::Range::Int { first, last }), _) if is_certain => {
+                Some((first, last.map_or(u64::MAX, |last| last.saturating_add(1))))
             }
-            _ => 0,
+            _ => None,
         };
         let etag = match &conditions.if_match {
             Some(dto::ETagCondition::ETag(etag)) if is_certain => Some(etag.value()),
             _ => None,
         };
-        ObjectUse::Part { first_bytes, etag }
+        ObjectUse::Part { certain, etag }
     }
 
     /// Finds the requested version, with its description if that is cached.

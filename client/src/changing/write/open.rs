@@ -20,16 +20,34 @@ use super::draft::identity::OpenStart;
 use super::draft::life::Purpose;
 use super::writer::Writer;
 
+/// The way in which a call that creates a file finds out whether there is one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NameCheck {
+    /// It looks the name up, and opens a file that exists.
+    LookUp,
+    /// Its caller has found the name free in the same system call. That answer holds even if a slow
+    /// store has let it expire, unless a change is known since.
+    Done,
+    /// It asks the store, and fails if a file exists.
+    Exclusive,
+}
+
+impl NameCheck {
+    pub(crate) const fn or_exclusive(self, exclusive: bool) -> Self {
+        if exclusive { Self::Exclusive } else { self }
+    }
+}
+
 impl ChangeService {
-    /// Creates the file `path`, or opens the existing one; with `exclusive` that is an error. The store gets a new file
-    /// when it is flushed.
+    /// Creates the file `path`, or opens the existing one. The store gets a new file when it is flushed.
     pub(crate) async fn create(
         self: &Arc<Self>,
         path: &str,
         attributes: Attributes,
-        exclusive: bool,
+        check: NameCheck,
         purpose: Purpose,
     ) -> Result<Writer, ClientError> {
+        let exclusive = check == NameCheck::Exclusive;
         let target = self
             .cluster
             .writable_target("create", namespace::normalize(path)?)
@@ -39,13 +57,22 @@ impl ChangeService {
         if self.drafts.changed(&target.path).is_some() && exclusive {
             return Err(target.refusal("create", Refusal::Exists));
         }
+        let known_parent = match check {
+            NameCheck::Done => self.metadata.directory_of_absent(&target.path),
+            NameCheck::LookUp | NameCheck::Exclusive => None,
+        };
         // Programs use such files as locks. A cached answer could be too old for that, so the store is asked.
         if exclusive {
             self.check_absent(&target).await?;
-        } else if let Some(attr) = self.find_existing(&target.path).await? {
+        } else if known_parent.is_none()
+            && let Some(attr) = self.find_existing(&target.path).await?
+        {
             return self.open_existing(&target, attr, purpose, start).await;
         }
-        let parent = self.parent_of(&target.path).await?;
+        let parent = match known_parent {
+            Some(parent) => parent,
+            None => self.parent_of(&target.path).await?,
+        };
         self.note_parent_exists(&target);
         let attributes = inherit(&parent, &attributes, false);
         let draft = Draft::new_file(self, &target, attributes, exclusive);

@@ -66,18 +66,21 @@ const fn parts_in(mib: u32) -> usize {
 }
 
 /// Waits for room in `window` and for memory, and sends `range` of `source` as the part `number`.
+/// Calls `on_room` if the window may have widened before the part has arrived.
 pub(super) async fn send_part<S: UploadSource>(
     staging: &Staging,
     window: &TransferWindow,
     upload: &dyn Upload,
     (number, range): (u32, Range<u64>),
     source: &S,
+    on_room: impl FnOnce(),
 ) -> Result<(), S::Error> {
     let (offset, len) = (range.start, range.end - range.start);
     let transfer = window.admit(len.div_ceil(1 << 20)).await;
     let _memory = staging.memory_to_send(len).await;
     let data = source.read(range).await?;
-    let sent = upload.part(number, offset, data).await;
+    let request = upload.part(number, offset, data);
+    let sent = transfer.send(request, on_room).await;
     sent.map_err(ClientError::from)?;
     transfer.arrived();
     source.sent(len);

@@ -67,10 +67,9 @@ impl Extent {
         self.data.clone()
     }
 
-    /// Reports whether all its bytes were handed out, and a node had them cached.
-    pub(super) fn is_read_copy(&self) -> bool {
-        matches!(self.origin, Origin::NodeMemory | Origin::NodeDisk)
-            && self.fresh.load(Ordering::Relaxed) == 0
+    /// Reports whether all its bytes were handed out, and have come from one of `origins`.
+    pub(super) fn is_read_copy_of(&self, origins: &[Origin]) -> bool {
+        origins.contains(&self.origin) && self.fresh.load(Ordering::Relaxed) == 0
     }
 
     /// Reports whether it covers all of `range`.

@@ -68,8 +68,10 @@ impl HandleReadAhead {
 
     /// Records that `range` will be read in order, and nothing beyond it.
     pub(super) fn announce(&mut self, service: &ReadService, range: Range<u64>) {
-        self.leave_plan(service);
-        self.announced = Some(range);
+        if self.announced.as_ref() != Some(&range) {
+            self.leave_plan(service);
+            self.announced = Some(range);
+        }
     }
 
     /// Leaves the plan, and cancels what only this handle needs.
@@ -93,6 +95,26 @@ impl HandleReadAhead {
 }
 
 impl FileHandle {
+    /// Announces `bytes`, which lie in the file, and starts the fetches that their first read would.
+    pub(in crate::reading) fn begin_reading(&self, bytes: Range<u64>) {
+        self.will_read(bytes.clone());
+        let (data, file) = (&self.service.data, &self.file);
+        let first = data.parts_of(file, &bytes).next();
+        let Some(first) = first.filter(|_| data.lacks(file, bytes.start)) else {
+            return;
+        };
+        let mode = match bytes.end - bytes.start > TRANSFER {
+            true => self.read_ahead(bytes.start, first.len(), ReadState::Urgent),
+            // It needs no plan, and only the read itself may earn credit.
+            false => FetchMode {
+                isolated: true,
+                holder: None,
+                reason: FetchReason::Read,
+            },
+        };
+        data.start_fetches(file, &first, mode);
+    }
+
     /// Records a read, and starts to fetch ahead of it. Returns how the read itself is to be fetched.
     pub(super) fn read_ahead(&self, offset: u64, len: u32, state: ReadState) -> FetchMode {
         let (service, file) = (&self.service, &self.file);

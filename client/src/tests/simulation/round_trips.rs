@@ -221,7 +221,7 @@ async fn a_range_of_a_named_version_needs_no_head_until_a_change_is_known() {
         sleep(EXPIRY).await;
         store.forget_requests();
         let usage = ObjectUse::Part {
-            first_bytes: 0,
+            certain: None,
             etag: Some(etag),
         };
         let opened = fs.open_object("/f", usage).await;
@@ -231,6 +231,65 @@ async fn a_range_of_a_named_version_needs_no_head_until_a_change_is_known() {
     assert_eq!(open("another").await, (true, false));
     fs.unlink("/f").await.unwrap();
     assert_eq!(open(etag.trim_matches('"')).await, (false, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_range_is_fetched_beside_its_look_up_and_only_given_out_if_that_confirms_it() {
+    const MIB: u64 = 1 << 20;
+    for (len, is_replaced) in [(100, false), (100, true), (3 * MIB, false), (3 * MIB, true)] {
+        let store = SimulatedStore::alone();
+        store.put("f", vec![1; 12 * MIB as usize]);
+        store.set_round_trip_ms(ROUND_TRIP_MS);
+        let fs = standalone(&store.uri, ClientConfig::default()).await;
+        fs.stat("/f").await.unwrap();
+        sleep(EXPIRY).await;
+        if is_replaced {
+            store.put("f", vec![2; 12 * MIB as usize]);
+        }
+        let (began, bytes) = (Instant::now(), 4 * MIB..4 * MIB + len);
+        let usage = ObjectUse::Part {
+            certain: Some((bytes.start, bytes.end)),
+            etag: None,
+        };
+        let file = fs.open_object("/f", usage).await.unwrap();
+        file.will_read(bytes.clone());
+        let read = file.read(bytes.start, len as u32).await.unwrap();
+        assert_eq!(read, vec![1 + u8::from(is_replaced); len as usize]);
+        let in_a_row = began.elapsed().as_millis() as u64 / ROUND_TRIP_MS;
+        assert!(is_replaced || in_a_row == 1, "{in_a_row} for {len} bytes");
+        assert!(
+            is_replaced || store.bytes_read() <= len.next_multiple_of(MIB),
+            "{len} bytes"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_file_costs_no_second_look_up_unless_a_change_is_known() {
+    for is_taken in [false, true] {
+        let store = SimulatedStore::alone();
+        store.put("saved/first", "");
+        // Each answer that a name is free has expired when it arrives.
+        store.set_round_trip_ms(700);
+        let fs = standalone(&store.uri, small()).await;
+        let path = "/saved/model.pt";
+        for path in ["/saved", path] {
+            fs.look_up_on_path(path).await.unwrap();
+        }
+        if is_taken {
+            let other = fs.create(path, Default::default(), false).await.unwrap();
+            other.truncate(3).await.unwrap();
+            other.close().await.unwrap();
+        }
+        store.forget_requests();
+        let file = fs.create_looked_up(path, Default::default(), false).await;
+        assert_eq!(file.unwrap().size(), if is_taken { 3 } else { 0 });
+        assert!(
+            is_taken || store.requests().is_empty(),
+            "{:?}",
+            requests_of(&store)
+        );
+    }
 }
 
 #[tokio::test]

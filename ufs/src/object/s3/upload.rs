@@ -212,6 +212,59 @@ impl S3Upload {
         answer.is_err_and(|refused| refused.code == "NoSuchUpload")
     }
 
+    /// Completes the upload. The time of the result may not be the one that the store shows.
+    async fn join_parts(&self, size: u64, condition: &Condition) -> Result<ObjectMeta, UfsError> {
+        let (writer, op, key) = (&self.writer, self.op, &*self.key);
+        let parts = self.parts.complete_list(size);
+        let parts = parts.map_err(|cause| self.error(ErrorKind::Invalid, cause))?;
+        if parts.is_empty() {
+            // S3 requires at least one part, so an empty object is written in one request.
+            let put = writer.put_object(op, key, Bytes::new(), &self.extra, condition);
+            let object = put.await?;
+            // The upload was begun before its size was known. Without this the store would keep it
+            // as unfinished.
+            self.abort().await?;
+            return Ok(object);
+        }
+        let mut request = self
+            .request(Method::POST)
+            .query("uploadId", self.id.as_str())
+            .header("content-type", "application/xml")
+            .body(completion_xml(&parts, writer.dialect).into());
+        request.conflict_ends = true;
+        let plain = request.clone();
+        let checks_conditions = writer.dialect == Dialect::Amazon
+            && !writer.missing.lacks(MissingFeature::UploadConditions);
+        let request = match checks_conditions {
+            true => writer.with_condition(request, condition).await?,
+            // Another writer may replace the object between this check and the completion.
+            false => {
+                writer.check_condition(op, key, condition).await?;
+                request
+            }
+        };
+        let mut sent = writer.send_conditional(request).await;
+        if let Err(refused) = &sent
+            && is_not_implemented(refused)
+            && *condition != Condition::Any
+        {
+            writer.learn(MissingFeature::UploadConditions);
+            writer.check_condition(op, key, condition).await?;
+            sent = writer.client.send(&plain).await;
+        }
+        Ok(match sent {
+            Ok(answer) => writer.client.written_object(op, key, size, &answer)?,
+            Err(refused) => match self.find_completed(&refused, &parts, size).await {
+                Some(object) => object,
+                None => {
+                    let maybe_done = refused.maybe_done;
+                    let error = self.explain_refusal(refused, &parts, condition);
+                    return Err(error.after_attempt(maybe_done));
+                }
+            },
+        })
+    }
+
     /// Returns the error of a completion under `condition` that failed with `refused`.
     fn explain_refusal(
         &self,
@@ -305,56 +358,17 @@ impl Upload for S3Upload {
     }
 
     async fn complete(&self, size: u64, condition: &Condition) -> Result<Metadata, UfsError> {
-        let (writer, op, key) = (&self.writer, self.op, &*self.key);
-        let parts = self.parts.complete_list(size);
-        let parts = parts.map_err(|cause| self.error(ErrorKind::Invalid, cause))?;
-        if parts.is_empty() {
-            // S3 requires at least one part, so an empty object is written in one request.
-            let put = writer.put_object(op, key, Bytes::new(), &self.extra, condition);
-            let object = put.await?;
-            // The upload was begun before its size was known. Without this the store would keep it
-            // as unfinished.
-            self.abort().await?;
-            return Ok(object.into());
-        }
-        let mut request = self
-            .request(Method::POST)
-            .query("uploadId", self.id.as_str())
-            .header("content-type", "application/xml")
-            .body(completion_xml(&parts, writer.dialect).into());
-        request.conflict_ends = true;
-        let plain = request.clone();
-        let checks_conditions = writer.dialect == Dialect::Amazon
-            && !writer.missing.lacks(MissingFeature::UploadConditions);
-        let request = match checks_conditions {
-            true => writer.with_condition(request, condition).await?,
-            // Another writer may replace the object between this check and the completion.
-            false => {
-                writer.check_condition(op, key, condition).await?;
-                request
-            }
-        };
-        let mut sent = writer.send_conditional(request).await;
-        if let Err(refused) = &sent
-            && is_not_implemented(refused)
-            && *condition != Condition::Any
-        {
-            writer.learn(MissingFeature::UploadConditions);
-            writer.check_condition(op, key, condition).await?;
-            sent = writer.client.send(&plain).await;
-        }
-        let object = match sent {
-            Ok(answer) => writer.client.written_object(op, key, size, &answer)?,
-            Err(refused) => match self.find_completed(&refused, &parts, size).await {
-                Some(object) => object,
-                None => {
-                    let maybe_done = refused.maybe_done;
-                    let error = self.explain_refusal(refused, &parts, condition);
-                    return Err(error.after_attempt(maybe_done));
-                }
-            },
-        };
-        Ok(writer.as_stored(op, object).await)
+        let object = self.join_parts(size, condition).await?;
+        Ok(self.writer.as_stored(self.op, object).await)
+    }
+
+    async fn complete_undated(
+        &self,
+        size: u64,
+        condition: &Condition,
+    ) -> Result<Metadata, UfsError> {
+        let object = self.join_parts(size, condition).await?;
+        Ok(Metadata::file(object.size, object.version, None))
     }
 
     async fn abort(&self) -> Result<(), UfsError> {

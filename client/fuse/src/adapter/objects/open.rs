@@ -266,7 +266,7 @@ pub(in crate::adapter) async fn create(
     let (user, is_stored) = (attributes.uid, own_file.is_some());
     let created = match own_file {
         Some(attr) => mount.fs.open_made(&path, attr, began).await,
-        None => mount.fs.create(&path, attributes, exclusive).await,
+        None => (mount.fs.create_looked_up(&path, attributes, exclusive)).await,
     };
     let writer = created.map_err(|error| log_failure("create", &error))?;
     mount.note_entry_change(parent);

@@ -143,8 +143,10 @@ impl Draft {
                 let bytes = DraftBytes(&draft);
                 let place = (part.number, part.range.clone());
                 let staging = &draft.service.staging;
-                let sent = send_part(staging, &part.window, &*part.upload, place, &bytes).await;
-                draft.start_parts(draft.end_part(&part, sent));
+                let start_more = || draft.send_early();
+                let upload = &*part.upload;
+                let sent = send_part(staging, &part.window, upload, place, &bytes, start_more);
+                draft.start_parts(draft.end_part(&part, sent.await));
             });
         }
     }

@@ -253,10 +253,13 @@ impl Draft {
         changes.extend(self.lock_notes(&target.path));
         let is_wholly_new = self.state().is_wholly_new();
         let seen = metadata.seen(&target.path);
+        let mut is_dated = true;
         let sending = async {
             let has_edit = edit.is_some();
             match self.store(&target, seen, edit).await {
-                Ok(Some(Stored::Object(metadata))) => {
+                Ok(Some(Stored::Object(mut metadata))) => {
+                    is_dated = metadata.mtime.is_some();
+                    metadata.mtime.get_or_insert_with(|| self.state().modified);
                     let (attr, version) = self.open_stored(&target, metadata)?;
                     self.adopt_version(version).await;
                     Ok(Some(attr))
@@ -295,7 +298,14 @@ impl Draft {
                 self.service.staging.not_stored.supersede(&target.path);
             }
             self.service.note_written(&target, &attr);
-            metadata.cache_written(&target.path, attr, begun);
+            if is_dated {
+                metadata.cache_written(&target.path, attr, begun);
+            } else {
+                // Only a program that asks for the attributes waits for the store's time.
+                let (metadata, path) = (Arc::clone(metadata), target.path.clone());
+                let dating = async move { drop(metadata.look_up(&path).await) };
+                self.service.cluster.tasks.start(dating);
+            }
         }
         if was_unlinked || self.shows_former_file() {
             // A kernel has seen these writes go to another file than that of the path.

@@ -132,7 +132,8 @@ impl ChangeService {
         let size = source.size();
         let cut = PartLayout::with_parts_of(part_len, &target.abilities.parts, size);
         let sending = async {
-            let send = |part| send_part(&self.staging, &target.window, &*upload, part, source);
+            let send =
+                |part| send_part(&self.staging, &target.window, &*upload, part, source, || {});
             send_parts(
                 (0..).zip(cut.parts(size)),
                 parts_in(target.window.widest()),

@@ -28,6 +28,7 @@ pub(crate) trait FlushSource: UploadSource<Error = ClientError> {
 /// The version that a flush has made.
 #[derive(Debug)]
 pub(crate) enum Stored {
+    /// It may lack its time of modification.
     Object(Metadata),
     Patch(Patched),
 }
@@ -94,7 +95,15 @@ async fn complete(
         }
         // The part counts as failed until it is known to have arrived, also if this is cancelled.
         source.record_part(number, PartState::Failed);
-        send_part(staging, &target.window, upload, (number, range), source).await?;
+        send_part(
+            staging,
+            &target.window,
+            upload,
+            (number, range),
+            source,
+            || {},
+        )
+        .await?;
         source.record_part(number, PartState::Sent);
         Ok(())
     };
@@ -104,5 +113,5 @@ async fn complete(
         _ => PARALLEL_PARTS,
     };
     send_parts(parts.iter().cloned(), at_once, send).await?;
-    Ok(upload.complete(plan.size, &plan.condition).await?)
+    Ok(upload.complete_undated(plan.size, &plan.condition).await?)
 }
