@@ -214,6 +214,7 @@ mod tests {
         for widens in [true, false] {
             let failing = (0..128).map(|_| async {
                 let request = async {
+                    sleep(Duration::from_millis(1)).await;
                     if let Some(watch) = BodyWatch::current() {
                         watch.note_departure();
                     }
