@@ -14,6 +14,7 @@ use millpond_net::metrics::{BlockClientMetrics as PeerMetrics, Component};
 use millpond_net::quic;
 use millpond_net::tls::{KeyRequest, TlsIdentity};
 use millpond_proto::credentials::CredentialScope;
+use millpond_proto::store_kind::is_snapshot;
 use millpond_proto::{ErrorKind, MetadataOptions, MountId};
 use millpond_ufs::{UfsContext, UfsMetrics, UfsUri};
 use parking_lot::Mutex;
@@ -327,6 +328,11 @@ pub(crate) async fn standalone(
     let Some(used) = used else {
         return Ok(service);
     };
+    if is_snapshot(uri) {
+        // Opening it shows all that a listing would, and fetches no rows.
+        ufs.stat("").await?;
+        return Ok(service);
+    }
     let has_files = match millpond_ufs::probe(&*ufs).await {
         Err(error) if error.kind() == ErrorKind::Denied && used != "/" => {
             millpond_ufs::error::if_found(ufs.stat(used.trim_matches('/')).await)?;
