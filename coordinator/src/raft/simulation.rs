@@ -52,19 +52,19 @@ const SEEDS: u64 = 10;
 /// Time in which faults occur, in simulated time.
 const FAULTS_LAST: Duration = Duration::from_secs(7);
 
-/// Returns the seeds to test, from the environment variables.
-fn seeds() -> Vec<u64> {
+/// Returns the seeds that the environment variables name, or else the first `count`.
+fn seeds(count: u64) -> Vec<u64> {
     let number = |name: &str| std::env::var_os(name)?.to_str()?.parse().ok();
     match number("MILLPOND_TEST_SEED") {
         Some(seed) => vec![seed],
-        None => (0..number("MILLPOND_TEST_SEEDS").unwrap_or(SEEDS)).collect(),
+        None => (0..number("MILLPOND_TEST_SEEDS").unwrap_or(count)).collect(),
     }
 }
 
 #[test]
 fn invariants_hold_under_simulated_faults() {
     let at_once = std::thread::available_parallelism().map_or(2, usize::from);
-    for some in seeds().chunks(at_once) {
+    for some in seeds(SEEDS).chunks(at_once) {
         std::thread::scope(|scope| {
             for &seed in some {
                 // A panic message shows the name of its thread.

@@ -58,6 +58,14 @@ fn for_seeds(count: u64, test: impl AsyncFn(u64)) {
     }
 }
 
+/// Runs `test` with each of `cases`, and with the first seed or those that [`for_seeds`] takes from the environment.
+fn for_cases<T: Copy + std::fmt::Debug>(cases: &[T], test: impl AsyncFn(u64, T)) {
+    for &case in cases {
+        println!("case {case:?}");
+        for_seeds(1, async |seed| test(seed, case).await);
+    }
+}
+
 /// Runs `test` with `seed`, on a paused clock.
 fn with_seed<T>(seed: u64, test: impl AsyncFn(u64) -> T) -> T {
     println!("seed {seed}");

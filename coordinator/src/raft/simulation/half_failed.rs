@@ -12,6 +12,8 @@ use super::{in_simulated_time, seeds};
 use crate::engine::ClusterOp;
 use crate::raft::{Consensus, Unfit};
 
+use HalfFailure::{ClosedPort, HangingDisk, NoCallsOut};
+
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A failure after which a coordinator still runs.
@@ -24,57 +26,70 @@ enum HalfFailure {
 
 #[test]
 fn a_healthy_majority_serves_the_nodes_again() {
-    use HalfFailure::{ClosedPort, HangingDisk, NoCallsOut};
-    for seed in seeds() {
-        let failure = [ClosedPort, HangingDisk, NoCallsOut][seed as usize % 3];
-        let hits_leader = seed % 2 == 0;
-        let members = [3, 5][seed as usize / 6 % 2];
-        let (trip, sync) = [(0, 0), (300, 1000), (140, 450)][seed as usize / 12 % 3];
-        let case = format!("seed {seed}, {failure:?}");
-        in_simulated_time(async {
-            let group = start(members, seed, trip, sync).await;
-            let first = group.caught_up_leader().await;
-            let term = first.term();
-            let place = (group.place_of(first.id()) + usize::from(!hits_leader)) % members;
-            match failure {
-                ClosedPort => group.network.close_port(place),
-                HangingDisk => group.set_disk_hangs(place, true),
-                NoCallsOut => (0..members).for_each(|other| group.network.wall(place, other)),
+    for seed in seeds(1) {
+        for failure in [ClosedPort, HangingDisk, NoCallsOut] {
+            for (hits_leader, members) in [(true, 3), (true, 5), (false, 3), (false, 5)] {
+                for delays in [(0, 0), (300, 1000), (140, 450)] {
+                    check_case(seed, failure, hits_leader, members, delays);
+                }
             }
-            // Only a change shows that a disk hangs.
-            let changes =
-                matches!(failure, HangingDisk).then(|| first.propose(ClusterOp::AuditOnly));
-            let bound = Duration::from_millis(8000 + 4 * sync + 4 * trip);
-            tokio::select! {
-                () = async {
-                    futures::future::OptionFuture::from(changes).await;
-                    std::future::pending().await
-                } => {}
-                () = sleep(bound) => {}
-            }
-
-            for _ in 0..4 {
-                check_served(&group, place, &case).await;
-                sleep(2 * SECOND).await;
-            }
-            let failed = group.network.coordinator_at(place).unwrap();
-            let unfit = *failed.unfit().borrow();
-            match failure {
-                ClosedPort => assert_eq!(unfit, Some(Unfit::ShutOut), "{case}"),
-                HangingDisk => assert_eq!(unfit, Some(Unfit::Stuck), "{case}"),
-                // It still gets the log, so its view is current.
-                NoCallsOut => assert_eq!(unfit, None, "{case}"),
-            }
-            assert!(unfit.is_none() || failed.hears_other_leader(), "{case}");
-            assert!(hits_leader || first.term() == term, "{case}: an election");
-
-            group.heal().await;
-            sleep(20 * SECOND).await;
-            assert_eq!(*failed.unfit().borrow(), None, "{case}");
-            drop((first, failed));
-            group.stop().await;
-        });
+        }
     }
+}
+
+/// Lets one of `members` fail. A round trip takes `trip` milliseconds, and a sync of a disk `sync`.
+fn check_case(
+    seed: u64,
+    failure: HalfFailure,
+    hits_leader: bool,
+    members: usize,
+    (trip, sync): (u64, u64),
+) {
+    let case = format!(
+        "seed {seed}, {failure:?} of one of {members}, leader: {hits_leader}, trip: {trip}"
+    );
+    in_simulated_time(async {
+        let group = start(members, seed, trip, sync).await;
+        let first = group.caught_up_leader().await;
+        let term = first.term();
+        let place = (group.place_of(first.id()) + usize::from(!hits_leader)) % members;
+        match failure {
+            ClosedPort => group.network.close_port(place),
+            HangingDisk => group.set_disk_hangs(place, true),
+            NoCallsOut => (0..members).for_each(|other| group.network.wall(place, other)),
+        }
+        // Only a change shows that a disk hangs.
+        let changes = matches!(failure, HangingDisk).then(|| first.propose(ClusterOp::AuditOnly));
+        let bound = Duration::from_millis(8000 + 4 * sync + 4 * trip);
+        tokio::select! {
+            () = async {
+                futures::future::OptionFuture::from(changes).await;
+                std::future::pending().await
+            } => {}
+            () = sleep(bound) => {}
+        }
+
+        for _ in 0..4 {
+            check_served(&group, place, &case).await;
+            sleep(2 * SECOND).await;
+        }
+        let failed = group.network.coordinator_at(place).unwrap();
+        let unfit = *failed.unfit().borrow();
+        match failure {
+            ClosedPort => assert_eq!(unfit, Some(Unfit::ShutOut), "{case}"),
+            HangingDisk => assert_eq!(unfit, Some(Unfit::Stuck), "{case}"),
+            // It still gets the log, so its view is current.
+            NoCallsOut => assert_eq!(unfit, None, "{case}"),
+        }
+        assert!(unfit.is_none() || failed.hears_other_leader(), "{case}");
+        assert!(hits_leader || first.term() == term, "{case}: an election");
+
+        group.heal().await;
+        sleep(20 * SECOND).await;
+        assert_eq!(*failed.unfit().borrow(), None, "{case}");
+        drop((first, failed));
+        group.stop().await;
+    });
 }
 
 /// Checks that only one coordinator answers as the leader, that it is not the one at `failed`, that

@@ -23,13 +23,19 @@ pub(super) async fn start(members: usize, seed: u64, trip: u64, sync: u64) -> Si
     group
 }
 
+/// Returns each seed with each size of a group, and with each pair of delays that [`start`] takes.
+fn cases() -> impl Iterator<Item = (u64, usize, (u64, u64))> {
+    let delays = [(300, 1000), (0, 1000), (300, 0), (140, 450), (0, 0)];
+    let groups = seeds(1).into_iter().flat_map(|seed| [(seed, 3), (seed, 5)]);
+    let cases = groups.flat_map(move |(seed, members)| delays.map(|it| (seed, members, it)));
+    cases.inspect(|case| println!("seed, members and delays: {case:?}"))
+}
+
 #[test]
 fn a_slow_group_keeps_its_leader_and_replaces_it_within_the_lease_of_locks() {
-    for seed in seeds() {
-        let (trip, sync) =
-            [(300, 1000), (0, 1000), (300, 0), (140, 450), (0, 0)][seed as usize % 5];
+    for (seed, members, (trip, sync)) in cases() {
         in_simulated_time(async {
-            let group = start([3, 5][seed as usize % 2], seed, trip, sync).await;
+            let group = start(members, seed, trip, sync).await;
             let leader = group.caught_up_leader().await;
             let term = leader.term();
             for _ in 0..3 {
@@ -160,13 +166,12 @@ fn a_candidate_that_wins_just_as_its_time_is_up_asks_for_no_further_term() {
 
 #[test]
 fn a_busy_and_slow_group_hands_its_lead_to_any_member_within_the_lease_of_locks() {
-    for seed in seeds() {
-        let (trip, sync) =
-            [(300, 1000), (0, 1000), (300, 0), (140, 450), (0, 0)][seed as usize % 5];
+    let with_follower = |case| [(case, 1), (case, 2)];
+    for ((seed, members, (trip, sync)), follower) in cases().flat_map(with_follower) {
         in_simulated_time(async {
-            let group = start([3, 5][seed as usize % 2], seed, trip, sync).await;
+            let group = start(members, seed, trip, sync).await;
             let leader = group.caught_up_leader().await;
-            let place = (group.place_of(leader.id()) + 1 + seed as usize / 10 % 2) % group.len();
+            let place = (group.place_of(leader.id()) + follower) % group.len();
             let next = group.network.coordinator_at(place).unwrap();
             let election = async {
                 let began = Instant::now();

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::store::{Entry, Tree, Trouble, read_tree};
 use super::world::{StoreKind, World};
-use super::{for_seeds, with_seed};
+use super::{for_cases, for_seeds, with_seed};
 
 /// The files of a checkpoint with their lengths, in the order in which they are saved.
 const FILES: [(&str, usize); 3] = [("model", 16_384), ("optimizer", 8192), ("DONE", 4096)];
@@ -175,8 +175,8 @@ fn saves_beside_a_refused_file_fail_until_it_is_removed_and_others_go_on() {
 
 #[test]
 fn a_job_with_top_level_checkpoints_learns_of_the_second_refusal_and_others_go_on() {
-    for_seeds(2, async |seed| {
-        let (world, job) = Job::start(seed, "step-", seed % 2 == 0).await;
+    for_cases(&[true, false], async |seed, renames| {
+        let (world, job) = Job::start(seed, "step-", renames).await;
         world.store.set_trouble(Trouble::Largest(10_000));
         for step in [3, 4] {
             job.save(step).await.unwrap();
@@ -249,8 +249,8 @@ fn a_refusal_counts_also_if_the_rename_of_its_checkpoint_waits_behind_the_first_
 #[test]
 #[ignore = "long"]
 fn a_neighbour_of_two_refused_jobs_goes_on_also_while_the_store_is_down() {
-    for_seeds(2, async |seed| {
-        let (world, job) = Job::start(seed, "team3/step-", seed % 2 == 0).await;
+    for_cases(&[true, false], async |seed, renames| {
+        let (world, job) = Job::start(seed, "team3/step-", renames).await;
         world.store.set_trouble(Trouble::Largest(FILES[0].1));
         for path in ["team1/large", "team2/large"] {
             write(&*job.host, path, SIZE).await.unwrap();
@@ -299,9 +299,9 @@ fn a_checkpoint_that_replaces_another_is_not_mixed_with_it_after_a_refusal() {
 
 #[test]
 fn saving_goes_on_while_the_store_fails_or_refuses_everything() {
-    for_seeds(2, async |seed| {
+    let kinds = [ErrorKind::Denied, ErrorKind::Unavailable];
+    for_cases(&kinds, async |seed, kind| {
         let (world, job) = Job::start(seed, "run/step-", true).await;
-        let kind = [ErrorKind::Denied, ErrorKind::Unavailable][seed as usize % 2];
         world.store.set_trouble(Trouble::Failing(kind));
         for step in 3..6 {
             job.save(step).await.unwrap();
@@ -315,13 +315,13 @@ fn saving_goes_on_while_the_store_fails_or_refuses_everything() {
 
 #[test]
 fn a_rotation_goes_on_in_a_store_with_room_for_no_further_checkpoint() {
-    for_seeds(2, async |seed| {
+    for_cases(&[0, 30], async |seed, pause| {
         let (world, job) = Job::start(seed, "run/step-", false).await;
         world.store.set_trouble(Trouble::Quota(2 * SIZE + 100));
         for step in 3..6 {
             job.save(step).await.unwrap();
             job.remove(step - 2).await;
-            sleep(Duration::from_secs(30 * (seed % 2))).await;
+            sleep(Duration::from_secs(pause)).await;
         }
         sleep(SETTLE).await;
         assert_eq!(whole(&world.stored().await), ["run/step-4", "run/step-5"]);

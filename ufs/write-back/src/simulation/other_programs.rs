@@ -9,9 +9,9 @@ use millpond_ufs::ufs::entries_if_any;
 use millpond_ufs::{Attributes, Condition, Ufs};
 use tokio::time::sleep;
 
-use super::for_seeds;
 use super::store::{Entry, Trouble};
 use super::world::{StoreKind, World};
+use super::{for_cases, for_seeds};
 
 const DOWN: Trouble = Trouble::Failing(ErrorKind::Unavailable);
 
@@ -57,11 +57,11 @@ fn a_slow_store_is_waited_for_and_a_silent_one_is_not() {
 
 #[test]
 fn what_one_host_has_seen_stays_for_all_in_an_outage() {
-    for_seeds(2, async |seed| {
+    for_cases(&[true, false], async |seed, lists| {
         let (world, host) = start(seed).await;
-        match seed % 2 {
-            0 => drop(names(&*host).await),
-            _ => drop(host.stat("run/theirs").await.unwrap()),
+        match lists {
+            true => drop(names(&*host).await),
+            false => drop(host.stat("run/theirs").await.unwrap()),
         }
         sleep(Duration::from_secs(1)).await;
         world.store.set_trouble(DOWN);
