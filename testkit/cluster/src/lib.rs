@@ -24,7 +24,7 @@ use std::time::Duration;
 pub use binaries::{AS_MILLPOND, Binaries, declare_millpond_mode, own_program};
 pub use cluster::Cluster;
 pub use coordinators::{CoordinatorGroup, CoordinatorPlace, free_addrs, in_network_namespace};
-pub use memory::{peak_rss, rss};
+pub use memory::{peak_rss, resident_code, rss};
 pub use metrics::{ScrapedMetrics, http_get};
 pub use mount::{MountProcess, READ_ONLY, option_flags};
 pub use mount_table::{is_mounted, unmount_lazily};

@@ -18,6 +18,14 @@ pub fn rss(pid: u32) -> Result<u64> {
     status_field(pid, "VmRSS:")
 }
 
+/// Returns the part of [`rss`] that is mapped from files, which is mostly the program (`RssFile`).
+///
+/// # Errors
+/// If there is no such process.
+pub fn resident_code(pid: u32) -> Result<u64> {
+    status_field(pid, "RssFile:")
+}
+
 /// Returns the bytes that the line `field` of `/proc/PID/status` states.
 fn status_field(pid: u32, field: &str) -> Result<u64> {
     let path = format!("/proc/{pid}/status");

@@ -34,8 +34,8 @@ async fn main() -> io::Result<()> {
         let seen = s3.counters();
         s3.reset_counters();
         println!(
-            "requests={} gets={} heads={} lists={} writes={}",
-            seen.requests, seen.gets, seen.heads, seen.lists, seen.writes,
+            "requests={} gets={} heads={} lists={} writes={} get_bytes={}",
+            seen.requests, seen.gets, seen.heads, seen.lists, seen.writes, seen.get_bytes,
         );
     }
     Ok(())

@@ -1,9 +1,9 @@
 //! Memory limits hold for any amount of data that is read.
 //!
-//! The test reads four times the limit. `MILLPOND_TEST_MEMORY_GIB=8` makes it read more.
+//! The test reads four times what mount and node can cache together. `MILLPOND_TEST_MEMORY_GIB=8` makes it read more.
 
 use millpond_s3_fixture::S3Fixture;
-use millpond_test_cluster::{ClusterSpec, UniformCluster, peak_rss, rss};
+use millpond_test_cluster::{ClusterSpec, UniformCluster, peak_rss, resident_code, rss};
 
 use crate::cli::support::mount_fixture::can_mount;
 use crate::cli::support::mounted_cluster::MountedCluster;
@@ -17,6 +17,8 @@ const DISK: u64 = 2 * LIMIT;
 /// Memory in bytes that a mount and a node may use in addition to their limit, as documented in `docs/operate/sizing.md`.
 const MOUNT_BEYOND: u64 = 64 * MIB;
 const NODE_BEYOND: u64 = 96 * MIB;
+/// The resident code of an optimised mount or node at work, in bytes.
+const SHIPPED_CODE: u64 = 36 * MIB;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
@@ -26,7 +28,7 @@ async fn reading_much_more_than_fits_keeps_mount_and_node_under_their_limits() {
     }
     let s3 = S3Fixture::start().await;
     let gib = std::env::var_os("MILLPOND_TEST_MEMORY_GIB");
-    let size = gib.map_or(4 * LIMIT, |gib| {
+    let size = gib.map_or(4 * (2 * LIMIT + DISK), |gib| {
         gib.to_str().unwrap().parse::<u64>().unwrap() << 30
     });
     let tree = Tree::uniform(8, size / 8);
@@ -56,7 +58,10 @@ async fn reading_much_more_than_fits_keeps_mount_and_node_under_their_limits() {
         ("mount", cluster.mount(0).process().pid(), MOUNT_BEYOND),
         ("node", cluster.node(0).pid(), NODE_BEYOND),
     ] {
-        let peak = peak_rss(pid).unwrap();
+        // The limits leave room for the code of a shipped program, not for that of a debug build.
+        let is_debug = std::env::var_os("MILLPOND_BIN_DIR").is_none();
+        let more_code = resident_code(pid).unwrap().saturating_sub(SHIPPED_CODE);
+        let peak = peak_rss(pid).unwrap() - if is_debug { more_code } else { 0 };
         println!("{name}: peak {} MiB of {} MiB", peak / MIB, LIMIT / MIB);
         assert!(
             peak <= LIMIT + beyond,
@@ -70,7 +75,7 @@ async fn reading_much_more_than_fits_keeps_mount_and_node_under_their_limits() {
     let used = disk_use(&blocks);
     println!("node: {} MiB of {} MiB on disk", used / MIB, DISK / MIB);
     assert!(
-        used > 0 && used <= DISK,
+        used > DISK / 2 && used <= DISK,
         "{used} bytes in {}",
         blocks.display()
     );

@@ -29,14 +29,19 @@ fn start(host: &mut Host, home: &Path, name: &str, script: &str) {
     wait_ready(&log).unwrap();
 }
 
-/// Returns how many objects the store has sent since the last call.
+/// Returns how many objects the store has sent since it last printed its counters.
 fn gets(host: &Host, home: &Path) -> u64 {
+    counter(host, home, "gets=")
+}
+
+/// Has the store print and reset its counters, and returns the one that begins with `name`.
+fn counter(host: &Host, home: &Path, name: &str) -> u64 {
     let lines = || std::fs::read_to_string(home.join("store")).unwrap();
     let before = lines().lines().count();
     host.succeeds("pkill -USR1 millpond-s3-fix");
     let line = wait_for(COUNTED, || lines().lines().nth(before).map(str::to_owned)).unwrap();
-    let gets = line.split(' ').find_map(|word| word.strip_prefix("gets="));
-    gets.unwrap().parse().unwrap()
+    let count = line.split(' ').find_map(|word| word.strip_prefix(name));
+    count.unwrap().parse().unwrap()
 }
 
 #[test]
@@ -113,6 +118,7 @@ fn the_disks_of_release_0_6_open_with_all_blocks_and_pins() {
     start(&mut host, home, "coordinator", coordinator);
     host.succeeds("millpond fs cp -r file:///var/lib/millpond/files /data/files");
     host.succeeds("millpond mounts update /data --option metadata_ttl=1h");
+    gets(&host, home);
     let node = "cd /var/lib/millpond && cache-node --join localhost --data-dir cache-node \
                 --disk first --disk second --disk-capacity 256MiB --memory 64MiB";
     start(&mut host, home, "node", node);
@@ -126,8 +132,10 @@ fn the_disks_of_release_0_6_open_with_all_blocks_and_pins() {
         let report = report.expect("the node has lost blocks");
         assert_eq!(report[0]["pinned_bytes"], pinned_bytes, "{report}");
     }
-    // A count of GETs would not do: a reader also asks the store when a node is late.
     host.succeeds("millpond load /data/files --metadata-only --wait");
+    let fetched = counter(&host, home, "get_bytes=");
+    assert_eq!(fetched, 0, "the node has fetched blocks again");
+    // A reader also asks the store when a node is late, so only a read without one shows what the node has.
     host.succeeds("pkill millpond-s3-fix; while pgrep millpond-s3-fix; do sleep 0.1; done");
     host.succeeds("millpond fs cp -r /data/files ./read && diff -r read /var/lib/millpond/files");
 }
