@@ -9,6 +9,7 @@
 //! | `advice` | the sentence for the slowest hop |
 
 mod advice;
+mod counters;
 mod cpu_time;
 mod observation;
 mod read_ahead;
@@ -101,6 +102,7 @@ pub(crate) async fn run(args: ExplainArgs) -> anyhow::Result<()> {
         && let Some((status, usage)) = cluster_reports(&cluster).await
     {
         look_ups = LookUps::at(&path, &status.view.mounts, &usage);
+        observed.has_other_nodes = status.view.serving().count() > 1;
         for NodeStatus { node, stats, .. } in status.nodes {
             observed.blame_starved_node(node, stats.stalled_permille.min(1000) as f64 / 1000.0);
             if stats.disks_not_read > 0 {

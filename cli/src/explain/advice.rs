@@ -1,4 +1,4 @@
-//! The advice: one sentence that says what to change, and one about the price of look-ups.
+//! The advice: one sentence that says what to change, and one about the price of lookups.
 
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::usage::UsageTables;
@@ -19,7 +19,7 @@ const QUICK_RATE: f64 = 500e6;
 /// A client that wants so many processors is limited by them: the task of its QUIC connection never rests.
 const BUSY_CPUS: f64 = 1.0;
 
-/// The look-ups of the mount that was read.
+/// The lookups of the mount that was read.
 #[derive(Debug)]
 pub(super) enum LookUps {
     /// No cluster has told its options.
@@ -72,6 +72,12 @@ fn sentence(observed: &Observation, hop: Hop, slow_look_ups: Option<&LookUps>) -
     let is_most = |part: f64| part > observed.at(hop) / 2.0;
     let node = observed.slowest_node(hop);
     let mean_read = observed.bytes / observed.reads.max(1);
+    let or_cordon = |node| match observed.has_other_nodes {
+        true => {
+            format!(", or move its blocks to the other nodes with `millpond node cordon {node}`")
+        }
+        false => String::new(),
+    };
     let (place, change) = match (hop, node) {
         (Hop::Kernel, _) if observed.reads > 0 && mean_read < SMALL_READ => (
             format!("in the kernel, for reads of {} each", human(mean_read)),
@@ -81,18 +87,19 @@ fn sentence(observed: &Observation, hop: Hop, slow_look_ups: Option<&LookUps>) -
         (Hop::Mount, _) if is_most(observed.mount_disk) => ("in the mount's disk cache".to_owned(), "put --cache-dir on a faster disk, or mount without it".to_owned()),
         (Hop::Mount, _) if is_most(observed.mount_memory) => ("in the mount, waiting for memory".to_owned(), "raise its --memory-limit".to_owned()),
         (Hop::Mount, _) => ("in the mount".to_owned(), "give its process more processor time, by a higher CPU limit or fewer busy programs on this host".to_owned()),
-        (Hop::Network, Some(node)) => (format!("on the network to {node}"), format!("check that link with `millpond doctor`, and meanwhile run `millpond node cordon {node}`")),
+        (Hop::Network, _) if observed.uses_own_node && !observed.has_other_nodes => ("on the way from the cache node on this host".to_owned(), "give this host more processor time".to_owned()),
+        (Hop::Network, Some(node)) => (format!("on the network to {node}"), format!("check that link with `millpond doctor`{}", or_cordon(node))),
         (Hop::Network, None) => ("on the network to the cache nodes".to_owned(), "run `millpond doctor`, and mount with a --cache-dir".to_owned()),
-        (Hop::NodeMemory, Some(node)) => (format!("in the node memory and processor of {node}"), format!("give it more processor time, or run `millpond node cordon {node}`")),
+        (Hop::NodeMemory, Some(node)) => (format!("in the node memory and processor of {node}"), format!("give it more processor time{}", or_cordon(node))),
         (Hop::NodeMemory, None) => ("in node memory and on the nodes' processors".to_owned(), "give the nodes more processor time, or add nodes".to_owned()),
         (Hop::NodeDisk, Some(node)) if observed.nodes_with_all_in_memory.contains(&node) => (
             format!("on the cache files of {node}, which are read through the page cache although its memory has the data too"),
             "give that host more processor time or free memory".to_owned(),
         ),
-        (Hop::NodeDisk, Some(node)) => (format!("on the node disk of {node}"), format!("check that disk; if the cluster has other nodes, `millpond node cordon {node}` moves its blocks to them")),
+        (Hop::NodeDisk, Some(node)) => (format!("on the node disk of {node}"), format!("check that disk{}", or_cordon(node))),
         (Hop::NodeDisk, None) => ("on node disks".to_owned(), "give the nodes faster or more disks, or more --memory".to_owned()),
         (Hop::Store, _) if slow_look_ups.is_some() => (
-            "at the store, for look-ups and listings".to_owned(),
+            "at the store, for lookups and listings".to_owned(),
             match slow_look_ups {
                 Some(LookUps::Brief { remedy, .. }) => remedy.clone(),
                 Some(LookUps::Lasting) => "run `millpond load` on the data, or with --metadata-only on its names, before it is read".to_owned(),
@@ -116,7 +123,8 @@ fn sentence(observed: &Observation, hop: Hop, slow_look_ups: Option<&LookUps>) -
         Hop::Network | Hop::NodeDisk => observed.wanted_cpus >= BUSY_CPUS,
         Hop::Kernel | Hop::Store | Hop::RateLimits => false,
     };
-    let takes_quic = observed.transports.iter().any(|it| it.could_take_tcp());
+    let takes_quic =
+        !observed.uses_own_node && observed.transports.iter().any(|it| it.could_take_tcp());
     let change = match hop {
         _ if lacks_cpu && takes_quic && mean_read >= SMALL_READ && !observed.is_local() => {
             "processor time limits them, so mount with `--transport tcp`, which takes less of it than QUIC".to_owned()
@@ -190,6 +198,32 @@ mod tests {
     }
 
     #[test]
+    fn the_only_node_on_this_host_needs_no_other_transport_and_no_cordon() {
+        let mut after = ClientStats::default();
+        (after.read_bytes.peer, after.peer_bytes) = (100 << 20, 100 << 20);
+        let times = &mut after.times;
+        (times.waited_us, times.data.network_us) = (3_000_000, 1_000_000);
+        (times.data.node_memory_us, times.data.node_disk_us) = (1_000_000, 1_000_000);
+        times.nodes.insert(NodeId(1), times.data);
+        let mut observed =
+            Observation::of_client(&ClientStats::default(), &after, Duration::from_secs(3));
+        (observed.reads, observed.wanted_cpus) = (100, 1.2);
+        let node = ("node-1".into(), "quic".into(), String::new());
+        observed.transports = NodeTransport::group([node].into_iter());
+        for (own_mib, names_tcp) in [(88, false), (12, true)] {
+            observed.note_own_host(own_mib << 20);
+            for hop in [Hop::Network, Hop::NodeMemory, Hop::NodeDisk] {
+                let advice = sentence(&observed, hop, None);
+                assert_eq!(advice.contains("--transport tcp"), names_tcp, "{advice}");
+                assert!(
+                    !advice.contains("cordon") && !advice.contains("link"),
+                    "{advice}"
+                );
+            }
+        }
+    }
+
+    #[test]
     fn a_node_with_all_blocks_in_memory_is_not_to_be_cordoned_for_its_disk() {
         let mut after = ClientStats::default();
         after.times.waited_us = 1_000_000;
@@ -197,6 +231,7 @@ mod tests {
         after.times.nodes.insert(NodeId(1), after.times.data);
         let mut observed =
             Observation::of_client(&ClientStats::default(), &after, Duration::from_secs(1));
+        observed.has_other_nodes = true;
         assert!(sentence(&observed, Hop::NodeDisk, None).contains("cordon node-1"));
         observed.nodes_with_all_in_memory.push(NodeId(1));
         let advice = sentence(&observed, Hop::NodeDisk, None);

@@ -41,6 +41,12 @@ pub(super) struct Observation {
     pub(super) reads: u64,
     /// The bytes that did not come from the caches of this host.
     remote_bytes: u64,
+    /// The bytes that were fetched from cache nodes.
+    node_bytes: u64,
+    /// True if most of those came from a node on this host, without the network.
+    pub(super) uses_own_node: bool,
+    /// True if the cluster is known to have a node that could take the blocks of another.
+    pub(super) has_other_nodes: bool,
     seconds: Seconds,
     by_node: BTreeMap<NodeId, Seconds>,
     /// The part of the time at the store that was for look-ups and listings.
@@ -90,6 +96,7 @@ impl Observation {
                 .total()
                 .saturating_sub(before.read_bytes.total()),
             remote_bytes: remote(after).saturating_sub(remote(before)),
+            node_bytes: after.peer_bytes.saturating_sub(before.peer_bytes),
             seconds: hops,
             by_node: by_node.collect(),
             unreachable: after.unreachable_nodes.clone(),
@@ -108,6 +115,11 @@ impl Observation {
             ) * data_scale,
             ..Self::default()
         }
+    }
+
+    /// Notes that nodes on this host have given `bytes` without the network.
+    pub(super) const fn note_own_host(&mut self, bytes: u64) {
+        self.uses_own_node = bytes > self.node_bytes / 2;
     }
 
     /// Adds time in the kernel.
@@ -175,6 +187,7 @@ impl Observation {
             self.transports.clone_from(&remote.transports);
         }
         self.wanted_cpus = remote.wanted_cpus;
+        self.uses_own_node = remote.uses_own_node;
     }
 
     /// Returns the seconds at `hop`.

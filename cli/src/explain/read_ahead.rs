@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::local_mount::LocalMount;
+use super::counters::Counters;
 use crate::output::human;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -14,17 +14,11 @@ pub(super) struct ReadAheadUse {
 }
 
 impl ReadAheadUse {
-    /// Returns the counts since `mount` has started; `None` if it is of a release without them.
-    pub(super) fn of_mount(mount: &LocalMount) -> Option<Self> {
-        let metrics = mount.metrics().ok()?;
-        let counter = |name: &str| {
-            let prefix = format!("millpond_client_{name}_total");
-            let line = metrics.lines().find(|line| line.starts_with(&prefix))?;
-            line.rsplit(' ').next()?.parse().ok()
-        };
+    /// Returns the counts since the mount has started; `None` if it is of a release without them.
+    pub(super) fn of_mount(counters: &Counters) -> Option<Self> {
         Some(Self {
-            fetched_bytes: counter("readahead_bytes")?,
-            used_bytes: counter("readahead_used_bytes")?,
+            fetched_bytes: counters.get("readahead_bytes_total")?,
+            used_bytes: counters.get("readahead_used_bytes_total")?,
         })
     }
 

@@ -56,6 +56,7 @@ async fn read_sample(
     );
     (observed.elapsed, observed.reads) = (elapsed, reads);
     observed.wanted_cpus = cpu_time::wanted_since(std::process::id(), cpu_before, elapsed);
+    observed.note_own_host(fs.bytes_from_own_host());
     observed.transports = NodeTransport::of_client(fs);
     Ok(observed)
 }

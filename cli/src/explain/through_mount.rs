@@ -16,6 +16,7 @@ use anyhow::Context as _;
 use millpond_fuse::control::{DIRECTORY, Stats};
 use rand::seq::SliceRandom as _;
 
+use super::counters::Counters;
 use super::observation::Observation;
 use super::read_ahead::ReadAheadUse;
 use super::{SAMPLE_BYTES, SAMPLE_FILE_BYTES, SAMPLE_FILES, SAMPLE_READ, cpu_time};
@@ -81,7 +82,7 @@ fn measure(
         File::open(mount.dir().join(DIRECTORY))?,
         AtomicBool::new(false),
     );
-    let ahead_before = ReadAheadUse::of_mount(mount);
+    let counted_before = Counters::of_mount(mount);
     let process = mount.config()?.process;
     let cpu_before = cpu_time::of_process(process);
     let started = Instant::now();
@@ -115,7 +116,15 @@ fn measure(
     let mut observed = Observation::of_client(&before.client, &after.client, busy);
     (observed.elapsed, observed.reads) = (elapsed, growth("read").0);
     observed.wanted_cpus = wanted_cpus;
-    observed.read_ahead = ahead_before.and_then(|it| ReadAheadUse::of_mount(mount)?.since(it));
+    let counted = Counters::of_mount(mount);
+    observed.read_ahead = ReadAheadUse::of_mount(&counted_before)
+        .and_then(|before| ReadAheadUse::of_mount(&counted)?.since(before));
+    let own_host_before = counted_before.bytes_from_own_host();
+    observed.note_own_host(
+        counted
+            .bytes_from_own_host()
+            .saturating_sub(own_host_before),
+    );
     let config = mount.config()?;
     observed.is_standalone = config.cluster.is_none();
     observed.transports = NodeTransport::of_mount(&config);

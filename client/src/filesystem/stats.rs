@@ -183,6 +183,12 @@ impl FileSystem {
         (self.services.cluster.peers.as_ref()?.client).transport_to(node)
     }
 
+    /// Returns the bytes that cache nodes on this host have given without the network.
+    pub fn bytes_from_own_host(&self) -> u64 {
+        let peers = self.services.cluster.peers.as_ref();
+        peers.map_or(0, |peers| peers.client.bytes_from_own_host())
+    }
+
     /// Returns the bytes handed to readers so far, by where they came from.
     pub fn sources(&self) -> SourceBytes {
         self.services.cluster.metrics.sources()

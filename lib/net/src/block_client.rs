@@ -376,6 +376,11 @@ impl BlockClient {
         state?.transport(&self.shared.config)
     }
 
+    /// Returns the bytes that have come through the Unix sockets of nodes on this host, or from their files.
+    pub fn bytes_from_own_host(&self) -> u64 {
+        self.shared.metrics.bytes_from_own_host()
+    }
+
     /// Reports whether `node` is paused after a failure, so that a request would fail at once.
     pub fn is_down(&self, node: NodeId) -> bool {
         let state = self.shared.known_peer(node);

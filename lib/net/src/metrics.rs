@@ -74,6 +74,13 @@ impl BlockClientMetrics {
             .inc_by(bytes);
     }
 
+    /// Returns the bytes that came from nodes on this host, and so took no transport of the network.
+    pub(crate) fn bytes_from_own_host(&self) -> u64 {
+        let bytes = |transport| Some(self.read_bytes.get(&TransportLabels { transport })?.get());
+        let own = [DataTransport::Socket, DataTransport::Descriptor];
+        own.into_iter().filter_map(bytes).sum()
+    }
+
     /// Counts a failure on the Unix socket of a node.
     pub(crate) fn local_failed(&self, reason: LocalFailure) {
         self.local_failures
