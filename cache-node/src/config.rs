@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use millpond_net::address::all_addresses;
 use millpond_net::block_client::Transport;
 use millpond_net::block_server::ServerLimits;
 use millpond_net::tcp::Encryption;
-use millpond_process::config::{ENV_PREFIX, load, peek};
+use millpond_process::config::{ENV_PREFIX, load, load_with_more, peek};
 use millpond_process::limits::{default_memory, this_host};
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::memory::SystemMemory;
@@ -97,8 +97,9 @@ millpond_process::settings! {
     /// Allow unencrypted --admin and --s3-listen addresses that other hosts can reach
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_plaintext: Option<bool> => bool = false,
-    /// Memory for cached data [default: 1/4 of the host's memory up to 8GiB, or 1/64]
+    /// Memory for cached data [default: 1/4 of the host's memory, less on large hosts]
     ///
+    /// The default stops at 8GiB, until 1/64 of the host's memory is more than that.
     /// Blocks that are being loaded or sent count too. The process uses up to 96MiB more for
     /// everything else. In a container or another cgroup, the default follows the cgroup's limits.
     /// More memory allows more requests at a time.
@@ -117,10 +118,11 @@ millpond_process::settings! {
     /// --local-socket). Turning this flag on or off empties the disk cache.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     encrypt_disks: Option<bool> => bool = false,
-    /// Read rate of the daily check of the disk cache, in bytes per second; 0 turns it off
+    /// Read rate of the check of the disk cache, in bytes per second; 0 turns it off
     /// [default: 16MiB]
     ///
-    /// Once a day, the node reads all blocks of its disk cache and removes damaged ones.
+    /// The node reads all blocks of its disk cache and removes damaged ones. A check begins once a
+    /// day, if the last one has ended.
     #[arg(long, value_name = "SIZE")]
     scrub_rate: Option<Size> => Size = DEFAULT_SCRUB_RATE,
     /// Serve clients on this host through a Unix socket: auto or off [default: auto]
@@ -229,17 +231,53 @@ pub struct NodeCommand {
     /// Percentage of each disk that the cache leaves free, from 0 to 90 [default: none]
     ///
     /// The node evicts blocks when other programs need the space. Without --disk-capacity, the
-    /// cache takes all other free space. The --config file has no key for it.
+    /// cache takes all other free space.
     #[arg(long, value_name = "PERCENT", env = "MILLPOND_DISK_RESERVE")]
-    #[arg(value_parser = clap::value_parser!(u8).range(0..=90))]
+    #[arg(value_parser = parse_reserve)]
     pub(crate) disk_reserve: Option<u8>,
 }
 
+/// The keys of the flags that only [`NodeCommand`] has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct LaterSettings {
+    #[serde(default, deserialize_with = "reserve_in_file")]
+    pub(crate) disk_reserve: Option<u8>,
+}
+
+/// Parses a percentage for `disk_reserve`, with or without its sign.
+fn parse_reserve(text: &str) -> Result<u8, String> {
+    let percent = text.trim_end_matches('%').trim().parse().ok();
+    let percent = percent.filter(|percent| *percent <= 90);
+    percent.ok_or_else(|| format!("{text} is not a whole percentage from 0 to 90, such as 20"))
+}
+
+/// Reads `disk_reserve` as a number or as text.
+fn reserve_in_file<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<u8>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a percentage, such as 20")]
+    enum Written {
+        Number(i64),
+        Text(String),
+    }
+    let percent = Option::deserialize(from)?.map(|written| match written {
+        Written::Number(number) => parse_reserve(&number.to_string()),
+        Written::Text(text) => parse_reserve(&text),
+    });
+    percent.transpose().map_err(serde::de::Error::custom)
+}
+
 impl NodeCommand {
+    /// Combines the flags with the environment and the configuration file.
+    pub(crate) fn settings(&self) -> Result<(NodeSettings, LaterSettings), ConfigError> {
+        let (settings, file): (_, LaterSettings) =
+            load_with_more(self.args.config.as_deref(), ENV_PREFIX, &self.args)?;
+        let disk_reserve = self.disk_reserve.or(file.disk_reserve);
+        Ok((settings, LaterSettings { disk_reserve }))
+    }
+
     /// Returns the node's memory, if the settings can be read ahead of the command.
     pub fn memory(&self) -> Option<Size> {
-        let args = &self.args;
-        let settings = peek(args.config.as_deref(), || NodeSettings::load(args))?;
+        let (settings, _) = peek(self.args.config.as_deref(), || self.settings())?;
         Some(settings.memory.unwrap_or_else(|| default_memory().node))
     }
 }
@@ -648,6 +686,37 @@ mod tests {
             ..NodeArgs::default()
         };
         assert_eq!(NodeSettings::load(&args).unwrap(), NodeSettings::default());
+    }
+
+    #[test]
+    fn the_reserve_comes_from_the_flag_or_else_from_the_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let reserve = |text: &str, disk_reserve| {
+            std::fs::write(file.path(), text).unwrap();
+            let args = NodeArgs {
+                config: Some(file.path().to_owned()),
+                ..NodeArgs::default()
+            };
+            let loaded = NodeCommand { args, disk_reserve }.settings();
+            loaded
+                .map(|it| it.1.disk_reserve)
+                .map_err(|it| it.to_string())
+        };
+        assert_eq!(reserve("zone = 'a'", None), Ok(None));
+        assert_eq!(reserve("zone = 'a'\nDisk_Reserve = 20", None), Ok(Some(20)));
+        assert_eq!(reserve("disk_reserve = '20 %'", None), Ok(Some(20)));
+        assert_eq!(reserve("disk_reserve = 20", Some(0)), Ok(Some(0)));
+        for (text, cause) in [
+            ("disk_reserve = 91", "from 0 to 90"),
+            ("disk_reserve = 0.2", "such as 20"),
+            ("disk_reserv = 20", "`disk_reserve`?"),
+        ] {
+            let error = reserve(text, None).unwrap_err();
+            assert!(
+                error.contains(cause) && error.contains("disk_reserve"),
+                "{error}"
+            );
+        }
     }
 
     #[test]

@@ -72,6 +72,7 @@ use std::io::Write;
 use std::net::SocketAddr;
 
 use futures::future::BoxFuture;
+use millpond_process::config::to_toml;
 use millpond_process::ready::address_or_none;
 
 /// Runs the `cache-node` command: reads the settings and runs a node until SIGINT or SIGTERM.
@@ -91,17 +92,16 @@ pub fn run_with_args(args: NodeArgs) -> BoxFuture<'static, anyhow::Result<()>> {
 /// Like [`run_with_args`].
 #[doc(hidden)]
 pub fn run_command(command: NodeCommand) -> BoxFuture<'static, anyhow::Result<()>> {
-    let NodeCommand { args, disk_reserve } = command;
     millpond_process::memory::allow_beyond_limit(memory::BESIDE_MEMORY);
     Box::pin(async move {
-        let settings = NodeSettings::load(&args)?;
-        if args.print_config {
+        let (settings, later) = command.settings()?;
+        let disk_reserve = later.disk_reserve;
+        if command.args.print_config {
             let memory = settings
                 .memory
                 .unwrap_or_else(|| millpond_process::limits::default_memory().node);
             let limits = millpond_proto::sizing::Limits::for_memory(memory.bytes());
-            let toml =
-                millpond_process::config::to_toml(&settings)? + &limits.describe_node(memory);
+            let toml = to_toml(&later)? + &to_toml(&settings)? + &limits.describe_node(memory);
             std::io::stdout().write_all(toml.as_bytes())?;
             return Ok(());
         }

@@ -9,7 +9,7 @@ use millpond_proto::usage::{JOBS, OTHER, Usage, UsageTables};
 use millpond_proto::{MetadataMode, MetadataOptions, MetadataTrust, Mount, MountTable};
 use millpond_ufs::{Scheme, UfsUri};
 
-/// Number of look-ups from which on they are worth a word.
+/// Number of lookups from which on they are worth a word.
 pub(crate) const MANY_LOOK_UPS: u64 = 1000;
 
 /// Lifetime of attributes from which on one listing serves many opens.
@@ -18,7 +18,7 @@ const LONG_TTL: Duration = Duration::from_secs(60);
 /// Dollars for 1,000 reading and 1,000 listing requests at S3. The other clouds ask about the same.
 const S3_PRICES: [&str; 2] = ["0.0004", "0.005"];
 
-/// The look-ups of a mount whose attributes expire soon.
+/// The lookups of a mount whose attributes expire soon.
 #[derive(Debug)]
 pub(crate) struct LookUpCost<'a> {
     mount: &'a Mount,
@@ -50,9 +50,9 @@ impl<'a> LookUpCost<'a> {
         ))
     }
 
-    /// Says what the look-ups in `usage` have cost; `None` unless they are many, have a price, and
+    /// Says what the lookups in `usage` have cost; `None` unless they are many, have a price, and
     /// are two thirds of the requests that the mount's users have caused.
-    // A file that is read for the first time takes one look-up and one read, which is no fault.
+    // A file that is read for the first time takes one lookup and one read, which is no fault.
     pub(crate) fn measured(&self, usage: &UsageTables, mounts: &MountTable) -> Option<String> {
         let path = self.mount.path.as_str();
         let all = usage.mounts.iter().find(|row| row.name == path)?.total;
@@ -75,14 +75,14 @@ impl<'a> LookUpCost<'a> {
             return None;
         }
         Some(format!(
-            "{path} has sent its store {count} look-ups and listings, which are {} % of its requests \
+            "{path} has sent its store {count} lookups and listings, which are {} % of its requests \
              apart from loads, and cost {}",
             100 * count / (count + others),
             self.price(&look_ups)?
         ))
     }
 
-    /// Returns the change of the mount that saves look-ups.
+    /// Returns the change of the mount that saves lookups.
     pub(crate) fn remedy(&self) -> String {
         let also = match self.options.mode {
             Some(MetadataMode::Strict) => " --unset metadata`",
@@ -151,7 +151,7 @@ mod tests {
     fn look_ups_are_named_if_they_are_many_and_most_of_the_requests() {
         let plain = mount("s3://bucket", &[]);
         let told = measured(&plain, [1000, 8000, 1000, 50_000]).unwrap();
-        for part in ["9000 look-ups", "90 %", "$0.0082"] {
+        for part in ["9000 lookups", "90 %", "$0.0082"] {
             assert!(told.contains(part), "{told}");
         }
         for quiet in [[500, 400, 0, 0], [10, 9000, 9000, 0], [50, 0, 0, 50_000]] {

@@ -44,15 +44,15 @@ millpond_proto::metrics! {
         pub(crate) cached_bytes: Gauge = "cached_bytes",
         /// Cache nodes that are bypassed because the store is faster
         pub(crate) bypassed_nodes: Gauge = "bypassed_nodes",
-        /// Metadata look-ups, by where they were answered
+        /// Metadata lookups, by where they were answered
         metadata: Family<Label<CacheOutcome>, Counter> = "metadata_lookups",
         /// Blocks written with cache_writes=true, by outcome at the cache nodes
         written_blocks: Family<Label<CacheFillOutcome>, Counter> = "written_blocks",
         /// Metrics of the local disk tier.
         pub(crate) disk: DiskMetrics,
-        /// Look-ups and listings that failed and were repeated
+        /// Lookups and listings that failed and were repeated
         pub(crate) metadata_retries: Counter = "metadata_retries",
-        /// Look-ups and listings that got the last known state because the store was down
+        /// Lookups and listings that got the last known state because the store was down
         pub(crate) stale_answers: Counter = "stale_answers",
         /// Stores that cannot be reached now
         pub(crate) unreachable_stores: Gauge = "unreachable_stores",
@@ -63,7 +63,7 @@ millpond_proto::metrics! {
 type Label<V> = [(&'static str, V); 1];
 
 /// One metric per origin of data, which is exported with the label `source`.
-// A struct in place of a map: reads are counted without a look-up.
+// A struct in place of a map: reads are counted without a lookup.
 #[derive(Debug, Clone)]
 struct ByOrigin<M> {
     memory: M,
@@ -248,7 +248,7 @@ impl ClientMetrics {
             .inc();
     }
 
-    /// Counts a look-up of metadata, by whether the cache answered it.
+    /// Counts a lookup of metadata, by whether the cache answered it.
     pub(crate) fn count_metadata(&self, answer: CacheOutcome) {
         self.metadata.get_or_create(&[("answer", answer)]).inc();
     }

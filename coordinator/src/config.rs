@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use millpond_net::address::{all_addresses, host_and_port};
-use millpond_process::config::ENV_PREFIX;
+use millpond_process::config::{ENV_PREFIX, load_with_more};
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::{ConfigError, Size, admin_address, default_data_dir};
 use millpond_proto::BlockSize;
@@ -42,23 +42,17 @@ pub struct CoordinatorArgs {
 pub struct CoordinatorCommand {
     #[command(flatten)]
     pub(crate) args: CoordinatorArgs,
-    /// Multiply the times after which a late process counts as gone, by 1 to 8
+    /// Multiply the times after which a late process counts as gone, by 1 to 8 [default: 1]
     ///
     /// This is for hosts that stall, and for slow disks. It also multiplies --death-timeout and
-    /// --lock-lease. Nodes and clients keep the factor of the cluster's first start. The --config
-    /// file has no key for it.
-    #[arg(
-        long,
-        value_name = "FACTOR",
-        env = "MILLPOND_PATIENCE",
-        default_value_t = 1
-    )]
-    #[arg(value_parser = clap::value_parser!(u8).range(1..=8))]
-    pub(crate) patience: u8,
+    /// --lock-lease. Nodes and clients keep the factor of the cluster's first start.
+    #[arg(long, value_name = "FACTOR", env = "MILLPOND_PATIENCE")]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_PATIENCE)))]
+    pub(crate) patience: Option<u8>,
     /// Remove nodes from the list once they have been dead or gone for this long [default: never]
     ///
     /// This is for hosts that an autoscaler replaces. A removed node can still come back, without
-    /// its cordon and the weight that you gave it. The --config file has no key for it.
+    /// its cordon and the weight that you gave it.
     #[arg(long, value_name = "DURATION", env = "MILLPOND_FORGET_NODES_AFTER")]
     #[arg(value_parser = humantime::parse_duration)]
     pub(crate) forget_nodes_after: Option<Duration>,
@@ -68,6 +62,36 @@ pub struct CoordinatorCommand {
     /// unless --listen names an address of the network. The --config file has no key for it.
     #[arg(long, env = "MILLPOND_ONLY_OWN_USER")]
     pub(crate) only_own_user: bool,
+}
+
+const MAX_PATIENCE: u8 = 8;
+
+/// The keys of the flags that only [`CoordinatorCommand`] has.
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
+pub(crate) struct LaterSettings {
+    pub(crate) patience: Option<u8>,
+    #[serde(default, with = "humantime_serde")]
+    pub(crate) forget_nodes_after: Option<Duration>,
+}
+
+impl CoordinatorCommand {
+    /// Merges defaults, configuration file, environment and flags.
+    pub(crate) fn settings(&self) -> Result<(CoordinatorSettings, LaterSettings), ConfigError> {
+        let (settings, file): (_, LaterSettings) =
+            load_with_more(self.args.config.as_deref(), ENV_PREFIX, &self.args.flags)?;
+        let later = LaterSettings {
+            patience: self.patience.or(file.patience),
+            forget_nodes_after: self.forget_nodes_after.or(file.forget_nodes_after),
+        };
+        if later
+            .patience
+            .is_some_and(|it| !(1..=MAX_PATIENCE).contains(&it))
+        {
+            let why = format!("use a factor from 1 to {MAX_PATIENCE}");
+            return Err(ConfigError::invalid("patience", why));
+        }
+        Ok((settings, later))
+    }
 }
 
 millpond_process::settings! {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::BoxFuture;
+use millpond_process::config::to_toml;
 use millpond_process::ready::address_or_none;
 use millpond_process::{UsageError, announce_ready, shutdown, telemetry};
 use millpond_proto::timeouts::Timeouts;
@@ -21,7 +22,7 @@ use crate::coordinator::{Coordinator, StartError};
 pub fn run_with_args(args: CoordinatorArgs) -> BoxFuture<'static, anyhow::Result<()>> {
     run_command(CoordinatorCommand {
         args,
-        patience: 1,
+        patience: None,
         forget_nodes_after: None,
         only_own_user: false,
     })
@@ -32,17 +33,12 @@ pub fn run_with_args(args: CoordinatorArgs) -> BoxFuture<'static, anyhow::Result
 /// # Errors
 /// Like [`run_with_args`].
 pub fn run_command(command: CoordinatorCommand) -> BoxFuture<'static, anyhow::Result<()>> {
-    let CoordinatorCommand {
-        args,
-        patience,
-        forget_nodes_after,
-        only_own_user,
-    } = command;
     Box::pin(async move {
-        let settings = args.settings()?;
+        let (settings, later) = command.settings()?;
+        let (args, only_own_user) = (command.args, command.only_own_user);
         let config = settings.validate()?;
         if args.print_config {
-            return print(&millpond_process::config::to_toml(&settings)?);
+            return print(&(to_toml(&later)? + &to_toml(&settings)?));
         }
         telemetry::init(
             &settings.log,
@@ -59,9 +55,9 @@ pub fn run_command(command: CoordinatorCommand) -> BoxFuture<'static, anyhow::Re
             let message = "--open-join serves everybody: leave it or --only-own-user out";
             return Err(UsageError::new(message).into());
         }
-        let timeouts = Timeouts::with_patience(patience);
+        let timeouts = Timeouts::with_patience(later.patience.unwrap_or(1));
         let start = Coordinator::start_with(config, timeouts, only_own_user);
-        serve(start, forget_nodes_after, shutdown::token()).await
+        serve(start, later.forget_nodes_after, shutdown::token()).await
     })
 }
 

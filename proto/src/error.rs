@@ -77,7 +77,7 @@ impl fmt::Display for ErrorKind {
     }
 }
 
-/// Returns the message of `error` and those of its causes, joined by `: `. A cause that the message before it quotes is
+/// Returns the message of `error` and those of its causes, joined by `: `. A cause that the text already quotes is
 /// left out.
 pub fn error_chain(error: &dyn Error) -> String {
     append_causes(error.to_string(), error)
@@ -85,14 +85,12 @@ pub fn error_chain(error: &dyn Error) -> String {
 
 /// Appends the messages of the causes of `error` to `text`, as [`error_chain`] does.
 pub fn append_causes(mut text: String, error: &dyn Error) -> String {
-    let mut last = text.clone();
     let mut source = error.source();
     while let Some(cause) = source {
         let message = cause.to_string();
-        if !last.contains(&message) {
+        if !text.contains(&message) {
             text.push_str(": ");
             text.push_str(&message);
-            last = message;
         }
         source = cause.source();
     }

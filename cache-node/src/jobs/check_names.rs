@@ -26,7 +26,7 @@ impl JobRun {
             for (node, lost) in answers.await {
                 for tree in &lost {
                     let reason = format!(
-                        "its names do not all fit into node {node}, so look-ups will ask the store \
+                        "its names do not all fit into node {node}, so lookups will ask the store \
                          again; give the nodes more --memory or disk space"
                     );
                     self.progress.fail(tree, &reason);

@@ -42,7 +42,7 @@ impl NodeMetadata {
         if coherence.absences.record_presence(BootTime::now()) {
             coherence.log(PathChange::everything());
             drop(coherence);
-            tracing::info!("this node stood still or was cut off, and may have missed changes");
+            tracing::info!("this node stalled or was cut off, and may have missed changes");
             self.publish(&[PathChange::everything()], 0);
             self.gap_changed.notify_one();
         }

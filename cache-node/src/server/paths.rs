@@ -187,7 +187,7 @@ impl NodeService {
         let message = if !self.metadata.standing.is_admitted().await {
             "this node is not in service, or has only just entered it"
         } else if self.metadata.may_miss_changes() {
-            "this node stood still or is cut off, and may have missed changes"
+            "this node stalled or is cut off, and may have missed changes"
         } else {
             return Ok(());
         };

@@ -72,7 +72,9 @@ millpond_process::settings! {
     /// credentials
     #[arg(long)]
     nodes_only: bool => bool = false,
-    /// Memory limit of the gateway [default: 1/8 of the host's memory up to 4GiB, or 1/64]
+    /// Memory limit of the gateway [default: 1/8 of the host's memory, less on large hosts]
+    ///
+    /// The default stops at 4GiB, until 1/64 of the host's memory is more than that.
     #[arg(long, value_name = "SIZE")]
     memory_limit: Option<Size> => Size = default_memory_limit(),
     /// Directory for a disk cache [default: none]

@@ -69,7 +69,7 @@ impl ClusterService {
         let stores = &self.accounts.stores;
         let mut complaints = stores.complaints();
         complaints.extend(self.mounts_with_slow_opens().into_iter().map(|mount| {
-            let cause = "readers mostly wait for look-ups".to_owned();
+            let cause = "readers mostly wait for lookups".to_owned();
             StoreComplaint::new(mount, StoreState::Ok, Duration::ZERO, cause, Duration::ZERO)
         }));
         reporter.set_store_health(complaints, stores.errors());

@@ -1,8 +1,9 @@
-//! Decides what to fetch ahead of the readers of a file. Pure.
+//! Decides what to fetch ahead of the readers of a file.
 //!
 //! Guesses propose bytes, and an account says whether they can be paid for. Each byte that is read
 //! earns one. A byte that is fetched ahead costs one, which comes back when it is read. So wrong
-//! guesses never cost more than the programs read, apart from one loan for a quick start.
+//! guesses never cost more than the programs read, apart from the loans for initial windows: one of each
+//! kind, and again once the record has faded.
 //!
 //! | module | holds |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Looks up the attributes of paths, in the cache or at the store. Concurrent look-ups of one path share a question.
+//! Looks up the attributes of paths, in the cache or at the store. Concurrent lookups of one path share a question.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,13 +23,13 @@ use crate::retry::StoreRetries;
 /// The state of a path, and the context that says how long it may be believed; or the error.
 pub(crate) type LookupOutcome = Result<(PathState, LookupContext), ClientError>;
 
-/// Identifies a look-up in flight: the generation of the mount table, the number of the last known change, whether the
+/// Identifies a lookup in flight: the generation of the mount table, the number of the last known change, whether the
 /// store has to be asked, and the path.
-// So no caller joins a look-up that began before a change, or one that may end with a cached answer if it needs a fresh
+// So no caller joins a lookup that began before a change, or one that may end with a cached answer if it needs a fresh
 // one.
 pub(crate) type LookupKey = (u64, u64, bool, String);
 
-/// The outcome of a look-up.
+/// The outcome of a lookup.
 #[derive(Debug, Clone)]
 pub struct LookupAnswer {
     /// The attributes of the path; `None` if it does not exist.
@@ -142,7 +142,7 @@ impl MetadataService {
     }
 
     /// Does the same as [`find`](Self::find) for a caller that has asked the cache in vain. All
-    /// threads share its lock, so a look-up asks it as rarely as it can.
+    /// threads share its lock, so a lookup asks it as rarely as it can.
     pub(super) async fn find_uncached(
         self: &Arc<Self>,
         path: &str,
@@ -331,7 +331,7 @@ impl MetadataService {
             tracing::debug!(
                 path,
                 error = &error as &dyn std::error::Error,
-                "a look-up failed, trying again"
+                "a lookup failed, trying again"
             );
             self.cluster.metrics.metadata_retries.inc();
             self.cluster.hub_pauses.note_failure(path, &error);

@@ -39,7 +39,7 @@ const ANSWERS_PER_COMPLAINT: u32 = 2;
 pub(crate) enum Unfit {
     #[error("most coordinators cannot connect to this one: check its firewall and its --advertise")]
     ShutOut,
-    #[error("the consensus stands still: check the disk of --data-dir")]
+    #[error("the consensus has stalled: check the disk of --data-dir")]
     Stuck,
     #[error("no leader is in touch with this coordinator: check the others, and the network")]
     NoLeader,

@@ -87,7 +87,7 @@ pub(super) fn draw_all(history: &History) -> anyhow::Result<[Graph; 6]> {
     ];
     let mut waits = [
         rate("Data", ORANGE, |it| it.usage.wait_us),
-        rate("Look-ups and opens", VIOLET, |it| it.look_up_wait_us),
+        rate("Lookups and opens", VIOLET, |it| it.look_up_wait_us),
     ];
     for microseconds in waits.iter_mut().flat_map(|it| &mut it.values).flatten() {
         *microseconds /= 1e6;

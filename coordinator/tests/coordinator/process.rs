@@ -202,6 +202,33 @@ fn wrong_configuration_is_named_and_exits_with_2() {
     }
 }
 
+#[test]
+fn patience_and_the_time_to_forget_nodes_have_keys_that_flags_override() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("coordinator.toml");
+    let printed = |keys: &str, flags: &[&str]| {
+        std::fs::write(&file, keys).unwrap();
+        let args = [
+            &["--print-config", "--config", file.to_str().unwrap()],
+            flags,
+        ]
+        .concat();
+        output(command(&dir.path().join("data"), &args))
+    };
+    let (_, text) = printed("patience = 3\nforget_nodes_after = '2h'", &[]);
+    assert!(
+        text.contains("forget_nodes_after = \"2h\"\npatience = 3\n"),
+        "{text}"
+    );
+    let (_, text) = printed(&text, &["--patience=1"]);
+    assert!(
+        text.contains("forget_nodes_after = \"2h\"\npatience = 1\n"),
+        "{text}"
+    );
+    let (code, text) = printed("patience = 9", &[]);
+    assert!(code == Some(2) && text.contains("from 1 to 8"), "{text}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_block_size_is_fixed_by_the_first_start() {
     let dir = tempfile::tempdir().unwrap();

@@ -38,7 +38,7 @@ class Options:
     memory: int | str | None = None
     """Memory of the whole process for read-ahead and data. The largest value of any call holds; 256 MiB without one."""
     timeout: float | str | None = None
-    """Longest wait for a look-up, or for the next 8 MiB of a read; 30 s by default."""
+    """Longest wait for a lookup, or for the next 8 MiB of a read; 30 s by default."""
     metadata: Literal["strict", "ttl", "immutable"] | None = None
     """Caching of sizes and listings on mounts that do not set it; ``ttl`` by default."""
     metadata_ttl: float | str | None = None

@@ -144,7 +144,7 @@ def stats() -> ReadStats:
 
 
 def read_present_version(url: str, options: Options | None, call: Callable[[_native.Reader], _native.Call[T]]) -> T:
-    """Returns the result of `call` on the file. Tries once more if the file was replaced since its look-up."""
+    """Returns the result of `call` on the file. Tries once more if the file was replaced since its lookup."""
     client = client_for(options)
     try:
         return call(client.open(url).wait()).wait()

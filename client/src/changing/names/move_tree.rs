@@ -145,7 +145,7 @@ impl ChangeService {
         tracing::warn!(
             from = source.path,
             to = target.path,
-            "a directory rename has stood still for too long, and is not finished: {obstacle}"
+            "a directory rename has stalled for too long, and is not finished: {obstacle}"
         );
         Err(match obstacle {
             Obstacle::ClaimLost => target.refusal("rename", Refusal::NotEmpty),

@@ -2,7 +2,8 @@
 //!
 //! Each entry is also made in the records of all directories above. A directory may always spend what
 //! it has earned itself. Anything more needs the consent of all those records. So a new directory
-//! begins with the record of its parent, and a tree has one wrong start and not one in each directory.
+//! begins with the record of its parent, and a tree has one wrong start of each kind, and not one in each
+//! directory.
 
 use std::collections::HashMap;
 use std::sync::Arc;

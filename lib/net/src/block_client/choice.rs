@@ -99,18 +99,18 @@ impl fmt::Display for TransportChoice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Configured(Transport::Auto) => f.write_str(
-                "UDP buffers are small (net.core.rmem_max), so TCP carries data and look-ups",
+                "UDP buffers are small (net.core.rmem_max), so TCP carries data and lookups",
             ),
             Self::Configured(_) => f.write_str("set by --transport"),
             Self::LargePackets(mtu) => write!(f, "packets are large (MTU {mtu})"),
             _ if *self == Self::FEW_ENDPOINTS => f.write_str(
-                "with this memory limit QUIC would use too few of this host's CPUs, so TCP carries data and look-ups",
+                "with this memory limit QUIC would use too few of this host's CPUs, so TCP carries data and lookups",
             ),
             Self::SmallPackets(mtu) => write!(
                 f,
-                "packets are small (MTU {mtu}), so TCP carries data and look-ups"
+                "packets are small (MTU {mtu}), so TCP carries data and lookups"
             ),
-            Self::Unencrypted => f.write_str("encryption is off, so TCP carries data and look-ups"),
+            Self::Unencrypted => f.write_str("encryption is off, so TCP carries data and lookups"),
             Self::TcpFails(why) => write!(f, "TCP would be cheaper, but fails: {why}"),
             Self::UdpBlocked => f.write_str("QUIC gets no answer, so UDP seems to be blocked"),
         }

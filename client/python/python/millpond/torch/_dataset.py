@@ -113,7 +113,7 @@ class FileDataset(Dataset):
     """A dataset with one sample for each file: its ``name`` and ``data``, or what `transform` makes of them.
 
     `source` is a directory with all files below it, a pattern such as ``…/train/**/*.jpg``, or a list of files. The
-    first two are sorted by name, without hidden files. The files are listed once, so an epoch needs no look-ups.
+    first two are sorted by name, without hidden files. The files are listed once, so an epoch needs no lookups.
 
     >>> millpond.write(f"{url}/train/cats/1.jpg", b"a cat")
     >>> millpond.write(f"{url}/train/labels.csv", b"")

@@ -14,11 +14,11 @@ use crate::data::readahead::read_rate::ReadRate;
 use crate::data::readahead::{MAX_UNREAD, PAGE, needs_whole_block};
 use crate::pieces::TRANSFER;
 
-/// Bytes ahead for each byte that a stream with a quick start has read. The first factor holds up to
-/// [`MAX_QUICK_START`], since each small window costs a reader the latency of the store.
+/// Bytes ahead for each byte that a stream with an initial window has read. The first factor holds up to
+/// [`MAX_INITIAL_WINDOW`], since each small window costs a reader the latency of the store.
 const QUICK_RAMP: u64 = 64;
 const RAMP: u64 = 8;
-const MAX_QUICK_START: u64 = 256 << 20;
+const MAX_INITIAL_WINDOW: u64 = 256 << 20;
 
 /// One read of this length says as much as two reads do.
 const CONVINCING: u64 = 1 << 20;
@@ -121,7 +121,7 @@ impl Stream {
         let is_from_start = self.begun_at == StreamStart::FileStart;
         step.ledger.save_for(len);
         if step.is_announced {
-            return Some(self.quick_start());
+            return Some(self.initial_window());
         }
         if !is_from_start && !self.has_begun() {
             return None;
@@ -149,13 +149,13 @@ impl Stream {
                 Some(doubling(window, Some(self.end + window)))
             }
             Outlook::Exceeds { .. } if is_from_start => {
-                self.has_begun().then(|| self.quick_start())
+                self.has_begun().then(|| self.initial_window())
             }
             Outlook::Exceeds { .. } => self.was_continued.then(|| doubling(len, None)),
         }
     }
 
-    fn quick_start(&self) -> Proposal {
+    fn initial_window(&self) -> Proposal {
         let is_convincing = self.was_continued || self.len() >= CONVINCING;
         Proposal {
             window: match is_convincing {
@@ -243,8 +243,8 @@ impl Stream {
     }
 }
 
-/// Returns the window of a quick start after `len` bytes.
+/// Returns the initial window after `len` bytes.
 fn quick_window(len: u64) -> u64 {
     let times = |factor: u64| len.saturating_mul(factor);
-    times(QUICK_RAMP).min(MAX_QUICK_START).max(times(RAMP))
+    times(QUICK_RAMP).min(MAX_INITIAL_WINDOW).max(times(RAMP))
 }
