@@ -18,7 +18,7 @@ use crate::fill::Fills;
 use crate::pins::mount_policy;
 use crate::quotas::Quotas;
 use crate::suspects::Suspects;
-use crate::ufs_table::is_hub;
+use crate::ufs_table::{is_hub, is_snapshot};
 use crate::view::CurrentView;
 
 /// Time after a read for which a file stays in the catalog without a block. Its first block may still be on its way.
@@ -69,7 +69,14 @@ impl CachedBlocks {
                 self.quotas.remove(blocks);
                 self.store.remove_all(blocks).await
             }
-            BlockChange::Pin => self.set_policy(blocks, Policy::Pin).await,
+            BlockChange::Pin => {
+                let mut pinned = self.set_policy(blocks, Policy::Pin).await;
+                // A load then names the source, with which the snapshot gets the file.
+                for (is_pinned, block) in pinned.iter_mut().zip(blocks) {
+                    *is_pinned &= !self.goes_to_snapshot(block.file, mount);
+                }
+                pinned
+            }
             BlockChange::Unpin => {
                 let mount = self.view.load().view().mounts.by_id(mount).cloned();
                 let policy = mount.as_ref().map(mount_policy).unwrap_or_default();
@@ -80,6 +87,19 @@ impl CachedBlocks {
                 cached
             }
         }
+    }
+
+    /// Reports whether a pin in `mount` takes `file` from the mount that it belongs to. That of a
+    /// snapshot does, unless the other has pinned it: the file must stay when its path changes there.
+    pub(crate) fn goes_to_snapshot(&self, file: FileId, mount: MountId) -> bool {
+        let is_loose = |it: CatalogEntry| it.mount != mount && it.rule != Some(Policy::Pin);
+        let placement = self.view.load();
+        placement
+            .view()
+            .mounts
+            .by_id(mount)
+            .is_some_and(is_snapshot)
+            && self.quotas.catalog.get(file).is_some_and(is_loose)
     }
 
     /// Has the files of `blocks` checked that still count as pinned, as by another revision.

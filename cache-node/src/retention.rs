@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use futures::future::BoxFuture;
 use millpond_proto::clock::unix_ms;
 use millpond_proto::profile::cache_idle;
+use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
 use millpond_proto::wire::manage::BlockChange;
 use millpond_proto::{BlockId, Epoch, MountId, MountTable, NodeId};
 use millpond_store::Policy;
@@ -187,6 +188,9 @@ impl RetentionKeeper {
             if entry.is_gone {
                 return None;
             }
+            // The next read of a snapshot then takes its object from a removed or a live mount.
+            let name = entry.below.rsplit('/').next().unwrap_or_default();
+            entry.is_gone = rule != Policy::Pin && name.starts_with(SNAPSHOT_OBJECT_PREFIX);
             let before = entry.rule.replace(rule);
             // A job may have pinned the file by a list. Only the end of a pin or of the mount undoes that.
             let keeps_pins = mount.is_some() && before != Some(Policy::Pin) && rule != Policy::Pin;

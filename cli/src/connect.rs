@@ -179,8 +179,13 @@ impl StoreUriArgs {
         let store = named.and_then(|named| named.store.as_deref());
         match store.or(self.uri.as_deref()) {
             Some(uri) => {
-                let options = options.unwrap_or(&self.options).to_vec();
-                open_store(uri, named.map_or("/", |it| &it.path), option_map(options)?).await
+                let options = option_map(options.unwrap_or(&self.options).to_vec())?;
+                if store.is_some() && options.contains_key("snapshot") {
+                    let message = "a PATH does not tell the prefix of a snapshot: name that with \
+                                   --uri, and give the PATH below it";
+                    return Err(UsageError::new(message).into());
+                }
+                open_store(uri, named.map_or("/", |it| &it.path), options).await
             }
             None => cluster.file_system().await,
         }

@@ -37,6 +37,8 @@ struct WindowState {
     /// True once a transfer has ended. From then on only the store's answers count, since a proxy
     /// may take bytes faster than the store behind it.
     has_outcome: bool,
+    /// True if the window has widened before that.
+    has_guessed: bool,
     /// The seconds and slots of the latest transfers that began in the narrowest window.
     narrow_seconds: f64,
     narrow_slots: f64,
@@ -53,6 +55,7 @@ pub struct Transfer<'a> {
     arrived_before: u64,
     departed_before: u64,
     began_narrow: bool,
+    began_before_outcome: bool,
     /// The time that it might have taken, as a multiple of the time that it took.
     headroom: f64,
 }
@@ -97,6 +100,7 @@ impl TransferWindow {
             arrived_before: state.arrived,
             departed_before: state.departed,
             began_narrow: state.width == least,
+            began_before_outcome: !state.has_outcome,
             headroom: 0.0,
         }
     }
@@ -133,7 +137,14 @@ impl Transfer<'_> {
         let proven = ((state.departed - self.departed_before) as f64 * headroom) as u32;
         let more = proven.min(window.widest()).saturating_sub(state.width);
         state.width += more;
+        state.has_guessed |= more > 0;
         window.free.add_permits(more as usize);
+    }
+
+    /// Reports whether it began before the store had answered anything, in a window that has widened
+    /// by then. If it runs into a timeout, that width may be to blame, so it deserves another try.
+    pub fn rests_on_guess(&self) -> bool {
+        self.began_before_outcome && self.window.state.lock().has_guessed
     }
 
     /// Ends a transfer that has succeeded.
@@ -221,7 +232,13 @@ mod tests {
                     sleep(Duration::from_secs(30)).await;
                     window.width()
                 };
-                window.admit(8).await.send(request, || {}).await
+                let transfer = window.admit(8).await;
+                let width = transfer.send(request, || {}).await;
+                assert!(widens || !transfer.rests_on_guess());
+                assert!(
+                    width == 128 || transfer.rests_on_guess() || !transfer.began_before_outcome
+                );
+                width
             });
             let widest = join_all(failing).await.into_iter().max().unwrap();
             assert_eq!((widest > 128, window.width()), (widens, 128));

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::manifest::{BlockInPass, Manifest, ManifestFile};
 use super::run::JobRun;
+use crate::ufs_table::is_snapshot;
 
 /// Number of batches that are worked on at a time, so that the slowest block of one does not idle the nodes.
 const BATCHES_AT_ONCE: usize = 3;
@@ -355,13 +356,19 @@ impl<'a> Loader<'a> {
                 }
                 Ok(from.is_some())
             }
-            Err(error) if error.kind() == ErrorKind::Stale => Err((
+            Err(error) if error.kind() == ErrorKind::Stale && !self.is_in_snapshot(file) => Err((
                 ErrorKind::Stale,
                 "the file was replaced after it was listed; a retry loads its new version"
                     .to_owned(),
             )),
             Err(error) => Err((error.kind(), error_chain(&error))),
         }
+    }
+
+    fn is_in_snapshot(&self, file: &ManifestFile) -> bool {
+        let placement = self.job.nodes.view.load();
+        let mount = placement.view().mounts.by_id(file.source.mount);
+        mount.is_some_and(is_snapshot)
     }
 
     /// Waits until the job's rate limit allows `bytes` more from the store.

@@ -249,6 +249,7 @@ impl NodeService {
         let pin = pin || is_kept;
         if pin {
             job.policy = Policy::Pin;
+            Box::pin(self.take_for_pin(request)).await;
         }
         if let Some(holder) = holder.filter(|holder| !job.holders.contains(holder)) {
             job.holders.insert(0, holder);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millpond_proto::wire::frame::BlockSource;
+use millpond_proto::wire::frame::{BlockSource, NodeRequest};
 use millpond_proto::{FileId, Mount};
 use millpond_store::Policy;
 use millpond_ufs::hub::HubMount;
@@ -74,14 +74,30 @@ impl NodeService {
         };
         let place = HubMount::of(&mount.ufs).and_then(|hub| hub.in_revision(&source.path));
         if is_snapshot(mount) || place.is_some_and(|place| place.always_has(&source.version)) {
-            let rule = Some(self.pins.policy(mount, &source.path));
-            let entry = CatalogEntry {
-                version: Some(source.version.clone()),
-                ..CatalogEntry::new(mount.id, &source.path, gone.size, rule)
-            };
-            self.quotas.catalog.replace(file, entry);
-            self.blocks().restore_rank(file).await;
+            self.give_to(mount, file, source, gone.size).await;
         }
+    }
+
+    /// Gives the file of `request` to its mount, if that is a snapshot whose pin takes it.
+    pub(super) async fn take_for_pin(&self, request: &NodeRequest) {
+        let file = request.block.file;
+        if let Some(source) = &request.source
+            && self.blocks().goes_to_snapshot(file, source.mount)
+            && let Ok(mount) = self.known_mount(source.mount).await
+        {
+            self.give_to(&mount, file, source, request.file_size).await;
+        }
+    }
+
+    /// Makes the known `file` of `size` bytes belong to `mount`, at the path of `source`.
+    async fn give_to(&self, mount: &Mount, file: FileId, source: &BlockSource, size: u64) {
+        let rule = Some(self.pins.policy(mount, &source.path));
+        let entry = CatalogEntry {
+            version: Some(source.version.clone()),
+            ..CatalogEntry::new(mount.id, &source.path, size, rule)
+        };
+        self.quotas.catalog.replace(file, entry);
+        self.blocks().restore_rank(file).await;
     }
 
     /// Returns `entry` of the new `file` in `mount`, with a pinned path if the file has one.

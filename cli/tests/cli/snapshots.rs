@@ -177,6 +177,49 @@ fn a_read_of_the_snapshot_keeps_a_file_that_the_live_mount_has_lost() {
 }
 
 #[test]
+fn a_pin_of_the_snapshot_takes_the_files_that_the_live_mount_has_loaded() {
+    let lake = Lake::start(1, 1, &[]);
+    add_snapshot(&lake, 5);
+    lake.run(&["load", "/data/train", "--wait"]);
+    lake.store.reset_counters();
+    lake.run(&["load", "/v1", "--pin", "--wait"]);
+    let fetches = lake.store.fetches();
+    assert!(
+        fetches.iter().all(|it| !it.key.contains("class-")),
+        "{fetches:?}"
+    );
+    wait_for("the pinned load to be counted", || {
+        let status = lake.json(&["status"]).to_string();
+        status.contains("\"wanted_bytes\":45")
+    });
+}
+
+#[test]
+fn a_sync_spares_the_snapshot_and_a_copy_restores_a_file_from_it() {
+    let lake = Lake::start(1, 1, &[]);
+    lake.store.backend().keep_versions("lake").unwrap();
+    add_snapshot(&lake, 5);
+    lake.store.put("lake", "next/file", "");
+    lake.run(&["fs", "sync", "--delete", "/data/next", "/data/train"]);
+    lake.refused(&["fs", "stat", "/data/train/class-0/0"]);
+    assert!(snapshot(&lake, "verify", &["v1"]).0);
+    lake.run(&["fs", "cp", "/v1/class-0/0", "/data/train/restored"]);
+    assert_eq!(lake.read("/data/train/restored"), b"first 000");
+}
+
+#[test]
+fn a_lost_file_is_named_as_such() {
+    let lake = Lake::start(1, 1, &[]);
+    add_snapshot(&lake, 5);
+    lake.store.put("lake", "train/class-0/0", "later 000");
+    for command in [&["fs", "cat", "/v1/class-0/0"], &["load", "/v1", "--wait"]] {
+        let output = lake.command(command);
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(printed.contains("after the snapshot was made"), "{printed}");
+    }
+}
+
+#[test]
 fn a_command_reads_a_snapshot_without_a_cluster_until_it_is_removed() {
     let lake = Lake::start(1, 0, &[]);
     add_snapshot(&lake, 5);
@@ -195,6 +238,8 @@ fn a_command_reads_a_snapshot_without_a_cluster_until_it_is_removed() {
         listed.contains("class-4") && !listed.contains("added"),
         "{listed}"
     );
+    let by_path = [&["fs", "ls", "s3://lake/train"], &list[4..]].concat();
+    assert!(lake.refused(&by_path).contains("--uri"));
     assert!(
         snapshot(&lake, "ls", &["--json"])
             .1

@@ -3,10 +3,12 @@
 //! | module | holds |
 //! |---|---|
 //! | `extent` | a contiguous part of a piece; several that cover a range |
+//! | `passed_on` | the pieces that were evicted once after a gateway had sent them |
 //! | `room_queue` | read-ahead that waits for memory |
 //! | `tier` | the cached pieces, and the order in which they are evicted: pure |
 
 mod extent;
+mod passed_on;
 mod room_queue;
 mod tier;
 
@@ -22,6 +24,7 @@ use crate::pieces::{Piece, PieceId};
 use crate::sources::Origin;
 
 pub(crate) use extent::{Extent, FetchReason, PieceData};
+use passed_on::PassedOn;
 use room_queue::RoomQueue;
 use tier::PieceCache;
 pub(crate) use tier::StreamId;
@@ -40,6 +43,7 @@ pub(crate) struct LocalMemory {
     /// Bytes of the evicted buffers that reservations keep.
     evicted: AtomicU64,
     waiting: RoomQueue,
+    passed_on: PassedOn,
 }
 
 /// The extents of a piece in memory, and the gaps in a range.
@@ -70,6 +74,7 @@ impl LocalMemory {
             live: Arc::new(AtomicU64::new(0)),
             evicted: AtomicU64::new(0),
             waiting: RoomQueue::default(),
+            passed_on: PassedOn::default(),
         })
     }
 
@@ -251,8 +256,19 @@ impl LocalMemory {
 
     /// Evicts `piece` if all of it has come from one of `origins`, and was handed out.
     pub(crate) fn evict_if_read(&self, piece: &Piece, origins: &[Origin]) {
+        self.evict_read_piece(piece, origins, || true);
+    }
+
+    /// Does the same for a piece that has come from the store, but only once. If it comes from there
+    /// again, no node keeps it.
+    pub(crate) fn evict_if_first_read(&self, piece: &Piece) {
+        self.evict_read_piece(piece, &[Origin::Ufs], || self.passed_on.insert(&piece.id));
+    }
+
+    fn evict_read_piece(&self, piece: &Piece, origins: &[Origin], may_go: impl Fn() -> bool) {
         let gone = self.tier.lock().remove_if(&piece.id, |extents| {
             matches!(extents, [whole] if whole.len() == piece.len && whole.is_read_copy_of(origins))
+                && may_go()
         });
         drop(gone);
     }

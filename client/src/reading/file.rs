@@ -131,12 +131,12 @@ impl FileHandle {
     }
 
     /// Does the same for bytes that the caller has passed on, and may be asked for again. Only pieces
-    /// that a node has just fetched leave, so the memory tier keeps them from their second read on.
+    /// that have just come from the store leave, and only once, so the memory tier keeps them from their second read on.
     #[doc(hidden)]
     pub fn note_passed_on(&self, offset: u64, len: u32) {
         let data = &self.service.data;
         for span in self.plan(offset, len).filter(|_| !data.reads_directly()) {
-            data.memory.evict_if_read(&span.piece, &[Origin::Ufs]);
+            data.memory.evict_if_first_read(&span.piece);
         }
     }
 

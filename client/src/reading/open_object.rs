@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use millpond_names::is_same_state;
 use millpond_net::clock;
@@ -12,6 +13,9 @@ use super::file::FileHandle;
 use super::read_as_look_up::Asker;
 use crate::attr::Attr;
 use crate::error::ClientError;
+
+/// Time after a look-up for which a range that names the version needs no other.
+const NAMED_VERSION_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The use that a request makes of an object.
 #[doc(hidden)]
@@ -102,7 +106,9 @@ impl ReadService {
                 _ => None,
             };
             // The caller goes on with a version that it has begun to read.
-            if wanted_etag.is_some() && wanted_etag == etag_of(&expired) {
+            let is_recent = |age| age < NAMED_VERSION_LIFETIME;
+            let is_named = wanted_etag.is_some() && wanted_etag == etag_of(&expired);
+            if is_named && self.metadata.age_of_last_state(path).is_some_and(is_recent) {
                 return found(Some(expired));
             }
             let reads_all = bytes == (0..expired.size);
@@ -110,7 +116,7 @@ impl ReadService {
                 return found(answer.known.attr_of(path).ok());
             }
             let is_small = reads_all && self.may_read_as_look_up(expired.size);
-            if !bytes.is_empty() && !is_small && wanted_etag.is_none() {
+            if !bytes.is_empty() && !is_small && (is_named || wanted_etag.is_none()) {
                 begun = self.begin_reading(path, expired, bytes).await;
             }
         }

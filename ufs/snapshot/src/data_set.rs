@@ -176,11 +176,16 @@ impl DataSet {
     /// # Errors
     /// The store does not answer.
     pub async fn keeps_versions(&self) -> Result<Option<bool>, UfsError> {
+        Ok(self.versioning().await?.map(|it| it == Versioning::Enabled))
+    }
+
+    /// Returns the state of the bucket's versioning; `None` if the credentials may not ask.
+    pub(crate) async fn versioning(&self) -> Result<Option<Versioning>, UfsError> {
         match self.store.object_call("", &ObjectCall::Versioning).await {
-            Ok(answer) => Ok(Some(Versioning::try_from(answer)? == Versioning::Enabled)),
+            Ok(answer) => Ok(Some(Versioning::try_from(answer)?)),
             Err(error) if error.kind() == ErrorKind::Denied => Ok(None),
             Err(error) if error.kind().is_transient() => Err(error),
-            Err(_) => Ok(Some(false)),
+            Err(_) => Ok(Some(Versioning::Off)),
         }
     }
 

@@ -45,7 +45,9 @@ pub(crate) async fn find(
             let version = FileVersion::of_id(&found.id, Some(wanted));
             return Ok(OldVersion::Kept(version, found.metadata.size));
         }
-        after = page.next.filter(|(next, _)| next == name);
+        // The marker would not tell: MinIO adds a text of its own to the name.
+        let has_more = page.versions.last().is_some_and(|it| it.path == name);
+        after = page.next.filter(|_| has_more);
         if after.is_none() {
             return Ok(OldVersion::Lost);
         }

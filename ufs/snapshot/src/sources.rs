@@ -4,6 +4,7 @@ mod csv_checks;
 mod csv_file;
 mod inventory;
 mod listing;
+mod quotes;
 
 use std::path::PathBuf;
 

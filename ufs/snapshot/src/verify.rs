@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
+use millpond_ufs::object_call::Versioning;
 use millpond_ufs::{Ufs, UfsError};
 
 use crate::data_set::{DataSet, Progress, SnapshotInfo, Stage};
@@ -78,7 +79,7 @@ impl DataSet {
         let mut present = PresentFiles::new(listed.sorted)?;
         // Without versions, a search for each changed file would only cost requests.
         let may_be_kept = snapshot.root.keeps_versions
-            || self.keeps_versions().await.map_err(failed)? != Some(false);
+            || self.versioning().await.map_err(failed)? != Some(Versioning::Off);
         let mut result = Comparison {
             info: SnapshotInfo::of(&name, &snapshot),
             changed: 0,

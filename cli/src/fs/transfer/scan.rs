@@ -7,6 +7,7 @@ use anyhow::{Context, bail};
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use millpond_client::{Attr, FileKind};
 use millpond_proto::path::join;
+use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
 use tokio::sync::mpsc::Sender;
 
 use super::confirmed::{Entries, confirmed_entries};
@@ -164,6 +165,8 @@ impl Transfer {
             self.create_dir(&pair.to).await?;
         }
         if self.settings.delete {
+            // Snapshots are no files of the dataset, and outlast its updates.
+            there.retain(|name, _| !name.starts_with(SNAPSHOT_OBJECT_PREFIX));
             self.remove_rest(pair, there, jobs, found).await;
         }
         Ok(())

@@ -104,6 +104,13 @@ impl ObjectRead {
             if !found.is_replaced {
                 found.selection = self.select(&found)?;
                 match self.fetch(served, &mut found, !needs_info).await {
+                    // A snapshot has lost the file, and says why.
+                    Err(ClientError::Ufs(lost))
+                        if lost.kind() == ErrorKind::Stale && attempt == ATTEMPTS =>
+                    {
+                        let code = S3ErrorCode::ServiceUnavailable;
+                        return Err(S3Error::with_message(code, lost.to_string()));
+                    }
                     Err(error) if error.kind() == ErrorKind::Stale => {}
                     Err(error) => return Err(read_error(error)),
                     // The store has only the headers of the new version, so that one is sent.

@@ -19,11 +19,11 @@ impl ChangeService {
     /// Copies the file `from` to the path `to` within its store, and replaces a file there.
     pub(crate) async fn copy(self: &Arc<Self>, from: &str, to: &str) -> Result<Attr, ClientError> {
         let (from, to) = (namespace::normalize(from)?, namespace::normalize(to)?);
-        let source = self.cluster.writable_target(ACTION, from).await?;
+        let source = self.cluster.find_target(from).await?;
         let target = self.existing_target(ACTION, to).await?;
-        if source.mount != target.mount {
+        let Some(source) = source.filter(|source| source.mount == target.mount) else {
             return Err(ClientError::refused(ACTION, to, Refusal::OtherMount));
-        }
+        };
         check_name(&target).await?;
         self.check_no_draft(ACTION, to)?;
         let held = self.lock_drafts(from).await?;

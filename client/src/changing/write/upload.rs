@@ -20,6 +20,7 @@ pub(super) mod run;
 use std::ops::Range;
 
 use bytes::Bytes;
+use millpond_proto::ErrorKind;
 use millpond_ufs::Upload;
 use millpond_ufs::parts::FIRST;
 use millpond_ufs::window::TransferWindow;
@@ -73,16 +74,21 @@ pub(super) async fn send_part<S: UploadSource>(
     upload: &dyn Upload,
     (number, range): (u32, Range<u64>),
     source: &S,
-    on_room: impl FnOnce(),
+    on_room: impl Fn() + Sync,
 ) -> Result<(), S::Error> {
     let (offset, len) = (range.start, range.end - range.start);
-    let transfer = window.admit(len.div_ceil(1 << 20)).await;
-    let _memory = staging.memory_to_send(len).await;
-    let data = source.read(range).await?;
-    let request = upload.part(number, offset, data);
-    let sent = transfer.send(request, on_room).await;
-    sent.map_err(ClientError::from)?;
-    transfer.arrived();
+    loop {
+        let transfer = window.admit(len.div_ceil(1 << 20)).await;
+        let _memory = staging.memory_to_send(len).await;
+        let data = source.read(range.clone()).await?;
+        let request = upload.part(number, offset, data);
+        match transfer.send(request, &on_room).await {
+            Ok(()) => break transfer.arrived(),
+            // A proxy has taken the bytes faster than the store. The failures narrow the window.
+            Err(error) if error.kind() == ErrorKind::Timeout && transfer.rests_on_guess() => {}
+            Err(error) => return Err(ClientError::from(error).into()),
+        }
+    }
     source.sent(len);
     Ok(())
 }

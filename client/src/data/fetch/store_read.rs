@@ -16,6 +16,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use millpond_net::clock;
 use millpond_proto::ErrorKind;
+use millpond_proto::store_kind::is_snapshot;
 use millpond_ufs::{UfsError, ufs::ByteStream};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -88,7 +89,7 @@ pub(super) async fn begin<'a>(
             answer = asked.next() => match (answer, failed.take()) {
                 (Some(Ok(answer)), _) => break answer,
                 (Some(Err(error)), _) => failed = Some(error),
-                (None, Some(error)) => return Err(ClientError::of_ufs(error, &file.path)),
+                (None, Some(error)) => return Err(read_error(error, file)),
                 (None, None) => return Err(ClientError::ShutDown),
             },
             () = &mut alarm, if armed => {
@@ -151,7 +152,7 @@ impl StoreRead<'_> {
             Some(first) => Some(first).filter(|first| !first.is_empty()),
             None => match self.stream.next().await.transpose() {
                 Ok(next) => next,
-                Err(error) => return Err(ClientError::of_ufs(error, &self.file.path)),
+                Err(error) => return Err(read_error(error, self.file)),
             },
         };
         let Some(bytes) = bytes else {
@@ -228,7 +229,7 @@ impl StoreRead<'_> {
             self.file.ufs.object_uri(&self.file.below),
             format!("the store did not send the {} bytes asked for", self.total),
         );
-        ClientError::of_ufs(error, &self.file.path)
+        read_error(error, self.file)
     }
 }
 
@@ -247,4 +248,13 @@ pub(super) async fn read(
     let data = reading.take(len, &mut rest).await?;
     reading.end().await?;
     Ok(data)
+}
+
+/// Converts the store's error for a read of `file`.
+fn read_error(error: UfsError, file: &OpenFile) -> ClientError {
+    // To open a file of a snapshot again would not help. Its store says what does.
+    match error.kind() == ErrorKind::Stale && is_snapshot(file.ufs.uri()) {
+        true => error.into(),
+        false => ClientError::of_ufs(error, &file.path),
+    }
 }

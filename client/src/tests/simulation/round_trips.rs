@@ -210,7 +210,7 @@ async fn look_ups_of_files_that_nobody_reads_fetch_at_most_what_was_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_range_of_a_named_version_needs_no_head_until_a_change_is_known() {
+async fn a_range_of_a_named_version_needs_no_head_for_a_while_unless_a_change_is_known() {
     let store = SimulatedStore::alone();
     store.put("f", "old");
     let fs = standalone(&store.uri, small()).await;
@@ -229,6 +229,9 @@ async fn a_range_of_a_named_version_needs_no_head_until_a_change_is_known() {
     };
     assert_eq!(open(etag.trim_matches('"')).await, (true, true));
     assert_eq!(open("another").await, (true, false));
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(open(etag.trim_matches('"')).await, (true, false));
+    assert_eq!(open(etag.trim_matches('"')).await, (true, true));
     fs.unlink("/f").await.unwrap();
     assert_eq!(open(etag.trim_matches('"')).await, (false, false));
 }

@@ -21,10 +21,10 @@ use crate::sort::NumberedRow;
 const SAMPLE_LEN: usize = 100;
 
 /// HEADs that are sent at a time.
-const PARALLEL_CHECKS: usize = 64;
+pub(super) const PARALLEL_CHECKS: usize = 64;
 
 /// The ETag that S3 gives to an empty object, unless it encrypts that with KMS.
-const EMPTY_ETAG: &str = "d41d8cd98f00b204e9800998ecf8427e";
+pub(super) const EMPTY_ETAG: &str = "d41d8cd98f00b204e9800998ecf8427e";
 
 /// Adds the files of the list at `path` to `rows`. Returns `true` if the store has confirmed all.
 pub(super) async fn read_checked(

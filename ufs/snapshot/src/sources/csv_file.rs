@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use csv::{ByteRecord, ReaderBuilder};
 use millpond_ufs::name::find_fault;
 
+use super::quotes::QuoteCheck;
 use crate::row::{MAX_PATH_LEN, bare_etag, hidden_name, is_own_name};
 
 /// The separators that are tried.
@@ -66,7 +67,10 @@ impl CsvFile {
         let read = text.by_ref().take(HEAD_LEN).read_to_end(&mut head);
         read.map_err(|error| error.to_string())?;
         let layout = Layout::find(&head)?;
-        let text: Box<dyn Read + Send> = Box::new(Cursor::new(head).chain(text));
+        let text: Box<dyn Read + Send> = Box::new(QuoteCheck::new(
+            Cursor::new(head).chain(text),
+            layout.separator,
+        ));
         let mut file = Self {
             reader: reader_of(text.take(0), layout.separator),
             record: ByteRecord::new(),
@@ -289,7 +293,11 @@ fn parse_etag(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn parse_time(text: &str) -> Result<SystemTime, String> {
-    humantime::parse_rfc3339_weak(text).map_err(|_| {
+    // The parser ignores another zone behind a fraction of a second.
+    let clock = text.get(10..).unwrap_or_default();
+    let is_utc = !clock.trim_end_matches("+00:00").contains(['+', '-']);
+    let time = humantime::parse_rfc3339_weak(text).ok();
+    time.filter(|_| is_utc).ok_or_else(|| {
         format!("the mtime {text:?} is not like 2026-01-31T12:00:00Z; mend or remove that column")
     })
 }

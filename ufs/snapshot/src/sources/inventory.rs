@@ -5,7 +5,9 @@ use std::fs::File;
 use std::io::{BufReader, Seek as _, Write as _};
 
 use futures::TryStreamExt as _;
+use futures::future::try_join_all;
 use md5::{Digest as _, Md5};
+use millpond_ufs::error::if_found;
 use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
 use millpond_ufs::ufs::ByteStream;
 use millpond_ufs::{Ufs, UfsUri};
@@ -13,10 +15,11 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
 use super::Collector;
+use super::csv_checks::{EMPTY_ETAG, PARALLEL_CHECKS};
 use super::csv_file::{decode, parse_time};
 use crate::data_set::DataSet;
 use crate::error::SnapshotError;
-use crate::row::{Row, bare_etag};
+use crate::row::{Row, bare_etag, hidden_name};
 
 /// Most bytes of a manifest. One takes about 250 for each of its files.
 const MAX_MANIFEST_LEN: usize = 64 << 20;
@@ -83,6 +86,7 @@ pub(super) async fn read(
         "" => String::new(),
         root => format!("{root}/"),
     };
+    let mut doubtful = Vec::new();
     for file in &parsed.files {
         let wrong =
             |cause| SnapshotError::Input(format!("{}: {cause}", bucket.object_uri(&file.key)));
@@ -103,7 +107,16 @@ pub(super) async fn read(
             .map_err(|it| wrong(it.to_string()))?
         {
             match columns.current_object(&record, &prefix) {
-                Ok(Some(row)) => rows.push_key(row).await?,
+                Ok(Some(row)) => {
+                    // An empty file is never read, so nothing else would notice a wrong size.
+                    if row.size == 0 && !row.is_directory() && row.etag != EMPTY_ETAG {
+                        doubtful.push(row.clone());
+                    }
+                    if doubtful.len() == PARALLEL_CHECKS {
+                        check_empty(&*data_set.store, std::mem::take(&mut doubtful)).await?;
+                    }
+                    rows.push_key(row).await?;
+                }
                 Ok(None) => tokio::task::coop::consume_budget().await,
                 Err(cause) => {
                     let line = record.position().map_or(0, csv::Position::line);
@@ -112,7 +125,28 @@ pub(super) async fn read(
             }
         }
     }
-    Ok(())
+    check_empty(&*data_set.store, doubtful).await
+}
+
+/// Fails if the object of one of `rows` has the row's ETag, and is not empty.
+async fn check_empty(store: &dyn Ufs, rows: Vec<Row>) -> Result<(), SnapshotError> {
+    let check = async |row: Row| {
+        if hidden_name(&row.path).is_some() {
+            return Ok(());
+        }
+        let call = ObjectCall::Describe(None);
+        let answer = if_found(store.object_call(&row.path, &call).await)?;
+        let info = answer.map(ObjectInfo::try_from).transpose()?;
+        match info.and_then(|info| Row::of_file(row.path, &info.metadata)) {
+            Some(Row {
+                path, size, etag, ..
+            }) if etag == row.etag && size > 0 => Err(SnapshotError::Input(format!(
+                "{path:?} has {size} bytes, and not the size 0 that the inventory gives it"
+            ))),
+            _ => Ok(()),
+        }
+    };
+    try_join_all(rows.into_iter().map(check)).await.map(drop)
 }
 
 impl Manifest {

@@ -73,6 +73,10 @@ impl FileReader {
             }
         };
         let OldVersion::Kept(id, size) = old else {
+            if matches!(old, OldVersion::Hidden) {
+                // The permission may be given at any time.
+                self.searches.invalidate(&key).await;
+            }
             return Err(self.lost(path, &old));
         };
         self.check_size(path, doubtful_size, size)?;

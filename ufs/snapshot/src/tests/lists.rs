@@ -40,6 +40,7 @@ async fn a_list_works_as_people_save_it() {
         ),
         format!("\"d/b, c.txt\",\"\"\"{B}\"\"\",2\na.txt,{A},1\n"),
         "path\na.txt\n\n\"d/b, c.txt\"".to_owned(),
+        "path;note\na.txt;\"two\n\"\"lines\"\"\"\nd/b, c.txt;\"Hi\" at 12\"".to_owned(),
     ];
     let units = std::iter::once(0xfeff).chain(plain.encode_utf16());
     let encoded = [gzip(&plain), units.flat_map(u16::to_le_bytes).collect()];
@@ -68,6 +69,18 @@ async fn a_wrong_list_is_refused_with_its_cause() {
         ("name,size\na.txt,1".into(), "no column `path`"),
         ("path,size\na.txt,1".into(), "no column `etag`"),
         ("path,path\na.txt,b".into(), "several columns"),
+        (
+            "path\tnote\na.txt\t\"Keep\nunlisted\tb\n".into(),
+            "line 2: a field begins with a quote",
+        ),
+        (
+            "path,note\r\na.txt,\"Keep\r\nunlisted,\"b\" c".into(),
+            "line 2: a field begins with a quote",
+        ),
+        (
+            "path,mtime\na.txt,2026-01-31T12:00:00.123+02:00".into(),
+            "is not like",
+        ),
         ("a.txt\npath\nunlisted".into(), "above its header"),
         (
             rows("a.txt\n\nunlisted\n./a.txt"),
@@ -168,6 +181,13 @@ async fn an_inventory_gives_the_current_objects_of_the_prefix() {
         let error = create(manifest.replace(right, wrong)).await.unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
     }
+    let empty = gzip(&format!("lake,train/a.txt,1,true,false,0,{time},{A}\n"));
+    let of_empty = manifest.replace(&md5, &hex::encode(Md5::digest(&empty)));
+    lake.s3.put("reports", "data/2.csv.gz", empty);
+    let error = create(of_empty.replace("data/1", "data/2"))
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("not the size 0"), "{error}");
     assert_eq!(create(manifest).await.unwrap().info.files, 1);
     assert_eq!(
         read(&*lake.open("v1").await, "d/b, c.txt").await.unwrap(),
