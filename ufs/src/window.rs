@@ -169,6 +169,11 @@ impl Drop for Transfer<'_> {
         let window = self.window;
         let mut state = window.state.lock();
         state.has_outcome = true;
+        if self.began_before_outcome && state.has_guessed && self.headroom == 0.0 {
+            // The guess may be far wider than all that is in flight.
+            let guessed = state.width - window.bounds.start();
+            state.width -= window.free.forget_permits(guessed as usize) as u32;
+        }
         let returned = (f64::from(self.slots) * self.headroom).round() as u32;
         let others = state.width - self.slots;
         // The link has shown only that it carries what arrived during this transfer.
@@ -243,6 +248,28 @@ mod tests {
             let widest = join_all(failing).await.into_iter().max().unwrap();
             assert_eq!((widest > 128, window.width()), (widens, 128));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_second_tries_after_a_wrong_guess_find_the_narrowest_window() {
+        let window = TransferWindow::new(128, 4096, 12);
+        let tries = (0..60).map(|_| async {
+            let request = async {
+                sleep(Duration::from_millis(1)).await;
+                if let Some(watch) = BodyWatch::current() {
+                    watch.note_departure();
+                }
+                sleep(Duration::from_secs(30)).await;
+            };
+            let first = window.admit(8).await;
+            first.send(request, || {}).await;
+            assert!(first.rests_on_guess());
+            drop(first);
+            let second = window.admit(8).await;
+            assert_eq!((window.width(), second.rests_on_guess()), (128, false));
+            sleep(Duration::from_secs(1)).await;
+        });
+        join_all(tries).await;
     }
 
     #[tokio::test(start_paused = true)]

@@ -89,6 +89,7 @@ mod tests {
     use axum::response::Redirect;
     use axum::routing::put;
     use object_store::ClientOptions;
+    use tokio_util::sync::CancellationToken;
     use tokio_util::task::AbortOnDropHandle;
 
     use super::*;
@@ -98,10 +99,11 @@ mod tests {
     #[tokio::test]
     async fn a_body_departs_before_the_answer_and_follows_a_redirect() {
         install_crypto();
-        let may_answer = Arc::new(Notify::new());
-        let waiting = Arc::clone(&may_answer);
+        // The request arrives twice, the second time with a body that can follow the redirect.
+        let may_answer = CancellationToken::new();
+        let waiting = may_answer.clone();
         let redirect = async move |_: Bytes| {
-            waiting.notified().await;
+            waiting.cancelled().await;
             Redirect::temporary("/there")
         };
         let routes = axum::Router::new()
@@ -119,7 +121,7 @@ mod tests {
         let watch = BodyWatch::default();
         let (response, ()) = futures::join!(watch.execute(&client, request), async {
             watch.departure().await;
-            may_answer.notify_one();
+            may_answer.cancel();
         });
         let received = response.unwrap().into_body().bytes().await.unwrap();
         assert_eq!(received, "1048576");

@@ -26,7 +26,7 @@ fn close_waits_only_for_the_upload_and_stat_shows_the_time_of_the_store() {
     // One to begin, three parts, and one to complete.
     assert_eq!(s3.counters().writes, 5);
 
-    wait_for("the HEAD", || holds[0].waiting() > 0);
+    wait_for("the lookup", || holds.iter().any(|it| it.waiting() > 0));
     s3.faults().clear();
     let stored = s3.object("data", "model.pt").unwrap().last_modified;
     let shown = fs::metadata(rig.path("model.pt")).unwrap().modified();

@@ -38,6 +38,26 @@ fn bytes_never_exceed_the_capacity_and_the_least_recently_used_piece_goes_first(
 }
 
 #[test]
+fn a_piece_that_comes_from_the_store_a_second_time_stays() {
+    let memory = LocalMemory::new(8 << 20);
+    let piece = Piece {
+        id: id(0),
+        offset: 0,
+        len: MIB,
+        start: 0,
+    };
+    for stays in [false, true] {
+        let extent = memory.insert(piece.id, 0, zeros(MIB), FROM_STORE, None);
+        for half in [0..MIB / 2, MIB / 2..MIB] {
+            assert!(memory.holds_any(&piece.id));
+            extent.hand_out(half, &mut OriginBytes::default());
+            memory.evict_if_first_read(&piece);
+        }
+        assert_eq!(memory.holds_any(&piece.id), stays);
+    }
+}
+
+#[test]
 fn evicted_pieces_that_readers_keep_take_their_room_from_the_cache() {
     let memory = LocalMemory::new(8 << 20);
     let insert = |n| memory.insert(id(n), 0, zeros(MIB), FROM_STORE, None);

@@ -56,6 +56,8 @@ pub(super) struct CsvFile {
     layout: Layout,
     /// The URI of the data set with a slash, with which a path may begin.
     prefix: String,
+    /// True once a row of several lines was read.
+    has_long_row: bool,
 }
 
 impl CsvFile {
@@ -76,6 +78,7 @@ impl CsvFile {
             record: ByteRecord::new(),
             layout,
             prefix: format!("{source}/"),
+            has_long_row: false,
         };
         for _ in 0..layout.skipped {
             file.read_record()?;
@@ -101,9 +104,17 @@ impl CsvFile {
         let has_record = has_record.map_err(|error| error.to_string())?;
         // The reader's own count leaves out the empty lines just before a record.
         let inner_ends = self.record.as_slice().iter().filter(|it| **it == b'\n');
+        let inner_ends = inner_ends.count() as u64;
         let begun = self.record.position().map_or(1, csv::Position::line);
-        let ended = self.reader.position().line() - inner_ends.count() as u64;
+        let ended = self.reader.position().line() - inner_ends;
         let line = begun.max(ended - 1);
+        // Two stray quotes make a valid field of the rows between them.
+        if inner_ends > 0 && !std::mem::replace(&mut self.has_long_row, true) {
+            tracing::warn!(
+                "line {line} has a field in quotes that takes the next {inner_ends} lines too; if \
+                 those are files, the snapshot lacks them"
+            );
+        }
         match self.reader.get_ref().limit() {
             0 => Err(format!("line {line} has no end: is a quote not closed?")),
             _ => Ok(has_record.then_some(line)),

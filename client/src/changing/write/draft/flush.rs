@@ -303,7 +303,7 @@ impl Draft {
             } else {
                 // Only a program that asks for the attributes waits for the store's time.
                 let (metadata, path) = (Arc::clone(metadata), target.path.clone());
-                let dating = async move { metadata.learn_key(&path).await };
+                let dating = async move { drop(metadata.look_up(&path).await) };
                 self.service.cluster.tasks.start(dating);
             }
         }
