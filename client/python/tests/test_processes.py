@@ -238,8 +238,8 @@ def test_wrong_keys_of_a_store_are_a_permission_error(cluster: LakeCluster) -> N
 
 
 def test_a_snapshot_among_the_options_of_a_store_is_refused(cluster: LakeCluster) -> None:
+    options = millpond.Options(store={**cluster.store.options, "snapshot": "v1"})
     with pytest.raises(ValueError, match="millpond mounts add"):
-        options = millpond.Options(store={**cluster.store.options, "snapshot": "v1"})
         millpond.read("millpond+s3://data/lake/file", options=options)
 
 

@@ -26,6 +26,9 @@ const MAX_UTF16_LEN: u64 = 256 << 20;
 /// Most bytes of a row. A quote that is never closed would otherwise take the rest of the file.
 const MAX_ROW_LEN: u64 = 1 << 20;
 
+/// Most rows of several lines that a warning names.
+const MAX_NAMED_ROWS: u64 = 10;
+
 /// A row as the user wrote it.
 #[derive(Debug)]
 pub(super) struct ListedFile {
@@ -56,8 +59,8 @@ pub(super) struct CsvFile {
     layout: Layout,
     /// The URI of the data set with a slash, with which a path may begin.
     prefix: String,
-    /// True once a row of several lines was read.
-    has_long_row: bool,
+    /// The number of rows that have several lines.
+    long_rows: u64,
 }
 
 impl CsvFile {
@@ -78,7 +81,7 @@ impl CsvFile {
             record: ByteRecord::new(),
             layout,
             prefix: format!("{source}/"),
-            has_long_row: false,
+            long_rows: 0,
         };
         for _ in 0..layout.skipped {
             file.read_record()?;
@@ -93,6 +96,9 @@ impl CsvFile {
                 let file = self.parse(line).map(Some);
                 return file.map_err(|cause| format!("line {line}: {cause}"));
             }
+        }
+        if self.long_rows > MAX_NAMED_ROWS {
+            tracing::warn!("{} rows in all have several lines", self.long_rows);
         }
         Ok(None)
     }
@@ -109,10 +115,12 @@ impl CsvFile {
         let ended = self.reader.position().line() - inner_ends;
         let line = begun.max(ended - 1);
         // Two stray quotes make a valid field of the rows between them.
-        if inner_ends > 0 && !std::mem::replace(&mut self.has_long_row, true) {
+        self.long_rows += u64::from(inner_ends > 0);
+        if inner_ends > 0 && self.long_rows <= MAX_NAMED_ROWS {
+            let last = line + inner_ends;
             tracing::warn!(
-                "line {line} has a field in quotes that takes the next {inner_ends} lines too; if \
-                 those are files, the snapshot lacks them"
+                "quotes make one row of lines {line} to {last}; if they name several files, the \
+                 snapshot has only the first"
             );
         }
         match self.reader.get_ref().limit() {

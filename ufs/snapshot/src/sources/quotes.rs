@@ -36,7 +36,8 @@ impl<R> QuoteCheck<R> {
         }
     }
 
-    fn follow(&mut self, byte: u8) -> io::Result<()> {
+    /// Takes the next `byte`, and returns the one to pass on.
+    fn follow(&mut self, byte: u8) -> io::Result<u8> {
         self.place = match (self.place, byte) {
             (Place::Start, b'"') => {
                 self.opened_in = self.line;
@@ -49,9 +50,15 @@ impl<R> QuoteCheck<R> {
             (Place::AfterQuote, _) if self.opened_in < self.line => return Err(self.unclosed()),
             _ => Place::Plain,
         };
-        self.line += u64::from(byte == b'\r' || (byte == b'\n' && self.previous != b'\r'));
+        let ends_line = byte == b'\r' || (byte == b'\n' && self.previous != b'\r');
+        self.line += u64::from(ends_line);
         self.previous = byte;
-        Ok(())
+        // The parser ends a row at either byte, but counts only line feeds. So these come first.
+        Ok(match byte {
+            b'\r' | b'\n' if self.place == Place::Start && ends_line => b'\n',
+            b'\n' if self.place == Place::Start => b'\r',
+            _ => byte,
+        })
     }
 
     fn unclosed(&self) -> io::Error {
@@ -69,7 +76,9 @@ impl<R: Read> Read for QuoteCheck<R> {
         if len == 0 && !buffer.is_empty() && self.place == Place::Quoted {
             return Err(self.unclosed());
         }
-        buffer[..len].iter().try_for_each(|it| self.follow(*it))?;
+        for byte in &mut buffer[..len] {
+            *byte = self.follow(*byte)?;
+        }
         Ok(len)
     }
 }

@@ -89,6 +89,14 @@ async fn a_wrong_list_is_refused_with_its_cause() {
         (rows("../other"), "line 2: \"../other\" leaves the prefix"),
         (rows("s3://lake/test/a.txt"), "leaves the prefix"),
         (rows("d//b"), "is empty"),
+        (
+            rows("a.txt\n\nnone").replace('\n', "\r\n"),
+            "line 4: \"none\"",
+        ),
+        (
+            rows("a.txt\n\nnone").replace('\n', "\r"),
+            "line 4: \"none\"",
+        ),
         (rows(&format!("d/b, c.txt,2,{B}")), "in quotes"),
         (rows("a.txt\na.txt/"), "both a file and a directory"),
         (rows("\n\nnone"), "line 4: \"none\" does not exist"),
