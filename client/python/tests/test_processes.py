@@ -237,10 +237,9 @@ def test_wrong_keys_of_a_store_are_a_permission_error(cluster: LakeCluster) -> N
     assert failure.value.errno == errno.EACCES
 
 
-def test_a_snapshot_among_the_options_of_a_store_is_refused(cluster: LakeCluster) -> None:
-    options = millpond.Options(store={**cluster.store.options, "snapshot": "v1"})
+def test_a_snapshot_among_the_options_of_a_store_is_refused() -> None:
     with pytest.raises(ValueError, match="millpond mounts add"):
-        millpond.read("millpond+s3://data/lake/file", options=options)
+        millpond.Options(store={"snapshot": "v1"})
 
 
 LATER_CALLS = """
