@@ -47,7 +47,7 @@ pub struct Comparison {
     pub info: SnapshotInfo,
     /// Files that differ from the present objects.
     pub changed: u64,
-    /// Those of them that cannot be read from the bucket.
+    /// The number of changed files that cannot be read from the bucket.
     pub lost: u64,
     /// Objects that the snapshot does not have.
     pub added: u64,
