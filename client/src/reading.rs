@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use crate::cluster::ClusterService;
 use crate::data::DataService;
-use crate::data::readahead::record::DirectoryRecords;
+use crate::data::readahead::record::FileRecords;
 use crate::metadata::MetadataService;
 use crate::shareable::shareable;
 use file::HashChecks;
@@ -38,7 +38,7 @@ pub(crate) struct ReadService {
     pub(crate) cluster: Arc<ClusterService>,
     pub(crate) metadata: Arc<MetadataService>,
     pub(crate) data: Arc<DataService>,
-    records: DirectoryRecords,
+    pub(crate) records: FileRecords,
     hash_checks: HashChecks,
     plans: SharedPlans,
     next_opens: Arc<NextOpens>,
@@ -65,10 +65,10 @@ impl ReadService {
         prefetch: Arc<Prefetch>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            records: FileRecords::new(data.memory.capacity()),
             cluster,
             metadata,
             data,
-            records: DirectoryRecords::default(),
             hash_checks: HashChecks::new(),
             plans: SharedPlans::default(),
             next_opens: Arc::default(),

@@ -38,7 +38,7 @@ impl Services {
     pub(crate) async fn start(cluster: Arc<ClusterService>) -> Result<Self, ClientError> {
         let prefetch = Arc::new(Prefetch::default());
         let learner = Arc::clone(&prefetch);
-        let observer = Box::new(move |dir: &str, names| learner.learn(dir, names));
+        let observer = Box::new(move |dir: &str, names| learner.note_listed(dir, names));
         let metadata = MetadataService::new(Arc::clone(&cluster), observer);
         let data = DataService::open(Arc::clone(&cluster), Arc::clone(&metadata)).await?;
         let reading = ReadService::new(

@@ -78,7 +78,7 @@ pub(crate) struct OpenFile {
     pub(crate) id: FileId,
     /// The account in which its reads count.
     pub(crate) account: Arc<ReadAccount>,
-    /// The outcome of read-ahead in its directory.
+    /// The record of such files in its directory.
     pub(crate) record: Arc<DirectoryRecord>,
     /// The measured speed of the store.
     pub(crate) pace: Arc<Mutex<Pace>>,
@@ -241,26 +241,26 @@ impl DataService {
             holder: mode.holder,
             ahead: false,
         };
-        let mut plan = self.fetches.plan(piece.id, by, || {
-            if isolated {
-                self.memory
-                    .find_gaps(piece, wanted, file.record.pays_for_rest_of_piece())
-            } else {
-                self.memory.find_exact_gaps(&piece.id, wanted)
-            }
-        });
+        let look = || self.memory.find_gaps(&piece.id, wanted);
+        let mut plan = self.fetches.plan(piece.id, by, look);
+        let is_guess = |range: &Range<u32>| range.start < pages.start || pages.end < range.end;
+        let ranges = plan.tickets.iter().map(FetchTicket::range);
+        let guessed: u32 = ranges.filter(is_guess).map(|it| it.end - it.start).sum();
+        if guessed > 0 && !self.admit_ahead(file, FetchReason::Guess, guessed.into()) {
+            drop(plan);
+            let reason = FetchReason::Read;
+            return self.start_fetches(file, part, FetchMode { reason, ..mode });
+        }
         for ticket in plan.tickets.drain(..) {
-            let range = ticket.range();
-            let reason = match pages.start <= range.start && range.end <= pages.end {
-                true => FetchReason::Read,
-                false => FetchReason::Guess,
+            let reason = match is_guess(&ticket.range()) {
+                true => FetchReason::Guess,
+                false => FetchReason::Read,
             };
             let mode = FetchMode {
                 isolated,
                 reason,
                 ..mode
             };
-            self.count_ahead(file, mode, u64::from(range.end - range.start));
             self.start(file, *piece, ticket, mode);
         }
         plan
@@ -304,14 +304,14 @@ impl DataService {
         self.cluster.tasks.start_here(fetching);
     }
 
-    /// Counts `bytes` of `file` whose fetch begins, if they are fetched ahead, and pays for a guess.
-    fn count_ahead(&self, file: &OpenFile, mode: FetchMode, bytes: u64) {
-        if mode.reason != FetchReason::Read {
+    /// Counts `bytes` of `file` whose fetch begins, if they are fetched ahead. Returns false if they are
+    /// a guess that cannot be paid for.
+    fn admit_ahead(&self, file: &OpenFile, reason: FetchReason, bytes: u64) -> bool {
+        let is_admitted = reason != FetchReason::Guess || file.record.pool.try_pay(bytes);
+        if is_admitted && reason != FetchReason::Read {
             self.cluster.metrics.readahead_bytes.inc_by(bytes);
         }
-        if mode.reason == FetchReason::Guess {
-            file.record.spend(bytes);
-        }
+        is_admitted
     }
 
     /// Reports whether the byte of `file` at `offset` is neither in a tier nor on its way.

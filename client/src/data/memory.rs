@@ -90,38 +90,26 @@ impl LocalMemory {
         PieceData::pick(range, self.tier.lock().extents(id))
     }
 
-    /// Returns all extents of the piece that are in memory, and the gaps in `range`, which have to be fetched. If there
-    /// are gaps, the piece is used often, and the caller `pays` for its rest, returns in their place one range from
-    /// the piece's first gap to its last. Does not mark the piece as used.
-    pub(crate) fn find_gaps(&self, piece: &Piece, range: Range<u32>, pays: bool) -> MemoryLookup {
-        let mut tier = self.tier.lock();
-        let here = tier.extents(&piece.id).to_vec();
-        let mut gaps = tier.gaps(&piece.id, range);
-        let more = gaps.iter().map(|gap| gap.end - gap.start).sum();
-        // A record that arrives in several requests is one use of the piece, however long it is.
-        let continues = |gap: &Range<u32>| here.iter().any(|e| e.range().end == gap.start);
-        if pays
-            && more > 0
-            && !gaps.iter().any(continues)
-            && tier.completes(&piece.id, more, piece.len)
-        {
-            let all = tier.gaps(&piece.id, 0..piece.len);
-            if let (Some(first), Some(last)) = (all.first(), all.last()) {
-                // One range, even if part of it is in memory: another request would cost more than these bytes.
-                let rest = first.start..last.end;
-                gaps.splice(.., std::iter::once(rest));
-            }
-        }
-        MemoryLookup { here, gaps }
-    }
-
-    /// Does the same as [`find_gaps`](Self::find_gaps), but always returns only the gaps in `range`.
-    pub(crate) fn find_exact_gaps(&self, id: &PieceId, range: Range<u32>) -> MemoryLookup {
+    /// Returns all extents of the piece that are in memory, and the gaps in `range`, which have to be
+    /// fetched. Does not mark the piece as used.
+    pub(crate) fn find_gaps(&self, id: &PieceId, range: Range<u32>) -> MemoryLookup {
         let tier = self.tier.lock();
         MemoryLookup {
             here: tier.extents(id).to_vec(),
             gaps: tier.gaps(id, range),
         }
+    }
+
+    /// Does the same for read-ahead. The gaps become one, since their requests would cost more than
+    /// the bytes between them.
+    pub(crate) fn find_gaps_to_complete(&self, id: &PieceId, range: Range<u32>) -> MemoryLookup {
+        let mut found = self.find_gaps(id, range);
+        let gaps = &mut found.gaps;
+        if gaps.len() > 1 {
+            gaps[0].end = gaps[gaps.len() - 1].end;
+            gaps.truncate(1);
+        }
+        found
     }
 
     /// Reports whether any byte of the piece is in memory, without marking it as used.

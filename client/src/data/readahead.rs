@@ -2,27 +2,30 @@
 //!
 //! Guesses propose bytes, and an account says whether they can be paid for. Each byte that is read
 //! earns one. A byte that is fetched ahead costs one, which comes back when it is read. So wrong
-//! guesses never cost more than the programs read, apart from the loans for initial windows: one of each
-//! kind, and again once the record has faded.
+//! guesses never cost more than the programs read, and what the pools lend.
 //!
 //! | module | holds |
 //! |---|---|
-//! | `file_plan` | the planner of one file or model, for all its handles |
-//! | `streams`, `lengths`, `read_rate` | reads that continue each other; where they usually end; how fast they go |
+//! | `file_plan`, `name_streams` | the planner of one file or model, for all its handles; that of the next files |
+//! | `streams`, `read_rate` | reads that continue each other; how fast they go |
 //! | `strided`, `skips` | the jumps of one handle: at equal distances; forward within blocks |
-//! | `model_load`, `model_names` | a model that is fetched whole; the names of its files |
-//! | `ledger`, `record` | the account of one plan; that of a directory |
+//! | `coverage`, `whole_load`, `model_names` | a file that is read whole in any order; its fetch; the names of models |
+//! | `lengths`, `record` | how far reads usually go; the same for each directory |
+//! | `ledger`, `pool` | the account of one plan; that of all plans |
 
+mod coverage;
 pub(crate) mod file_plan;
 mod ledger;
 pub(crate) mod lengths;
-mod model_load;
 pub(crate) mod model_names;
-mod read_rate;
+pub(crate) mod name_streams;
+pub(crate) mod pool;
+pub(crate) mod read_rate;
 pub(crate) mod record;
 mod skips;
 mod streams;
 mod strided;
+mod whole_load;
 
 use std::ops::Range;
 
@@ -69,6 +72,7 @@ pub(crate) struct WindowLimits {
     pub(crate) request_len: u64,
     /// Most bytes that are fetched ahead. Less than a page means none.
     pub(crate) window: u64,
+    pub(crate) rate: read_rate::RateLimit,
 }
 
 /// The client, as a plan uses it during one read. Ranges are bytes of the file that is read.
@@ -80,16 +84,18 @@ pub(crate) trait PlanHost {
     fn fetch(&mut self, range: Range<u64>, mode: FetchMode) -> u64;
 
     /// Has those nodes that have free room fill the blocks with `range`.
-    fn fill_free_room(&mut self, range: Range<u64>);
+    fn fill_free_room(&mut self, _range: Range<u64>) {}
 
     /// Ends the claim of `holder` to memory.
-    fn release(&mut self, holder: StreamId);
+    fn release(&mut self, _holder: StreamId) {}
 
     /// Reports whether the first byte of the present read is neither here nor on its way.
     fn is_miss(&self) -> bool;
 
     /// Returns the bytes `range` if they are at hand.
-    fn peek(&self, range: Range<u64>) -> Option<Bytes>;
+    fn peek(&self, _range: Range<u64>) -> Option<Bytes> {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -84,7 +84,7 @@ impl FileSystem {
     /// Directories with mounts or files being written in them are never cached, nor those too large for the cache.
     pub fn list_cached(&self, path: &str) -> Option<Arc<Directory>> {
         let cached = self.services.changing.list_cached(path)?;
-        self.services.metadata.note_listing(path);
+        self.services.reading.note_listing(path);
         Some(cached)
     }
 
@@ -100,7 +100,7 @@ impl FileSystem {
     /// Does the same as [`list`](Self::list) with pages that all readers of the directory share, and that say for how
     /// long they may be believed. The store is asked for each page once, when the first reader wants it.
     pub fn pages(&self, path: &str) -> BoxStream<'static, Result<ListingPage, ClientError>> {
-        self.services.metadata.note_listing(path);
+        self.services.reading.note_listing(path);
         self.services.changing.pages(path)
     }
 

@@ -4,10 +4,8 @@
 mod earned;
 mod keys_ahead;
 mod names;
-mod next_directories;
 mod position;
 mod shared_listing;
-mod siblings;
 mod store_listing;
 mod walk;
 
@@ -33,18 +31,15 @@ use crate::metadata::cache::{WholeListing, remaining};
 
 pub(crate) use names::FileNames;
 pub(crate) use shared_listing::{ListingObserver, Listings};
-pub(crate) use siblings::{Advice, SiblingLimits, SiblingPredictor};
 pub(crate) use walk::LARGE_PAGE;
 
 use keys_ahead::Walks;
-use next_directories::NextDirectories;
 use store_listing::ListedDirectory;
 
 /// The listings that no program has asked for yet. Only the modules below this one see them.
 #[derive(Debug)]
 pub(super) struct ListedAhead {
     walks: Walks,
-    next_directories: NextDirectories,
     /// Listings in flight that look-ups have earned, by path.
     earned: Arc<SharedCalls<String, ()>>,
 }
@@ -53,7 +48,6 @@ impl ListedAhead {
     pub(super) fn new() -> Self {
         Self {
             walks: Walks::default(),
-            next_directories: NextDirectories::new(),
             earned: SharedCalls::new(),
         }
     }

@@ -50,8 +50,8 @@ impl ReadService {
         self.cluster.count_read(&account, counted);
         // Bytes that are read for the first time were fetched ahead, and the next files must follow.
         if counted.of(Origin::Memory) < attr.size {
-            let record = self.records.of_file(path);
-            record.earn(attr.size + counted.guessed);
+            let record = self.records.of_file(path, attr.size);
+            record.pool.earn(attr.size + counted.guessed);
             self.note_open(path, attr.size, &record);
         }
         Some(CachedObject { attr, info, data })

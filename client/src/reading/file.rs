@@ -403,11 +403,11 @@ impl FileHandle {
             .plan(id, size, offset, u64::from(len))
     }
 
-    /// Counts the bytes of a read, and gives the directory back what it has paid for them.
+    /// Counts the bytes of a read, and gives the pool back what it has paid for them.
     fn count_read(&self, counted: OriginBytes) {
         self.service.cluster.count_read(&self.file.account, counted);
         if counted.guessed > 0 {
-            self.file.record.earn(counted.guessed);
+            self.file.record.pool.earn(counted.guessed);
         }
     }
 }
@@ -422,7 +422,7 @@ const fn part(span: PieceSpan) -> PieceRange {
 
 impl Drop for FileHandle {
     fn drop(&mut self) {
-        self.ahead.get_mut().leave_plan(&self.service);
+        self.ahead.get_mut().close(&self.service, &self.file);
     }
 }
 

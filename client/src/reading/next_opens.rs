@@ -31,7 +31,7 @@ const MAX_HEADER_LEN: u64 = 256 << 10;
 const MIN_TTL: Duration = Duration::from_millis(500);
 
 /// Pause after an answer has expired, by which a node's copy of it has expired too.
-const RENEWAL_DELAY: Duration = Duration::from_millis(25);
+pub(super) const RENEWAL_DELAY: Duration = Duration::from_millis(25);
 
 /// The paths that have a task, with the times until which it renews them.
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ impl NextOpens {
 
 /// Fetches the first `len` bytes of the shards behind `shard`, of which a program reads as many.
 pub(super) fn fetch_headers(service: &Arc<ReadService>, names: &ShardNames, shard: u64, len: u64) {
-    // From the second file on, the predictor of siblings knows the order.
+    // From the second file on, the opens are a stream.
     if shard > 1 || len > MAX_HEADER_LEN {
         return;
     }
@@ -90,9 +90,7 @@ pub(super) fn fetch_headers(service: &Arc<ReadService>, names: &ShardNames, shar
         let path = names.path(next);
         let reading = Arc::clone(service);
         service.cluster.tasks.start(async move {
-            if let Ok((file, _)) = reading.open_file(&path).await
-                && file.record.credit() >= len
-            {
+            if let Ok((file, _)) = reading.open_file(&path).await {
                 let header = 0..len.min(file.size);
                 reading.data.fetch_ahead(&Arc::new(file), header, mode);
             }

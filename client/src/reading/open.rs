@@ -279,7 +279,7 @@ impl ReadService {
         let pace = store.map(|store| Arc::clone(&store.pace));
         Ok(OpenFile {
             account: self.cluster.accounts.of_file(mount, path, &below),
-            record: self.records.of_file(path),
+            record: self.records.of_file(path, attr.size),
             path: path.to_owned(),
             pace: pace.unwrap_or_default(),
             ahead_gate: ahead_gate.unwrap_or_default(),

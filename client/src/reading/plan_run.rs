@@ -1,6 +1,7 @@
 //! Carries out the [plan](crate::data::readahead::file_plan) of a file or a model.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use millpond_proto::FileId;
 use parking_lot::Mutex;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use super::ReadService;
 use crate::data::DataService;
@@ -22,7 +23,7 @@ use crate::data::readahead::model_names::ShardNames;
 use crate::data::readahead::{MAX_UNREAD, PlanHost, SHARD_SPAN, ShardRange};
 
 /// Time for which a plan outlasts its last handle. Loaders close a shard before they open the next
-/// one, and some open it again for each tensor.
+/// one, and some open it again for each tensor or sample.
 const KEPT_FOR: Duration = Duration::from_secs(3);
 
 /// Most shards that are looked up ahead of their readers.
@@ -46,6 +47,8 @@ struct RunState {
     files: BTreeMap<u64, Option<Arc<OpenFile>>>,
     handles: u32,
     closed_at: Option<Instant>,
+    /// True while a task waits for the end of the plan.
+    is_end_awaited: bool,
     /// Bytes on their way into memory, and to the nodes.
     fetching: u64,
     filling: u64,
@@ -91,14 +94,13 @@ impl PlanRun {
         file: &Arc<OpenFile>,
         may_have_tensors: bool,
     ) -> Arc<Self> {
-        let prefetches_models =
-            may_have_tensors && service.cluster.snapshot().prefetches_models(file.mount);
-        let names = names.filter(|_| prefetches_models);
+        let may_load = service.cluster.snapshot().prefetches_models(file.mount);
+        let names = names.filter(|_| may_load);
         let settings = PlanSettings {
             memory: service.data.memory.capacity(),
             block_len: service.data.layout.block_size().bytes(),
             may_have_tensors,
-            prefetches_models,
+            may_load,
         };
         let mut state = RunState {
             plan: FilePlan::new(Arc::clone(&file.record), settings),
@@ -106,6 +108,7 @@ impl PlanRun {
             files: BTreeMap::new(),
             handles: 1,
             closed_at: None,
+            is_end_awaited: false,
             fetching: 0,
             filling: 0,
             fill_width: None,
@@ -138,7 +141,6 @@ impl PlanRun {
         if state.has_ended() || !state.add_file(shard, file) {
             return false;
         }
-        state.plan.note_open(shard);
         state.handles += 1;
         if state.closed_at.take().is_some() {
             state.plan.reopen();
@@ -146,9 +148,14 @@ impl PlanRun {
         true
     }
 
-    /// Takes the handle of `reader` off the count, and cancels what its streams have in flight. After
-    /// the last one, nothing more is requested. The load of a model is cancelled when the plan ends.
-    pub(super) fn leave(self: &Arc<Self>, data: &Arc<DataService>, reader: &PlanReader) {
+    /// Returns the state of a handle that was counted, and will read the `announced` bytes in order.
+    pub(super) fn open_reader(&self, announced: Option<Range<u64>>) -> PlanReader {
+        self.state.lock().plan.open_reader(announced)
+    }
+
+    /// Takes the handle of `reader` off the count, and cancels what only it has needed. After the last
+    /// one, nothing more is requested. The other read-ahead is cancelled when the plan ends.
+    pub(super) fn leave(self: &Arc<Self>, data: &Arc<DataService>, reader: PlanReader) {
         let state = &mut *self.state.lock();
         cancel(data, &state.plan.close_reader(reader));
         state.handles -= 1;
@@ -158,24 +165,39 @@ impl PlanRun {
         state.plan.close();
         state.closed_at = Some(Instant::now());
         state.has_failed = false;
-        if !state.plan.is_loading() {
-            state.files.clear();
-            // A load may have ended with a new pass.
-            if state.fetching > 0 {
-                cancel(data, &[state.plan.load_id()]);
-            }
+        if state.is_end_awaited {
             return;
         }
-        let run = Arc::clone(self);
-        let in_task = Arc::clone(data);
-        data.cluster.tasks.start(async move {
-            sleep(KEPT_FOR).await;
-            let state = &mut *run.state.lock();
-            if state.has_ended() {
-                state.files.clear();
-                cancel(&in_task, &[state.plan.load_id()]);
+        // A load may have ended with a new pass, and still be fetching.
+        let has_load = state.plan.is_loading() || state.fetching > 0;
+        state.is_end_awaited = has_load || state.plan.holders().next().is_some();
+        match state.is_end_awaited {
+            true => (data.cluster.tasks).start(Arc::clone(self).await_end(Arc::clone(data))),
+            false => state.files.clear(),
+        }
+    }
+
+    /// Cancels the read-ahead of the plan once that has ended.
+    async fn await_end(self: Arc<Self>, data: Arc<DataService>) {
+        let mut closed_at = Instant::now();
+        loop {
+            sleep_until(closed_at + KEPT_FOR).await;
+            let state = &mut *self.state.lock();
+            match state.closed_at {
+                Some(later) if !state.has_ended() => {
+                    closed_at = later;
+                    continue;
+                }
+                Some(_) => {
+                    state.files.clear();
+                    let holders = state.plan.holders().chain([state.plan.load_id()]);
+                    cancel(&data, &Vec::from_iter(holders));
+                }
+                None => {}
             }
-        });
+            state.is_end_awaited = false;
+            return;
+        }
     }
 
     /// Records a `read` of `reader` in its file of `size` bytes, and fetches what the plan then wants.

@@ -5,7 +5,8 @@
 //! | `list` | the format of hint lists |
 //! | `schedule` | how far ahead of its readers a list is fetched: pure |
 //! | `list_run` | the task that fetches a list |
-//! | `fetch_ahead` | the fetch of the next files of a directory |
+//! | `siblings`, `fetch_ahead` | the order of the files in a directory; the fetch of the next ones |
+//! | `next_directories` | the listings ahead of a walk through a tree |
 //! | `record` | records of the files that were opened |
 //!
 //! Prefetching is best effort. A failure is counted, and the file is left to its reader. Prefetched data only uses
@@ -14,28 +15,31 @@
 mod fetch_ahead;
 mod list;
 mod list_run;
+mod next_directories;
 mod record;
 mod schedule;
+mod siblings;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::data::fetch::OpenFile;
-use crate::data::readahead::lengths::{Forecast, StreamStart};
+use crate::data::readahead::name_streams::NameLimits;
 use crate::data::readahead::record::DirectoryRecord;
-use crate::metadata::listing::{
-    Advice, FileNames, ListingCause, PAGES_AHEAD, SiblingLimits, SiblingPredictor, list_ahead,
-};
+use crate::metadata::listing::{FileNames, ListingCause, PAGES_AHEAD, list_ahead};
 use crate::reading::ReadService;
 
 pub use list::HintList;
 use list_run::ListRun;
+use next_directories::NextDirectories;
 pub use record::Trace;
 pub(crate) use record::TraceRecorder;
+use siblings::{Advice, SiblingPredictor};
 
 /// The state of prefetching.
 #[derive(Debug)]
@@ -44,12 +48,14 @@ pub(crate) struct Prefetch {
     /// The accesses that have to be reported to `run`: [`NONE`], [`OPENS`] or [`READS`].
     pub(crate) watch: AtomicU8,
     siblings: Mutex<SiblingPredictor>,
+    next_directories: NextDirectories,
     /// Records which files are opened, for a later hint list.
     pub(crate) recorder: TraceRecorder,
     /// Limits how many files are looked up or fetched at a time.
     gate: Arc<Semaphore>,
     /// The same for files that follow others in their directory.
     sibling_slots: Arc<Semaphore>,
+    renewal_slots: Semaphore,
     counts: Counts,
 }
 
@@ -105,18 +111,29 @@ const READS: u8 = 2;
 // This hides a latency of 100 ms behind files that take 3 ms to use.
 const PARALLEL_FILES: usize = 32;
 
-/// Most files that are fetched ahead of a reader of a directory.
-const MOST_SIBLINGS: u64 = 64;
+/// Most files that are fetched ahead of a reader of a directory: a batch of 64 for each of 16 workers.
+const MAX_SIBLINGS: u64 = 1024;
+
+/// Most of them that are looked up or fetched at a time.
+const PARALLEL_SIBLINGS: usize = 256;
+
+/// Most of their lookups that are renewed at a time. The first ones then earn a listing for the others.
+const PARALLEL_RENEWALS: usize = 16;
+
+/// Number of readers of directories that are followed at a time.
+const READERS: usize = 32;
 
 impl Default for Prefetch {
     fn default() -> Self {
         Self {
             run: Mutex::default(),
             watch: AtomicU8::new(NONE),
-            siblings: Mutex::default(),
+            siblings: Mutex::new(SiblingPredictor::new(READERS)),
+            next_directories: NextDirectories::new(),
             recorder: TraceRecorder::default(),
             gate: Arc::new(Semaphore::new(PARALLEL_FILES)),
-            sibling_slots: Arc::new(Semaphore::new(4 * MOST_SIBLINGS as usize)),
+            sibling_slots: Arc::new(Semaphore::new(PARALLEL_SIBLINGS)),
+            renewal_slots: Semaphore::new(PARALLEL_RENEWALS),
             counts: Counts::default(),
         }
     }
@@ -140,9 +157,15 @@ impl Prefetch {
         progress
     }
 
+    /// Records that `dir` was listed to its end, and has the files `names`.
+    pub(crate) fn note_listed(&self, dir: &str, names: FileNames) {
+        self.next_directories.forget(dir);
+        self.learn(dir, names);
+    }
+
     /// Remembers `names`, the files of the directory `dir` in the order of its listing, to predict which is opened
     /// next.
-    pub(crate) fn learn(&self, dir: &str, names: FileNames) {
+    fn learn(&self, dir: &str, names: FileNames) {
         // The root is "" here, like the part of a path before its last `/`.
         let dir = dir.trim_end_matches('/');
         // Nothing can be fetched ahead in a shorter one.
@@ -180,18 +203,18 @@ impl ReadService {
 
     /// Records that a reader opened the file `path` of `size` bytes, and fetches the files that come next.
     /// `record` is that of its directory.
-    pub(crate) fn note_open(
-        self: &Arc<Self>,
-        path: &str,
-        size: u64,
-        record: &Arc<DirectoryRecord>,
-    ) {
+    pub(crate) fn note_open(self: &Arc<Self>, path: &str, size: u64, record: &DirectoryRecord) {
         self.prefetch.recorder.opened(path);
         if self.prefetch.watch.load(Ordering::Relaxed) != NONE {
             self.prefetch.report_access(path, None);
         } else {
             self.fetch_siblings(path, size, record);
         }
+    }
+
+    /// Records that a program lists the directory at the normalized `path`, and lists the ones that come next.
+    pub(crate) fn note_listing(&self, path: &str) {
+        (self.prefetch.next_directories).note_visit(self, path, ListingCause::AheadOfWalk);
     }
 
     /// Records that a reader reads `file` at `offset`. Costs one atomic load, unless a list with parts of files is
@@ -203,29 +226,37 @@ impl ReadService {
     }
 
     /// Fetches the files that follow the one at `path`, which has `size` bytes, if their directory is read in order.
-    fn fetch_siblings(self: &Arc<Self>, path: &str, size: u64, record: &Arc<DirectoryRecord>) {
+    fn fetch_siblings(self: &Arc<Self>, path: &str, size: u64, record: &DirectoryRecord) {
         let Some((dir, name)) = path.rsplit_once('/') else {
             return;
         };
-        let piece_len = self.data.layout.piece_len();
-        // A file of one piece is fetched whole.
-        let usual = (size > piece_len).then(|| record.forecast(StreamStart::FileStart, 0));
-        let len = match usual {
-            Some(Forecast::Reaches(bytes)) => bytes.min(fetch_ahead::MOST_OF_A_SIBLING),
-            Some(Forecast::Exceeds(_)) | None => fetch_ahead::MOST_OF_A_SIBLING,
-        };
-        // They may take an eighth of the tier, assuming that they are as large as this file.
-        let each = size.min(len).max(1);
-        let limits = SiblingLimits {
-            window: (self.data.memory.capacity() / 8 / each).clamp(1, MOST_SIBLINGS) as u32,
-            more: (record.credit() / each).min(MOST_SIBLINGS) as u32,
+        // The next files are assumed to be like this one. They may take an eighth of the tier.
+        let each = fetch_ahead::expected_len(record, size).max(1);
+        let slots = &self.prefetch.sibling_slots;
+        let free = slots.available_permits();
+        // Those on their way may not be paid for yet.
+        let affordable =
+            (record.pool.balance() / each).saturating_sub((PARALLEL_SIBLINGS - free) as u64);
+        let lifetime = self.metadata.trust_of(path).presence();
+        let limits = NameLimits {
+            window: (self.data.memory.capacity() / 8 / each).clamp(1, MAX_SIBLINGS) as u32,
+            more: affordable
+                .min(fetch_ahead::MAX_AT_ONCE / each)
+                .min(free as u64) as u32,
+            // If no lookup is cached, the bytes still help.
+            lifetime: if lifetime.is_zero() {
+                Duration::MAX
+            } else {
+                lifetime
+            },
+            is_announced: false,
         };
         let mut siblings = self.prefetch.siblings.lock();
         let was_entered = siblings.was_entered(dir);
         let advice = siblings.opened(dir, name, limits);
         drop(siblings);
         if !was_entered {
-            self.metadata.note_first_open(dir);
+            (self.prefetch.next_directories).note_visit(self, dir, ListingCause::AheadOfOpens);
         }
         match advice {
             Advice::Nothing => {}
@@ -240,24 +271,21 @@ impl ReadService {
             Advice::Fetch(_) if self.metadata.is_immutable_without_lease(path) => {}
             Advice::Fetch(names) => {
                 // If no slot is free, the reader is faster than prefetching.
-                let slots = &self.prefetch.sibling_slots;
                 let count = names.len().min(slots.available_permits());
                 let Ok(taken) = Arc::clone(slots).try_acquire_many_owned(count as u32) else {
                     return;
                 };
                 let paths = names[..count].iter().map(|name| format!("{dir}/{name}"));
-                let paths = paths.collect();
-                // Set aside until their sizes are known, or further opens would spend the same credit.
-                record.spend(count as u64 * each);
-                let record = Arc::clone(record);
+                let paths: Vec<_> = paths.collect();
                 let service = Arc::clone(self);
                 self.cluster.tasks.start(async move {
-                    let on_found = |count: usize| record.earn(count as u64 * each);
-                    let fetching = fetch_ahead::fetch_siblings(&service, paths, len, on_found);
-                    let fetched = Box::pin(fetching).await;
+                    let fetched = Box::pin(fetch_ahead::fetch_siblings(&service, &paths)).await;
                     let counts = &service.prefetch.counts;
                     counts.siblings.fetch_add(fetched, Ordering::Relaxed);
                     drop(taken);
+                    if !lifetime.is_zero() {
+                        fetch_ahead::renew_lookups(&service, &paths).await;
+                    }
                 });
             }
         }

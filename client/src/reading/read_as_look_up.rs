@@ -44,8 +44,10 @@ impl ReadService {
         if !self.may_read_as_look_up(size) {
             return None;
         }
-        let may_guess =
-            || self.cluster.config.readahead > 0 && self.records.of_file(path).has_earned(size);
+        let may_guess = || {
+            self.cluster.config.readahead > 0
+                && self.records.of_file(path, size).pool.has_earned(size)
+        };
         let reason = match asker {
             Asker::Gateway { reads_all: true } => FetchReason::Read,
             _ if may_guess() => FetchReason::Guess,

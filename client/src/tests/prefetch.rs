@@ -141,11 +141,11 @@ async fn the_next_files_of_a_directory_are_fetched_ahead() {
     let fs = standalone(&uri, small()).await;
     let listed: Vec<_> = fs.list("/d").try_collect().await.unwrap();
     assert_eq!(listed.concat().len(), 40);
-    for name in &names[..3] {
+    for name in &names[10..13] {
         read_whole(&fs, name).await;
     }
-    wait_for("the next four", || fs.stats().prefetch.siblings == 4).await;
-    for name in &names[3..7] {
+    wait_for("the next three", || fs.stats().prefetch.siblings == 3).await;
+    for name in &names[13..16] {
         assert!(is_in_memory(&fs, name).await, "{name}");
     }
     assert!(!is_in_memory(&fs, &names[20]).await);

@@ -5,6 +5,7 @@
 
 mod bound;
 pub(super) mod files;
+mod foresight;
 mod host;
 mod loaders;
 mod readers;
@@ -34,27 +35,27 @@ costs! {
     readers on Host::start(&[]);
     dd: 129 GETs, 512 MiB, 382 ms;
     first_two_mib: 30 GETs, 116 MiB, 98 ms;
-    safetensors: 142 GETs, 518 MiB, 399 ms;
+    safetensors: 138 GETs, 514 MiB, 424 ms;
     from_pretrained: 130 GETs, 390 MiB, 384 ms;
     from_pretrained_beyond_memory: 172 GETs, 393 MiB, 700 ms;
     many_tensors_beyond_memory: 350 GETs, 516 MiB, 945 ms;
-    shuffled_tensors: 190 GETs, 456 MiB, 3476 ms;
-    weights_under_another_name: 123 GETs, 386 MiB, 793 ms;
+    shuffled_tensors: 206 GETs, 461 MiB, 3959 ms;
+    weights_under_another_name: 100 GETs, 386 MiB, 381 ms;
     torch_load: 102 GETs, 393 MiB, 412 ms;
     torch_load_mapped: 182 GETs, 389 MiB, 418 ms;
     one_pipeline_stage: 99 GETs, 362 MiB, 229 ms;
     model_headers: 9 GETs, 2 MiB, 156 ms;
-    video_headers: 30 GETs, 59 MiB, 305 ms;
+    video_headers: 30 GETs, 59 MiB, 262 ms;
     rows_of_a_table: 375 GETs, 73 MiB, 9514 ms;
     batches_of_a_table: 45 GETs, 46 MiB, 794 ms;
     tar_shards: 52 GETs, 192 MiB, 1086 ms;
-    shuffled_tar_shards: 37 GETs, 96 MiB, 1094 ms;
+    shuffled_tar_shards: 32 GETs, 96 MiB, 1094 ms;
     every_fourth_shard: 42 GETs, 145 MiB, 363 ms;
     parquet_columns: 72 GETs, 52 MiB, 859 ms;
     records_of_one_field: 257 GETs, 17 MiB, 402 ms;
     array_in_threads: 122 GETs, 384 MiB, 333 ms;
     images_in_order: 200 GETs, 22 MiB, 346 ms;
-    dense_small_reads: 725 GETs, 11 MiB, 21385 ms;
+    dense_small_reads: 69 GETs, 9 MiB, 2096 ms;
 }
 
 costs! {
@@ -63,23 +64,29 @@ costs! {
     checkpoint_beside_slow_readers: 35 GETs, 128 MiB, 1384 ms;
     shards_after_a_pause: 40 GETs, 144 MiB, 83 ms;
     archive_after_its_headers: 226 GETs, 768 MiB, 1106 ms;
-    reopened_archive: 184 GETs, 243 MiB, 533 ms;
+    reopened_archive: 102 GETs, 254 MiB, 439 ms;
     one_field_after_a_header: 772 GETs, 71 MiB, 828 ms;
     one_field_after_a_table: 547 GETs, 131 MiB, 892 ms;
     zip_members: 122 GETs, 35 MiB, 1884 ms;
-    headers_of_small_files: 200 GETs, 31 MiB, 11800 ms;
+    headers_of_small_files: 200 GETs, 4 MiB, 5880 ms;
 }
 
 costs! {
     loaders on Host::start(&[]);
-    shards_after_a_scan: 136 GETs, 512 MiB, 856 ms;
-    model_after_a_scan_and_beside_samples: 141 GETs, 513 MiB, 415 ms;
+    reopened_shard: 11 GETs, 33 MiB, 225 ms;
+    shuffled_shards: 273 GETs, 149 MiB, 5707 ms;
+    headers_of_images_in_order: 400 GETs, 7 MiB, 432 ms;
+    images_beside_captions: 300 GETs, 33 MiB, 698 ms;
+    labels_and_headers: 200 GETs, 3 MiB, 12112 ms;
+    first_tensor_of_each_checkpoint: 35 GETs, 101 MiB, 725 ms;
+    shards_after_a_scan: 134 GETs, 512 MiB, 634 ms;
+    model_after_a_scan_and_beside_samples: 144 GETs, 513 MiB, 537 ms;
 }
 
 costs! {
     loaders on Host::with_node(512 * MIB, "dataset");
     first_column: 40 GETs, 80 MiB, 829 ms;
-    samples_as_tensors: 52 GETs, 25 MiB, 939 ms;
+    samples_as_tensors: 49 GETs, 68 MiB, 840 ms;
     mapped_records: 282 GETs, 27 MiB, 6869 ms;
     header_walk: 55 GETs, 193 MiB, 1422 ms;
     short_ranges_warm_a_node: 0 GETs, 0 MiB, 128 ms;
@@ -88,14 +95,14 @@ costs! {
 
 costs! {
     loaders on Host::with_node(64 * MIB, "dataset");
-    records_of_the_next_data_set: 0 GETs, 0 MiB, 61 ms;
+    records_of_the_next_data_set: 0 GETs, 0 MiB, 81 ms;
     long_records_beyond_a_full_node: 90 GETs, 104 MiB, 1449 ms;
     records_beyond_a_full_node: 601 GETs, 21 MiB, 19776 ms;
 }
 
 costs! {
     loaders on Host::with_node(64 * MIB, "default");
-    records_that_evict_blocks: 621 GETs, 45 MiB, 20515 ms;
+    records_that_evict_blocks: 627 GETs, 41 MiB, 20580 ms;
     header_walk_beyond_a_full_node: 496 GETs, 6 MiB, 16464 ms;
 }
 

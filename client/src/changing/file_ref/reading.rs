@@ -160,7 +160,7 @@ impl FileRef {
         let dir = self.clone();
         let pages = async move {
             let service = &dir.service;
-            service.metadata.note_listing(&dir.path);
+            service.reading.note_listing(&dir.path);
             // Only a listing by path shows the mounts below a directory.
             let may_have_mounts = dir.inode.is_none() && service.cluster.peers.is_some();
             if may_have_mounts || dir.cached().await?.is_some() {

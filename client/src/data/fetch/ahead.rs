@@ -45,7 +45,7 @@ impl DataService {
     }
 
     /// Starts to fetch the parts of `range` that are neither in memory nor in flight, as far as memory can be reserved
-    /// for them. Returns the position in the file at which it stopped.
+    /// for them, and a guess can be paid for. Returns the position in the file at which it stopped.
     pub(crate) fn fetch_ahead(
         self: &Arc<Self>,
         file: &Arc<OpenFile>,
@@ -94,7 +94,7 @@ impl DataService {
                 reached = piece.range().end.min(range.end);
                 continue;
             }
-            let look = || self.memory.find_exact_gaps(&piece.id, wanted.clone());
+            let look = || self.memory.find_gaps_to_complete(&piece.id, wanted.clone());
             let plan = self.fetches.plan(piece.id, by, look);
             if let Some(holder) = mode.holder.filter(|_| !plan.here.is_empty()) {
                 self.memory.hold(&piece.id, holder);
@@ -103,13 +103,12 @@ impl DataService {
                 let range = ticket.range();
                 let part = PieceRange { piece, range };
                 if !direct {
-                    let Some(room) = self.memory.reserve(u64::from(part.len())) else {
+                    let Some(room) = self.reserve_ahead(file, mode, part.len().into()) else {
                         return self
                             .start_combined(file, run, mode)
                             .err()
                             .unwrap_or(reached);
                     };
-                    self.count_ahead(file, mode, part.len().into());
                     self.start_ahead(file, part, ticket, mode, room);
                     continue;
                 }
@@ -137,6 +136,17 @@ impl DataService {
         }
     }
 
+    /// Reserves memory for `bytes` of `file`, and pays for them if they are a guess.
+    fn reserve_ahead(
+        &self,
+        file: &OpenFile,
+        mode: FetchMode,
+        bytes: u64,
+    ) -> Option<TierReservation> {
+        let room = self.memory.reserve(bytes)?;
+        self.admit_ahead(file, mode.reason, bytes).then_some(room)
+    }
+
     /// Starts one request for consecutive parts. If there is no memory for them, returns the position of the first as
     /// an error.
     fn start_combined(
@@ -149,10 +159,9 @@ impl DataService {
             return Ok(());
         };
         let bytes = parts.iter().map(|(part, _)| u64::from(part.len())).sum();
-        let Some(room) = self.memory.reserve(bytes) else {
+        let Some(room) = self.reserve_ahead(file, mode, bytes) else {
             return Err(first.in_file().start);
         };
-        self.count_ahead(file, mode, bytes);
         // Streams shorten their requests on a narrow link, where more connections starve each other.
         let counted = if mode.is_streaming() {
             bytes.max(LONGEST_REQUEST)

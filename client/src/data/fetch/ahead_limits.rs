@@ -4,6 +4,7 @@ use super::OpenFile;
 
 use crate::data::DataService;
 use crate::data::readahead::WindowLimits;
+use crate::data::readahead::read_rate::RateLimit;
 
 /// Most pieces of one stream, and most blocks of one plan, that wait for the store at each node.
 // Together they stay below the 512 requests that a node takes on a connection.
@@ -50,6 +51,7 @@ impl DataService {
             return WindowLimits {
                 request_len,
                 window,
+                rate: RateLimit::BYTES,
             };
         }
         let pace = file.pace.lock();
@@ -57,6 +59,7 @@ impl DataService {
         WindowLimits {
             request_len: pace.request_len(window),
             window,
+            rate: RateLimit::BYTES,
         }
     }
 

@@ -35,7 +35,10 @@ struct BatchEntry {
 
 impl DataService {
     /// Starts to fetch those of `files` that are small, and share their node with another one.
-    pub(crate) fn fetch_in_batches(self: &Arc<Self>, files: &[Arc<OpenFile>]) {
+    pub(crate) fn fetch_in_batches<'a>(
+        self: &Arc<Self>,
+        files: impl Iterator<Item = &'a Arc<OpenFile>>,
+    ) {
         let Some(peers) = &self.cluster.peers else {
             return;
         };
@@ -79,19 +82,20 @@ impl DataService {
         Some((owners.peers.into_iter().next()?, piece))
     }
 
-    /// Reserves memory for `file` and announces its fetch; `None` if there is no memory, or some of it is here or in flight.
+    /// Reserves memory for `file` and announces its fetch; `None` if memory or funds lack, or some of it is here or in flight.
     fn batch_entry(&self, file: &Arc<OpenFile>, piece: Piece) -> Option<BatchEntry> {
         let by = FetchPurpose {
             holder: None,
             ahead: true,
         };
-        let look = || self.memory.find_exact_gaps(&piece.id, 0..piece.len);
+        let look = || self.memory.find_gaps(&piece.id, 0..piece.len);
         let ticket = self.fetches.plan(piece.id, by, look).tickets.pop();
         let ticket = ticket.filter(|ticket| ticket.range() == (0..piece.len))?;
         // For the file, and for its part of the answer.
         let mut room = self.memory.reserve(2 * file.size)?;
+        self.admit_ahead(file, BATCH.reason, file.size)
+            .then_some(())?;
         room.prepare(room.bytes());
-        self.count_ahead(file, BATCH, file.size);
         Some(BatchEntry {
             file: Arc::clone(file),
             piece,

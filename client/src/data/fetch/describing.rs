@@ -58,12 +58,12 @@ impl DataService {
         let client = &self.cluster.peers.as_ref()?.client;
         let owner = self.cluster.first_owner(&file.own_block_name(0).id);
         let owner = owner.filter(|it| !client.is_down(it.id) && !client.is_suspect(it.id))?;
-        // Set aside while the node fills, or further guesses would spend the same credit.
+        // Set aside while the node fills, or further guesses would spend the same bytes.
         let set_aside = match mode.reason {
             FetchReason::Guess => file.size,
             FetchReason::Read | FetchReason::Plan => 0,
         };
-        file.record.spend(set_aside);
+        file.record.pool.try_pay(set_aside).then_some(())?;
         let call = FillAndDescribe {
             source: file.source(&file.version),
             size: file.size,
@@ -73,10 +73,10 @@ impl DataService {
         // The fetch pays for the bytes that it has memory for. A fill has cost the others too.
         let reached = self.fetch_ahead(file, 0..file.size, mode);
         if info.is_none() {
-            file.record.earn(set_aside);
+            file.record.pool.earn(set_aside);
             return None;
         }
-        file.record.earn(set_aside.min(reached));
+        file.record.pool.earn(set_aside.min(reached));
         self.ahead_queue.note_cold_block();
         file.account.count_fill(file.size);
         info

@@ -290,7 +290,7 @@ mod tests {
             Arc::new(FetchesInFlight::default()),
             LocalMemory::new(1 << 20),
         );
-        let plan = |by, range| fetches.plan(PIECE, by, || memory.find_exact_gaps(&PIECE, range));
+        let plan = |by, range| fetches.plan(PIECE, by, || memory.find_gaps(&PIECE, range));
         let own = plan(ahead(1), 0..10);
         let shared = plan(ahead(1), 10..20);
         let waited = plan(ahead(1), 20..30);
@@ -324,7 +324,7 @@ mod tests {
             Arc::new(FetchesInFlight::default()),
             LocalMemory::new(1 << 20),
         );
-        let plan = || fetches.plan(PIECE, READER, || memory.find_exact_gaps(&PIECE, 0..10));
+        let plan = || fetches.plan(PIECE, READER, || memory.find_gaps(&PIECE, 0..10));
         let first = plan();
         let second = plan();
         assert!(second.tickets.is_empty());
@@ -351,7 +351,7 @@ mod tests {
             let mut tickets: Vec<FetchTicket> = Vec::new();
             for (start, len, next) in asks {
                 let range = start..start + len;
-                let look = || memory.find_exact_gaps(&PIECE, range.clone());
+                let look = || memory.find_gaps(&PIECE, range.clone());
                 let plan = fetches.plan(PIECE, READER, look);
                 for at in range {
                     let here = plan.here.iter().any(|e| e.range().contains(&at));

@@ -16,7 +16,7 @@ pub(crate) enum FetchReason {
     Read,
     /// A program has said that it will read them, or a plan has paid for them.
     Plan,
-    /// They are a guess that the record of their directory pays for.
+    /// They are a guess without a plan, which the pool pays for.
     Guess,
 }
 
@@ -159,11 +159,6 @@ impl PieceData {
             more.push(next);
         }
         Some(Self { range, first, more })
-    }
-
-    /// Reports whether a plan has fetched the first of the bytes, and not all of that was read yet.
-    pub(super) fn is_planned(&self) -> bool {
-        self.first.reason == FetchReason::Plan && self.first.fresh.load(Ordering::Relaxed) > 0
     }
 
     /// Returns the bytes, contiguous, and counts them as read. They are shared if they lie in one extent.

@@ -223,118 +223,14 @@ fn a_piece_larger_than_the_tier_is_returned_and_not_cached() {
 }
 
 #[test]
-fn a_piece_that_is_read_in_many_places_is_fetched_whole() {
+fn read_ahead_fills_the_gaps_of_a_piece_with_one_request() {
     let memory = LocalMemory::new(8 << 20);
-    let piece = Piece {
-        id: id(0),
-        offset: 0,
-        len: MIB,
-        start: 0,
-    };
-    let read = |at: u32, len: u32| {
-        let look = memory.find_gaps(&piece, at..at + len, true);
-        for gap in &look.gaps {
-            memory.insert(
-                id(0),
-                gap.start,
-                zeros(gap.end - gap.start),
-                FROM_STORE,
-                None,
-            );
-        }
-        assert!(memory.read(&id(0), at..at + len).is_some());
-        look.gaps
-    };
-    for n in 0..8 {
-        assert!(
-            read(n * 65536, 4096)
-                .iter()
-                .eq([&(n * 65536..n * 65536 + 4096)])
-        );
+    for n in 0..5 {
+        memory.insert(id(0), n << 16, zeros(4096), FROM_STORE, None);
     }
-    assert!(
-        read(8 * 65536, 4096).iter().eq([&(4096..MIB)]),
-        "the rest of the piece"
-    );
-    assert_eq!(read(12 * 65536, 4096), []);
-}
-
-#[test]
-fn a_record_that_is_read_in_several_steps_does_not_fetch_its_piece() {
-    let memory = LocalMemory::new(8 << 20);
-    let piece = Piece {
-        id: id(0),
-        offset: 0,
-        len: MIB,
-        start: 0,
-    };
-    for step in (1..12).map(|n| n << 16..(n + 1) << 16) {
-        let gaps = memory.find_gaps(&piece, step.clone(), true).gaps;
-        assert!(gaps.iter().eq([&step]), "{gaps:?}");
-        memory.insert(id(0), step.start, zeros(1 << 16), FROM_STORE, None);
-        assert!(memory.read(&id(0), step).is_some());
-    }
-}
-
-/// Makes 20,000 random reads of a page in a file of `pieces` MiB, with a tier of 32 MiB. Returns the
-/// pages that were fetched, and the reads that had to wait among the last 1,000.
-fn read_random_pages(pieces: u64) -> (u32, u32) {
-    use rand::{Rng as _, SeedableRng as _};
-
-    let (memory, mut random) = (
-        LocalMemory::new(32 << 20),
-        rand::rngs::StdRng::seed_from_u64(1),
-    );
-    let (mut fetched, mut late_misses) = (0, 0);
-    for number in 0..20_000 {
-        let (id, at) = (
-            id(random.random_range(0..pieces)),
-            random.random_range(0..256) << 12,
-        );
-        if memory.read(&id, at..at + 4096).is_some() {
-            continue;
-        }
-        late_misses += u32::from(number >= 19_000);
-        let piece = Piece {
-            id,
-            offset: 0,
-            start: 0,
-            len: MIB,
-        };
-        for gap in memory.find_gaps(&piece, at..at + 4096, true).gaps {
-            fetched += (gap.end - gap.start) >> 12;
-            memory.insert(id, gap.start, zeros(gap.end - gap.start), FROM_STORE, None);
-        }
-        memory.read(&id, at..at + 4096).unwrap();
-    }
-    (fetched, late_misses)
-}
-
-#[test]
-fn random_reads_complete_the_pieces_of_a_file_that_fits_and_few_of_one_that_does_not() {
-    assert_eq!(read_random_pages(24).1, 0);
-    for pieces in [64, 128, 4096] {
-        let (fetched, _) = read_random_pages(pieces);
-        assert!(fetched < 2 * 20_000, "{fetched} pages of {pieces} MiB");
-    }
-}
-
-#[test]
-fn a_piece_that_is_read_again_is_fetched_whole() {
-    let memory = LocalMemory::new(8 << 20);
-    let piece = Piece {
-        id: id(0),
-        offset: 0,
-        len: MIB,
-        start: 0,
-    };
-    memory.insert(id(0), 0, zeros(4096), FROM_STORE, None);
-    assert!(memory.read(&id(0), 0..4096).is_some());
-    let gaps = memory.find_gaps(&piece, 8192..12288, true).gaps;
-    assert!(gaps.iter().eq([&(8192..12288)]));
-    assert!(memory.read(&id(0), 0..4096).is_some());
-    let gaps = memory.find_gaps(&piece, 8192..12288, true).gaps;
+    let gaps = memory.find_gaps_to_complete(&id(0), 0..MIB).gaps;
     assert!(gaps.iter().eq([&(4096..MIB)]));
+    assert_eq!(memory.find_gaps(&id(0), 0..MIB).gaps.len(), 5);
 }
 
 proptest! {
@@ -373,7 +269,7 @@ proptest! {
         for (n, start, len) in looks {
             let wanted = start..start + len;
             let known = |at: u32| model[n as usize][at as usize];
-            let look = memory.find_exact_gaps(&id(n), wanted.clone());
+            let look = memory.find_gaps(&id(n), wanted.clone());
             let missing: Vec<u32> = look.gaps.iter().flat_map(Clone::clone).collect();
             let expected: Vec<u32> = wanted.clone().filter(|at| !known(*at)).collect();
             prop_assert_eq!(&missing, &expected);

@@ -43,8 +43,6 @@ pub(super) struct PieceCache {
     is_trimmed: bool,
     /// Time of the last search for idle streams.
     swept: Option<Instant>,
-    /// Bytes that may still be fetched to complete pieces of which little was read.
-    credit: u64,
 }
 
 /// A piece in the cache, and its place in a queue.
@@ -57,10 +55,6 @@ struct CachedPiece {
     holder: Option<StreamId>,
     /// True if the entry is in the queue of held ones. Its holder may have changed since it was put there.
     in_held: bool,
-    /// Number of reads, since the piece entered the cache.
-    touches: u8,
-    /// Number of extents inserted, since the piece entered the cache.
-    inserts: u8,
     /// True until the read for which the latest extent was fetched.
     is_awaited: bool,
     before: u32,
@@ -97,17 +91,6 @@ const IDLE: Duration = Duration::from_secs(5);
 /// Shortest time between two searches for idle streams.
 const SWEEP: Duration = Duration::from_millis(500);
 
-/// Reads of different parts of a piece after which its missing part is fetched too.
-const DENSE_TOUCHES: u8 = 8;
-
-/// The credit of a new cache, and the most that is saved up, in bytes.
-const FIRST_CREDIT: u64 = 2 << 20;
-const MAX_CREDIT: u64 = 8 << 20;
-
-/// Credit for each byte that is read from a piece which was fetched for an earlier read.
-// Where pieces are evicted nearly unread, few reads are of this kind, and few pieces are completed.
-const CREDIT_PER_HIT: u64 = 2;
-
 impl PieceCache {
     /// Returns an empty cache.
     pub(super) fn new(capacity: u64) -> Self {
@@ -128,7 +111,6 @@ impl PieceCache {
             loads: HashSet::new(),
             is_trimmed: true,
             swept: None,
-            credit: FIRST_CREDIT,
         }
     }
 
@@ -147,13 +129,7 @@ impl PieceCache {
         let place = *self.places.get(id)?;
         let parts = PieceData::pick(range.clone(), &self.entries[place as usize].extents)?;
         let entry = &mut self.entries[place as usize];
-        // A read that was foreseen does not show that its piece is popular.
-        let is_planned = parts.is_planned();
-        entry.touches = entry.touches.saturating_add(u8::from(!is_planned));
-        if !std::mem::take(&mut entry.is_awaited) && !is_planned {
-            let earned = CREDIT_PER_HIT * u64::from(range.end - range.start);
-            self.credit = (self.credit + earned).min(MAX_CREDIT);
-        }
+        entry.is_awaited = false;
         let last = entry.extents.iter().map(|e| e.range().end).max();
         let through = last.is_some_and(|end| range.end >= end);
         if through {
@@ -174,22 +150,6 @@ impl PieceCache {
         gaps(range, self.extents(id))
     }
 
-    /// Decides whether the rest of the piece is fetched together with `more` bytes: if it is used
-    /// often and there is credit, which this then spends. `len` is the length of the piece.
-    pub(super) fn completes(&mut self, id: &PieceId, more: u32, len: u32) -> bool {
-        let Some(place) = self.places.get(id) else {
-            return false;
-        };
-        let entry = &self.entries[*place as usize];
-        let here: u64 = entry.extents.iter().map(|e| u64::from(e.len())).sum();
-        let rest = u64::from(len).saturating_sub(here + u64::from(more));
-        // Each extent is read once when it arrives. Further reads mean that the data is reused.
-        let is_popular = entry.touches > entry.inserts || entry.touches >= DENSE_TOUCHES;
-        let left = self.credit.checked_sub(rest).filter(|_| is_popular);
-        self.credit = left.unwrap_or(self.credit);
-        left.is_some()
-    }
-
     /// Adds `extent`, held for `holder` if there is one. Returns what was evicted, so that the caller can drop it
     /// without the lock.
     pub(super) fn insert(
@@ -206,7 +166,7 @@ impl PieceCache {
         let entry = &mut self.entries[place as usize];
         let mut gone = Vec::new();
         let range = extent.range();
-        (entry.inserts, entry.is_awaited) = (entry.inserts.saturating_add(1), true);
+        entry.is_awaited = true;
         if !entry.extents.iter().any(|e| e.holds(&range)) {
             let (inside, rest) = std::mem::take(&mut entry.extents)
                 .into_iter()
@@ -407,8 +367,6 @@ impl PieceCache {
             weight: ENTRY_OVERHEAD,
             holder: None,
             in_held: false,
-            touches: 0,
-            inserts: 0,
             is_awaited: false,
             before: NONE,
             after: NONE,

@@ -2,20 +2,27 @@
 //!
 //! Processes that map one file share its pages, so each of their handles sees only some of the
 //! reads. Each read goes to the [streams](super::streams), unless the
-//! [load of a model](super::model_load) has fetched it. Whatever they propose is paid from one [`Ledger`].
+//! [load](super::whole_load) of the whole file has fetched it. Whatever they propose is paid from one [`Ledger`].
 
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::coverage::Coverage;
 use super::ledger::Ledger;
-use super::model_load::ModelLoad;
 use super::record::DirectoryRecord;
 use super::skips::SkipRun;
-use super::streams::Streams;
+use super::streams::{StreamLimits, Streams};
 use super::strided::Strides;
-use super::{PlanHost, SHARD_SPAN, ShardRange};
+use super::whole_load::WholeLoad;
+use super::{MAX_UNREAD, PlanHost, SHARD_SPAN, ShardRange};
 use crate::data::fetch::FetchMode;
 use crate::data::memory::{FetchReason, StreamId};
+
+pub(super) const STREAM_LIMITS: StreamLimits = StreamLimits {
+    count: 2048,
+    min_len: 0,
+    wide_gap: 256 << 10,
+};
 
 /// The facts about its client that a plan needs.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +32,8 @@ pub(crate) struct PlanSettings {
     pub(crate) block_len: u64,
     /// True if its files are large enough for a model.
     pub(crate) may_have_tensors: bool,
-    pub(crate) prefetches_models: bool,
+    /// False if the mount has turned loads off.
+    pub(crate) may_load: bool,
 }
 
 #[derive(Debug)]
@@ -35,7 +43,10 @@ pub(crate) struct FilePlan {
     streams: Streams,
     /// The shard and the end of the latest stream with blocks for the nodes to fill.
     filling: Option<(u64, u64)>,
-    model: ModelLoad,
+    coverage: Coverage,
+    load: WholeLoad,
+    /// The handle that was closed last. The next one goes on with its jumps.
+    closed_reader: Option<PlanReader>,
 }
 
 /// One handle, as its plan sees it.
@@ -48,6 +59,10 @@ pub(crate) struct PlanReader {
     last_stream: Option<(u64, u64)>,
     strides: Strides,
     skips: SkipRun,
+    /// False while none of its streams has to hear of its close.
+    needs_close: bool,
+    /// True if it goes on for a handle that was closed.
+    is_reopened: bool,
 }
 
 /// The consequences of a read.
@@ -76,33 +91,23 @@ pub(super) struct PlanStep<'a> {
 }
 
 impl PlanStep<'_> {
-    /// Returns the position up to which `range` can be paid for.
-    pub(super) fn affordable_end(&self, range: &Range<u64>, may_borrow: bool) -> u64 {
+    /// Returns the position up to which `range` could be paid for now.
+    pub(super) fn affordable_end(&self, range: &Range<u64>) -> u64 {
         match self.is_announced {
             true => range.end,
-            false => self.ledger.affordable_end(range, may_borrow),
+            false => self.ledger.affordable_end(range),
         }
     }
 
-    /// Starts to fetch `range`, and pays for it. Returns the position at which the memory ran out.
-    pub(super) fn fetch(&mut self, range: Range<u64>, mode: FetchMode, may_borrow: bool) -> u64 {
-        let in_file = range.start - self.base..range.end - self.base;
-        let reached = (self.base + self.host.fetch(in_file, mode)).clamp(range.start, range.end);
-        if !self.is_announced {
-            self.ledger.pay(range.start..reached, may_borrow);
-        }
-        reached
-    }
-}
-
-impl PlanReader {
-    pub(crate) fn new(announced: Option<Range<u64>>) -> Self {
-        Self {
-            id: StreamId::next(),
-            announced,
-            last_stream: None,
-            strides: Strides::default(),
-            skips: SkipRun::default(),
+    /// Pays for `range`, and starts to fetch it. Returns the position at which funds or memory ran out.
+    pub(super) fn fetch(&mut self, range: Range<u64>, mode: FetchMode) -> u64 {
+        let mut fetch = |range: Range<u64>| {
+            let in_file = range.start - self.base..range.end - self.base;
+            (self.base + self.host.fetch(in_file, mode)).clamp(range.start, range.end)
+        };
+        match self.is_announced {
+            true => fetch(range),
+            false => self.ledger.pay(range, fetch),
         }
     }
 }
@@ -112,32 +117,43 @@ impl FilePlan {
     pub(crate) fn new(record: Arc<DirectoryRecord>, settings: PlanSettings) -> Self {
         Self {
             settings,
-            ledger: Ledger::new(record, settings.memory),
-            streams: Streams::default(),
+            ledger: Ledger::new(record),
+            streams: Streams::new(STREAM_LIMITS),
             filling: None,
-            model: ModelLoad::new(StreamId::next()),
+            coverage: Coverage::new(),
+            load: WholeLoad::new(StreamId::next()),
+            closed_reader: None,
         }
     }
 
     /// Adds the file `path` of `size` bytes, which is not empty, as a new `shard`.
     pub(crate) fn add_file(&mut self, shard: u64, path: &str, size: u64) {
         if self.settings.may_have_tensors {
-            self.model.add_file(shard, path, size);
+            self.load.add_file(shard, path, size);
         }
     }
 
-    /// Records that `shard` has got a further handle.
-    pub(crate) fn note_open(&mut self, shard: u64) {
-        self.model.note_open(shard);
+    /// Returns the state of a further handle, which will read the `announced` bytes in order.
+    pub(crate) fn open_reader(&mut self, announced: Option<Range<u64>>) -> PlanReader {
+        let closed = self.closed_reader.take_if(|_| announced.is_none());
+        closed.unwrap_or_else(|| PlanReader {
+            id: StreamId::next(),
+            announced,
+            last_stream: None,
+            strides: Strides::default(),
+            skips: SkipRun::default(),
+            needs_close: false,
+            is_reopened: false,
+        })
     }
 
     pub(crate) const fn is_loading(&self) -> bool {
-        self.model.is_loading()
+        self.load.is_loading()
     }
 
-    /// Returns the holder of the pieces that the load of a model fetches.
+    /// Returns the holder of the pieces that a load fetches.
     pub(crate) const fn load_id(&self) -> StreamId {
-        self.model.id
+        self.load.id
     }
 
     /// Records a `read` of `reader`, which is not empty and lies in its file of `size` bytes, and
@@ -165,12 +181,12 @@ impl FilePlan {
         if read.bytes.end == size {
             step.ledger.pay_out_savings();
         }
-        let may_load = self.settings.prefetches_models;
-        let seen = self.model.on_read(read, may_load, step);
+        self.coverage.note_read(read, size);
+        let seen = self.load.on_read(read, self.settings.may_load, step);
         if seen.is_part_of_load {
             let mode = FetchMode {
                 isolated: seen.is_visit,
-                holder: (!seen.is_visit).then_some(self.model.id),
+                holder: (!seen.is_visit).then_some(self.load.id),
                 reason: FetchReason::Read,
             };
             let has_moved = seen.has_moved;
@@ -183,6 +199,16 @@ impl FilePlan {
             let is_new = !step.is_foreseen;
             if is_new {
                 self.streams.note_left(last_end, &step.ledger.record);
+                let len = bytes.end - bytes.start;
+                // Pieces that are read in no order must all stay in memory.
+                let may_begin = self.settings.may_load && size <= self.settings.memory / 2;
+                if may_begin
+                    && !self.load.is_loading()
+                    && step.host.is_miss()
+                    && self.coverage.note_jump(len, size, &step.ledger.record)
+                {
+                    self.load.begin(read, size);
+                }
             }
             stride = reader.strides.note(&read.bytes, last_len, is_new, step);
             if let Some(blocks) = reader.skips.note(read.bytes.start, step.block_len) {
@@ -191,6 +217,7 @@ impl FilePlan {
         }
         let stream = self.streams.note(&bytes, reader.id, step);
         reader.last_stream = Some((stream.end, stream.len));
+        reader.needs_close |= stream.needs_close;
         if stream.wants_fills {
             self.filling = Some((read.shard, stream.end));
         }
@@ -204,68 +231,85 @@ impl FilePlan {
     }
 
     /// Records that `reader` is closed. Returns the holders whose read-ahead nobody needs any more.
-    pub(crate) fn close_reader(&mut self, reader: &PlanReader) -> Vec<StreamId> {
+    pub(crate) fn close_reader(&mut self, mut reader: PlanReader) -> Vec<StreamId> {
         // The streams of a hint or a load do not show how far programs read.
         let teaches = reader.announced.is_none() && !self.is_loading();
         if let Some((end, _)) = reader.last_stream.filter(|_| teaches) {
             self.streams.note_left(end, &self.ledger.record);
         }
-        let mut holders = self.streams.close(reader.id, teaches, &mut self.ledger);
-        holders.extend(reader.strides.ids());
+        let mut holders = match std::mem::take(&mut reader.needs_close) {
+            true => self.streams.close(reader.id, teaches, &mut self.ledger),
+            false => Vec::new(),
+        };
+        if !std::mem::replace(&mut reader.is_reopened, true) {
+            holders.extend(reader.strides.ids());
+            reader.strides.clear();
+        }
+        if reader.announced.is_none()
+            && let Some(earlier) = self.closed_reader.replace(reader)
+        {
+            holders.extend(earlier.strides.ids());
+        }
         holders
     }
 
-    /// Settles the account, because the last handle is closed.
+    /// Records that the last handle is closed.
     pub(crate) fn close(&mut self) {
-        self.ledger.close();
+        self.ledger.pay_out_savings();
+        self.coverage.close(self.is_loading(), &self.ledger.record);
     }
 
-    /// Goes on after [`close`](Self::close). Only a load keeps its loan: loaders close a shard before
-    /// they open the next one.
+    /// Goes on after [`close`](Self::close).
     pub(crate) fn reopen(&mut self) {
-        match self.is_loading() {
-            true => self.ledger.reopen(),
-            false => self.ledger = self.ledger.blank(),
-        }
+        self.coverage.reopen(&self.ledger.record);
     }
 
-    /// Returns the shard in which a model is being loaded.
+    /// Returns the streams and strides whose read-ahead has outlasted its handle.
+    pub(crate) fn holders(&self) -> impl Iterator<Item = StreamId> {
+        let strides = self.closed_reader.iter().flat_map(|it| it.strides.ids());
+        strides.chain(self.streams.holders())
+    }
+
+    /// Returns the shard in which a load goes on.
     pub(crate) fn loading_shard(&self) -> Option<u64> {
-        self.model.present_shard().filter(|_| self.is_loading())
+        self.load.present_shard().filter(|_| self.is_loading())
     }
 
-    /// Returns the next bytes of a load to fetch into memory: one aligned request of up to
+    /// Pays for the next bytes of a load to fetch into memory: one aligned request of up to
     /// `request_len`. The load may hold `memory` unread bytes, and keeps the source busy with `lead`
     /// of them. The caller passes what it fetches to [`hold`](Self::hold).
     pub(crate) fn next_for_memory(
-        &self,
+        &mut self,
         memory: u64,
         lead: u64,
         request_len: u64,
     ) -> Option<ShardRange> {
-        let range = self.model.next_for_memory(memory, lead, request_len)?;
-        self.can_pay(&range).then_some(range)
+        let range = self
+            .load
+            .next_for_memory(memory, lead, request_len, self.max_unread())?;
+        self.ledger.try_pay(range.in_plan()).then_some(range)
     }
 
     /// Records that `range` is on its way into memory.
     pub(crate) fn hold(&mut self, range: &ShardRange) {
-        self.ledger.pay(range.in_plan(), true);
-        self.model.hold(range);
+        self.load.hold(range);
     }
 
     /// Gives up a piece of a load that waits too long in its `memory`, and returns its bytes.
     pub(crate) fn take_overdue(&mut self, memory: u64) -> Option<ShardRange> {
-        let overdue = self.model.take_overdue(memory)?;
+        let overdue = self.load.take_overdue(memory)?;
         self.ledger.write_off(&overdue.in_plan());
         Some(overdue)
     }
 
-    /// Returns the next bytes that a node is to fill, within one block. The nodes have `room` for
+    /// Pays for the next bytes that a node is to fill, within one block. The nodes have `room` for
     /// so many unread bytes. The caller passes what it asks for to [`request`](Self::request).
-    pub(crate) fn next_for_nodes(&self, room: u64) -> Option<ShardRange> {
+    pub(crate) fn next_for_nodes(&mut self, room: u64) -> Option<ShardRange> {
         let block_len = self.settings.block_len;
         let range = match self.is_loading() {
-            true => self.model.next_for_nodes(block_len, room)?,
+            true => self
+                .load
+                .next_for_nodes(block_len, room.min(self.max_unread()))?,
             false => {
                 let (shard, end) = self.filling?;
                 let block = self.streams.next_fill(end, block_len, room)?;
@@ -274,17 +318,16 @@ impl FilePlan {
                 ShardRange { shard, bytes }
             }
         };
-        self.can_pay(&range).then_some(range)
+        self.ledger.try_pay(range.in_plan()).then_some(range)
     }
 
     /// Records that a node was asked to fill `range`.
     pub(crate) fn request(&mut self, range: &ShardRange) {
-        self.ledger.pay(range.in_plan(), self.is_loading());
         match self.filling {
             Some((_, end)) if !self.is_loading() => {
                 self.streams.fill_from(end, range.in_plan().end)
             }
-            _ => self.model.request(range),
+            _ => self.load.request(range),
         }
     }
 
@@ -292,7 +335,7 @@ impl FilePlan {
     /// which it does unless the range is on its way into memory.
     pub(crate) fn decline(&mut self, range: &ShardRange) -> bool {
         match self.is_loading() {
-            true => self.model.decline(range),
+            true => self.load.decline(range),
             false => self.streams.decline_fill(&range.in_plan()),
         }
     }
@@ -302,8 +345,8 @@ impl FilePlan {
         self.streams.count()
     }
 
-    fn can_pay(&self, range: &ShardRange) -> bool {
-        let bytes = range.in_plan();
-        self.ledger.affordable_end(&bytes, self.is_loading()) == bytes.end
+    /// Returns the most bytes that a load may have unread.
+    fn max_unread(&self) -> u64 {
+        self.coverage.expected(&self.ledger.record).min(MAX_UNREAD)
     }
 }

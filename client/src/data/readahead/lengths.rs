@@ -13,17 +13,20 @@ pub(crate) const WHOLE_FILE: u64 = u64::MAX;
 /// Number of lengths that are remembered.
 const REMEMBERED: usize = 16;
 
-/// The place at which a stream has begun. Programs read the start of a file for other reasons than
-/// its middle.
+/// The reads whose length is meant. Programs read the start of a file for other reasons than its middle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StreamStart {
+pub(crate) enum LengthKind {
+    /// A stream from the start of a file.
     FileStart,
+    /// A stream from any other place.
     Elsewhere,
+    /// All reads of a plan together, if they follow no order.
+    AllReads,
 }
 
 /// The lengths of the latest streams that have ended, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct StreamLengths(VecDeque<(StreamId, u64)>);
+pub(super) struct RecentLengths(VecDeque<(StreamId, u64)>);
 
 /// The future of a stream, judged by those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +37,29 @@ pub(crate) enum Forecast {
     Exceeds(u64),
 }
 
-impl StreamLengths {
+/// Returns the length to remember for `len` bytes of a file of `size`. Readers of whole files skip their padding.
+pub(crate) const fn length_in_file(len: u64, size: u64) -> u64 {
+    if len >= size / 8 * 7 { WHOLE_FILE } else { len }
+}
+
+impl Forecast {
+    /// Returns the bytes that are worth fetching ahead after `len`; `u64::MAX` if no end is in sight.
+    pub(super) fn ahead_of(self, len: u64) -> u64 {
+        match self {
+            Self::Reaches(expected) => expected - len,
+            // It may be only a little longer than the others.
+            Self::Exceeds(longest) if len <= 2 * longest => len.min(2 * (len - longest)),
+            Self::Exceeds(_) => u64::MAX,
+        }
+    }
+}
+
+impl RecentLengths {
+    /// Reports whether it is full, and each entry is `len`.
+    pub(super) fn has_only(&self, len: u64) -> bool {
+        self.0.len() == REMEMBERED && self.0.iter().all(|(_, it)| *it == len)
+    }
+
     pub(super) fn add(&mut self, stream: StreamId, len: u64) {
         if self.0.len() == REMEMBERED {
             self.0.pop_front();

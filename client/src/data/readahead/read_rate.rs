@@ -4,11 +4,27 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Time over which reads are added up.
-const PERIOD: Duration = Duration::from_secs(2);
+/// The bounds of a window that follows its reader.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RateLimit {
+    /// Time over which reads are added up. A window lasts for two to four times as long.
+    period: Duration,
+    /// The window that even the slowest reader may have.
+    least: u64,
+}
 
-/// The window that even the slowest reader may have, in bytes.
-const LEAST: u64 = 8 << 20;
+impl RateLimit {
+    pub(crate) const BYTES: Self = Self {
+        period: Duration::from_secs(2),
+        least: 8 << 20,
+    };
+
+    /// Returns the limit of a window that is to be read within its `lifetime`.
+    pub(super) fn within(lifetime: Duration, least: u64) -> Self {
+        let period = Self::BYTES.period.min(lifetime / 5);
+        Self { period, least }
+    }
+}
 
 /// The bytes that a stream has read lately.
 ///
@@ -32,15 +48,15 @@ impl ReadRate {
     }
 
     /// Records that the stream has `len` bytes `now`. Returns the widest window that is of use.
-    pub(super) fn widest_window(&mut self, now: Instant, len: u64) -> u64 {
-        if now >= self.period_began + PERIOD {
+    pub(super) fn widest_window(&mut self, now: Instant, len: u64, limit: RateLimit) -> u64 {
+        if now >= self.period_began + limit.period {
             *self = Self {
                 last_period: Some(len - self.len_then),
                 ..Self::new(now, len)
             };
         }
         // Twice the need, so that a reader which waits for its window can become faster.
-        let need = |last: u64| (2 * (last + len - self.len_then)).max(LEAST);
+        let need = |last: u64| (2 * (last + len - self.len_then)).max(limit.least);
         self.last_period.map_or(u64::MAX, need)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Every read that continues no stream begins one. A stream that reaches the start of another one
 //! joins it. So reads that overtake each other, and threads that each copy a part, become one stream.
-//! Positions are bytes of the plan.
+//! A stream outlasts its handle. Positions are bytes of the plan.
 
 mod window;
 
@@ -12,21 +12,14 @@ use std::ops::Range;
 use super::PAGE;
 use super::file_plan::PlanStep;
 use super::ledger::Ledger;
-use super::lengths::{StreamStart, WHOLE_FILE};
+use super::lengths::{Forecast, LengthKind, length_in_file};
 use super::read_rate::ReadRate;
 use super::record::DirectoryRecord;
 use crate::data::fetch::FetchMode;
 use crate::data::memory::StreamId;
-use window::Outlook;
-
-/// Most streams of one plan. Then the idler half is forgotten.
-pub(super) const MAX_STREAMS: usize = 2048;
 
 /// Most bytes before the end of a stream at which a read still continues it.
-const BACK: u64 = 1 << 20;
-
-/// A gap of this length ends a stream.
-const WIDE_GAP: u64 = 256 << 10;
+const MAX_REREAD: u64 = 1 << 20;
 
 /// Most bytes that a stream can save up for gaps. So a dense start does not pay for a long, sparse rest.
 const MAX_SKIP: u64 = 4 << 20;
@@ -34,10 +27,30 @@ const MAX_SKIP: u64 = 4 << 20;
 /// A single read of this length may be the first part of a longer one.
 const PROMISING: u64 = 64 << 10;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Streams {
     by_end: BTreeMap<u64, Box<Stream>>,
+    limits: StreamLimits,
     reads: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct StreamLimits {
+    /// The number of streams beyond which the idler half is forgotten.
+    pub(super) count: usize,
+    /// The length from which on a stream in the middle of a file may have a window.
+    pub(super) min_len: u64,
+    /// A gap of this length ends a stream.
+    pub(super) wide_gap: u64,
+}
+
+/// The fate of the handles of a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Handles {
+    First,
+    Closed,
+    /// It has gone on after a close, so the next one does not cancel its window.
+    Reopened,
 }
 
 /// Invariant: `start < end <= requested`.
@@ -47,7 +60,8 @@ struct Stream {
     /// The handle and the value of [`Streams::reads`] at its last read.
     handle: StreamId,
     used: u64,
-    begun_at: StreamStart,
+    handles: Handles,
+    begun_at: LengthKind,
     /// The bytes that were read, or skipped in short gaps.
     start: u64,
     end: u64,
@@ -59,7 +73,8 @@ struct Stream {
     file_end: u64,
     /// True while its length is in the directory's record.
     seems_ended: bool,
-    outlook: Outlook,
+    /// It is renewed when the stream has reached the expected length.
+    forecast: Forecast,
     /// End of the bytes that were read or requested for memory.
     requested: u64,
     /// The value of `end` from which on its window is considered again.
@@ -81,9 +96,19 @@ pub(super) struct StreamRead {
     pub(super) mode: FetchMode,
     /// True if its stream has blocks for the nodes to fill.
     pub(super) wants_fills: bool,
+    /// True if [`Streams::close`] has work to do for its stream.
+    pub(super) needs_close: bool,
 }
 
 impl Streams {
+    pub(super) const fn new(limits: StreamLimits) -> Self {
+        Self {
+            by_end: BTreeMap::new(),
+            limits,
+            reads: 0,
+        }
+    }
+
     /// Reports whether `read` would begin a new stream.
     pub(super) fn is_jump(&self, read: &Range<u64>) -> bool {
         self.continued_by(read).is_none()
@@ -107,7 +132,9 @@ impl Streams {
             stream.extend(read, step);
         }
         self.join_followers(&mut stream, step);
-        if stream.end >= stream.due {
+        let is_chance =
+            stream.len() < self.limits.min_len && stream.begun_at == LengthKind::Elsewhere;
+        if stream.end >= stream.due && (step.is_announced || !is_chance) {
             stream.fetch_window(&self.by_end, step);
         }
         let noted = StreamRead {
@@ -115,10 +142,11 @@ impl Streams {
             len: stream.len(),
             mode: stream.mode_at(read.start),
             wants_fills: !stream.to_fill.is_empty(),
+            needs_close: stream.holds_memory() || stream.begun_at == LengthKind::FileStart,
         };
         if stream.end >= step.end {
             stream.release(step);
-            if !step.is_announced && stream.begun_at == StreamStart::FileStart {
+            if !step.is_announced && stream.begun_at == LengthKind::FileStart {
                 stream.note_end(&step.ledger.record);
             }
         }
@@ -126,7 +154,7 @@ impl Streams {
         if let Some(mut other) = self.by_end.insert(stream.end, stream) {
             other.release(step);
         }
-        if self.by_end.len() > MAX_STREAMS {
+        if self.by_end.len() > self.limits.count {
             self.forget_idler_half(step);
         }
         noted
@@ -139,29 +167,35 @@ impl Streams {
         }
     }
 
-    /// Ends the streams whose last read came through `handle`. If that `teaches`, the directory hears
-    /// how much of the file's start was read. Returns those with read-ahead, which is to be cancelled.
+    /// Records that `handle` is closed. If that `teaches`, the directory hears how much of the file's
+    /// start was read. Returns the streams whose read-ahead is to be cancelled.
     pub(super) fn close(
         &mut self,
         handle: StreamId,
         teaches: bool,
         ledger: &mut Ledger,
     ) -> Vec<StreamId> {
-        let mut closed = Vec::new();
-        self.by_end.retain(|_, stream| {
-            if stream.handle != handle {
-                return true;
-            }
-            if teaches && stream.begun_at == StreamStart::FileStart {
+        let mut cancelled = Vec::new();
+        for stream in self.by_end.values_mut().filter(|it| it.handle == handle) {
+            if teaches && stream.begun_at == LengthKind::FileStart {
                 stream.note_end(&ledger.record);
             }
-            if stream.rate.is_some() || stream.has_window() {
+            if stream.holds_memory() && !(teaches && stream.handles == Handles::Reopened) {
                 ledger.write_off(&(stream.end..stream.requested));
-                closed.push(stream.id);
+                stream.requested = page_end(stream.end);
+                stream.due = stream.end;
+                stream.rate = None;
+                stream.handles = Handles::Closed;
+                cancelled.push(stream.id);
             }
-            false
-        });
-        closed
+        }
+        cancelled
+    }
+
+    /// Returns the streams that have read-ahead, or a share of the memory.
+    pub(super) fn holders(&self) -> impl Iterator<Item = StreamId> {
+        let holders = self.by_end.values().filter(|it| it.holds_memory());
+        holders.map(|it| it.id)
     }
 
     /// Returns the next block that the nodes are to fill for the stream that has reached `end`. They
@@ -206,11 +240,11 @@ impl Streams {
         if let Some((&end, stream)) = self.by_end.range(read.start..).next()
             && stream.start <= read.start
         {
-            return (end - read.start <= BACK).then_some(end);
+            return (end - read.start <= MAX_REREAD).then_some(end);
         }
         let (&end, stream) = self.by_end.range(..read.start).next_back()?;
         let gap = read.start - end;
-        let is_dense = gap < WIDE_GAP && gap <= stream.may_skip / 2;
+        let is_dense = gap < self.limits.wide_gap && gap <= stream.may_skip / 2;
         (is_dense && read.start < stream.requested).then_some(end)
     }
 
@@ -231,7 +265,7 @@ impl Streams {
 
     fn forget_idler_half(&mut self, step: &mut PlanStep<'_>) {
         let mut uses: Vec<u64> = self.by_end.values().map(|it| it.used).collect();
-        let (_, &mut median, _) = uses.select_nth_unstable(MAX_STREAMS / 2);
+        let (_, &mut median, _) = uses.select_nth_unstable(self.limits.count / 2);
         self.by_end.retain(|_, stream| {
             if stream.used < median {
                 stream.release(step);
@@ -248,9 +282,10 @@ impl Stream {
             id,
             handle: id,
             used: 0,
+            handles: Handles::First,
             begun_at: match first.start == step.base {
-                true => StreamStart::FileStart,
-                false => StreamStart::Elsewhere,
+                true => LengthKind::FileStart,
+                false => LengthKind::Elsewhere,
             },
             start: first.start,
             end: first.end,
@@ -258,7 +293,7 @@ impl Stream {
             was_continued: false,
             file_end: step.file_end,
             seems_ended: false,
-            outlook: Outlook::UNKNOWN,
+            forecast: Forecast::Reaches(0),
             requested: page_end(first.end),
             due: first.start,
             whole_blocks: 0..0,
@@ -273,6 +308,10 @@ impl Stream {
 
     const fn has_window(&self) -> bool {
         self.requested - self.end >= PAGE
+    }
+
+    const fn holds_memory(&self) -> bool {
+        self.rate.is_some() || self.has_window()
     }
 
     /// Reports whether it is more than one short read.
@@ -295,6 +334,9 @@ impl Stream {
             self.requested = self.end;
             self.due = self.end;
         }
+        if self.handles == Handles::Closed {
+            self.handles = Handles::Reopened;
+        }
         self.end = read.end;
         self.was_continued = true;
         self.requested = self.requested.max(page_end(self.end));
@@ -304,11 +346,8 @@ impl Stream {
     fn note_end(&mut self, record: &DirectoryRecord) {
         let len = match self.begun_at {
             _ if self.seems_ended => return,
-            // Readers of whole files skip their padding.
-            StreamStart::FileStart if self.len() >= (self.file_end - self.start) / 8 * 7 => {
-                WHOLE_FILE
-            }
-            StreamStart::Elsewhere if !self.has_begun() => return,
+            LengthKind::FileStart => length_in_file(self.len(), self.file_end - self.start),
+            LengthKind::Elsewhere if !self.has_begun() => return,
             _ => self.len(),
         };
         record.note_end(self.begun_at, self.id, len);

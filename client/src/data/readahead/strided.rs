@@ -75,6 +75,11 @@ impl Strides {
         self.strides.iter().map(|it| it.id)
     }
 
+    /// Forgets the strides, but not the jumps from which the next one may begin.
+    pub(super) fn clear(&mut self) {
+        self.strides.clear();
+    }
+
     /// Returns a new stride if `start` and three recent jumps form a progression. Fewer are often a
     /// coincidence.
     fn begin(&mut self, start: u64) -> Option<Stride> {
@@ -113,7 +118,7 @@ impl Stride {
         self.records += 1;
         self.ahead = self.ahead.saturating_sub(1);
         let fitting = step.host.limits(Some(self.id)).window / self.len;
-        let affordable = self.ahead + step.ledger.funds(false) / self.len;
+        let affordable = self.ahead + step.ledger.funds() / self.len;
         let count = (2 * self.records)
             .min(FURTHEST)
             .min(fitting)
@@ -141,7 +146,7 @@ impl Stride {
             reason: FetchReason::Plan,
         };
         for range in ranges {
-            step.fetch(step.base + range.start..step.base + range.end, mode, false);
+            step.fetch(step.base + range.start..step.base + range.end, mode);
         }
     }
 

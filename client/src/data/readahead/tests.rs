@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rangemap::RangeSet;
 
 use super::file_plan::{FilePlan, PlanReader, PlanSettings};
-use super::record::{DirectoryRecord, DirectoryRecords};
+use super::record::{DirectoryRecord, FileRecords};
 use super::*;
 
 const KIB: u64 = 1 << 10;
@@ -19,6 +19,12 @@ const BLOCK: u64 = 4 * MIB;
 
 /// The widest window, unless a test sets another one.
 const WINDOW: u64 = 64 * MIB;
+
+const MEMORY: u64 = 1024 * MIB;
+
+fn new_records() -> FileRecords {
+    FileRecords::new(MEMORY)
+}
 
 /// Stands for the client. Its ranges are bytes of the plan.
 #[derive(Debug, Default)]
@@ -53,6 +59,7 @@ impl PlanHost for InstantHost {
         WindowLimits {
             request_len: MIB,
             window: self.window,
+            rate: read_rate::RateLimit::BYTES,
         }
     }
 
@@ -104,25 +111,25 @@ struct Reader {
 impl Reader {
     /// Opens a file of `size` bytes in a directory without a record.
     fn new(size: u64) -> Self {
-        Self::open(&DirectoryRecords::default(), "/data/a.tar", size)
+        Self::open(&new_records(), "/data/a.tar", size)
     }
 
-    fn open(records: &DirectoryRecords, path: &str, size: u64) -> Self {
-        Self::of_shards(records.of_file(path), path, 1, size)
+    fn open(records: &FileRecords, path: &str, size: u64) -> Self {
+        Self::of_shards(records.of_file(path, size), path, 1, size)
     }
 
     fn of_shards(record: Arc<DirectoryRecord>, path: &str, count: u64, size: u64) -> Self {
         let settings = PlanSettings {
-            memory: 1024 * MIB,
+            memory: MEMORY,
             block_len: BLOCK,
             may_have_tensors: true,
-            prefetches_models: true,
+            may_load: true,
         };
         let mut plan = FilePlan::new(record, settings);
         (0..count).for_each(|shard| plan.add_file(shard, path, size));
         Self {
+            handle: plan.open_reader(None),
             plan,
-            handle: PlanReader::new(None),
             host: InstantHost {
                 window: WINDOW,
                 ..InstantHost::default()
@@ -187,10 +194,21 @@ impl Reader {
     }
 
     fn close(&mut self) {
-        for holder in self.plan.close_reader(&self.handle) {
+        // The range keeps the stand-in from taking the place of a closed handle.
+        let stand_in = self.plan.open_reader(Some(0..0));
+        for holder in self
+            .plan
+            .close_reader(std::mem::replace(&mut self.handle, stand_in))
+        {
             self.host.release(holder);
         }
         self.plan.close();
+    }
+
+    fn reopen(&mut self) {
+        self.close();
+        self.plan.reopen();
+        self.handle = self.plan.open_reader(None);
     }
 
     /// Returns the bytes that the client was sent.

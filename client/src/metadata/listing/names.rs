@@ -4,7 +4,7 @@
 const MAX_DIRECTORY: usize = 1 << 20;
 
 /// The names of the files in a directory, in the order of a listing.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct FileNames {
     // A string for each name would take 24 bytes and an allocation more.
     text: String,

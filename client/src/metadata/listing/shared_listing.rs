@@ -209,7 +209,6 @@ impl SharedListing {
                     }
                     cache.end_listing(id);
                 }
-                service.listed_ahead.next_directories.forget(path);
                 (self.listings.observer)(path, std::mem::take(&mut state.names));
             }
             Err(error) => {

@@ -9,6 +9,7 @@ use super::FileHandle;
 use crate::data::fetch::{FetchMode, OpenFile};
 use crate::data::memory::{FetchReason, StreamId};
 use crate::data::readahead::file_plan::PlanReader;
+use crate::data::readahead::lengths::{Forecast, LengthKind, WHOLE_FILE, length_in_file};
 use crate::data::readahead::{PAGE, PlanHost, ShardRange, WindowLimits};
 use crate::pieces::TRANSFER;
 use crate::reading::ReadService;
@@ -16,15 +17,11 @@ use crate::reading::next_opens::fetch_headers;
 use crate::reading::plan_run::PlanRun;
 use crate::reading::shared_plans::as_shard;
 
-/// Files of at most this size are fetched whole, wherever they are read.
-// A second request would cost more than the bytes.
-const SMALL_FILE: u64 = 256 << 10;
-
 #[derive(Debug, Default)]
 pub(super) struct HandleReadAhead {
     announced: Option<Range<u64>>,
-    /// True once a read has fetched the whole file. Such a handle needs no plan.
-    is_fetched_whole: bool,
+    /// The bytes that were read, once a read has fetched the whole file. Such a handle needs no plan.
+    read_of_whole: Option<u64>,
     /// `None` until a read needs it.
     plan: Option<Box<PlanShare>>,
 }
@@ -74,10 +71,20 @@ impl HandleReadAhead {
         }
     }
 
+    /// Records that the handle of `file` is closed.
+    pub(super) fn close(&mut self, service: &ReadService, file: &OpenFile) {
+        self.leave_plan(service);
+        // Any read of a file of one page fetches all of it, and so says nothing about longer ones.
+        if let Some(len) = self.read_of_whole.filter(|_| file.size > PAGE) {
+            let len = length_in_file(len, file.size);
+            (file.record).note_end(LengthKind::FileStart, StreamId::next(), len);
+        }
+    }
+
     /// Leaves the plan, and cancels what only this handle needs.
-    pub(super) fn leave_plan(&mut self, service: &ReadService) {
+    fn leave_plan(&mut self, service: &ReadService) {
         if let Some(share) = self.plan.take() {
-            share.run.leave(&service.data, &share.reader);
+            share.run.leave(&service.data, share.reader);
         }
     }
 
@@ -88,7 +95,7 @@ impl HandleReadAhead {
                 true => (PlanRun::start(service, None, 0, file, false), 0),
                 false => service.plans.join(service, file),
             };
-            let reader = PlanReader::new(self.announced.clone());
+            let reader = run.open_reader(self.announced.clone());
             Box::new(PlanShare { run, shard, reader })
         })
     }
@@ -121,7 +128,7 @@ impl FileHandle {
         let bytes = self.range(offset, len);
         let ahead = &mut *self.ahead.lock();
         if let Some(mode) = self.mode_without_plan(ahead, &bytes) {
-            file.record.earn(bytes.end - bytes.start);
+            file.record.pool.earn(bytes.end - bytes.start);
             return mode;
         }
         let PlanShare { run, shard, reader } = ahead.join_plan(service, file);
@@ -150,12 +157,18 @@ impl FileHandle {
         bytes: &Range<u64>,
     ) -> Option<FetchMode> {
         let size = self.file.size;
-        let has_one_piece = size <= self.service.data.layout.piece_len();
-        let is_whole_file = bytes.end - bytes.start == size;
-        let takes_rest = has_one_piece
-            && (bytes.start == 0 || size <= SMALL_FILE || ahead.is_fetched_whole)
-            && (is_whole_file || self.file.record.pays_for_rest_of_piece());
-        ahead.is_fetched_whole = takes_rest;
+        let record = &self.file.record;
+        let len = bytes.end - bytes.start;
+        let is_whole_file = len == size;
+        let is_read_in_part = || matches!(record.forecast(LengthKind::FileStart, len), Forecast::Reaches(it) if it < WHOLE_FILE);
+        // Unless the last ones were read in part, a second request costs more than the rest of a piece.
+        let takes_rest = ahead.read_of_whole.is_some()
+            || (size <= self.service.data.layout.piece_len()
+                && ahead.plan.is_none()
+                && (is_whole_file || (!is_read_in_part() && record.pool.balance() >= size)));
+        if takes_rest {
+            *ahead.read_of_whole.get_or_insert(0) += len;
+        }
         let is_short = |it: &Range<u64>| it.end.saturating_sub(it.start) <= TRANSFER;
         let needs_none = takes_rest
             || self.service.cluster.config.readahead == 0

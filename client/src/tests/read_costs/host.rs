@@ -1,5 +1,6 @@
 //! The client of a reader, with its store and perhaps a node.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::tests::real_node::{ViewFeed, start_limited_node};
 use crate::tests::simulation::network::address;
 use crate::tests::simulation::one_runtime::OneRuntime;
 use crate::tests::simulation::start_client;
-use crate::tests::{MIB, fresh_store, standalone_with};
+use crate::tests::{MIB, fresh_store, standalone, standalone_with};
 use crate::{ClientConfig, FileSystem};
 
 /// A store that answers after 30 ms, and then sends 85 MB/s for each request.
@@ -78,8 +79,21 @@ impl Host {
         Self::new(fs, objects, None)
     }
 
+    pub(super) async fn with_disk(dir: &Path, memory: u64) -> Self {
+        let (objects, uri) = fresh_store();
+        let config = ClientConfig {
+            disk: Some((dir.to_owned(), 256 * MIB)),
+            ..config(memory)
+        };
+        Self::new(standalone(&uri, config).await, objects, None)
+    }
+
     /// Starts a client of one node that caches `capacity` bytes with this `profile`.
     pub(super) async fn with_node(capacity: u64, profile: &str) -> Self {
+        Self::with_node_and_memory(capacity, profile, 1024 * MIB).await
+    }
+
+    pub(super) async fn with_node_and_memory(capacity: u64, profile: &str, memory: u64) -> Self {
         let runtime = OneRuntime::start();
         let (objects, uri) = fresh_store();
         let ca = ClusterCa::create(&CLUSTER).unwrap();
@@ -95,7 +109,7 @@ impl Host {
         let (node, _) = start_limited_node(&me, endpoint, &views, limits, capacity).await;
         node.wait_for_admission().await;
         let socket = runtime.new_client_socket();
-        let fs = start_client(&socket, &ca, &views, config(1024 * MIB), &Mutex::default()).await;
+        let fs = start_client(&socket, &ca, &views, config(memory), &Mutex::default()).await;
         Self::new(fs, objects, Some((node, views, runtime)))
     }
 

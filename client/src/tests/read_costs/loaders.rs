@@ -129,6 +129,68 @@ pub(super) async fn headers_of_small_files(host: &Host) {
     }
 }
 
+/// Opens its shard for each sample, as MosaicML Streaming does.
+pub(super) async fn reopened_shard(host: &Host) {
+    let path = files::data_set(&host.objects, "mds", 1, 32 * MIB).remove(0);
+    let mut file = CachedFile::open(host, &path).await;
+    for start in (0..32 * MIB).step_by(100_000) {
+        file.read(start..start + 100_000, BUFFERED).await;
+        file = file.reopen(host, &path).await;
+    }
+}
+
+/// Reads all samples of one shard in no order, and then those of the next, as litdata does.
+pub(super) async fn shuffled_shards(host: &Host) {
+    for path in files::data_set(&host.objects, "bin", 4, 300 * 110_000) {
+        let file = CachedFile::open(host, &path).await;
+        for n in shuffled(0..300) {
+            file.read(n * 110_000..(n + 1) * 110_000, BUFFERED).await;
+        }
+    }
+}
+
+async fn read_header(host: &Host, path: &str) {
+    let file = CachedFile::open(host, path).await;
+    file.read(0..4 * PAGE, MIB).await;
+}
+
+pub(super) async fn headers_of_images_in_order(host: &Host) {
+    for path in files::data_set(&host.objects, "jpg", 400, 160 * KIB) {
+        read_header(host, &path).await;
+    }
+}
+
+/// Reads only the images, and so every second file.
+pub(super) async fn images_beside_captions(host: &Host) {
+    let images = files::data_set(&host.objects, "jpg", 300, 112 * KIB);
+    files::data_set(&host.objects, "txt", 300, 100 * KIB);
+    read_files(host, images).await;
+}
+
+/// Reads a label, and the header of an image, in each of many directories.
+pub(super) async fn labels_and_headers(host: &Host) {
+    for sample in 0..100 {
+        read_new_file(host, &format!("/set/{sample}/label.json"), 12).await;
+        let image = format!("/set/{sample}/image.jpg");
+        files::put(&host.objects, &image, 1000 * KIB, &[], &[]);
+        read_header(host, &image).await;
+    }
+}
+
+/// Counts the last five of six checkpoints, of which 20 MiB each are read.
+pub(super) async fn first_tensor_of_each_checkpoint(host: &Host) {
+    for step in 0..6 {
+        let path = format!("/run/step-{step}/model.safetensors");
+        let weights = files::safetensors(&host.objects, path, &[20; 10]);
+        let file = CachedFile::open(host, &weights.path).await;
+        file.read(0..weights.tensors[0].end, FAULT).await;
+        if step == 0 {
+            host.fetched_mib().await;
+            host.begin_count();
+        }
+    }
+}
+
 /// Counts an epoch over shards whose first MiB was scanned.
 pub(super) async fn shards_after_a_scan(host: &Host) {
     let paths = files::data_set(&host.objects, "tar", 4, 128 * MIB);

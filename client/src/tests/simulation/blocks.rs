@@ -157,7 +157,7 @@ fn nodes_fill_the_next_shards_of_a_model_beyond_the_memory_of_its_reader() {
             let file = fs.open("/data/model-1-of-4.safetensors").await.unwrap();
             file.read(0, 1 << 18).await.unwrap();
             let file = fs.open("/data/model-1-of-4.safetensors").await.unwrap();
-            for step in 1..8 {
+            for step in 8..15 {
                 file.read(step << 18, 1 << 18).await.unwrap();
             }
             file

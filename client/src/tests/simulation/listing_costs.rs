@@ -40,9 +40,9 @@ costs! {
     find_paged: find(PAGED) [(62, 0, 545), (64, 0, 915), (62, 0, 545), (64, 0, 915)];
     find_paged_shuffled: find_shuffled(PAGED) [(60, 0, 1775), (49, 0, 2100), (60, 0, 1775), (49, 0, 2115)];
     find_not_flat: find(NOT_FLAT) [(201, 0, 395), (201, 0, 530), (201, 0, 395), (201, 0, 530)];
-    find_pruned: find_pruned(SMALL_BESIDE_LARGE) [(44, 0, 275), (44, 0, 420), (44, 0, 275), (44, 0, 410)];
-    epoch_large: epoch(LARGE) [(10, 49, 3955), (10, 48, 4055), (4, 0, 3320), (4, 0, 3355)];
-    epoch_large_shuffled: epoch_shuffled(LARGE) [(37, 0, 555), (39, 0, 580), (12, 0, 465), (12, 0, 485)];
+    find_pruned: find_pruned(SMALL_BESIDE_LARGE) [(55, 0, 305), (56, 0, 430), (55, 0, 305), (55, 0, 430)];
+    epoch_large: epoch(LARGE) [(10, 176, 3540), (10, 177, 3595), (4, 0, 3320), (4, 0, 3355)];
+    epoch_large_shuffled: epoch_shuffled(LARGE) [(38, 6, 555), (39, 6, 580), (12, 0, 465), (12, 0, 485)];
     epoch_small: epoch(SMALL) [(231, 0, 3565), (231, 0, 3620), (224, 0, 3485), (224, 0, 3555)];
     epoch_small_shuffled: epoch_shuffled(SMALL) [(804, 0, 3405), (804, 0, 3590), (728, 0, 3110), (725, 0, 3290)];
     loaded_epoch_large: loaded_epoch(LARGE) [(18, 104, 2085), (19, 103, 2270), (14, 0, 1645), (14, 0, 1755)];

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::{CLIENTS, SimulatedCluster};
 use super::store::SimulatedStore;
-use crate::data::readahead::record::FIRST_CREDIT;
+use crate::data::readahead::record::SMALL_FILES_POOL;
 use crate::tests::{small, standalone, standalone_with};
 use crate::{ClientConfig, FileSystem, ObjectUse};
 
@@ -186,7 +186,7 @@ fn a_file_that_was_replaced_since_its_listing_is_read_anew() {
 async fn look_ups_of_files_that_nobody_reads_fetch_at_most_what_was_read() {
     const LEN: u64 = 200 << 10;
     let store = SimulatedStore::alone();
-    let paths = Vec::from_iter((0..2 * FIRST_CREDIT / LEN).map(|it| format!("/{it}/f")));
+    let paths = Vec::from_iter((0..2 * SMALL_FILES_POOL / LEN).map(|it| format!("/{it}/f")));
     let content = Bytes::from(vec![7; LEN as usize]);
     for path in &paths {
         store.put(&path[1..], content.clone());

@@ -9,7 +9,7 @@ use super::Stream;
 use crate::data::fetch::FetchMode;
 use crate::data::memory::FetchReason;
 use crate::data::readahead::file_plan::PlanStep;
-use crate::data::readahead::lengths::{Forecast, StreamStart, WHOLE_FILE};
+use crate::data::readahead::lengths::{Forecast, LengthKind, WHOLE_FILE};
 use crate::data::readahead::read_rate::ReadRate;
 use crate::data::readahead::{MAX_UNREAD, PAGE, needs_whole_block};
 use crate::pieces::TRANSFER;
@@ -28,20 +28,7 @@ const CONVINCING: u64 = 1 << 20;
 const MAX_UNHELD: u64 = 16 << 20;
 
 /// Most bytes that are read before the window is considered again.
-const OFTEN: u64 = 256 << 10;
-
-/// The expected length of a stream.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Outlook {
-    /// As other streams suggest. It is renewed when the stream has come so far.
-    Reaches(u64),
-    /// It has exceeded the `longest` of the others.
-    Exceeds { longest: u64 },
-}
-
-impl Outlook {
-    pub(super) const UNKNOWN: Self = Self::Reaches(0);
-}
+const REPLAN_BYTES: u64 = 256 << 10;
 
 /// The read-ahead that a stream proposes.
 struct Proposal {
@@ -49,7 +36,8 @@ struct Proposal {
     window: u64,
     /// The position at which the stream is expected to end, if it is.
     until: Option<u64>,
-    may_borrow: bool,
+    /// True for an initial window, which is wider than the reads have earned.
+    is_initial: bool,
 }
 
 impl Stream {
@@ -71,18 +59,18 @@ impl Stream {
             let now = Instant::now();
             let len = self.len();
             let rate = self.rate.get_or_insert_with(|| ReadRate::new(now, len));
-            window = window.min(rate.widest_window(now, len));
+            window = window.min(rate.widest_window(now, len, limits.rate));
         }
         let wanted = self.requested..self.end.saturating_add(window).min(last);
-        let affordable = step.affordable_end(&wanted, proposal.may_borrow);
+        let affordable = step.affordable_end(&wanted);
         let is_paid = affordable >= wanted.end;
         if !is_paid {
             window = affordable - self.end;
         }
         // With a wide window, it would be too much work to consider this at every read.
-        self.due = self.end + (window / 64).min(OFTEN);
+        self.due = self.end + (window / 64).min(REPLAN_BYTES);
         let expected = match is_paid {
-            true if proposal.may_borrow && proposal.until.is_none() => u64::MAX,
+            true if proposal.is_initial && proposal.until.is_none() => u64::MAX,
             true => proposal.window,
             false => window,
         };
@@ -96,7 +84,7 @@ impl Stream {
         // Read-ahead grows by a good part of the window at a time, and not with every read.
         let worth = limits.request_len.min(window / 2);
         if to > self.requested && (to == last || to - self.requested >= worth) {
-            self.fetch_up_to(to, others, proposal.may_borrow, step);
+            self.fetch_up_to(to, others, step);
         }
         if takes_share {
             // The nodes double their lead, too, where the memory or the link hold the window back.
@@ -118,52 +106,44 @@ impl Stream {
 
     fn propose(&mut self, step: &mut PlanStep<'_>) -> Option<Proposal> {
         let len = self.len();
-        let is_from_start = self.begun_at == StreamStart::FileStart;
+        let is_from_start = self.begun_at == LengthKind::FileStart;
         step.ledger.save_for(len);
         if step.is_announced {
-            return Some(self.initial_window());
+            return Some(self.initial_window(true));
         }
         if !is_from_start && !self.has_begun() {
             return None;
         }
-        if matches!(self.outlook, Outlook::Reaches(expected) if expected <= len) {
-            self.outlook = match step.ledger.record.forecast(self.begun_at, len) {
-                Forecast::Reaches(expected) => Outlook::Reaches(expected),
-                Forecast::Exceeds(longest) => Outlook::Exceeds { longest },
-            };
+        if matches!(self.forecast, Forecast::Reaches(expected) if expected <= len) {
+            self.forecast = step.ledger.record.forecast(self.begun_at, len);
         }
+        let ahead = self.forecast.ahead_of(len);
         let doubling = |window, until| Proposal {
             window,
             until,
-            may_borrow: false,
+            is_initial: false,
         };
-        match self.outlook {
-            Outlook::Reaches(expected) => Some(Proposal {
-                window: (expected - len).min(quick_window(len)),
+        match self.forecast {
+            Forecast::Reaches(expected) => Some(Proposal {
+                window: ahead.min(quick_window(len)),
                 until: (expected != WHOLE_FILE).then(|| self.start + expected),
-                may_borrow: is_from_start,
+                is_initial: is_from_start,
             }),
-            // It may be only a little longer than the others.
-            Outlook::Exceeds { longest } if len <= 2 * longest => {
-                let window = len.min(2 * (len - longest));
-                Some(doubling(window, Some(self.end + window)))
-            }
-            Outlook::Exceeds { .. } if is_from_start => {
-                self.has_begun().then(|| self.initial_window())
-            }
-            Outlook::Exceeds { .. } => self.was_continued.then(|| doubling(len, None)),
+            _ if ahead < u64::MAX => Some(doubling(ahead, Some(self.end + ahead))),
+            _ if is_from_start => self.has_begun().then(|| self.initial_window(false)),
+            _ => self.was_continued.then(|| doubling(len, None)),
         }
     }
 
-    fn initial_window(&self) -> Proposal {
-        let is_convincing = self.was_continued || self.len() >= CONVINCING;
+    fn initial_window(&self, is_announced: bool) -> Proposal {
+        let is_convincing = is_announced || self.was_continued || self.len() >= CONVINCING;
         Proposal {
             window: match is_convincing {
                 true => quick_window(self.len()),
                 false => self.len() * RAMP,
             },
             until: None,
-            may_borrow: true,
+            is_initial: true,
         }
     }
 
@@ -198,13 +178,7 @@ impl Stream {
 
     /// Fetches from `requested` on. The kernel has the pages that `others` have read further ahead,
     /// and will not ask for them again. A short run is not worth a further request.
-    fn fetch_up_to(
-        &mut self,
-        to: u64,
-        others: &BTreeMap<u64, Box<Self>>,
-        may_borrow: bool,
-        step: &mut PlanStep<'_>,
-    ) {
+    fn fetch_up_to(&mut self, to: u64, others: &BTreeMap<u64, Box<Self>>, step: &mut PlanStep<'_>) {
         let end = self.end;
         let further = others
             .range(self.requested + 1..)
@@ -213,7 +187,7 @@ impl Stream {
             .take_while(|it| it.start < to)
             .filter(|it| it.start > end && it.end - it.start >= TRANSFER);
         for skipped in read.chain(std::iter::once(to..to)) {
-            if !self.fetch(self.requested..skipped.start, may_borrow, step) {
+            if !self.fetch(self.requested..skipped.start, step) {
                 // There is no memory. The rest is proposed again at the next read.
                 self.due = self.end;
                 return;
@@ -223,7 +197,7 @@ impl Stream {
     }
 
     /// Fetches `range`, which begins at `requested`. Returns false if it has stopped early.
-    fn fetch(&mut self, range: Range<u64>, may_borrow: bool, step: &mut PlanStep<'_>) -> bool {
+    fn fetch(&mut self, range: Range<u64>, step: &mut PlanStep<'_>) -> bool {
         for cut in [self.whole_blocks.start, self.whole_blocks.end, range.end] {
             let part = self.requested..cut.min(range.end);
             if part.is_empty() {
@@ -234,7 +208,7 @@ impl Stream {
                 holder: Some(self.id),
                 reason: FetchReason::Plan,
             };
-            self.requested = step.fetch(part.clone(), mode, may_borrow);
+            self.requested = step.fetch(part.clone(), mode);
             if self.requested < part.end {
                 return false;
             }

@@ -6,15 +6,15 @@ use super::*;
 const READ: u64 = 256 * KIB;
 
 /// Opens `count` shards of a model in a cluster, with `memory` bytes for its load.
-fn open_in(records: &DirectoryRecords, path: &str, count: u64, size: u64, memory: u64) -> Reader {
-    let mut loader = Reader::of_shards(records.of_file(path), path, count, size);
+fn open_in(records: &FileRecords, path: &str, count: u64, size: u64, memory: u64) -> Reader {
+    let mut loader = Reader::of_shards(records.of_file(path, size), path, count, size);
     loader.host.window = memory;
     loader.has_nodes = true;
     loader
 }
 
 fn open(path: &str, count: u64, size: u64, memory: u64) -> Reader {
-    open_in(&DirectoryRecords::default(), path, count, size, memory)
+    open_in(&new_records(), path, count, size, memory)
 }
 
 impl Reader {
@@ -77,36 +77,32 @@ fn a_loader_that_skips_most_of_each_shard_costs_one_wrong_start() {
 }
 
 #[test]
-fn after_a_wasted_load_the_next_one_doubles_its_lead_until_the_bytes_are_earned() {
-    let records = DirectoryRecords::default();
-    // Returns the lead after 32 MiB, and then reads up to `len`.
+fn a_load_is_expected_to_stop_where_the_last_ones_have_and_may_prove_that_wrong() {
+    let records = new_records();
+    // Reads up to `len`, and returns the MiB that were fetched in vain.
     let load = |path: &str, len: u64| {
-        let mut loader = open_in(&records, path, 1, 512 * MIB, 128 * MIB);
-        loader.copy(0, 32 * MIB, 1);
-        let lead = loader.store_bytes() / MIB - 32;
-        loader.copy(32 * MIB, len - 32 * MIB, 1);
+        let mut loader = open_in(&records, path, 1, 2048 * MIB, 128 * MIB);
+        loader.copy(0, len, 1);
         loader.close();
         assert!(loader.plan.is_loading());
-        lead
+        (loader.store_bytes() - len) / MIB
     };
-    assert_eq!(load("/a/model.gguf", 64 * MIB), 480);
-    // It has the window of its stream, and what its reads have earned.
-    assert!((32..=128 + 64).contains(&load("/b/model.gguf", 512 * MIB)));
-    assert_eq!(load("/c/model.gguf", 512 * MIB), 480);
+    assert_eq!(load("/a/model.gguf", 64 * MIB), 2048 - 64);
+    assert!(load("/b/model.gguf", 64 * MIB) <= 16);
+    assert_eq!(load("/c/model.gguf", 160 * MIB), 2048 - 160);
 }
 
 #[test]
 fn a_model_is_loaded_after_a_scan_of_its_header_and_through_several_opens() {
-    let records = DirectoryRecords::default();
+    let records = new_records();
     let mut scan = open_in(&records, "/model.gguf", 1, 5000 * MIB, 128 * MIB);
     scan.copy(0, 8 * MIB, 1);
     scan.close();
     let mut loader = open_in(&records, "/model.gguf", 4, 5000 * MIB, 128 * MIB);
     for part in 0..4 {
         loader.copy(part * 32 * MIB, 32 * MIB, 1);
-        assert!(loader.store_bytes() - loader.read >= MAX_UNREAD - 32 * MIB);
-        loader.close();
-        loader.plan.reopen();
+        assert!(loader.store_bytes() - loader.read >= MAX_UNREAD - 256 * MIB);
+        loader.reopen();
     }
 }
 
@@ -138,8 +134,8 @@ fn a_tensor_that_is_copied_backwards_shows_a_load_and_adjacent_rows_do_not() {
             .for_each(|place| reader.read(place * READ, READ));
         reader.plan.is_loading()
     };
-    assert!(is_loading(&[0, 32, 31, 30]));
-    assert!(!is_loading(&[0, 32, 700, 31, 90, 30]));
+    assert!(is_loading(&[0, 132, 131, 130]));
+    assert!(!is_loading(&[0, 132, 700, 131, 90, 130]));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::super::streams::MAX_STREAMS;
+use super::super::file_plan::STREAM_LIMITS;
 use super::*;
 
 #[test]
@@ -118,6 +118,23 @@ fn a_stream_gives_up_its_share_at_the_end_of_the_file() {
 }
 
 #[test]
+fn a_stream_and_a_stride_go_on_although_each_sample_has_a_handle_of_its_own() {
+    for distance in [128 * KIB, 512 * KIB] {
+        let mut reader = Reader::new(1 << 30);
+        for n in 0..300 {
+            reader.read(n * distance, 128 * KIB);
+            reader.reopen();
+        }
+        assert!(reader.misses <= 5, "{} with {distance}", reader.misses);
+        reader.close();
+        assert_eq!(
+            HashSet::from_iter(reader.plan.holders()),
+            reader.host.holders
+        );
+    }
+}
+
+#[test]
 fn random_reads_do_not_end_a_stream_beside_them_and_are_forgotten() {
     let mut reader = Reader::new(1 << 44);
     for n in 0..10_000 {
@@ -127,7 +144,7 @@ fn random_reads_do_not_end_a_stream_beside_them_and_are_forgotten() {
         }
     }
     assert_eq!(reader.misses, 10_000 + 1);
-    assert!(reader.plan.stream_count() <= MAX_STREAMS);
+    assert!(reader.plan.stream_count() <= STREAM_LIMITS.count);
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! Recognises that a model is being loaded, and then says which of its pieces are next.
+//! Fetches all of a model, or of a file that is read in no order, and says which pieces are next.
 //!
-//! A loader copies hundreds of tensors, each in several threads. All these streams are too short to
-//! earn a window, but together they read everything. So a load requests all pieces, those nearest to
-//! the readers first. As many as fit come into memory, and nodes fill those beyond.
+//! A loader copies hundreds of tensors or samples, perhaps in several threads. All these streams are too
+//! short to earn a window, but together they read everything. So a load requests all pieces, those
+//! nearest to the readers first. As many as fit come into memory, and nodes fill those beyond.
 //!
 //! Positions and amounts count pieces of [`TRANSFER`] bytes, unless they are called bytes.
 
@@ -17,9 +17,7 @@ use std::ops::Range;
 use hashlink::LinkedHashMap;
 
 use super::file_plan::PlanStep;
-use super::ledger::Ledger;
-use super::record::LoanKind;
-use super::{MAX_UNREAD, SHARD_SPAN, ShardRange};
+use super::{SHARD_SPAN, ShardRange};
 use crate::data::fetch::FetchMode;
 use crate::data::memory::{FetchReason, StreamId};
 use crate::pieces::TRANSFER;
@@ -45,13 +43,12 @@ const NEW_PASS: u64 = 2 * TRANSFER;
 /// Most records of what was read. Beyond them a new pass begins.
 const MAX_RECORDS: usize = 1 << 16;
 
-/// The files of a plan that may be a model, and their load.
+/// The files of a plan that may be fetched whole, and their load.
 #[derive(Debug)]
-pub(super) struct ModelLoad {
+pub(super) struct WholeLoad {
     /// The holder of the pieces that it fetches.
     pub(super) id: StreamId,
     files: BTreeMap<u64, TensorReads>,
-    /// True once the tensors of a model are read.
     is_loading: bool,
     read: ReadMap,
     reread_bytes: u64,
@@ -98,7 +95,7 @@ impl ShardRange {
     }
 }
 
-impl ModelLoad {
+impl WholeLoad {
     pub(super) fn new(id: StreamId) -> Self {
         Self {
             id,
@@ -125,11 +122,13 @@ impl ModelLoad {
         self.files.insert(shard, TensorReads::new(path, place));
     }
 
-    /// Records that `shard` has got a further handle.
-    pub(super) fn note_open(&mut self, shard: u64) {
-        if let Some(file) = self.files.get_mut(&shard) {
-            file.note_open();
+    /// Begins the load with this `read`, in a file of `size` bytes that need not have tensors.
+    pub(super) fn begin(&mut self, read: &ShardRange, size: u64) {
+        if !self.files.contains_key(&read.shard) {
+            self.add_file(read.shard, "", size);
         }
+        self.is_loading = true;
+        move_cursor(&mut self.cursors, self.reads, &read.in_plan());
     }
 
     pub(super) const fn is_loading(&self) -> bool {
@@ -144,11 +143,8 @@ impl ModelLoad {
         may_load: bool,
         step: &mut PlanStep<'_>,
     ) -> LoadRead {
-        if !self
-            .files
-            .get(&read.shard)
-            .is_some_and(TensorReads::may_have_tensors)
-        {
+        let is_watched = |file: &TensorReads| self.is_loading || file.may_have_tensors();
+        if !self.files.get(&read.shard).is_some_and(is_watched) {
             return LoadRead::default();
         }
         let bytes = read.in_plan();
@@ -166,17 +162,11 @@ impl ModelLoad {
             self.forget_held(step);
         }
         let is_miss = self.unfetched.contains(piece);
-        let long_runs = self.read.in_long_runs();
         let mut has_moved = self.mark(read.shard, bytes.clone()) || was_evicted;
         let file = self.files.get_mut(&read.shard).expect("it was found above");
-        file.note_long_run(read.bytes.start, self.read.in_long_runs() - long_runs);
         let peek = |range| step.host.peek(range);
         let seen = file.note(&read.bytes, &self.read, self.is_loading, peek);
-        if seen.shows_load
-            && may_load
-            && !self.is_loading
-            && open_account(file.loan_kind(), step.ledger)
-        {
+        if seen.shows_load && may_load && !self.is_loading {
             self.is_loading = true;
             // After the visits, the copies begin at the first tensor.
             let first = step.base..step.base + 1;
@@ -187,7 +177,7 @@ impl ModelLoad {
             );
             has_moved = true;
         }
-        fetch_visits(seen.next_visits, file.is_named_so, step);
+        fetch_visits(seen.next_visits, step);
         if !self.is_loading {
             return LoadRead::default();
         }
@@ -216,13 +206,14 @@ impl ModelLoad {
         memory: u64,
         lead: u64,
         request_len: u64,
+        max_unread: u64,
     ) -> Option<ShardRange> {
         let pieces = self.nearest(&self.unfetched, request_len)?;
         // Memory that is used again and again is faster than new memory, so no more is taken than helps.
         let window = self.window.max(lead / TRANSFER);
         let held = self.held.len() as u64 + (pieces.end - pieces.start);
         let fits = held <= window.min(memory / TRANSFER);
-        (fits && self.stays_within(&pieces, MAX_UNREAD / TRANSFER)).then(|| self.bytes_of(&pieces))
+        (fits && self.stays_within(&pieces, max_unread / TRANSFER)).then(|| self.bytes_of(&pieces))
     }
 
     /// Records that `range` is on its way into memory.
@@ -237,8 +228,7 @@ impl ModelLoad {
     /// See [`FilePlan::next_for_nodes`](super::file_plan::FilePlan::next_for_nodes).
     pub(super) fn next_for_nodes(&self, block_len: u64, room: u64) -> Option<ShardRange> {
         let pieces = self.nearest(&self.unrequested, block_len)?;
-        let limit = room.min(MAX_UNREAD) / TRANSFER;
-        self.stays_within(&pieces, limit)
+        self.stays_within(&pieces, room / TRANSFER)
             .then(|| self.bytes_of(&pieces))
     }
 
@@ -299,11 +289,9 @@ impl ModelLoad {
     fn begin_anew(&mut self, step: &mut PlanStep<'_>) {
         if self.is_loading {
             step.host.release(self.id);
-            step.ledger.borrow_for(LoanKind::Stream);
         }
         let mut all = PieceSet::default();
-        for file in self.files.values_mut() {
-            file.forget_runs();
+        for file in self.files.values() {
             all.insert(pieces_of(&file.place));
         }
         *self = Self {
@@ -399,19 +387,6 @@ impl ModelLoad {
     }
 }
 
-/// Prepares `ledger` for a load that borrows for `kind`. Returns false if it is not to begin.
-fn open_account(kind: LoanKind, ledger: &mut Ledger) -> bool {
-    if !ledger.can_borrow_for(kind) {
-        if kind == LoanKind::Tensors {
-            return false;
-        }
-        // Without a loan, the lead of the load doubles.
-        ledger.save_for(MAX_UNREAD);
-    }
-    ledger.borrow_for(kind);
-    true
-}
-
 /// Moves the cursor that the read of `bytes` continues, which is read number `used`. Returns true if
 /// it needs a new one.
 fn move_cursor(cursors: &mut Vec<Cursor>, used: u64, bytes: &Range<u64>) -> bool {
@@ -428,7 +403,7 @@ fn move_cursor(cursors: &mut Vec<Cursor>, used: u64, bytes: &Range<u64>) -> bool
 }
 
 /// Fetches these `visits`, which are bytes of the file, as far as they can be paid for.
-fn fetch_visits(visits: Vec<Range<u64>>, may_borrow: bool, step: &mut PlanStep<'_>) {
+fn fetch_visits(visits: Vec<Range<u64>>, step: &mut PlanStep<'_>) {
     let mode = FetchMode {
         isolated: true,
         holder: None,
@@ -436,8 +411,8 @@ fn fetch_visits(visits: Vec<Range<u64>>, may_borrow: bool, step: &mut PlanStep<'
     };
     for visit in visits {
         let range = step.base + visit.start..step.base + visit.end;
-        if step.affordable_end(&range, may_borrow) == range.end {
-            step.fetch(range, mode, may_borrow);
+        if step.affordable_end(&range) == range.end {
+            step.fetch(range, mode);
         }
     }
 }

@@ -10,13 +10,17 @@ use millpond_proto::MetadataMode;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::{
-    Advice, FileNames, ListingCause, PAGES_AHEAD, SiblingLimits, SiblingPredictor, list_ahead,
-};
+use super::siblings::{Advice, SiblingPredictor};
+use crate::data::readahead::name_streams::NameLimits;
 use crate::metadata::MetadataService;
+use crate::metadata::listing::{FileNames, ListingCause, PAGES_AHEAD, list_ahead};
+use crate::reading::ReadService;
 
 /// Most directories that are listed ahead of a program.
 const MOST_AHEAD: u32 = 16;
+
+/// Number of walks that are followed at a time.
+const WALKS: usize = 8;
 
 /// Most pages of a directory in which subdirectories are looked for.
 const MAX_PARENT_PAGES: usize = 20;
@@ -35,7 +39,7 @@ pub(super) struct NextDirectories {
 impl NextDirectories {
     pub(super) fn new() -> Self {
         Self {
-            predictor: Mutex::default(),
+            predictor: Mutex::new(SiblingPredictor::new(WALKS)),
             slots: Arc::new(Semaphore::new(2 * MOST_AHEAD as usize)),
         }
     }
@@ -44,40 +48,33 @@ impl NextDirectories {
     pub(super) fn forget(&self, dir: &str) {
         self.predictor.lock().forget(dir.trim_end_matches('/'));
     }
-}
 
-impl MetadataService {
-    /// Records that a program lists the directory at the normalized `path`. If that begins a walk through the directories
-    /// beside it, or continues one, lists the next ones into the cache.
-    pub(crate) fn note_listing(self: &Arc<Self>, path: &str) {
-        self.note_visit(path, ListingCause::AheadOfWalk);
-    }
-
-    /// Records that a program opens a first file in the directory at the normalized `path`. If it visits the directories
-    /// beside it in order, lists the next ones into the cache.
-    pub(crate) fn note_first_open(self: &Arc<Self>, path: &str) {
-        self.note_visit(path, ListingCause::AheadOfOpens);
-    }
-
-    /// Records a visit of the directory `path`. A listing begins a walk if its parent was just listed.
-    fn note_visit(self: &Arc<Self>, path: &str, cause: ListingCause) {
+    /// Records a visit of the directory at the normalized `path`: a listing, or a first open in it. If that continues a walk
+    /// through the directories beside it, lists the next ones into the cache. A listing begins one if its parent was just listed.
+    pub(super) fn note_visit(&self, service: &ReadService, path: &str, cause: ListingCause) {
+        let metadata = &service.metadata;
         let Some((parent, name)) = path.rsplit_once('/').filter(|(_, name)| !name.is_empty())
         else {
             return;
         };
-        let trust = self.trust_of(path);
+        let trust = metadata.trust_of(path);
         if trust.mode == MetadataMode::Strict || trust.presence().is_zero() {
             // Listings are not cached.
             return;
         }
-        let predictor = &self.listed_ahead.next_directories.predictor;
-        if !predictor.lock().knows(parent) {
-            let age = self.learn_subdirectories(parent);
-            if cause == ListingCause::AheadOfWalk && age.is_some_and(|age| age < WALK_PAUSE) {
-                predictor.lock().expect_order(MOST_AHEAD);
-            }
-        }
-        let limits = SiblingLimits::at_most(MOST_AHEAD);
+        let predictor = &self.predictor;
+        let is_known = predictor.lock().knows(parent);
+        let age = (!is_known)
+            .then(|| self.learn_subdirectories(metadata, parent))
+            .flatten();
+        let limits = NameLimits {
+            window: MOST_AHEAD,
+            more: MOST_AHEAD,
+            // A walk is fast, and a directory is listed ahead only once.
+            lifetime: Duration::MAX,
+            is_announced: cause == ListingCause::AheadOfWalk
+                && age.is_some_and(|age| age < WALK_PAUSE),
+        };
         let advice = predictor.lock().opened(parent, name, limits);
         let paths = match advice {
             Advice::Nothing => return,
@@ -89,17 +86,15 @@ impl MetadataService {
                 .collect(),
         };
         for path in paths {
-            if self.cached_listing(&path).is_some() {
+            if metadata.cached_listing(&path).is_some() {
                 continue;
             }
             // If no slot is free, the program is faster than the store.
-            let Ok(turn) =
-                Arc::clone(&self.listed_ahead.next_directories.slots).try_acquire_owned()
-            else {
+            let Ok(turn) = Arc::clone(&self.slots).try_acquire_owned() else {
                 return;
             };
-            let metadata = Arc::clone(self);
-            self.cluster.tasks.start(async move {
+            let metadata = Arc::clone(metadata);
+            service.cluster.tasks.start(async move {
                 list_ahead(&metadata, &path, cause, PAGES_AHEAD).await;
                 drop(turn);
             });
@@ -108,9 +103,9 @@ impl MetadataService {
 
     /// Remembers the names of the directories in `parent`, if its listing is cached, and returns the age of that. The root
     /// is "" here.
-    fn learn_subdirectories(&self, parent: &str) -> Option<Duration> {
+    fn learn_subdirectories(&self, metadata: &MetadataService, parent: &str) -> Option<Duration> {
         let path = if parent.is_empty() { "/" } else { parent };
-        let listing = self.cached_listing(path)?;
+        let listing = metadata.cached_listing(path)?;
         let mut names = FileNames::default();
         for entry in listing
             .pages
@@ -122,11 +117,7 @@ impl MetadataService {
                 names.push(&entry.name);
             }
         }
-        self.listed_ahead
-            .next_directories
-            .predictor
-            .lock()
-            .learn(parent, names);
+        self.predictor.lock().learn(parent, names);
         Some(listing.asked_at.age())
     }
 }

@@ -1,0 +1,82 @@
+//! Expects a file to be read whole although its reads follow no order, as with a shuffled shard.
+
+use std::collections::BTreeMap;
+
+use super::ShardRange;
+use super::lengths::{Forecast, LengthKind, WHOLE_FILE, length_in_file};
+use super::record::DirectoryRecord;
+use crate::data::memory::StreamId;
+
+/// Jumps that no guess has foreseen, from which on reads follow no order. A stride needs fewer.
+const MIN_JUMPS: u64 = 8;
+
+/// Fewest bytes that such a jump counts for. A request costs at least as much as they do.
+const JUMP_COST: u64 = 64 << 10;
+
+/// The share of its files that a plan has read.
+#[derive(Debug)]
+pub(super) struct Coverage {
+    id: StreamId,
+    /// The sizes of the shards that were read.
+    sizes: BTreeMap<u64, u64>,
+    len: u64,
+    jumps: u64,
+    /// The bytes that the jumps count for, beyond their own.
+    jump_costs: u64,
+}
+
+impl Coverage {
+    pub(super) fn new() -> Self {
+        Self {
+            id: StreamId::next(),
+            sizes: BTreeMap::new(),
+            len: 0,
+            jumps: 0,
+            jump_costs: 0,
+        }
+    }
+
+    /// Records a `read` in a file of `size` bytes.
+    pub(super) fn note_read(&mut self, read: &ShardRange, size: u64) {
+        self.sizes.insert(read.shard, size);
+        self.len += read.bytes.end - read.bytes.start;
+    }
+
+    /// Records that no guess has foreseen the jump to the last read, of `len` bytes. Returns true if
+    /// the file of `size` bytes is now expected to be read whole: because the last ones were, or
+    /// because half of it has cost as much as the rest would.
+    pub(super) fn note_jump(&mut self, len: u64, size: u64, record: &DirectoryRecord) -> bool {
+        self.jumps += 1;
+        self.jump_costs += JUMP_COST.saturating_sub(len);
+        if self.jumps < MIN_JUMPS {
+            return false;
+        }
+        let forecast = record.forecast(LengthKind::AllReads, self.len);
+        forecast == Forecast::Reaches(WHOLE_FILE)
+            || (self.len + self.jump_costs >= size / 2
+                && forecast.ahead_of(self.len) >= size.saturating_sub(self.len))
+    }
+
+    /// Returns the bytes that a load may have unread: as many as the last plans have gone on to read.
+    pub(super) fn expected(&self, record: &DirectoryRecord) -> u64 {
+        (record.forecast(LengthKind::AllReads, self.len)).ahead_of(self.len)
+    }
+
+    /// Enters its length in `record`, if it `is_loading` or its reads have followed no order.
+    pub(super) fn close(&self, is_loading: bool, record: &DirectoryRecord) {
+        let len = length_in_file(self.len, self.sizes.values().sum());
+        if is_loading || self.jumps >= MIN_JUMPS {
+            record.note_end(LengthKind::AllReads, self.id, len);
+        }
+        // The load has taken over from the first stream, whose successors would get too wide a window.
+        if is_loading && len < WHOLE_FILE {
+            record.note_end(LengthKind::FileStart, self.id, len);
+        }
+    }
+
+    /// Undoes [`close`](Self::close).
+    pub(super) fn reopen(&self, record: &DirectoryRecord) {
+        record.forget_end(LengthKind::AllReads, self.id);
+        record.forget_end(LengthKind::FileStart, self.id);
+    }
+}
