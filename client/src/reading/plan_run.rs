@@ -321,7 +321,6 @@ impl PlanRun {
             && let Some(range) = state.plan.next_for_nodes(limits.room)
             && let Some(file) = state.file(range.shard)
         {
-            state.plan.request(&range);
             let len = range.bytes.end - range.bytes.start;
             state.filling += len;
             let data = Arc::clone(&service.data);

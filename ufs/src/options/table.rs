@@ -144,9 +144,9 @@ pub(super) const COMMON: &[OptionSpec] = &[
     plain(
         "prefetch_models",
         "true",
-        "Fetches a whole model, with its next shards, once a program reads its tensors: true or \
-         false. Set it to false if the store bills bytes and programs read only a part of each \
-         model.",
+        "Fetches a whole model, with its next shards, once a program reads its tensors, and a \
+         whole file that is read in no order: true or false. Set it to false if the store bills \
+         bytes and programs read only a part of each.",
     ),
     plain(
         "hedge_budget",

@@ -14,9 +14,8 @@ const MIN_JUMPS: u64 = 8;
 const JUMP_COST: u64 = 64 << 10;
 
 /// The share of its files that a plan has read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Coverage {
-    id: StreamId,
     /// The sizes of the shards that were read.
     sizes: BTreeMap<u64, u64>,
     len: u64,
@@ -26,16 +25,6 @@ pub(super) struct Coverage {
 }
 
 impl Coverage {
-    pub(super) fn new() -> Self {
-        Self {
-            id: StreamId::next(),
-            sizes: BTreeMap::new(),
-            len: 0,
-            jumps: 0,
-            jump_costs: 0,
-        }
-    }
-
     /// Records a `read` in a file of `size` bytes.
     pub(super) fn note_read(&mut self, read: &ShardRange, size: u64) {
         self.sizes.insert(read.shard, size);
@@ -62,21 +51,21 @@ impl Coverage {
         (record.forecast(LengthKind::AllReads, self.len)).ahead_of(self.len)
     }
 
-    /// Enters its length in `record`, if it `is_loading` or its reads have followed no order.
-    pub(super) fn close(&self, is_loading: bool, record: &DirectoryRecord) {
+    /// Enters its length in `record` as `id`, if it `is_loading` or its reads have followed no order.
+    pub(super) fn close(&self, id: StreamId, is_loading: bool, record: &DirectoryRecord) {
         let len = length_in_file(self.len, self.sizes.values().sum());
         if is_loading || self.jumps >= MIN_JUMPS {
-            record.note_end(LengthKind::AllReads, self.id, len);
+            record.note_end(LengthKind::AllReads, id, len);
         }
         // The load has taken over from the first stream, whose successors would get too wide a window.
         if is_loading && len < WHOLE_FILE {
-            record.note_end(LengthKind::FileStart, self.id, len);
+            record.note_end(LengthKind::FileStart, id, len);
         }
     }
 
     /// Undoes [`close`](Self::close).
-    pub(super) fn reopen(&self, record: &DirectoryRecord) {
-        record.forget_end(LengthKind::AllReads, self.id);
-        record.forget_end(LengthKind::FileStart, self.id);
+    pub(super) fn reopen(id: StreamId, record: &DirectoryRecord) {
+        record.forget_end(LengthKind::AllReads, id);
+        record.forget_end(LengthKind::FileStart, id);
     }
 }

@@ -120,7 +120,7 @@ impl FilePlan {
             ledger: Ledger::new(record),
             streams: Streams::new(STREAM_LIMITS),
             filling: None,
-            coverage: Coverage::new(),
+            coverage: Coverage::default(),
             load: WholeLoad::new(StreamId::next()),
             closed_reader: None,
         }
@@ -256,12 +256,12 @@ impl FilePlan {
     /// Records that the last handle is closed.
     pub(crate) fn close(&mut self) {
         self.ledger.pay_out_savings();
-        self.coverage.close(self.is_loading(), &self.ledger.record);
+        (self.coverage).close(self.load.id, self.is_loading(), &self.ledger.record);
     }
 
     /// Goes on after [`close`](Self::close).
     pub(crate) fn reopen(&mut self) {
-        self.coverage.reopen(&self.ledger.record);
+        Coverage::reopen(self.load.id, &self.ledger.record);
     }
 
     /// Returns the streams and strides whose read-ahead has outlasted its handle.
@@ -284,10 +284,8 @@ impl FilePlan {
         lead: u64,
         request_len: u64,
     ) -> Option<ShardRange> {
-        let range = self
-            .load
-            .next_for_memory(memory, lead, request_len, self.max_unread())?;
-        self.ledger.try_pay(range.in_plan()).then_some(range)
+        let range = self.load.next_for_memory(memory, lead, request_len)?;
+        self.pay_for_load(&range, MAX_UNREAD).then_some(range)
     }
 
     /// Records that `range` is on its way into memory.
@@ -302,33 +300,20 @@ impl FilePlan {
         Some(overdue)
     }
 
-    /// Pays for the next bytes that a node is to fill, within one block. The nodes have `room` for
-    /// so many unread bytes. The caller passes what it asks for to [`request`](Self::request).
+    /// Pays for the next bytes that a node is to fill, within one block, and counts them as requested.
+    /// The nodes have `room` for so many unread bytes.
     pub(crate) fn next_for_nodes(&mut self, room: u64) -> Option<ShardRange> {
         let block_len = self.settings.block_len;
-        let range = match self.is_loading() {
-            true => self
-                .load
-                .next_for_nodes(block_len, room.min(self.max_unread()))?,
-            false => {
-                let (shard, end) = self.filling?;
-                let block = self.streams.next_fill(end, block_len, room)?;
-                let base = shard * SHARD_SPAN;
-                let bytes = block.start - base..block.end - base;
-                ShardRange { shard, bytes }
-            }
-        };
-        self.ledger.try_pay(range.in_plan()).then_some(range)
-    }
-
-    /// Records that a node was asked to fill `range`.
-    pub(crate) fn request(&mut self, range: &ShardRange) {
-        match self.filling {
-            Some((_, end)) if !self.is_loading() => {
-                self.streams.fill_from(end, range.in_plan().end)
-            }
-            _ => self.load.request(range),
+        if self.is_loading() {
+            let range = self.load.next_for_nodes(block_len)?;
+            (self.pay_for_load(&range, room.min(MAX_UNREAD))).then(|| self.load.request(&range))?;
+            return Some(range);
         }
+        let (shard, end) = self.filling?;
+        let pay = |block: &Range<u64>| self.ledger.try_pay(block.clone());
+        let block = self.streams.next_fill(end, block_len, room, pay)?;
+        let bytes = block.start - shard * SHARD_SPAN..block.end - shard * SHARD_SPAN;
+        Some(ShardRange { shard, bytes })
     }
 
     /// Records that a node has declined to fill `range`. Returns true if the plan will ask again,
@@ -345,8 +330,11 @@ impl FilePlan {
         self.streams.count()
     }
 
-    /// Returns the most bytes that a load may have unread.
-    fn max_unread(&self) -> u64 {
-        self.coverage.expected(&self.ledger.record).min(MAX_UNREAD)
+    /// Pays for `range` of the load, if that then has no more unread than `room`, or than it is expected to read.
+    fn pay_for_load(&mut self, range: &ShardRange, room: u64) -> bool {
+        let limit = room.min(self.coverage.expected(&self.ledger.record));
+        let start = self.load.hindmost_shard();
+        self.ledger.stays_within(&range.in_plan(), start, limit)
+            && self.ledger.try_pay(range.in_plan())
     }
 }

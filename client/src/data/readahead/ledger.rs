@@ -96,6 +96,13 @@ impl Ledger {
         self.pay(range, |it| if it.end == end { end } else { it.start }) == end
     }
 
+    /// Reports whether at most `limit` bytes behind `start` are unread once `range` is paid for.
+    pub(super) fn stays_within(&self, range: &Range<u64>, start: u64, limit: u64) -> bool {
+        let unread = self.unread.overlapping(start..u64::MAX).map(len);
+        let cost = self.cost(range);
+        limit > 0 && (cost == 0 || unread.sum::<u64>() + cost <= limit)
+    }
+
     /// Stops waiting for the reader of `range`, so that fetching it again costs again. Returns the
     /// bytes of it that were paid for.
     pub(super) fn write_off(&mut self, range: &Range<u64>) -> u64 {

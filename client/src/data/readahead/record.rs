@@ -1,4 +1,4 @@
-//! How far the files of each directory were read, and the pool that pays for their guesses.
+//! The lengths to which the files of each directory were read, and the pool that pays for their guesses.
 //!
 //! Each length is also entered in the records of the directories above. So a new directory begins
 //! with what its parent has learned.
@@ -74,7 +74,7 @@ impl FileRecords {
             _ if has_weights(path) => &self.weights,
             _ => &self.others,
         };
-        let dir = parent(path).unwrap_or_default();
+        let dir = path.rsplit_once('/').unwrap_or_default().0;
         let known = kind.table.read().records.get(dir).cloned();
         known.unwrap_or_else(|| {
             let table = &mut *kind.table.write();
@@ -87,21 +87,15 @@ impl FileRecords {
 impl RecordTable {
     /// Returns the record of `dir`. Adds it, and those above it, if they are missing.
     fn record_of(&mut self, dir: &str, pool: &Arc<Pool>) -> Arc<DirectoryRecord> {
-        let mut missing = Vec::new();
-        let mut nearest = None;
-        for dir in std::iter::successors(Some(dir), |dir| parent(dir)) {
-            nearest = self.records.get(dir).cloned();
-            match nearest {
-                Some(_) => break,
-                None => missing.push(dir),
-            }
-        }
-        for dir in missing.into_iter().rev() {
-            let record = DirectoryRecord::new(Arc::clone(pool), nearest);
-            self.records.insert(dir.into(), Arc::clone(&record));
-            nearest = Some(record);
-        }
-        nearest.expect("the record was found or added")
+        // From the root down, so that each parent is there.
+        let ends = dir.match_indices('/').map(|(at, _)| at).chain([dir.len()]);
+        let record = ends.fold(None, |parent, end| {
+            let record = self.records.entry(dir[..end].into());
+            Some(Arc::clone(record.or_insert_with(|| {
+                DirectoryRecord::new(Arc::clone(pool), parent)
+            })))
+        });
+        record.expect("there is at least one end")
     }
 
     /// Forgets the records that nothing refers to, if there are many. Their parents have their entries.
@@ -111,11 +105,6 @@ impl RecordTable {
             self.in_use = self.records.len();
         }
     }
-}
-
-/// Returns the directory above `path`. The root is "".
-fn parent(path: &str) -> Option<&str> {
-    Some(path.rsplit_once('/')?.0)
 }
 
 impl DirectoryRecord {

@@ -198,22 +198,24 @@ impl Streams {
         holders.map(|it| it.id)
     }
 
-    /// Returns the next block that the nodes are to fill for the stream that has reached `end`. They
-    /// have `room` for so many unread bytes.
-    pub(super) fn next_fill(&self, end: u64, block_len: u64, room: u64) -> Option<Range<u64>> {
-        let stream = self.by_end.get(&end)?;
+    /// Takes the next block that the nodes are to fill for the stream that has reached `end`, if
+    /// `pay` accepts it. They have `room` for so many unread bytes.
+    pub(super) fn next_fill(
+        &mut self,
+        end: u64,
+        block_len: u64,
+        room: u64,
+        pay: impl FnOnce(&Range<u64>) -> bool,
+    ) -> Option<Range<u64>> {
+        let stream = self.by_end.get_mut(&end)?;
         let beyond_window = stream.requested.next_multiple_of(block_len);
         let start = stream.to_fill.start.max(beyond_window);
         let block = start..start.saturating_add(block_len).min(stream.file_end);
         let is_wanted = !block.is_empty() && block.end <= stream.to_fill.end;
-        (is_wanted && block.end - end <= room).then_some(block)
-    }
-
-    /// Makes `start` the next byte to fill for the stream that has reached `end`.
-    pub(super) fn fill_from(&mut self, end: u64, start: u64) {
-        if let Some(stream) = self.by_end.get_mut(&end) {
-            stream.to_fill.start = start;
-        }
+        (is_wanted && block.end - end <= room && pay(&block)).then(|| {
+            stream.to_fill.start = block.end;
+            block
+        })
     }
 
     /// Records that no node has filled `block`. Returns true if its stream will ask again.

@@ -2,6 +2,7 @@
 
 mod account;
 mod loads;
+mod model_names;
 mod streams;
 
 use std::collections::HashSet;
@@ -183,12 +184,9 @@ impl Reader {
             self.host.in_memory.insert(range.in_plan());
             self.host.from_store.insert(range.in_plan());
         }
-        while let Some(range) = self
-            .plan
-            .next_for_nodes(u64::MAX)
-            .filter(|_| self.has_nodes)
+        while self.has_nodes
+            && let Some(range) = self.plan.next_for_nodes(u64::MAX)
         {
-            self.plan.request(&range);
             self.host.from_store.insert(range.in_plan());
         }
     }

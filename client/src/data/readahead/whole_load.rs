@@ -6,7 +6,6 @@
 //!
 //! Positions and amounts count pieces of [`TRANSFER`] bytes, unless they are called bytes.
 
-mod piece_set;
 mod read_map;
 mod tensor_starts;
 mod tensors;
@@ -15,13 +14,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use hashlink::LinkedHashMap;
+use rangemap::RangeSet;
 
 use super::file_plan::PlanStep;
 use super::{SHARD_SPAN, ShardRange};
 use crate::data::fetch::FetchMode;
 use crate::data::memory::{FetchReason, StreamId};
 use crate::pieces::TRANSFER;
-use piece_set::PieceSet;
 use read_map::ReadMap;
 use tensors::TensorReads;
 
@@ -53,12 +52,10 @@ pub(super) struct WholeLoad {
     read: ReadMap,
     reread_bytes: u64,
     /// The pieces that were neither read whole nor requested for memory.
-    unfetched: PieceSet,
+    unfetched: RangeSet<u64>,
     /// The unfetched pieces that no node was asked for.
-    unrequested: PieceSet,
-    /// For each shard, the number of pieces that were requested and not read.
-    unread: BTreeMap<u64, u64>,
-    /// The unread pieces in memory, the oldest first, with the long runs at their request.
+    unrequested: RangeSet<u64>,
+    /// The unread pieces in memory, the oldest first, with the number of pieces that were read whole before their request.
     held: LinkedHashMap<u64, u64>,
     cursors: Vec<Cursor>,
     reads: u64,
@@ -103,9 +100,8 @@ impl WholeLoad {
             is_loading: false,
             read: ReadMap::default(),
             reread_bytes: 0,
-            unfetched: PieceSet::default(),
-            unrequested: PieceSet::default(),
-            unread: BTreeMap::new(),
+            unfetched: RangeSet::new(),
+            unrequested: RangeSet::new(),
             held: LinkedHashMap::new(),
             cursors: Vec::new(),
             reads: 0,
@@ -161,7 +157,7 @@ impl WholeLoad {
         if was_evicted {
             self.forget_held(step);
         }
-        let is_miss = self.unfetched.contains(piece);
+        let is_miss = self.unfetched.contains(&piece);
         let mut has_moved = self.mark(read.shard, bytes.clone()) || was_evicted;
         let file = self.files.get_mut(&read.shard).expect("it was found above");
         let peek = |range| step.host.peek(range);
@@ -206,60 +202,47 @@ impl WholeLoad {
         memory: u64,
         lead: u64,
         request_len: u64,
-        max_unread: u64,
     ) -> Option<ShardRange> {
         let pieces = self.nearest(&self.unfetched, request_len)?;
         // Memory that is used again and again is faster than new memory, so no more is taken than helps.
         let window = self.window.max(lead / TRANSFER);
         let held = self.held.len() as u64 + (pieces.end - pieces.start);
-        let fits = held <= window.min(memory / TRANSFER);
-        (fits && self.stays_within(&pieces, max_unread / TRANSFER)).then(|| self.bytes_of(&pieces))
+        (held <= window.min(memory / TRANSFER)).then(|| self.bytes_of(&pieces))
     }
 
     /// Records that `range` is on its way into memory.
     pub(super) fn hold(&mut self, range: &ShardRange) {
-        self.charge(range.pieces());
+        self.request(range);
         for piece in range.pieces().filter(|piece| !self.read.is_used(*piece)) {
-            self.held.insert(piece, self.read.in_long_runs());
+            self.held.insert(piece, self.read.whole_pieces());
         }
         self.unfetched.remove(range.pieces());
     }
 
     /// See [`FilePlan::next_for_nodes`](super::file_plan::FilePlan::next_for_nodes).
-    pub(super) fn next_for_nodes(&self, block_len: u64, room: u64) -> Option<ShardRange> {
-        let pieces = self.nearest(&self.unrequested, block_len)?;
-        self.stays_within(&pieces, room / TRANSFER)
-            .then(|| self.bytes_of(&pieces))
+    pub(super) fn next_for_nodes(&self, block_len: u64) -> Option<ShardRange> {
+        Some(self.bytes_of(&self.nearest(&self.unrequested, block_len)?))
     }
 
     /// Records that a node was asked to fill `range`.
     pub(super) fn request(&mut self, range: &ShardRange) {
-        self.charge(range.pieces());
+        self.unrequested.remove(range.pieces());
     }
 
     /// See [`FilePlan::decline`](super::file_plan::FilePlan::decline).
     pub(super) fn decline(&mut self, range: &ShardRange) -> bool {
-        let mut asks_again = false;
-        for piece in range.pieces() {
-            if self.unfetched.contains(piece) && !self.unrequested.contains(piece) {
-                *self.unread_at(piece) -= u64::from(!self.read.is_used(piece));
-                self.unrequested.insert(piece..piece + 1);
-                asks_again = true;
-            }
-        }
-        asks_again
+        let declined = Vec::from_iter(within(&self.unfetched, range.pieces()));
+        self.unrequested.extend(declined.iter().cloned());
+        !declined.is_empty()
     }
 
     /// Gives up a held piece, and returns its bytes: the oldest if twice `memory` bytes were read
     /// while it was not, or else the latest if the tensor that is being copied needs its room.
     pub(super) fn take_overdue(&mut self, memory: u64) -> Option<ShardRange> {
         let (&oldest, requested_at) = self.held.front()?;
-        let lacking = self
-            .unfetched
-            .within(&self.tensor)
-            .map(|it| it.end - it.start)
-            .sum::<u64>();
-        let piece = if self.read.in_long_runs() - requested_at > 2 * memory / TRANSFER {
+        let lacking = within(&self.unfetched, self.tensor.clone());
+        let lacking: u64 = lacking.map(|it| it.end - it.start).sum();
+        let piece = if self.read.whole_pieces() - requested_at > 2 * memory / TRANSFER {
             oldest
         } else if lacking > 0 && self.held.len() as u64 + lacking > memory / TRANSFER {
             *self.held.keys().rfind(|it| !self.tensor.contains(it))?
@@ -290,7 +273,7 @@ impl WholeLoad {
         if self.is_loading {
             step.host.release(self.id);
         }
-        let mut all = PieceSet::default();
+        let mut all = RangeSet::new();
         for file in self.files.values() {
             all.insert(pieces_of(&file.place));
         }
@@ -302,46 +285,22 @@ impl WholeLoad {
         };
     }
 
-    /// Reports whether at most `limit` pieces are unread once `pieces` are requested.
-    fn stays_within(&self, pieces: &Range<u64>, limit: u64) -> bool {
-        let cost = self.cost(pieces);
-        limit > 0 && (cost == 0 || self.unread_ahead() + cost <= limit)
-    }
-
-    /// Returns the number of unread pieces, without those of the shards that all loaders have left.
-    fn unread_ahead(&self) -> u64 {
-        let hindmost = self.cursors.iter().map(|it| it.piece / SHARD_PIECES).min();
-        self.unread
-            .range(hindmost.unwrap_or(0)..)
-            .map(|(_, pieces)| pieces)
-            .sum()
-    }
-
-    /// Returns the account of the shard that has `piece`.
-    fn unread_at(&mut self, piece: u64) -> &mut u64 {
-        self.unread.entry(piece / SHARD_PIECES).or_default()
-    }
-
-    fn cost(&self, pieces: &Range<u64>) -> u64 {
-        let new = self.unrequested.within(pieces).flatten();
-        new.filter(|piece| !self.read.is_used(*piece)).count() as u64
-    }
-
-    fn charge(&mut self, pieces: Range<u64>) {
-        if !pieces.is_empty() {
-            *self.unread_at(pieces.start) += self.cost(&pieces);
-            self.unrequested.remove(pieces);
-        }
+    /// Returns the start of the first shard that a loader has not left, as a byte of the plan.
+    pub(super) fn hindmost_shard(&self) -> u64 {
+        let shards = self.cursors.iter().map(|it| it.piece / SHARD_PIECES);
+        shards.min().unwrap_or(0) * SHARD_SPAN
     }
 
     /// Returns the pieces of `wanted` that are nearest to a reader, within one aligned request of
     /// `request_len` bytes. Those of the tensor that is being copied come first. Pieces behind a
     /// reader count as farther, and those of earlier shards never come.
-    fn nearest(&self, wanted: &PieceSet, request_len: u64) -> Option<Range<u64>> {
+    fn nearest(&self, wanted: &RangeSet<u64>, request_len: u64) -> Option<Range<u64>> {
         let candidates = self.cursors.iter().flat_map(|&Cursor { piece, .. }| {
             let first = piece - piece % SHARD_PIECES;
-            let after = wanted.first_from(piece);
-            let before = wanted.last_before(piece).filter(|it| *it >= first);
+            let after = within(wanted, piece..u64::MAX).next().map(|it| it.start);
+            let before = within(wanted, first..piece)
+                .next_back()
+                .map(|it| it.end - 1);
             [
                 after.map(|it| (it - piece, it)),
                 before.map(|it| (BEHIND + 2 * (piece - it), it)),
@@ -353,8 +312,7 @@ impl WholeLoad {
             .min()?;
         let count = 1 << (request_len / TRANSFER).max(1).ilog2();
         let first = nearest - nearest % count;
-        let request = first..first + count;
-        wanted.within(&request).find(|it| it.contains(&nearest))
+        within(wanted, first..first + count).find(|it| it.contains(&nearest))
     }
 
     /// Records that these `bytes` of the plan were read. Returns true if they complete a piece.
@@ -364,12 +322,11 @@ impl WholeLoad {
         }
         let mut ends_piece = false;
         for piece in pieces_of(&bytes) {
-            let marked = self.read.mark(piece, &bytes);
-            if marked.became_used {
-                *self.unread_at(piece) -= u64::from(!self.unrequested.contains(piece));
+            let became_whole = self.read.mark(piece, &bytes);
+            if self.read.is_used(piece) {
                 self.held.remove(&piece);
             }
-            if marked.became_whole {
+            if became_whole {
                 self.unfetched.remove(piece..piece + 1);
                 self.unrequested.remove(piece..piece + 1);
                 ends_piece = true;
@@ -415,6 +372,15 @@ fn fetch_visits(visits: Vec<Range<u64>>, step: &mut PlanStep<'_>) {
             step.fetch(range, mode);
         }
     }
+}
+
+/// Returns the runs of the members of `set` within `pieces`.
+fn within(set: &RangeSet<u64>, pieces: Range<u64>) -> impl DoubleEndedIterator<Item = Range<u64>> {
+    let Range { start, end } = pieces;
+    let runs = set
+        .overlapping(pieces)
+        .map(move |it| it.start.max(start)..it.end.min(end));
+    runs.filter(|it| !it.is_empty())
 }
 
 const fn pieces_of(bytes: &Range<u64>) -> Range<u64> {

@@ -112,7 +112,7 @@ impl FileHandle {
         };
         let mode = match bytes.end - bytes.start > TRANSFER {
             true => self.read_ahead(bytes.start, first.len(), ReadState::Urgent),
-            // It needs no plan, and only the read itself may earn credit.
+            // It needs no plan, and only the read itself may earn bytes.
             false => FetchMode {
                 isolated: true,
                 holder: None,

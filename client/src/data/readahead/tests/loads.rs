@@ -1,5 +1,9 @@
 //! Loaders of a whole model, and readers of a part.
 
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+
 use super::*;
 
 /// Length of the kernel's reads for a mapping.
@@ -126,16 +130,22 @@ fn a_look_at_the_header_of_a_loaded_model_does_not_load_it_again() {
 }
 
 #[test]
-fn a_tensor_that_is_copied_backwards_shows_a_load_and_adjacent_rows_do_not() {
-    let is_loading = |places: &[u64]| {
-        let mut reader = open("/model.safetensors", 1, 512 * MIB, 128 * MIB);
-        places
-            .iter()
-            .for_each(|place| reader.read(place * READ, READ));
-        reader.plan.is_loading()
+fn a_shuffled_shard_is_loaded_from_its_half_on_and_the_next_one_at_once() {
+    let records = new_records();
+    // Reads so many of the 256 samples of a shard. Returns the waits, and whether it was loaded.
+    let read = |path: &str, samples: u64| {
+        let mut reader = open_in(&records, path, 1, 256 * READ, 128 * MIB);
+        let mut order = Vec::from_iter(0..256);
+        order.shuffle(&mut StdRng::seed_from_u64(1));
+        (order.iter().take(samples as usize)).for_each(|n| reader.read(n * READ, READ));
+        reader.close();
+        (reader.misses, reader.plan.is_loading())
     };
-    assert!(is_loading(&[0, 132, 131, 130]));
-    assert!(!is_loading(&[0, 132, 700, 131, 90, 130]));
+    assert!(matches!(read("/set/0.bin", 256), (100..=132, true)));
+    assert!(matches!(read("/set/1.bin", 256), (..=12, true)));
+    // Readers of a few samples are soon known as such.
+    let loads = (0..10).filter(|_| read("/other/0.bin", 30).1).count();
+    assert_eq!(loads, 1);
 }
 
 #[test]

@@ -35,8 +35,6 @@ pub(super) struct TensorReads {
     table: Option<TensorStarts>,
     reads: u32,
     longest_read: u64,
-    /// The bytes of the latest reads, as long as each lay next to those before it.
-    run: Range<u64>,
 }
 
 /// The meaning of one read.
@@ -61,7 +59,6 @@ impl TensorReads {
             table: None,
             reads: 0,
             longest_read: 0,
-            run: 0..0,
         }
     }
 
@@ -87,7 +84,7 @@ impl TensorReads {
             self.table = TensorStarts::parse(size, peek);
         }
         // A copy counts once more was read than a scan does. In weights, it may lie beyond that instead.
-        let has_read_on = is_loading || map.in_long_runs() >= SCANNED_PIECES;
+        let has_read_on = is_loading || map.whole_pieces() >= SCANNED_PIECES;
         let is_weights = self.is_weights;
         let counts = |at: u64| has_read_on || (is_weights && at >= SCANNED_PIECES * TRANSFER);
         let copy_len = match is_loading {
@@ -95,15 +92,9 @@ impl TensorReads {
             false => COPY_BYTES.max(COPY_READS * self.longest_read),
         };
         let Some(table) = &mut self.table else {
-            let adjoins = bytes.start <= self.run.end && self.run.start <= bytes.end;
-            self.run = match adjoins {
-                true => self.run.start.min(bytes.start)..self.run.end.max(bytes.end),
-                false => bytes.clone(),
-            };
-            let is_copy = self.run.end - self.run.start >= copy_len && counts(self.run.start);
             return TensorRead {
                 is_visit: bytes.start == 0,
-                shows_load: is_weights && (is_copy || has_read_on),
+                shows_load: is_weights && has_read_on,
                 ..TensorRead::default()
             };
         };
