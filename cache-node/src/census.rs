@@ -8,7 +8,7 @@ use millpond_proto::{BlockId, FileId, Mount, MountPath, NodeId};
 use millpond_store::{BlockStore, Policy};
 
 use crate::catalog::{CatalogEntry, Depth, FileCatalog, blocks_of};
-use crate::pins::KeptLoads;
+use crate::pins::{KeptLoads, is_snapshot_object};
 use crate::view::Placement;
 
 /// The parts of a node that a census looks at.
@@ -51,7 +51,8 @@ impl CensusTaker<'_> {
         (census, wrong)
     }
 
-    /// Returns the known files at and below `path` that the store still has.
+    /// Returns the known files at and below `path` that the store still has. A snapshot's own
+    /// object is none of them: no load has ordered it, so its bytes would hide a loss.
     fn files_at<'a>(
         &'a self,
         path: &'a MountPath,
@@ -62,7 +63,8 @@ impl CensusTaker<'_> {
             .flat_map(|mount| {
                 let below = mount.path.strip(path.as_str()).unwrap_or_default();
                 let files = self.catalog.files_at(mount.id, below, Depth::Tree);
-                let files = files.filter(|(_, entry)| !entry.is_gone);
+                let files =
+                    files.filter(|(_, it)| !it.is_gone && !is_snapshot_object(mount, &it.below));
                 files.map(move |(file, entry)| (mount, file, entry))
             })
     }

@@ -117,12 +117,16 @@ impl PinSet {
                 .any(|path| self.0.contains(path))
         };
         // Each look-up needs a snapshot's own object, which a full cache would otherwise refuse.
-        let has_rows = is_snapshot(mount) && below.starts_with(SNAPSHOT_OBJECT_PREFIX);
-        match has_rows || (!self.0.is_empty() && is_pinned()) {
+        match is_snapshot_object(mount, below) || (!self.0.is_empty() && is_pinned()) {
             true => Policy::Pin,
             false => mount_policy(mount),
         }
     }
+}
+
+/// Reports whether the file at `below` is the object that lists the files of the snapshot in `mount`.
+pub(crate) fn is_snapshot_object(mount: &Mount, below: &str) -> bool {
+    is_snapshot(mount) && below.starts_with(SNAPSHOT_OBJECT_PREFIX)
 }
 
 /// Returns the eviction policy for the blocks of a mount that are not pinned by their paths.

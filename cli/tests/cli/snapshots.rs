@@ -188,10 +188,13 @@ fn a_pin_of_the_snapshot_takes_the_files_that_the_live_mount_has_loaded() {
         fetches.iter().all(|it| !it.key.contains("class-")),
         "{fetches:?}"
     );
+    let shown = || lake.json(&["status"])["pinned_loads"][0].clone();
     wait_for("the pinned load to be counted", || {
-        let status = lake.json(&["status"]).to_string();
-        status.contains("\"wanted_bytes\":45")
+        shown()["state"] == "complete"
     });
+    let load = shown();
+    assert_eq!(load["present_bytes"], 45, "{load}");
+    assert_eq!(load["wanted_bytes"], 45, "{load}");
 }
 
 #[test]
