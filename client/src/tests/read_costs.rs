@@ -39,7 +39,7 @@ costs! {
     from_pretrained: 130 GETs, 390 MiB, 384 ms;
     from_pretrained_beyond_memory: 172 GETs, 393 MiB, 700 ms;
     many_tensors_beyond_memory: 350 GETs, 516 MiB, 945 ms;
-    shuffled_tensors: 206 GETs, 461 MiB, 3959 ms;
+    shuffled_tensors: 175 GETs, 461 MiB, 3416 ms;
     weights_under_another_name: 100 GETs, 386 MiB, 381 ms;
     torch_load: 102 GETs, 393 MiB, 412 ms;
     torch_load_mapped: 182 GETs, 389 MiB, 418 ms;
@@ -64,11 +64,11 @@ costs! {
     checkpoint_beside_slow_readers: 35 GETs, 128 MiB, 1384 ms;
     shards_after_a_pause: 40 GETs, 144 MiB, 83 ms;
     archive_after_its_headers: 226 GETs, 768 MiB, 1106 ms;
-    reopened_archive: 102 GETs, 254 MiB, 439 ms;
+    reopened_archive: 101 GETs, 254 MiB, 589 ms;
     one_field_after_a_header: 772 GETs, 71 MiB, 828 ms;
     one_field_after_a_table: 547 GETs, 131 MiB, 892 ms;
     zip_members: 122 GETs, 35 MiB, 1884 ms;
-    headers_of_small_files: 200 GETs, 4 MiB, 5880 ms;
+    headers_of_small_files: 200 GETs, 4 MiB, 4291 ms;
 }
 
 costs! {
@@ -80,7 +80,7 @@ costs! {
     labels_and_headers: 200 GETs, 3 MiB, 12112 ms;
     first_tensor_of_each_checkpoint: 35 GETs, 101 MiB, 725 ms;
     shards_after_a_scan: 134 GETs, 512 MiB, 634 ms;
-    model_after_a_scan_and_beside_samples: 144 GETs, 513 MiB, 537 ms;
+    model_after_a_scan_and_beside_samples: 141 GETs, 513 MiB, 397 ms;
 }
 
 costs! {

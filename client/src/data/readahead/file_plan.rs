@@ -63,6 +63,7 @@ pub(crate) struct PlanReader {
     needs_close: bool,
     /// True if it goes on for a handle that was closed.
     is_reopened: bool,
+    has_read: bool,
 }
 
 /// The consequences of a read.
@@ -144,6 +145,7 @@ impl FilePlan {
             skips: SkipRun::default(),
             needs_close: false,
             is_reopened: false,
+            has_read: false,
         })
     }
 
@@ -182,7 +184,8 @@ impl FilePlan {
             step.ledger.pay_out_savings();
         }
         self.coverage.note_read(read, size);
-        let seen = self.load.on_read(read, self.settings.may_load, step);
+        let is_new_handle = !std::mem::replace(&mut reader.has_read, true);
+        let seen = (self.load).on_read(read, is_new_handle, self.settings.may_load, step);
         if seen.is_part_of_load {
             let mode = FetchMode {
                 isolated: seen.is_visit,
@@ -241,6 +244,7 @@ impl FilePlan {
             true => self.streams.close(reader.id, teaches, &mut self.ledger),
             false => Vec::new(),
         };
+        reader.has_read = false;
         if !std::mem::replace(&mut reader.is_reopened, true) {
             holders.extend(reader.strides.ids());
             reader.strides.clear();
@@ -323,11 +327,6 @@ impl FilePlan {
             true => self.load.decline(range),
             false => self.streams.decline_fill(&range.in_plan()),
         }
-    }
-
-    #[cfg(test)]
-    pub(super) fn stream_count(&self) -> usize {
-        self.streams.count()
     }
 
     /// Pays for `range` of the load, if that then has no more unread than `room`, or than it is expected to read.

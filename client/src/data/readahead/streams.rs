@@ -229,11 +229,6 @@ impl Streams {
         true
     }
 
-    #[cfg(test)]
-    pub(super) fn count(&self) -> usize {
-        self.by_end.len()
-    }
-
     /// Returns the end of the stream that `read` continues, or whose last bytes it repeats.
     ///
     /// The kernel does not ask for pages that it has cached. So a stream goes on across a short gap

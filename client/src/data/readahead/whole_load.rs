@@ -136,6 +136,7 @@ impl WholeLoad {
     pub(super) fn on_read(
         &mut self,
         read: &ShardRange,
+        is_new_handle: bool,
         may_load: bool,
         step: &mut PlanStep<'_>,
     ) -> LoadRead {
@@ -161,7 +162,8 @@ impl WholeLoad {
         let mut has_moved = self.mark(read.shard, bytes.clone()) || was_evicted;
         let file = self.files.get_mut(&read.shard).expect("it was found above");
         let peek = |range| step.host.peek(range);
-        let seen = file.note(&read.bytes, &self.read, self.is_loading, peek);
+        let map = &self.read;
+        let seen = file.note(&read.bytes, map, is_new_handle, self.is_loading, peek);
         if seen.shows_load && may_load && !self.is_loading {
             self.is_loading = true;
             // After the visits, the copies begin at the first tensor.

@@ -80,7 +80,7 @@ pub(super) async fn reopened_archive(host: &Host) {
         file.read(header..header + BUFFERED, 2 * BUFFERED).await;
         header += random.random_range(MIB..3 * MIB);
     }
-    let file = file.reopen(host, &path).await;
+    let file = file.reopen(host, &path, Duration::from_secs(10)).await;
     host.begin_count();
     file.read(0..size, BUFFERED).await;
 }
@@ -135,7 +135,7 @@ pub(super) async fn reopened_shard(host: &Host) {
     let mut file = CachedFile::open(host, &path).await;
     for start in (0..32 * MIB).step_by(100_000) {
         file.read(start..start + 100_000, BUFFERED).await;
-        file = file.reopen(host, &path).await;
+        file = file.reopen(host, &path, Duration::ZERO).await;
     }
 }
 

@@ -37,9 +37,10 @@ impl CachedFile {
         }
     }
 
-    /// Closes the file at `path` and opens it again. The kernel keeps its pages.
-    pub(super) async fn reopen(self, host: &Host, path: &str) -> Self {
+    /// Closes the file at `path`, and opens it again after a `pause`. The kernel keeps its pages.
+    pub(super) async fn reopen(self, host: &Host, path: &str, pause: Duration) -> Self {
         drop(self.handle);
+        sleep(pause).await;
         Self {
             pages: self.pages,
             ..Self::open(host, path).await

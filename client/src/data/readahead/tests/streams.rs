@@ -8,6 +8,11 @@ use proptest::prelude::*;
 use super::super::file_plan::STREAM_LIMITS;
 use super::*;
 
+/// Returns the number of streams that the plan of `reader` keeps.
+fn stream_count(reader: &Reader) -> usize {
+    format!("{:?}", reader.plan).matches(" Stream {").count()
+}
+
 #[test]
 fn only_a_long_read_at_the_start_of_a_file_begins_a_quick_start() {
     for (len, window) in [(4 * KIB, 0), (16 * KIB, 0), (128 * KIB, MIB), (MIB, WINDOW)] {
@@ -144,7 +149,7 @@ fn random_reads_do_not_end_a_stream_beside_them_and_are_forgotten() {
         }
     }
     assert_eq!(reader.misses, 10_000 + 1);
-    assert!(reader.plan.stream_count() <= STREAM_LIMITS.count);
+    assert!(stream_count(&reader) <= STREAM_LIMITS.count);
 }
 
 #[test]
@@ -160,7 +165,7 @@ fn threads_that_each_copy_a_part_become_one_stream() {
             }
         }
     }
-    assert_eq!(reader.plan.stream_count(), 1);
+    assert_eq!(stream_count(&reader), 1);
     assert!(reader.misses <= 16, "{}", reader.misses);
 }
 

@@ -32,6 +32,8 @@ pub(super) struct TensorReads {
     is_named_so: bool,
     is_shard: bool,
     is_weights: bool,
+    /// True if a further handle has read it, as libraries do to map it once they have its header.
+    is_reopened: bool,
     table: Option<TensorStarts>,
     reads: u32,
     longest_read: u64,
@@ -56,6 +58,7 @@ impl TensorReads {
             is_named_so: has_tensors(path),
             is_shard: ShardNames::of(path).is_some(),
             is_weights: has_weights(path),
+            is_reopened: false,
             table: None,
             reads: 0,
             longest_read: 0,
@@ -73,20 +76,22 @@ impl TensorReads {
         &mut self,
         bytes: &Range<u64>,
         map: &ReadMap,
+        is_new_handle: bool,
         is_loading: bool,
         peek: impl Fn(Range<u64>) -> Option<Bytes>,
     ) -> TensorRead {
         let base = self.place.start;
         let size = self.place.end - base;
+        self.is_reopened |= is_new_handle && self.reads > 0;
         self.reads = self.reads.saturating_add(1);
         self.longest_read = self.longest_read.max(bytes.end - bytes.start).min(TRANSFER);
         if self.table.is_none() && self.reads <= MAX_TABLE_SEARCHES && bytes.start > 0 {
             self.table = TensorStarts::parse(size, peek);
         }
-        // A copy counts once more was read than a scan does. In weights, it may lie beyond that instead.
+        // A copy counts once more was read than a scan does. In weights, it counts where no scan reads.
         let has_read_on = is_loading || map.whole_pieces() >= SCANNED_PIECES;
-        let is_weights = self.is_weights;
-        let counts = |at: u64| has_read_on || (is_weights && at >= SCANNED_PIECES * TRANSFER);
+        let is_unscanned = |at: u64| self.is_reopened || at >= SCANNED_PIECES * TRANSFER;
+        let counts = |at: u64| has_read_on || (self.is_weights && is_unscanned(at));
         let copy_len = match is_loading {
             true => NEXT_COPY_BYTES,
             false => COPY_BYTES.max(COPY_READS * self.longest_read),
@@ -94,7 +99,7 @@ impl TensorReads {
         let Some(table) = &mut self.table else {
             return TensorRead {
                 is_visit: bytes.start == 0,
-                shows_load: is_weights && has_read_on,
+                shows_load: self.is_weights && has_read_on,
                 ..TensorRead::default()
             };
         };
