@@ -13,14 +13,13 @@
 //! | `object_info`, `new_keys` | headers and user metadata of objects; objects that a HEAD finds without a look-up |
 //! | `name_search` | look-ups of new names, many of which one request answers |
 //! | `seen`, `markers` | the cached entries that changes begin with; directories that have a marker object |
-//! | `own_changes`, `announcements`, `change_batches`, `node_notices` | changes of this client: forgotten here, and reported to the nodes in batches |
+//! | `own_changes`, `announcements` | changes of this client: forgotten here, and reported to the nodes in batches |
 //! | `remote_changes`, `change_feed` | changes of other clients: received with a lease, and passed on to followers |
 //! | `watched_paths`, `stalls` | the directories for which writers wait for this client; the time that it loses itself |
 
-mod announcements;
+pub(crate) mod announcements;
 pub(crate) mod append_note;
 pub(crate) mod cache;
-pub(crate) mod change_batches;
 pub(crate) mod change_feed;
 mod expired_files;
 mod flat_trees;
@@ -33,7 +32,6 @@ pub(crate) mod lookup;
 mod markers;
 pub(crate) mod name_search;
 mod new_keys;
-pub(crate) mod node_notices;
 pub(crate) mod object_info;
 pub(crate) mod outage;
 pub(crate) mod own_changes;
@@ -47,7 +45,7 @@ pub(crate) mod unlinks;
 mod watched_paths;
 mod without_lease;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use millpond_proto::MetadataTrust;
 use millpond_proto::change::PathChange;
@@ -58,10 +56,10 @@ use crate::cluster::hedge_budget::HedgeBudget;
 use crate::coherence::Coherence;
 use crate::flights::SharedCalls;
 use crate::shareable::shareable;
-use announcements::Announcements;
+use announcements::{Announcements, MissedObserver};
 use cache::MetadataCache;
 use change_feed::ChangeFeed;
-use listing::{ListedAhead, ListingObserver, Listings};
+use listing::{EarnedListings, ListingObserver, Listings, Walks};
 use lookup::{LookupKey, LookupOutcome};
 use markers::MarkedDirectories;
 use name_search::GroupKey;
@@ -76,7 +74,8 @@ pub(crate) struct MetadataService {
     lookups: Arc<SharedCalls<LookupKey, LookupOutcome>>,
     /// Listings in flight.
     listings: Arc<Listings>,
-    listed_ahead: ListedAhead,
+    earned: EarnedListings,
+    pub(crate) walks: Walks,
     /// First requests in flight for objects of gateways, by path.
     new_keys: Arc<SharedCalls<String, Option<()>>>,
     proofs: parking_lot::Mutex<path_proofs::ProofLedger>,
@@ -85,7 +84,7 @@ pub(crate) struct MetadataService {
     groups: Arc<SharedCalls<GroupKey, ()>>,
     /// Passes changes on to followers.
     pub(crate) feed: ChangeFeed,
-    pub(crate) announcements: Announcements,
+    pub(crate) announcements: Arc<Announcements>,
     old_nodes: owner::OldNodes,
     /// The budget for questions to stores in place of overloaded nodes.
     hedges: parking_lot::Mutex<HedgeBudget>,
@@ -106,7 +105,8 @@ shareable!(MetadataService {
     cache,
     lookups,
     listings,
-    listed_ahead,
+    earned,
+    walks,
     new_keys,
     proofs,
     last_answers,
@@ -133,9 +133,9 @@ impl MetadataService {
             ttl: config.metadata_ttl,
         };
         let coherence = Arc::new(Coherence::new(cluster.peers.is_some(), cluster.timeouts()));
-        Arc::new(Self {
+        Arc::new_cyclic(|service: &Weak<Self>| Self {
             cache: MetadataCache::new(
-                config.metadata_memory,
+                cluster.config.metadata_memory,
                 trust,
                 &cluster.snapshot(),
                 Arc::clone(&coherence),
@@ -143,13 +143,17 @@ impl MetadataService {
             coherence,
             lookups: SharedCalls::new(),
             listings: Listings::new(observer),
-            listed_ahead: ListedAhead::new(),
+            earned: EarnedListings::new(),
+            walks: Walks::default(),
             new_keys: SharedCalls::new(),
             proofs: Default::default(),
             last_answers: Default::default(),
             groups: SharedCalls::new(),
             feed: ChangeFeed::new(),
-            announcements: Announcements::new(),
+            announcements: Announcements::new(
+                Arc::clone(&cluster),
+                publisher(Weak::clone(service)),
+            ),
             old_nodes: owner::OldNodes::default(),
             hedges: Default::default(),
             outages: outage::Outages::default(),
@@ -161,6 +165,15 @@ impl MetadataService {
             cluster,
         })
     }
+}
+
+/// Returns a function that publishes a change, as long as `service` lives.
+fn publisher(service: Weak<MetadataService>) -> MissedObserver {
+    Box::new(move |change| {
+        if let Some(service) = service.upgrade() {
+            service.publish(change);
+        }
+    })
 }
 
 /// Returns the change of `path` alone, without anything below it.

@@ -68,7 +68,8 @@ impl Services {
         let limit = cluster.config.deadline.min(LAST_SENDS);
         self.changing.drafts.shut_down(hurry, limit).await;
         if let Some(peers) = &cluster.peers {
-            let flushed = tokio::time::timeout(LAST_NOTICES, self.metadata.flush_batches());
+            let flushed =
+                tokio::time::timeout(LAST_NOTICES, self.metadata.announcements.flush_batches());
             let _ = tokio::join!(flushed, cluster.report_last_usage());
             peers.stop_watching().await;
         }

@@ -5,9 +5,9 @@ use millpond_proto::PathChange;
 
 use super::FileSystem;
 use crate::error::ClientError;
+use crate::metadata::announcements::Refreshed;
 use crate::metadata::change_feed::{ChangeMark, Changes};
 use crate::metadata::change_of;
-use crate::metadata::node_notices::Refreshed;
 
 impl FileSystem {
     /// Forgets `path`, and everything below it if `recursive`: here, at the nodes, and at all clients. The next look-up

@@ -1,28 +1,48 @@
-//! The state with which this client announces its changes to the nodes.
+//! Announces this client's changes to the nodes. It knows no cache, and no change of another client.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `change_batches` | the changes that wait for the next message |
+//! | `node_notices` | one message to all nodes, and what a silent node has missed |
 
-use std::sync::OnceLock;
+mod change_batches;
+mod node_notices;
 
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use millpond_proto::PathChange;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::change_batches::ChangeBatches;
+use crate::cluster::ClusterService;
+use change_batches::BatchState;
+pub use node_notices::Refreshed;
+
+/// Called with what a silent node has missed, once that is back and all nodes were told again.
+pub(super) type MissedObserver = Box<dyn Fn(PathChange) + Send + Sync>;
 
 /// This client's ids at the nodes, and the changes that they are still to be told of.
-#[derive(Debug)]
 pub(crate) struct Announcements {
+    cluster: Arc<ClusterService>,
     origin: u64,
     turn_id: OnceLock<u64>,
-    batches: ChangeBatches,
+    batches: Mutex<BatchState>,
+    /// Signals that a node answers again which this client's changes have passed over.
     node_returns: watch::Sender<()>,
+    observer: MissedObserver,
 }
 
 impl Announcements {
-    pub(super) fn new() -> Self {
-        Self {
+    pub(super) fn new(cluster: Arc<ClusterService>, observer: MissedObserver) -> Arc<Self> {
+        Arc::new(Self {
+            cluster,
             origin: rand::random(),
             turn_id: OnceLock::new(),
-            batches: ChangeBatches::default(),
+            batches: Mutex::default(),
             node_returns: watch::Sender::new(()),
-        }
+            observer,
+        })
     }
 
     /// Returns the id of this client's own changes, which the nodes do not report back.
@@ -41,18 +61,17 @@ impl Announcements {
         let _ = self.turn_id.set(id);
     }
 
-    /// Returns the changes that wait for the next message.
-    pub(super) const fn batches(&self) -> &ChangeBatches {
-        &self.batches
-    }
-
-    /// Signals that a node answers again which this client's changes have passed over.
-    pub(super) fn note_node_return(&self) {
-        self.node_returns.send_replace(());
-    }
-
-    /// Subscribes to these signals.
+    /// Returns a receiver that changes whenever a silent node answers again.
     pub(super) fn node_returns(&self) -> watch::Receiver<()> {
         self.node_returns.subscribe()
+    }
+}
+
+impl fmt::Debug for Announcements {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Announcements")
+            .field("origin", &self.origin)
+            .field("batches", &self.batches)
+            .finish_non_exhaustive()
     }
 }

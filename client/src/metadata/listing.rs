@@ -25,33 +25,16 @@ use crate::attr::{Attr, DirEntry};
 use crate::cluster::namespace::MountedPath;
 use crate::coherence::reader::Scope;
 use crate::error::ClientError;
-use crate::flights::SharedCalls;
 use crate::metadata::MetadataService;
 use crate::metadata::cache::{WholeListing, remaining};
 
+pub(super) use earned::EarnedListings;
+pub(crate) use keys_ahead::Walks;
 pub(crate) use names::FileNames;
 pub(crate) use shared_listing::{ListingObserver, Listings};
 pub(crate) use walk::LARGE_PAGE;
 
-use keys_ahead::Walks;
 use store_listing::ListedDirectory;
-
-/// The listings that no program has asked for yet. Only the modules below this one see them.
-#[derive(Debug)]
-pub(super) struct ListedAhead {
-    walks: Walks,
-    /// Listings in flight that look-ups have earned, by path.
-    earned: Arc<SharedCalls<String, ()>>,
-}
-
-impl ListedAhead {
-    pub(super) fn new() -> Self {
-        Self {
-            walks: Walks::default(),
-            earned: SharedCalls::new(),
-        }
-    }
-}
 
 /// The pages of a directory.
 pub(crate) type Pages = BoxStream<'static, Result<ListingPage, ClientError>>;

@@ -17,6 +17,7 @@ use crate::metadata::MetadataService;
 use crate::metadata::cache::{
     CachedAnswer, Directory, LookupContext, PathState, WholeListing, remaining,
 };
+use crate::metadata::listing::EarnedListings;
 use crate::metrics::CacheOutcome;
 use crate::retry::StoreRetries;
 
@@ -279,9 +280,10 @@ impl MetadataService {
         let flight = self.lookups.join(key, &self.cluster.tasks, || {
             let (service, path) = (Arc::clone(self), path.to_owned());
             async move {
-                let counts_demand = !fresh && service.counts_demand(&snapshot, &path);
+                let counts_demand =
+                    !fresh && EarnedListings::counts_demand(&service, &snapshot, &path);
                 if counts_demand {
-                    service.wait_for_earned_listing(&path).await;
+                    service.earned.wait_for(&service, &path).await;
                 }
                 // Another question may have ended since the caller looked into the cache.
                 if !fresh && let Some(found) = service.cached_outcome(&path) {

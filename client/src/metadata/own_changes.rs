@@ -11,7 +11,7 @@ use futures::FutureExt as _;
 use millpond_net::clock::Age as _;
 use millpond_proto::change::{is_below, parent};
 use millpond_proto::lease::LEASE;
-use millpond_proto::{MetadataMode, PathChange};
+use millpond_proto::{MetadataMode, MountId, PathChange};
 use tokio::time::timeout;
 
 use crate::attr::Attr;
@@ -20,8 +20,8 @@ use crate::cluster::target::Target;
 use crate::coherence::reader::{Event, Scope};
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
+use crate::metadata::announcements::Refreshed;
 use crate::metadata::cache::{LookupContext, PathState};
-use crate::metadata::node_notices::Refreshed;
 use crate::metadata::turns::{Turn, TurnRounds};
 
 impl MetadataService {
@@ -47,10 +47,28 @@ impl MetadataService {
             recursive,
         };
         let refreshed = self
+            .announcements
             .forget_at_nodes_as(origin, std::slice::from_ref(&change))
             .await;
         self.publish_and_wait(change).await;
         Ok(refreshed)
+    }
+
+    /// Makes the owners of a file forget it, and tell their clients, since a reader found it changed.
+    pub(crate) async fn forget_at_owners(&self, change: &PathChange, mount: MountId, below: &str) {
+        // Other clients may still read the old version. They learn of the change from the nodes, before they come
+        // across it themselves.
+        let snapshot = self.cluster.snapshot();
+        // Clients of earlier releases ask the owners of the file itself.
+        let questions = [
+            self.directory_owner_query(&snapshot, mount, below),
+            self.owner_query(&snapshot, mount, below),
+        ];
+        let owners = questions
+            .into_iter()
+            .flatten()
+            .flat_map(|question| question.peers);
+        self.announcements.forget_at(owners, change).await;
     }
 
     /// Has this client and its followers forget what `change` concerns.
@@ -91,7 +109,8 @@ impl MetadataService {
         let rounds = self.request_turn(own.number, changes, turn);
         let begin = || {
             let request = rounds.as_ref().map(TurnRounds::request);
-            self.begin_at_nodes(own.number, changes, request)
+            self.announcements
+                .begin_at_nodes(own.number, changes, request)
         };
         let first = begin().await;
         let mut confirmed = first.confirmation;
@@ -117,15 +136,18 @@ impl MetadataService {
             self.hear_own_unlinks(&notes);
             // Nodes wait for the clients that watch the changed paths, and nobody watches a note's.
             notes.extend_from_slice(changes);
-            self.begin_at_nodes(own.number, &notes, None).boxed().await;
+            self.announcements
+                .begin_at_nodes(own.number, &notes, None)
+                .boxed()
+                .await;
         }
-        let arrivals = self.node_arrivals();
+        let arrivals = self.announcements.node_arrivals();
         let has_held = confirmed.is_some_and(|it| {
             it.arrivals == arrivals
                 && it.asked.into_std().age() + timeouts.writer_patience() < timeouts.pending()
         });
         if !has_held {
-            self.forget_at_nodes(changes).boxed().await;
+            self.announcements.forget_at_nodes(changes).boxed().await;
         }
         outcome
     }
@@ -218,7 +240,7 @@ impl Drop for OwnChange<'_> {
         self.service.coherence.on(Event::OwnEnded { number });
         self.service.forget_own_changes(self.changes);
         if self.service.cluster.peers.is_some() {
-            self.service.end_at_nodes(self.number);
+            self.service.announcements.end_at_nodes(self.number);
         }
     }
 }

@@ -215,16 +215,6 @@ impl MetadataService {
         call: C,
         deadline: Instant,
     ) -> Result<C::Answer, ClientError> {
-        Ok(self.ask_node_with_epoch(peer, call, deadline).await?.0)
-    }
-
-    /// Does the same as [`ask_node`](Self::ask_node), and also returns the node's epoch.
-    pub(super) async fn ask_node_with_epoch<C: NodeCall>(
-        &self,
-        peer: &PeerAddr,
-        call: C,
-        deadline: Instant,
-    ) -> Result<(C::Answer, millpond_proto::Epoch), ClientError> {
         let Some(peers) = &self.cluster.peers else {
             return Err(ClientError::NoSuchNode { node: peer.id });
         };
@@ -254,6 +244,6 @@ impl MetadataService {
             peers.client.health(peer).record_answer();
             self.count_answer();
         }
-        Ok((answer, head.epoch))
+        Ok(answer)
     }
 }

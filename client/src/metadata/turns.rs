@@ -116,7 +116,11 @@ impl MetadataService {
     pub(super) async fn take_turn(self: &Arc<Self>, rounds: &TurnRounds, mut must_wait: bool) {
         while must_wait {
             rounds.round.fetch_add(1, Ordering::Relaxed);
-            must_wait = self.await_turn_at_nodes(rounds.request()).boxed().await;
+            must_wait = self
+                .announcements
+                .await_turn_at_nodes(rounds.request())
+                .boxed()
+                .await;
         }
         rounds.round.store(TurnRequest::RUNNING, Ordering::Relaxed);
     }

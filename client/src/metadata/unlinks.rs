@@ -114,7 +114,7 @@ impl MetadataService {
     async fn ask_nodes_for_fate(&self, path: &str, seen: &mut Sighting) -> NameFate {
         self.watch_name(path).await;
         let asked = clock::now();
-        let nodes = self.answering_nodes();
+        let nodes = self.announcements.answering_nodes();
         let questions = nodes.iter().map(|node| self.ask_fate(node, path, *seen));
         let answers = join_all(questions).await;
         let heard = (self.unlinks.others.lock()).fate(path, *seen, clock::now(), |_| true);

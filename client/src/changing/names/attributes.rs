@@ -111,7 +111,12 @@ impl ChangeService {
                     to: target.below.clone(),
                     file,
                 };
-                Box::pin(self.metadata.report_renames(target.mount, [rename])).await;
+                Box::pin(
+                    self.metadata
+                        .announcements
+                        .report_renames(target.mount, [rename]),
+                )
+                .await;
             }
             Ok(after)
         };

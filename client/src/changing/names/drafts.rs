@@ -101,7 +101,10 @@ impl ChangeService {
                 Box::pin(draft.note_copy(&file.old, file.new.as_ref())).await;
             }
         }
-        self.metadata.report_renames(mount, renames).await;
+        self.metadata
+            .announcements
+            .report_renames(mount, renames)
+            .await;
     }
 
     /// Gives the drafts at and below `from` their new paths, and unlocks them.

@@ -32,7 +32,7 @@ const SWEEP_INTERVAL: f64 = 0.7;
 
 /// The walks in progress, by mount.
 #[derive(Debug, Default)]
-pub(super) struct Walks(Mutex<HashMap<MountId, Arc<SharedWalk>>>);
+pub(crate) struct Walks(Mutex<HashMap<MountId, Arc<SharedWalk>>>);
 
 #[derive(Debug)]
 struct SharedWalk {
@@ -80,39 +80,41 @@ struct KeyAnswer {
     seq: u64,
 }
 
-impl MetadataService {
+impl Walks {
     /// Counts the listing of `dir`, whose first page has cost a request and has `entries` entries.
-    pub(crate) fn count_walked(self: &Arc<Self>, mount: MountId, dir: &str, entries: usize) {
-        let walk = self.walk_in(mount);
-        let walk = walk.unwrap_or_else(|| self.begin_walk(mount));
+    pub(crate) fn count(
+        &self,
+        service: &Arc<MetadataService>,
+        mount: MountId,
+        dir: &str,
+        entries: usize,
+    ) {
+        let walk = self.walk_in(service, mount);
+        let walk = walk.unwrap_or_else(|| self.begin(service, mount));
         walk.state.lock().count_request(dir, entries, clock::now());
     }
 
-    fn walk_in(&self, mount: MountId) -> Option<Arc<SharedWalk>> {
-        let walk = Arc::clone(self.listed_ahead.walks.0.lock().get(&mount)?);
-        (walk.generation == self.cluster.snapshot().generation).then_some(walk)
+    fn walk_in(&self, service: &MetadataService, mount: MountId) -> Option<Arc<SharedWalk>> {
+        let walk = Arc::clone(self.0.lock().get(&mount)?);
+        (walk.generation == service.cluster.snapshot().generation).then_some(walk)
     }
 
     /// Begins a walk in `mount`, and starts the task that frees it when it is over.
-    fn begin_walk(self: &Arc<Self>, mount: MountId) -> Arc<SharedWalk> {
+    fn begin(&self, service: &Arc<MetadataService>, mount: MountId) -> Arc<SharedWalk> {
         let walk = Arc::new(SharedWalk {
-            generation: self.cluster.snapshot().generation,
+            generation: service.cluster.snapshot().generation,
             state: Mutex::new(Walk::new(clock::now())),
             turn: tokio::sync::Mutex::default(),
         });
-        self.listed_ahead
-            .walks
-            .0
-            .lock()
-            .insert(mount, Arc::clone(&walk));
-        let service = Arc::downgrade(self);
+        self.0.lock().insert(mount, Arc::clone(&walk));
+        let weak = Arc::downgrade(service);
         let watched = Arc::clone(&walk);
-        self.cluster.tasks.start(async move {
+        service.cluster.tasks.start(async move {
             while !watched.state.lock().is_over(clock::now()) {
                 sleep(IDLE_LIMIT / 4).await;
             }
-            if let Some(service) = service.upgrade() {
-                let mut walks = service.listed_ahead.walks.0.lock();
+            if let Some(service) = weak.upgrade() {
+                let mut walks = service.walks.0.lock();
                 walks.retain(|_, walk| !Arc::ptr_eq(walk, &watched));
             }
         });
@@ -122,94 +124,101 @@ impl MetadataService {
     /// Returns all entries of `dir` from the keys that are listed ahead of a walk; `None` if the
     /// directory has to be listed by itself.
     pub(super) async fn list_from_keys(
-        self: &Arc<Self>,
+        &self,
+        service: &Arc<MetadataService>,
         dir: &ListedDirectory,
         ufs: &Arc<dyn Ufs>,
     ) -> Option<TimedPage> {
-        let walk = self.walk_in(dir.mount)?;
-        if self.present_trust(&dir.path).mode == MetadataMode::Strict || dir.below.is_empty() {
+        let walk = self.walk_in(service, dir.mount)?;
+        if service.present_trust(&dir.path).mode == MetadataMode::Strict || dir.below.is_empty() {
             return None;
         }
-        let page = match self.search_windows(&walk, &dir.path) {
+        let page = match walk.search_windows(service, &dir.path) {
             Some(page) => page,
-            None => self.list_window(&walk, dir, ufs).await?,
+            None => walk.list_window(service, dir, ufs).await?,
         };
         let due = walk.state.lock().take_due_window();
         if let Some(start) = due
             && let Some(tree) = KeyTree::around(dir, &start.root, ufs)
         {
-            let service = Arc::clone(self);
+            let owned = Arc::clone(service);
             let walk = Arc::clone(&walk);
-            self.cluster.tasks.start(async move {
+            service.cluster.tasks.start(async move {
                 let _turn = walk.turn.lock().await;
-                service.list_window_at(&walk, &tree, &start).await;
+                walk.list_window_at(&owned, &tree, &start).await;
             });
         }
         Some(page)
     }
+}
 
-    fn search_windows(&self, walk: &SharedWalk, dir: &str) -> Option<TimedPage> {
-        let lifetime = self.trust_of(dir).presence();
-        let ticket = self.coherence.ticket(Scope::Entries(dir));
+impl SharedWalk {
+    fn search_windows(&self, service: &MetadataService, dir: &str) -> Option<TimedPage> {
+        let lifetime = service.trust_of(dir).presence();
+        let ticket = service.coherence.ticket(Scope::Entries(dir));
         // A file far below may have brought a new subdirectory along.
         let outdates = |change: &PathChange| change.concerns(dir) || is_below(&change.path, dir);
         let is_valid = |window: &KeyWindow| {
             window.asked_at.age() < lifetime
-                && self.coherence.may_cache(ticket.since(window.seq), outdates)
+                && service
+                    .coherence
+                    .may_cache(ticket.since(window.seq), outdates)
         };
-        walk.state.lock().list(dir, is_valid, clock::now())
+        self.state.lock().list(dir, is_valid, clock::now())
     }
 
     /// Lists the window that begins at `dir` if the walk has earned it, and returns `dir` from it.
     async fn list_window(
         self: &Arc<Self>,
-        walk: &Arc<SharedWalk>,
+        service: &Arc<MetadataService>,
         dir: &ListedDirectory,
         ufs: &Arc<dyn Ufs>,
     ) -> Option<TimedPage> {
-        if walk.state.lock().has_reached_large(&dir.path) {
+        if self.state.lock().has_reached_large(&dir.path) {
             return None;
         }
-        let mut turn = match walk.turn.try_lock() {
+        let mut turn = match self.turn.try_lock() {
             Ok(turn) => turn,
             Err(_) => {
-                let turn = walk.turn.lock().await;
-                if let Some(page) = self.search_windows(walk, &dir.path) {
+                let turn = self.turn.lock().await;
+                if let Some(page) = self.search_windows(service, &dir.path) {
                     return Some(page);
                 }
                 turn
             }
         };
         if !ufs.lists_from_any_key() {
-            self.page_up_to(dir, ufs, walk, &mut turn).await?;
-            return self.search_windows(walk, &dir.path);
+            self.page_up_to(service, dir, ufs, &mut turn).await?;
+            return self.search_windows(service, &dir.path);
         }
-        let wanted = walk.state.lock().take_keys_to_list();
+        let wanted = self.state.lock().take_keys_to_list();
         if wanted == KeysToList::None {
             return None;
         }
         if wanted == KeysToList::WindowAndSweep {
-            let sweep = Arc::clone(self).sweep(Arc::clone(walk), KeyTree::above(dir, 1, ufs)?);
-            self.cluster.tasks.start(sweep);
+            let sweep = Arc::clone(self).sweep(Arc::clone(service), KeyTree::above(dir, 1, ufs)?);
+            service.cluster.tasks.start(sweep);
         }
-        let root = walk.state.lock().grow_to(parent(&dir.path)?).to_owned();
+        let root = self.state.lock().grow_to(parent(&dir.path)?).to_owned();
         let tree = KeyTree::around(dir, &root, ufs)?;
         let start = WindowStart::guessed(&root, dir.path[root.len()..].trim_start_matches('/'));
-        self.list_window_at(walk, &tree, &start).await?;
-        self.search_windows(walk, &dir.path)
+        self.list_window_at(service, &tree, &start).await?;
+        self.search_windows(service, &dir.path)
     }
 
     /// Lists and keeps the window that begins at `start` in `tree`.
     async fn list_window_at(
         &self,
-        walk: &SharedWalk,
+        service: &MetadataService,
         tree: &KeyTree,
         start: &WindowStart,
     ) -> Option<()> {
         let mut range = KeyRange::default();
         range.after.clone_from(&start.after);
         let mut plan = RangePlan::new(vec![range]);
-        let answer = self.ask_for_keys(walk, tree, plan.next_request()?).await?;
+        let answer = self
+            .ask_for_keys(service, tree, plan.next_request()?)
+            .await?;
         let (mut range, entries) = plan.take_answer(answer.request, answer.keys).ok()??;
         let has_more = range.last.is_some();
         // No other range meets this one, so it proves nothing beyond its first and last key.
@@ -220,7 +229,7 @@ impl MetadataService {
         if has_more {
             window.set_successor(&tree.path, &start.dir, &entries);
         }
-        let mut state = walk.state.lock();
+        let mut state = self.state.lock();
         state.note_depth(&start.dir, &entries);
         state.add_window(window);
         Some(())
@@ -229,15 +238,15 @@ impl MetadataService {
     /// Sends `request` once. A failure shows when the directory is listed by itself.
     async fn ask_for_keys(
         &self,
-        walk: &SharedWalk,
+        service: &MetadataService,
         tree: &KeyTree,
         request: KeyRequest,
     ) -> Option<KeyAnswer> {
-        let seq = self.coherence.seq();
+        let seq = service.coherence.seq();
         let asked_at = clock::now();
-        let began = walk.state.lock().began;
+        let began = self.state.lock().began;
         let asking = async {
-            match self.keys_by_holder(&tree.path, &request, began).await {
+            match service.keys_by_holder(&tree.path, &request, began).await {
                 Some(answer) => answer.ok(),
                 None => {
                     let token = request.token.clone();
@@ -256,13 +265,13 @@ impl MetadataService {
     }
 
     /// Keeps all windows of `tree` valid, for as long as the walk goes on and pays for them.
-    async fn sweep(self: Arc<Self>, walk: Arc<SharedWalk>, tree: KeyTree) {
-        let lifetime = self.trust_of(&tree.path).presence().min(2 * IDLE_LIMIT);
+    async fn sweep(self: Arc<Self>, service: Arc<MetadataService>, tree: KeyTree) {
+        let lifetime = service.trust_of(&tree.path).presence().min(2 * IDLE_LIMIT);
         let interval = lifetime.mul_f64(SWEEP_INTERVAL);
         let mut ranges = vec![KeyRange::default()];
         let has_lasted = loop {
             let began = clock::now();
-            let Some(listed) = self.sweep_once(&walk, &tree, ranges).await else {
+            let Some(listed) = self.sweep_once(&service, &tree, ranges).await else {
                 break false;
             };
             ranges = listed;
@@ -270,17 +279,17 @@ impl MetadataService {
                 break true;
             }
             sleep(interval.saturating_sub(began.age())).await;
-            if !walk.state.lock().has_listed_below(&tree.path, began) {
+            if !self.state.lock().has_listed_below(&tree.path, began) {
                 break true;
             }
         };
-        walk.state.lock().end_sweep(has_lasted);
+        self.state.lock().end_sweep(has_lasted);
     }
 
     /// Lists the windows in `ranges` of `tree`. Returns their ranges, or `None` if it has given up.
     async fn sweep_once(
         &self,
-        walk: &SharedWalk,
+        service: &MetadataService,
         tree: &KeyTree,
         ranges: Vec<KeyRange>,
     ) -> Option<Vec<KeyRange>> {
@@ -291,8 +300,8 @@ impl MetadataService {
         loop {
             while can_go_on && let Some(request) = plan.next_request() {
                 can_go_on =
-                    listed.len() < MAX_SWEPT_WINDOWS && walk.state.lock().pay_for_swept_window();
-                running.extend(can_go_on.then(|| self.ask_for_keys(walk, tree, request)));
+                    listed.len() < MAX_SWEPT_WINDOWS && self.state.lock().pay_for_swept_window();
+                running.extend(can_go_on.then(|| self.ask_for_keys(service, tree, request)));
             }
             let Some(answer) = running.next().await else {
                 listed.sort_by(|a: &KeyRange, b| a.after.cmp(&b.after));
@@ -303,7 +312,7 @@ impl MetadataService {
                 listed.push(range.clone());
                 let window =
                     KeyWindow::new(&tree.path, range, &entries, answer.asked_at, answer.seq);
-                walk.state.lock().add_window(window);
+                self.state.lock().add_window(window);
             }
         }
     }

@@ -229,7 +229,9 @@ async fn open_stream(
     let snapshot = service.cluster.snapshot();
     let ufs = service.cluster.open_store(&snapshot, target.mount).await?;
     let may_be_walked = target.may_use_windows && passed.is_at_start() && !direct;
-    if may_be_walked && let Some(page) = Box::pin(service.list_from_keys(target, &ufs)).await {
+    if may_be_walked
+        && let Some(page) = Box::pin(service.walks.list_from_keys(service, target, &ufs)).await
+    {
         return Ok(ListingStream {
             pages: stream::iter([Ok(page)]).boxed(),
             ufs,
@@ -259,7 +261,7 @@ async fn open_stream(
         let count = move |(entries, asked_at): &TimedPage| {
             // An older page was cached at the owner.
             if let Some((service, dir)) = uncounted.take().filter(|_| *asked_at >= began) {
-                service.count_walked(mount, &dir, entries.len());
+                service.walks.count(&service, mount, &dir, entries.len());
             }
         };
         pages = pages.inspect_ok(count).boxed();

@@ -126,7 +126,9 @@ impl Program {
         for round in 0.. {
             sleep(Duration::from_millis(300)).await;
             for dir in 0..40 {
-                metadata.count_walked(mount, &path_of(&format!("0/{round}-{dir}")), 1);
+                metadata
+                    .walks
+                    .count(metadata, mount, &path_of(&format!("0/{round}-{dir}")), 1);
             }
             let _ = self.fs.list("/data").try_concat().await;
             for dir in DIRECTORIES.into_iter().cycle().take(24) {

@@ -47,27 +47,27 @@ impl PagedTree {
     }
 }
 
-impl MetadataService {
-    /// Adds the windows up to `dir` to `walk`, as far as it has earned them. Goes on at `position`,
+impl SharedWalk {
+    /// Adds the windows up to `dir`, as far as the walk has earned them. Goes on at `position`,
     /// and leaves the new one there. Returns `None` if `dir` was not reached.
     pub(super) async fn page_up_to(
         &self,
+        service: &MetadataService,
         dir: &ListedDirectory,
         ufs: &Arc<dyn Ufs>,
-        walk: &SharedWalk,
         position: &mut Option<PagedTree>,
     ) -> Option<()> {
-        let lifetime = self.trust_of(&dir.path).presence();
+        let lifetime = service.trust_of(&dir.path).presence();
         let mut paged = match position.take_if(|it| it.can_serve(&dir.path, lifetime)) {
             Some(paged) => paged,
             None => {
-                let levels = walk.state.lock().take_tree_to_page(&dir.path)?;
+                let levels = self.state.lock().take_tree_to_page(&dir.path)?;
                 PagedTree {
                     tree: KeyTree::above(dir, levels, ufs)?,
                     plan: RangePlan::paged(vec![KeyRange::default()]),
                     reached: Some(String::new()),
                     began: clock::now(),
-                    seq: self.coherence.seq(),
+                    seq: service.coherence.seq(),
                     paged_at: clock::now(),
                 }
             }
@@ -75,9 +75,9 @@ impl MetadataService {
         let prefix = paged.prefix_of(&dir.path)?;
         let deadline = clock::now() + WINDOW_TIMEOUT.min(lifetime / 2);
         while !paged.has_reached(&prefix) {
-            let may_go_on = clock::now() < deadline && walk.state.lock().pay_for_swept_window();
-            if !may_go_on || self.add_page(&mut paged, &prefix, walk).await.is_none() {
-                walk.state.lock().end_sweep(false);
+            let may_go_on = clock::now() < deadline && self.state.lock().pay_for_swept_window();
+            if !may_go_on || self.add_page(service, &mut paged, &prefix).await.is_none() {
+                self.state.lock().end_sweep(false);
                 return None;
             }
         }
@@ -85,16 +85,21 @@ impl MetadataService {
         Some(())
     }
 
-    /// Adds the next page to `walk`, which wants the directory with the keys `prefix`. Returns `None`
+    /// Adds the next page. The walk wants the directory with the keys `prefix`. Returns `None`
     /// if the store fails, or if the directories before that one are too large to page through.
-    async fn add_page(&self, paged: &mut PagedTree, prefix: &str, walk: &SharedWalk) -> Option<()> {
+    async fn add_page(
+        &self,
+        service: &MetadataService,
+        paged: &mut PagedTree,
+        prefix: &str,
+    ) -> Option<()> {
         let request = paged.plan.next_request()?;
-        let answer = self.ask_for_keys(walk, &paged.tree, request).await?;
+        let answer = self.ask_for_keys(service, &paged.tree, request).await?;
         paged.paged_at = answer.asked_at;
         let (range, entries) = paged.plan.take_answer(answer.request, answer.keys).ok()??;
         paged.reached.clone_from(&range.last);
         let window = KeyWindow::new(&paged.tree.path, range, &entries, paged.began, paged.seq);
-        walk.state.lock().add_window(window);
+        self.state.lock().add_window(window);
         let depth = prefix.matches('/').count();
         (paged.has_reached(prefix) || has_many_directories(&entries, "", depth)).then_some(())
     }

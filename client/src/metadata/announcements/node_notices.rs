@@ -17,14 +17,15 @@ use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, Age as _, BootTime};
 use millpond_net::roster::{NodeProcess, RosterQuestion};
 use millpond_proto::lease::WRITER_RETRY;
+use millpond_proto::wire::call::{CallRequest, NodeCall};
 use millpond_proto::wire::manage::{Rename, split_for_calls};
 use millpond_proto::{Epoch, ErrorKind, MountId, NodeId, PathChange};
 use tokio::time::{sleep, timeout};
 
+use super::Announcements;
 use crate::cluster::peers::Peers;
 use crate::coherence::writer::NoticeStep;
 use crate::error::ClientError;
-use crate::metadata::MetadataService;
 use crate::metadata::stalls::count_stalls;
 
 /// The nodes that confirmed a change, and those that did not.
@@ -48,7 +49,7 @@ enum Notice {
 #[derive(Debug, Default)]
 pub(super) struct Told {
     nodes: Refreshed,
-    /// The [arrivals](MetadataService::node_arrivals) that they cover.
+    /// The [arrivals](Announcements::node_arrivals) that they cover.
     arrivals: u64,
     /// The numbers of the calls whose turn a node has not granted.
     pub(super) waiting: HashSet<u64>,
@@ -61,7 +62,7 @@ impl Told {
     }
 }
 
-impl MetadataService {
+impl Announcements {
     /// Begins and ends pending changes at all nodes, and asks them for `turns`.
     pub(super) async fn update_pending_at_nodes(
         self: &Arc<Self>,
@@ -77,21 +78,24 @@ impl MetadataService {
         let notice = Notice::Begin(Begin {
             begun,
             ended,
-            origin: self.announcements.origin(),
+            origin: self.origin,
             turns,
         });
         self.tell_all(&notice, &changes).await
     }
 
     /// Makes one round of `request` at all nodes. Reports whether its call has to wait on.
-    pub(super) async fn await_turn_at_nodes(self: &Arc<Self>, request: TurnRequest) -> bool {
+    pub(in crate::metadata) async fn await_turn_at_nodes(
+        self: &Arc<Self>,
+        request: TurnRequest,
+    ) -> bool {
         let changes = request.paths.clone();
         let notice = Notice::AwaitTurn(AwaitTurn { turn: request });
         !self.tell_all(&notice, &changes).await.waiting.is_empty()
     }
 
     /// Returns a number that grows whenever a node begins to be told of changes.
-    pub(super) fn node_arrivals(&self) -> u64 {
+    pub(in crate::metadata) fn node_arrivals(&self) -> u64 {
         self.cluster
             .peers
             .as_ref()
@@ -100,12 +104,11 @@ impl MetadataService {
 
     /// Makes all nodes and their clients forget what `changes` concern, which the store has already.
     pub(crate) async fn forget_at_nodes(self: &Arc<Self>, changes: &[PathChange]) -> Refreshed {
-        self.forget_at_nodes_as(self.announcements.origin(), changes)
-            .await
+        self.forget_at_nodes_as(self.origin, changes).await
     }
 
     /// Does the same as [`forget_at_nodes`](Self::forget_at_nodes) under the id `origin`.
-    pub(super) async fn forget_at_nodes_as(
+    pub(in crate::metadata) async fn forget_at_nodes_as(
         self: &Arc<Self>,
         origin: u64,
         changes: &[PathChange],
@@ -147,26 +150,14 @@ impl MetadataService {
         }
     }
 
-    /// Makes the owners of a file forget it, and tell their clients, since a reader found it changed.
-    pub(crate) async fn forget_at_owners(&self, change: &PathChange, mount: MountId, below: &str) {
-        // Other clients may still read the old version. They learn of the change from the nodes, before they come
-        // across it themselves.
-        let snapshot = self.cluster.snapshot();
-        // Clients of earlier releases ask the owners of the file itself.
-        let questions = [
-            self.directory_owner_query(&snapshot, mount, below),
-            self.owner_query(&snapshot, mount, below),
-        ];
-        let owners = questions
-            .into_iter()
-            .flatten()
-            .flat_map(|question| question.peers);
+    /// Makes the `owners` forget what `change` concerns, and tell their clients. Tries each once.
+    pub(in crate::metadata) async fn forget_at(
+        &self,
+        owners: impl Iterator<Item = PeerAddr>,
+        change: &PathChange,
+    ) {
         let owners: HashMap<_, _> = owners.map(|peer| (peer.id, peer)).collect();
-        let notice = forget_notice(
-            self.announcements.origin(),
-            std::slice::from_ref(change),
-            true,
-        );
+        let notice = forget_notice(self.origin, std::slice::from_ref(change), true);
         let deadline = clock::now() + self.cluster.timeouts().hint();
         join_all(
             owners
@@ -189,7 +180,7 @@ impl MetadataService {
             let began = clock::now();
             let deadline = began + self.cluster.timeouts().writer_patience();
             let reports = peers.into_iter().map(async |peer| {
-                let answer = self.ask_node(&peer, call.clone(), deadline);
+                let answer = self.call_node(&peer, call.clone(), deadline);
                 (answer.await.is_ok() || began.age() < WRITER_RETRY).then_some(peer)
             });
             // A node that takes long to fail holds up only one of the calls.
@@ -198,7 +189,7 @@ impl MetadataService {
     }
 
     /// Returns the nodes in service, without the silent ones.
-    pub(super) fn answering_nodes(&self) -> Vec<PeerAddr> {
+    pub(in crate::metadata) fn answering_nodes(&self) -> Vec<PeerAddr> {
         let snapshot = self.cluster.snapshot();
         let answering = snapshot.view().serving().filter(|node| {
             let peers = self.cluster.peers.as_ref();
@@ -276,22 +267,22 @@ impl MetadataService {
     /// because any client may have asked this one meanwhile.
     fn tell_when_back(self: &Arc<Self>, node: NodeProcess) -> BoxFuture<'static, ()> {
         // The task must not keep the client alive.
-        let service = Arc::downgrade(self);
+        let this = Arc::downgrade(self);
         Box::pin(async move {
-            while let Some(service) = service.upgrade()
-                && let Some(peers) = &service.cluster.peers
+            while let Some(this) = this.upgrade()
+                && let Some(peers) = &this.cluster.peers
             {
                 let peer = peers.audience.lock().address(node, clock::now());
                 if let Some(peer) = &peer
-                    && !service.call_silent_node(peers, node, peer).await
+                    && !this.call_silent_node(peers, node, peer).await
                 {
                     continue;
                 }
                 let missed = peers.audience.lock().take_missed(node);
-                service.announcements.note_node_return();
+                this.node_returns.send_replace(());
                 if let (Some(missed), Some(_)) = (missed, peer) {
-                    service.forget_at_nodes(std::slice::from_ref(&missed)).await;
-                    service.publish(missed);
+                    this.forget_at_nodes(std::slice::from_ref(&missed)).await;
+                    (this.observer)(missed);
                 }
                 return;
             }
@@ -300,7 +291,7 @@ impl MetadataService {
 
     /// Sends the silent `node` an empty notice, and reports whether it answers.
     async fn call_silent_node(&self, peers: &Peers, node: NodeProcess, peer: &PeerAddr) -> bool {
-        let notice = forget_notice(self.announcements.origin(), &[], false);
+        let notice = forget_notice(self.origin, &[], false);
         let calling = async {
             let deadline = clock::now() + self.cluster.timeouts().writer_patience();
             let has_answered = self.send_notice(peer, &notice, deadline).await.is_ok();
@@ -357,18 +348,15 @@ impl MetadataService {
     ) -> Result<(Vec<u64>, Epoch), ClientError> {
         let knows_turns = |answer: &Result<_, ClientError>| !matches!(answer, Err(error) if error.kind() == ErrorKind::Invalid);
         let ((), epoch) = match notice {
-            Notice::Forget(call) => {
-                self.ask_node_with_epoch(peer, call.clone(), deadline)
-                    .await?
-            }
+            Notice::Forget(call) => self.call_node(peer, call.clone(), deadline).await?,
             Notice::AwaitTurn(call) => {
-                let answer = self.ask_node_with_epoch(peer, call.clone(), deadline).await;
+                let answer = self.call_node(peer, call.clone(), deadline).await;
                 let answer = Some(answer).filter(knows_turns);
                 return answer.unwrap_or_else(|| Ok((Vec::new(), Epoch(0))));
             }
             Notice::Begin(call) => {
                 if !call.turns.is_empty() {
-                    let answer = self.ask_node_with_epoch(peer, call.clone(), deadline).await;
+                    let answer = self.call_node(peer, call.clone(), deadline).await;
                     if knows_turns(&answer) {
                         return answer;
                     }
@@ -378,10 +366,26 @@ impl MetadataService {
                     ended: call.ended.clone(),
                     origin: call.origin,
                 };
-                self.ask_node_with_epoch(peer, call, deadline).await?
+                self.call_node(peer, call, deadline).await?
             }
         };
         Ok((Vec::new(), epoch))
+    }
+
+    /// Sends `call` to `peer`. Returns its answer and its epoch.
+    async fn call_node<C: NodeCall>(
+        &self,
+        peer: &PeerAddr,
+        call: C,
+        deadline: Instant,
+    ) -> Result<(C::Answer, Epoch), ClientError> {
+        let Some(peers) = &self.cluster.peers else {
+            return Err(ClientError::NoSuchNode { node: peer.id });
+        };
+        let call = CallRequest::new(call, self.cluster.snapshot().view().epoch);
+        let (answer, head) = peers.client.send_call(peer, &call, deadline.into()).await?;
+        peers.report_epoch(head.epoch);
+        Ok((answer, head.epoch))
     }
 }
 

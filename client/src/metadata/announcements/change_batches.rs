@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use millpond_names::TurnRequest;
 use millpond_proto::PathChange;
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::metadata::MetadataService;
+use super::Announcements;
 
 /// Time after which the next batch starts although the last one is not confirmed: a node may hang.
 const NEXT_AFTER: Duration = Duration::from_millis(20);
@@ -32,13 +31,9 @@ const CALL_BYTES: usize = 8;
 /// Most ended calls in one message.
 const MOST_ENDED: usize = 128;
 
-/// The changes that wait for the next batch.
-#[derive(Debug, Default)]
-pub(crate) struct ChangeBatches(Mutex<BatchState>);
-
 /// The queue of changes, and the latest batches.
 #[derive(Debug, Default)]
-struct BatchState {
+pub(super) struct BatchState {
     waiting: VecDeque<Beginning>,
     /// The numbers of the calls that have ended since the last batch.
     ended: Vec<u64>,
@@ -71,7 +66,7 @@ pub(crate) struct Begun {
 /// Says that all nodes keep a change pending.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Confirmation {
-    /// The [arrivals](MetadataService::node_arrivals) of nodes that it covers.
+    /// The [arrivals](Announcements::node_arrivals) of nodes that it covers.
     pub(crate) arrivals: u64,
     /// The time at which the nodes were asked.
     pub(crate) asked: Instant,
@@ -115,7 +110,7 @@ impl BatchState {
     }
 }
 
-impl MetadataService {
+impl Announcements {
     /// Makes `changes` of the call `number` pending at all nodes, and asks for its `turn`. Waits until
     /// they have confirmed them or count as silent.
     pub(crate) async fn begin_at_nodes(
@@ -129,17 +124,12 @@ impl MetadataService {
         }
         let (confirmed, mut is_confirmed) = oneshot::channel();
         let changes = changes.to_vec();
-        self.announcements
-            .batches()
-            .0
-            .lock()
-            .waiting
-            .push_back(Beginning {
-                number,
-                changes,
-                turn,
-                confirmed,
-            });
+        self.batches.lock().waiting.push_back(Beginning {
+            number,
+            changes,
+            turn,
+            confirmed,
+        });
         loop {
             self.start_batch();
             if let Ok(begun) = timeout(NEXT_AFTER, &mut is_confirmed).await {
@@ -153,14 +143,14 @@ impl MetadataService {
 
     /// Tells the nodes in the background that the call `number` has ended.
     pub(crate) fn end_at_nodes(self: &Arc<Self>, number: u64) {
-        self.announcements.batches().0.lock().ended.push(number);
+        self.batches.lock().ended.push(number);
         self.start_batch();
     }
 
     /// Waits until the nodes know of all calls that have ended. Otherwise nobody caches their paths for some seconds.
     pub(crate) async fn flush_batches(&self) {
         let is_busy = || {
-            let state = self.announcements.batches().0.lock();
+            let state = self.batches.lock();
             state.begun.is_some() || !state.ended.is_empty()
         };
         while is_busy() {
@@ -170,17 +160,17 @@ impl MetadataService {
 
     /// Starts a batch if one is due. The batch starts the next one when it ends.
     fn start_batch(self: &Arc<Self>) {
-        let Some((number, at)) = self.announcements.batches().0.lock().begin(Instant::now()) else {
+        let Some((number, at)) = self.batches.lock().begin(Instant::now()) else {
             return;
         };
-        let service = Arc::clone(self);
+        let this = Arc::clone(self);
         self.cluster.tasks.start(async move {
             if at > Instant::now() {
                 sleep_until(at).await;
             }
             let asked = Instant::now();
             let (mut batch, ended) = {
-                let mut state = service.announcements.batches().0.lock();
+                let mut state = this.batches.lock();
                 let count = state.ended.len().min(MOST_ENDED);
                 (state.take(asked), state.ended.drain(..count).collect())
             };
@@ -190,7 +180,7 @@ impl MetadataService {
                     .iter()
                     .map(|change| (call.number, change.clone()))
             });
-            let told = service
+            let told = this
                 .update_pending_at_nodes(begun.collect(), ended, turns)
                 .await;
             let arrivals = told.complete_arrivals();
@@ -202,13 +192,13 @@ impl MetadataService {
                 });
             }
             {
-                let mut state = service.announcements.batches().0.lock();
+                let mut state = this.batches.lock();
                 // If this batch took long, the next one is already in flight.
                 if state.count == number {
                     state.begun = None;
                 }
             }
-            service.start_batch();
+            this.start_batch();
         });
     }
 }
