@@ -68,7 +68,7 @@ costs! {
     one_field_after_a_header: 772 GETs, 71 MiB, 828 ms;
     one_field_after_a_table: 547 GETs, 131 MiB, 892 ms;
     zip_members: 122 GETs, 35 MiB, 1884 ms;
-    headers_of_small_files: 200 GETs, 4 MiB, 4291 ms;
+    headers_of_small_files: 200 GETs, 5 MiB, 5880 ms;
 }
 
 costs! {
@@ -76,6 +76,9 @@ costs! {
     reopened_shard: 11 GETs, 33 MiB, 225 ms;
     shuffled_shards: 273 GETs, 149 MiB, 5707 ms;
     headers_of_images_in_order: 400 GETs, 7 MiB, 432 ms;
+    footers_in_order: 60 GETs, 4 MiB, 2040 ms;
+    images_after_a_test_of_access: 200 GETs, 22 MiB, 346 ms;
+    rows_after_a_shuffled_index: 60 GETs, 1 MiB, 1890 ms;
     images_beside_captions: 300 GETs, 33 MiB, 698 ms;
     labels_and_headers: 200 GETs, 3 MiB, 12112 ms;
     first_tensor_of_each_checkpoint: 35 GETs, 101 MiB, 725 ms;

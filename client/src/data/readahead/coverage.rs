@@ -22,6 +22,8 @@ pub(super) struct Coverage {
     jumps: u64,
     /// The bytes that the jumps count for, beyond their own.
     jump_costs: u64,
+    /// True if its jumps have begun a load.
+    is_shuffled: bool,
 }
 
 impl Coverage {
@@ -32,8 +34,8 @@ impl Coverage {
     }
 
     /// Records that no guess has foreseen the jump to the last read, of `len` bytes. Returns true if
-    /// the file of `size` bytes is now expected to be read whole: because the last ones were, or
-    /// because half of it has cost as much as the rest would.
+    /// the file of `size` bytes is now expected to be read whole: because the last ones of about
+    /// its size were, or because half of it has cost as much as the rest would.
     pub(super) fn note_jump(&mut self, len: u64, size: u64, record: &DirectoryRecord) -> bool {
         self.jumps += 1;
         self.jump_costs += JUMP_COST.saturating_sub(len);
@@ -41,9 +43,10 @@ impl Coverage {
             return false;
         }
         let forecast = record.forecast(LengthKind::AllReads, self.len);
-        forecast == Forecast::Reaches(WHOLE_FILE)
+        self.is_shuffled = matches!(forecast, Forecast::Reaches(it) if (size..WHOLE_FILE).contains(&it))
             || (self.len + self.jump_costs >= size / 2
-                && forecast.ahead_of(self.len) >= size.saturating_sub(self.len))
+                && forecast.ahead_of(self.len) >= size.saturating_sub(self.len));
+        self.is_shuffled
     }
 
     /// Returns the bytes that a load may have unread: as many as the last plans have gone on to read.
@@ -53,9 +56,13 @@ impl Coverage {
 
     /// Enters its length in `record` as `id`, if it `is_loading` or its reads have followed no order.
     pub(super) fn close(&self, id: StreamId, is_loading: bool, record: &DirectoryRecord) {
-        let len = length_in_file(self.len, self.sizes.values().sum());
-        if is_loading || self.jumps >= MIN_JUMPS {
+        let size: u64 = self.sizes.values().sum();
+        let len = length_in_file(self.len, size);
+        if is_loading && !self.is_shuffled {
             record.note_end(LengthKind::AllReads, id, len);
+        } else if self.jumps >= MIN_JUMPS {
+            // A shuffled file speaks only for those of up to twice its size.
+            record.note_end(LengthKind::AllReads, id, len.min(size.saturating_mul(2)));
         }
         // The load has taken over from the first stream, whose successors would get too wide a window.
         if is_loading && len < WHOLE_FILE {

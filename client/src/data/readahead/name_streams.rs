@@ -97,16 +97,6 @@ struct NameRequests<'a> {
     pages: Vec<u32>,
 }
 
-impl NameLimits {
-    /// For opens that are only recorded.
-    pub(crate) const NONE: Self = Self {
-        window: 0,
-        more: 0,
-        lifetime: Duration::MAX,
-        is_announced: false,
-    };
-}
-
 impl NameStreams {
     /// Returns a plan that follows so many `readers` at least. The more they are, the more often
     /// shuffled opens continue a stream by chance.
@@ -238,7 +228,7 @@ impl PlanHost for NameRequests<'_> {
         WindowLimits {
             request_len: (window / NAMES_PER_REQUEST).clamp(1, NAMES_PER_REQUEST) * PAGE,
             window: window * PAGE,
-            rate: RateLimit::within(self.limits.lifetime, 4 * PAGE),
+            rate: RateLimit::within(self.limits.lifetime, 2 * PAGE),
         }
     }
 

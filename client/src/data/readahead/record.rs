@@ -50,7 +50,7 @@ pub(crate) struct DirectoryRecord {
     pub(crate) pool: Arc<Pool>,
     parent: Option<Arc<Self>>,
     /// By [`LengthKind`].
-    lengths: Mutex<[RecentLengths; 3]>,
+    lengths: Mutex<[RecentLengths; 4]>,
 }
 
 impl FileRecords {

@@ -22,6 +22,7 @@ pub(super) struct HandleReadAhead {
     announced: Option<Range<u64>>,
     /// The bytes that were read, once a read has fetched the whole file. Such a handle needs no plan.
     read_of_whole: Option<u64>,
+    has_read_first_byte: bool,
     /// `None` until a read needs it.
     plan: Option<Box<PlanShare>>,
 }
@@ -75,9 +76,13 @@ impl HandleReadAhead {
     pub(super) fn close(&mut self, service: &ReadService, file: &OpenFile) {
         self.leave_plan(service);
         // Any read of a file of one page fetches all of it, and so says nothing about longer ones.
-        if let Some(len) = self.read_of_whole.filter(|_| file.size > PAGE) {
-            let len = length_in_file(len, file.size);
-            (file.record).note_end(LengthKind::FileStart, StreamId::next(), len);
+        if file.size <= PAGE {
+            return;
+        }
+        let id = StreamId::next();
+        (file.record).note_end(LengthKind::FirstByte, id, self.has_read_first_byte.into());
+        if let Some(len) = self.read_of_whole {
+            (file.record).note_end(LengthKind::FileStart, id, length_in_file(len, file.size));
         }
     }
 
@@ -127,6 +132,7 @@ impl FileHandle {
         let (service, file) = (&self.service, &self.file);
         let bytes = self.range(offset, len);
         let ahead = &mut *self.ahead.lock();
+        ahead.has_read_first_byte |= offset == 0;
         if let Some(mode) = self.mode_without_plan(ahead, &bytes) {
             file.record.pool.earn(bytes.end - bytes.start);
             return mode;

@@ -26,8 +26,20 @@ pub(super) const MAX_AT_ONCE: u64 = 16 << 20;
 /// Longest wait for a lookup to expire. A window is read sooner.
 const MAX_RENEWAL_WAIT: Duration = Duration::from_secs(10);
 
+/// Most files that one open adds for a slow reader. Their lookups are too few to earn a listing.
+const FEW_FILES: usize = 4;
+
+/// Time before its expiry at which such a lookup is renewed, and most renewals of one.
+const RENEWAL_LEAD: Duration = Duration::from_millis(150);
+const MAX_EARLY_RENEWALS: u32 = 4;
+
 /// Returns the bytes to fetch of a file of `size` bytes with this `record`: as many as were read of the last ones.
 pub(super) fn expected_len(record: &DirectoryRecord, size: u64) -> u64 {
+    let first_byte = |len| record.forecast(LengthKind::FirstByte, len);
+    // None of the last handles has read the start of its file, as with the footers of Parquet files.
+    if first_byte(1) != Forecast::Reaches(1) && first_byte(0) == Forecast::Reaches(0) {
+        return 0;
+    }
     let usual = match record.forecast(LengthKind::FileStart, 0) {
         Forecast::Reaches(bytes) => bytes.min(MOST_OF_A_SIBLING),
         Forecast::Exceeds(_) => MOST_OF_A_SIBLING,
@@ -47,7 +59,7 @@ pub(super) async fn fetch_siblings(service: &Arc<ReadService>, paths: &[String])
         let files = group.into_iter().flatten().filter_map(|(file, _)| {
             let len = expected_len(&file.record, file.size);
             allowed = allowed.checked_sub(len)?;
-            Some((Arc::new(file), len))
+            (len > 0).then(|| (Arc::new(file), len))
         });
         fetch_starts(service, files.collect())
     });
@@ -73,34 +85,56 @@ async fn fetch_starts(service: &ReadService, files: Vec<(Arc<OpenFile>, u64)>) -
     join_all(each).await.into_iter().map(u64::from).sum()
 }
 
-/// Looks up once more those of the files at `paths` whose answers expire before they are opened. Answers from a
-/// listing all expire together, however near their opens are. After that, a file is left to the next stream that nears it.
+/// Renews the lookups of those of the files at `paths` that are not opened in time. Answers from a listing all expire
+/// together, however near their opens are. After that, a file is left to the next stream that nears it.
 pub(super) async fn renew_lookups(service: &ReadService, paths: &[String]) {
-    let prefetch = &service.prefetch;
     let renew = async |path: &String| {
-        let (dir, name) = path.rsplit_once('/')?;
+        match paths.len() <= FEW_FILES {
+            true => renew_before_expiry(service, path).await?,
+            false => renew_after_expiry(service, path).await?,
+        }
         wait_for_expiry(service, path).await?;
-        let slot = prefetch.renewal_slots.acquire().await;
-        prefetch
-            .siblings
-            .lock()
-            .is_awaited(dir, name, false)
-            .then_some(())?;
-        Box::pin(service.metadata.find(path)).await.ok()?;
-        drop(slot);
-        wait_for_expiry(service, path).await?;
-        Some(prefetch.siblings.lock().is_awaited(dir, name, true))
+        Some(is_awaited(service, path, true))
     };
     join_all(paths.iter().map(renew)).await;
 }
 
+/// Keeps the answer about `path` valid for some lifetimes. Returns `None` once that is needless.
+async fn renew_before_expiry(service: &ReadService, path: &str) -> Option<()> {
+    for renewal in 0..MAX_EARLY_RENEWALS {
+        let valid = remaining_life(service, path)?;
+        if renewal > 0 && valid <= RENEWAL_LEAD {
+            break;
+        }
+        sleep(valid.saturating_sub(RENEWAL_LEAD)).await;
+        is_awaited(service, path, false).then_some(())?;
+        Box::pin(service.metadata.look_up_fresh(path)).await.ok()?;
+    }
+    Some(())
+}
+
+/// Looks up `path` once more when its answer has expired, so that many such lookups can earn a listing.
+async fn renew_after_expiry(service: &ReadService, path: &str) -> Option<()> {
+    wait_for_expiry(service, path).await?;
+    let _slot = service.prefetch.renewal_slots.acquire().await;
+    is_awaited(service, path, false).then_some(())?;
+    Box::pin(service.metadata.find(path)).await.ok().map(drop)
+}
+
+/// Reports whether `path` was requested and not opened. If its request `has_expired`, it can be made again.
+fn is_awaited(service: &ReadService, path: &str, has_expired: bool) -> bool {
+    let (dir, name) = path.rsplit_once('/').unwrap_or_default();
+    (service.prefetch.siblings.lock()).is_awaited(dir, name, has_expired)
+}
+
 /// Waits until the cached answer about `path` has expired. Returns `None` at once if that takes long.
 async fn wait_for_expiry(service: &ReadService, path: &str) -> Option<()> {
-    let valid = service
-        .metadata
-        .cached(path)
-        .map_or(Duration::ZERO, |it| it.valid);
-    (valid <= MAX_RENEWAL_WAIT).then_some(())?;
-    sleep(valid + RENEWAL_DELAY).await;
+    sleep(remaining_life(service, path)? + RENEWAL_DELAY).await;
     Some(())
+}
+
+/// Returns the time for which the cached answer about `path` stays valid; `None` if that is long.
+fn remaining_life(service: &ReadService, path: &str) -> Option<Duration> {
+    let answer = service.metadata.cached(path);
+    Some(answer.map_or(Duration::ZERO, |it| it.valid)).filter(|it| *it <= MAX_RENEWAL_WAIT)
 }

@@ -5,6 +5,7 @@
 //! once names rise, or the reader has just gone through another one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use hashlink::LinkedHashMap;
 
@@ -30,6 +31,14 @@ const MAX_ALL: usize = 4 << 20;
 
 /// Most directories that are followed.
 const MAX_DIRECTORIES: usize = 256;
+
+/// The limits for opens that are only recorded.
+const NO_NAMES: NameLimits = NameLimits {
+    window: 0,
+    more: 0,
+    lifetime: Duration::MAX,
+    is_announced: false,
+};
 
 /// The action to take after a file was opened.
 #[derive(Debug, PartialEq, Eq)]
@@ -122,8 +131,7 @@ impl SiblingPredictor {
             if let Some(last) = names.index_of(&directory.last) {
                 for index in last.saturating_sub(directory.rising.min(IN_ORDER))..=last {
                     let grid = &mut directory.grid;
-                    self.streams
-                        .opened(grid, index, names.len(), NameLimits::NONE);
+                    self.streams.opened(grid, index, names.len(), NO_NAMES);
                 }
             }
         }
@@ -231,7 +239,7 @@ mod tests {
         NameLimits {
             window,
             more: window,
-            ..NameLimits::NONE
+            ..NO_NAMES
         }
     }
 

@@ -3,6 +3,7 @@
 //! This is the counterpart of the [bound](super::bound), which a planner that does nothing would meet.
 
 use std::cell::Cell;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -131,6 +132,24 @@ async fn read_files(workers: usize, ranks: usize, dirs: usize, rng: &mut StdRng)
     waits.check(&format!("{workers} workers, rank {rank} of {ranks}, {dirs} directories, batches of {batch}, {size} bytes, {pause} ms"));
 }
 
+/// Has one worker take `pause` milliseconds for each file. Attributes expire after a second.
+async fn read_files_slowly(pause: u64, rng: &mut StdRng) {
+    let host = Host::start(&[]).await;
+    let paths = files::data_set(&host.objects, "jpg", 3 * WARM_UP as u32, 20 * KIB);
+    let waits = Waits::default();
+    for path in &paths {
+        let read = async {
+            let file = host.fs.open(path).await.unwrap();
+            file.read(0, MIB as u32).await.unwrap();
+        };
+        waits.count(read, pause, rng).await;
+    }
+    let requests = host.store.requests.load(Ordering::Relaxed);
+    let case = format!("{pause} ms for each file, {requests} requests");
+    waits.check(&case);
+    assert!(requests <= 6 * 3 * WARM_UP, "{case}");
+}
+
 async fn check_samples(seed: u64) {
     let rng = &mut StdRng::seed_from_u64(seed);
     for walk in [Walk::Forward, Walk::Backward, Walk::EveryFourth] {
@@ -157,6 +176,14 @@ async fn a_reader_of_samples_at_equal_distances_seldom_waits() {
 #[tokio::test(start_paused = true)]
 async fn a_loader_of_files_in_order_seldom_waits() {
     check_files(0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_loader_of_files_in_order_seldom_waits() {
+    let rng = &mut StdRng::seed_from_u64(0);
+    for pause in [60, 100, 200, 400, 700] {
+        read_files_slowly(pause, rng).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

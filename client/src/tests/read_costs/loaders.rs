@@ -160,6 +160,40 @@ pub(super) async fn headers_of_images_in_order(host: &Host) {
     }
 }
 
+/// Reads only the end of each file, as for the footers of Parquet files.
+pub(super) async fn footers_in_order(host: &Host) {
+    let size = 8 * MIB;
+    for path in files::data_set(&host.objects, "parquet", 60, size) {
+        let file = CachedFile::open(host, &path).await;
+        file.read(size - 64 * KIB..size, MIB).await;
+    }
+}
+
+/// Opens each image twice, and reads it only the second time.
+pub(super) async fn images_after_a_test_of_access(host: &Host) {
+    for path in files::data_set(&host.objects, "jpg", 200, 112 * KIB) {
+        drop(host.fs.open(&path).await.unwrap());
+        read_files(host, vec![path]).await;
+    }
+}
+
+/// Counts a few rows of large tables, after a small index was read whole in no order.
+pub(super) async fn rows_after_a_shuffled_index(host: &Host) {
+    let mut random = StdRng::seed_from_u64(1);
+    let mut read_pages = async |path: &str, size: u64, count: u32| {
+        files::put(&host.objects, path, size, &[], &[]);
+        let file = host.fs.open(path).await.unwrap();
+        for _ in 0..count {
+            let page = random.random_range(0..size / PAGE);
+            file.read(page * PAGE, PAGE as u32).await.unwrap();
+        }
+    };
+    read_pages("/index/keys", 2 * MIB, 1000).await;
+    host.fetched_mib().await;
+    host.begin_count();
+    read_pages("/tables/rows", 100 * MIB, 60).await;
+}
+
 /// Reads only the images, and so every second file.
 pub(super) async fn images_beside_captions(host: &Host) {
     let images = files::data_set(&host.objects, "jpg", 300, 112 * KIB);
