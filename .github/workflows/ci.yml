@@ -17,7 +17,7 @@ jobs:
     timeout-minutes: 120
     # `.ci/run` needs root on Debian, and its tests make mounts and namespaces.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends python3-pip python3-venv
@@ -26,7 +26,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 22
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
       - run: .ci/audit advisories

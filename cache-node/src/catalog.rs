@@ -20,6 +20,7 @@ use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::{BlockId, BlockSize, FileId, FileVersion, MountId};
 use millpond_store::Policy;
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use postcard::{DecodeError, DeserializerError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -325,7 +326,7 @@ impl FileCatalog {
             let mut encoded = Vec::new();
             for file in self.files() {
                 encoded.clear();
-                encoded = postcard::to_extend(&file, encoded).map_err(io::Error::other)?;
+                postcard::to_extend(&file, &mut encoded).map_err(io::Error::other)?;
                 out.write_all(&encoded)?;
             }
             // Without it, a power failure could leave the new name with a part of the content.
@@ -347,8 +348,8 @@ impl FileCatalog {
         let encoded = files
             .into_iter()
             .filter_map(|file| Some((file, self.get(file)?)))
-            .try_fold(Vec::new(), |encoded, file| {
-                postcard::to_extend(&file, encoded)
+            .try_fold(Vec::new(), |mut encoded, file| {
+                postcard::to_extend(&file, &mut encoded).map(|()| encoded)
             });
         let mut out = File::options()
             .append(true)
@@ -414,7 +415,7 @@ fn decode_each<T: DeserializeOwned>(
                     add(record);
                     rest = after;
                 }
-                Err(postcard::Error::DeserializeUnexpectedEnd) if has_more => break,
+                Err(DeserializerError::Decode(DecodeError::Pop(_))) if has_more => break,
                 Err(error) => return Err(io::Error::other(error)),
             }
         }
@@ -496,7 +497,7 @@ mod tests {
             read_ms: 1,
             ..read.clone()
         };
-        let mut saved = postcard::to_allocvec(&(file, pinned)).unwrap();
+        let mut saved = postcard::to_vec(&(file, pinned)).unwrap();
         saved.extend(b"torn");
         std::fs::write(dir.path().join(FILE), saved).unwrap();
         let catalog = FileCatalog::default();
@@ -514,7 +515,7 @@ mod tests {
         let earlier = BTreeMap::from([(MountId(3), vec![(file, 100_u64)])]);
         std::fs::write(
             dir.path().join(EARLIER_FILE),
-            postcard::to_allocvec(&earlier).unwrap(),
+            postcard::to_vec(&earlier).unwrap(),
         )
         .unwrap();
         let catalog = FileCatalog::default();
@@ -538,7 +539,7 @@ mod tests {
     fn entries_without_versions_are_loaded_and_found_by_their_paths() {
         let dir = tempfile::tempdir().unwrap();
         let encode = |(n, path)| {
-            postcard::to_allocvec(&(
+            postcard::to_vec(&(
                 FileId([n; 16]),
                 MountId(3),
                 path,

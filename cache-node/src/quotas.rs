@@ -389,7 +389,7 @@ impl QuotaKeeper {
         // Written to another file and renamed, so that a crash leaves either the old or the new content.
         let (path, aside) = (self.dir.join(FILE), self.dir.join("quotas.new"));
         // Not synced: a file that a power failure damages is ignored at the next start.
-        let written = postcard::to_allocvec(saved)
+        let written = postcard::to_vec(saved)
             .map_err(std::io::Error::other)
             .and_then(|bytes| std::fs::write(&aside, bytes))
             .and_then(|()| std::fs::rename(&aside, &path));

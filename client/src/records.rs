@@ -177,8 +177,8 @@ impl Transaction<'_> {
             cells.remove(old);
         }
         encoded.clear();
-        match postcard::to_io(value, &mut *encoded) {
-            Ok(_) => *id = cells.insert(kind as u8, encoded, encoded.len()),
+        match postcard::to_extend(value, encoded) {
+            Ok(()) => *id = cells.insert(kind as u8, encoded, encoded.len()),
             Err(error) => cells.mark_incomplete(&io::Error::other(error)),
         }
     }

@@ -17,7 +17,7 @@ use crate::engine::jobs::JobTable;
 /// The state of a node that keeps its share although its host is about to go.
 const LEAVING: &str = "leaving";
 
-/// Escapes the value of a label, which the library writes as it is.
+/// Escapes the value of a label in text that is written by hand. A registry escapes its own.
 pub fn escape_label(value: &str) -> String {
     value
         .replace('\\', "\\\\")
@@ -149,7 +149,7 @@ impl CoordinatorMetrics {
 
     /// Sets the gauges of the pinned `loads`, in place of those `before`. Both are sorted.
     pub(crate) fn set_pinned_loads(&self, before: &[PinnedLoad], loads: &[PinnedLoad]) {
-        let label = |load: &PinnedLoad| [("path", escape_label(load.path.as_str()))];
+        let label = |load: &PinnedLoad| [("path", load.path.as_str().to_owned())];
         let figures = |load: &PinnedLoad| {
             let figures = load.wanted_bytes.zip(load.present_bytes);
             figures.filter(|_| load.state != LoadState::Loading)

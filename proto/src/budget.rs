@@ -29,7 +29,7 @@ impl ByteBudget {
     /// Takes `bytes`; `false` if not as many are left.
     pub fn take(&self, bytes: u64) -> bool {
         let more = |used: u64| used.checked_add(bytes).filter(|used| *used <= self.limit);
-        self.used.fetch_update(Relaxed, Relaxed, more).is_ok()
+        self.used.try_update(Relaxed, Relaxed, more).is_ok()
     }
 
     /// Takes `bytes`, even beyond the limit.

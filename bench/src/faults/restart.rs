@@ -21,7 +21,7 @@ use millpond_proto::{BlockId, ClusterId, Epoch, FileId};
 use millpond_s3_fixture::{S3Fixture, pattern};
 use millpond_store::{Admission, Block, DiskConfig, DiskTier};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant as AsyncInstant, sleep};
 
 use super::{FaultsArgs, SCENARIO};

@@ -40,7 +40,11 @@ impl MemoryCopyBench {
 
     /// Returns the blocks of the source in order.
     fn blocks(&self) -> impl Iterator<Item = &[u8]> + Clone + Send {
-        self.source.chunks_exact(BLOCK)
+        self.source
+            .as_chunks::<BLOCK>()
+            .0
+            .iter()
+            .map(<[u8; BLOCK]>::as_slice)
     }
 }
 

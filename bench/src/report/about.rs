@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::number;
 use super::view::ReportView;
 use crate::record::RunRecord;
 
 /// Returns the section: a table with one column for each run, and the command line of each.
-pub(super) fn section(view: &ReportView<'_>) -> Markup {
+pub(super) fn section(view: &ReportView<'_>) -> Html {
     let settings: BTreeSet<&String> = view
         .runs
         .iter()

@@ -1,6 +1,6 @@
 //! Section with ratios as bars, the worst first. Goal and limit are marked.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::number;
 use super::scale::Scale;
@@ -14,7 +14,7 @@ const MOST_OF_HIGHER: f64 = 1.5;
 const MOST_OF_LOWER: f64 = 4.0;
 
 /// Returns the section: first the ratios of which more is better, then those of which less is better.
-pub(super) fn section(view: &ReportView<'_>) -> Markup {
+pub(super) fn section(view: &ReportView<'_>) -> Html {
     let (higher, lower): (Vec<_>, Vec<_>) = figures_with_ratios(view)
         .into_iter()
         .partition(|case| case.iter().flatten().any(|entry| entry.higher_is_better()));
@@ -52,7 +52,7 @@ fn figures_with_ratios<'v, 'a>(view: &'v ReportView<'a>) -> Vec<CaseEntries<'v, 
 
 /// Returns the bars of the figures that decide a goal, followed by those of the others in a collapsed part. `most` is
 /// the ratio at which bars are cut off.
-fn groups(view: &ReportView<'_>, cases: Vec<CaseEntries<'_, '_>>, most: f64) -> Markup {
+fn groups(view: &ReportView<'_>, cases: Vec<CaseEntries<'_, '_>>, most: f64) -> Html {
     let has_goal = |case: &CaseEntries<'_, '_>| {
         case.iter()
             .flatten()
@@ -75,7 +75,7 @@ fn groups(view: &ReportView<'_>, cases: Vec<CaseEntries<'_, '_>>, most: f64) -> 
 }
 
 /// Returns the bars of `cases` on a common axis, which ends at `most`, or above the highest goal if that is higher.
-fn group(view: &ReportView<'_>, cases: &[CaseEntries<'_, '_>], most: f64) -> Markup {
+fn group(view: &ReportView<'_>, cases: &[CaseEntries<'_, '_>], most: f64) -> Html {
     let entries = || cases.iter().flatten().flatten();
     let longest = entries()
         .filter_map(|entry| Some(entry.ratio()?.median))
@@ -106,7 +106,7 @@ fn group(view: &ReportView<'_>, cases: &[CaseEntries<'_, '_>], most: f64) -> Mar
 }
 
 /// Returns the text beside the bars of a figure: its case, its name and its limit.
-fn name(entry: &FigureEntry<'_>) -> Markup {
+fn name(entry: &FigureEntry<'_>) -> Html {
     let row = entry.row;
     html! {
         div.what {
@@ -120,7 +120,7 @@ fn name(entry: &FigureEntry<'_>) -> Markup {
 }
 
 /// Returns the bar of one figure in the run with the index `run`, or nothing if it has no ratio there.
-fn bar(view: &ReportView<'_>, run: usize, entry: &FigureEntry<'_>, scale: &Scale) -> Markup {
+fn bar(view: &ReportView<'_>, run: usize, entry: &FigureEntry<'_>, scale: &Scale) -> Html {
     let Some(ratio) = entry.ratio() else {
         return html! {};
     };

@@ -1,7 +1,7 @@
 //! The README's chart: many hosts, warm reads and cold reads, by Millpond, other products and plain GETs.
 
 use anyhow::{Context as _, Result};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::number;
 use crate::hosts::STORE_BYTES;
@@ -101,7 +101,7 @@ const CAPTION: [&str; 2] = [
 ];
 
 /// Returns the chart of `record` as an SVG image. Fails if the run lacks one of its figures.
-pub(super) fn image(record: &RunRecord) -> Result<Markup> {
+pub(super) fn image(record: &RunRecord) -> Result<Html> {
     let mut top = MARGIN;
     let mut sections = Vec::new();
     for section in &SECTIONS {
@@ -127,7 +127,7 @@ pub(super) fn image(record: &RunRecord) -> Result<Markup> {
 }
 
 impl Section {
-    fn draw(&self, record: &RunRecord) -> Result<Markup> {
+    fn draw(&self, record: &RunRecord) -> Result<Html> {
         let panels = self.panels.iter().map(|panel| panel.draw(self, record));
         let panels = panels.collect::<Result<Vec<_>>>()?;
         Ok(html! {
@@ -143,7 +143,7 @@ impl Section {
 }
 
 impl Panel {
-    fn draw(&self, section: &Section, record: &RunRecord) -> Result<Markup> {
+    fn draw(&self, section: &Section, record: &RunRecord) -> Result<Html> {
         let values = section.bars.iter().map(|(_, way)| self.value(record, way));
         let values = values.collect::<Result<Vec<_>>>()?;
         let longest = values.iter().map(|value| value.max);

@@ -1,6 +1,6 @@
 //! Section with every goal, the worst first.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::number;
 use super::style::breakable;
@@ -9,7 +9,7 @@ use crate::goals::mark;
 use crate::record::GoalRow;
 
 /// Returns the goals in detail for one run, or the verdicts of several runs side by side.
-pub(super) fn section(view: &ReportView<'_>) -> Markup {
+pub(super) fn section(view: &ReportView<'_>) -> Html {
     html! {
         div.scroll tabindex="0" role="region" aria-label="Goals" {
             @match &view.runs[..] {
@@ -21,7 +21,7 @@ pub(super) fn section(view: &ReportView<'_>) -> Markup {
 }
 
 /// Returns a table with a line for each goal of one run.
-fn table(goals: &[GoalRow]) -> Markup {
+fn table(goals: &[GoalRow]) -> Html {
     html! {
         table {
             thead {
@@ -53,7 +53,7 @@ fn table(goals: &[GoalRow]) -> Markup {
 }
 
 /// Returns a table with a line for each goal and a column for each run.
-fn side_by_side(view: &ReportView<'_>) -> Markup {
+fn side_by_side(view: &ReportView<'_>) -> Html {
     // Goals keep the order of the first run that has any.
     let mut goals: Vec<&GoalRow> = Vec::new();
     for row in view.runs.iter().flat_map(|run| &run.goals) {
@@ -91,7 +91,7 @@ fn side_by_side(view: &ReportView<'_>) -> Markup {
 }
 
 /// Returns the coloured word `met`, `missed` or `no figure`.
-fn verdict(row: &GoalRow) -> Markup {
+fn verdict(row: &GoalRow) -> Html {
     html! {
         @if row.met {
             span.met { "✓ met" }

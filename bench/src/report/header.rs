@@ -1,13 +1,13 @@
 //! Top of the page: the number of goals met, and reasons to doubt the figures.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::number;
 use super::scale::percent;
 use super::view::{ReportView, RunView};
 
 /// Returns the header of the page.
-pub(super) fn head(view: &ReportView<'_>) -> Markup {
+pub(super) fn head(view: &ReportView<'_>) -> Html {
     html! {
         header {
             p.over { "millpond-bench" }
@@ -37,7 +37,7 @@ fn headline(run: &RunView<'_>) -> String {
 }
 
 /// Returns the part of the header about one run: a bar with the goals met and missed, its start, and its duration.
-fn run_summary(view: &ReportView<'_>, run: &RunView<'_>) -> Markup {
+fn run_summary(view: &ReportView<'_>, run: &RunView<'_>) -> Html {
     let (met, missed, without) = (run.met(), run.missed(), run.without_figure());
     let all = run.goals.len().max(1) as f64;
     let share = |count: usize| percent(count as f64 / all);

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::number;
 use super::scale::Scale;
@@ -36,7 +36,7 @@ struct LatencyStrip<'a> {
 }
 
 /// Returns the section with a plot and a table, or `None` if no run recorded latencies.
-pub(super) fn section(view: &ReportView<'_>) -> Option<Markup> {
+pub(super) fn section(view: &ReportView<'_>) -> Option<Html> {
     // All figures of a case stem from the same runs, so their latencies are equal.
     let mut seen = HashSet::new();
     let by_id = view.by_id();
@@ -114,7 +114,7 @@ fn strips<'a>(
 }
 
 /// Returns the plot: the lines of all cases below a common axis.
-fn plot(cases: &[LatencyCase<'_>], scale: &Scale) -> Markup {
+fn plot(cases: &[LatencyCase<'_>], scale: &Scale) -> Html {
     html! {
         div.axis aria-hidden="true" {
             div.track {
@@ -136,7 +136,7 @@ fn plot(cases: &[LatencyCase<'_>], scale: &Scale) -> Markup {
 
 impl LatencyStrip<'_> {
     /// Returns the line as a drawing, with its median and p99 as text.
-    fn draw(&self, scale: &Scale) -> Markup {
+    fn draw(&self, scale: &Scale) -> Html {
         let Self {
             class,
             name,
@@ -170,7 +170,7 @@ impl LatencyStrip<'_> {
 }
 
 /// Returns a table with all percentiles of all cases.
-fn table(cases: &[LatencyCase<'_>]) -> Markup {
+fn table(cases: &[LatencyCase<'_>]) -> Html {
     html! {
         div.scroll tabindex="0" role="region" aria-label="Latency percentiles" {
             table {

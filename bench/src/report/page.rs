@@ -1,6 +1,6 @@
 //! The HTML page: a single file without external resources.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::view::ReportView;
 use super::{about, bars, goals, header, latency, series, side_by_side, table};
@@ -10,7 +10,7 @@ const STYLE: &str = include_str!("page.css");
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
 /// Returns the whole document, with a navigation and all sections that have content.
-pub(super) fn page(view: &ReportView<'_>) -> Markup {
+pub(super) fn page(view: &ReportView<'_>) -> Html {
     let labels: Vec<&str> = view.runs.iter().map(|run| run.label.as_str()).collect();
     let has_goals = view.runs.iter().any(|run| !run.goals.is_empty());
     let sections = [
@@ -41,7 +41,7 @@ pub(super) fn page(view: &ReportView<'_>) -> Markup {
                 title { "millpond-bench: " (labels.join(", ")) }
                 // The style sheet is part of this program. All other texts are escaped, because
                 // they come from files.
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 (header::head(view))
@@ -73,7 +73,7 @@ fn short(title: &str) -> &str {
 }
 
 /// Returns the section with the ratios as bars, and its legend.
-fn ratios(view: &ReportView<'_>) -> Markup {
+fn ratios(view: &ReportView<'_>) -> Html {
     html! {
         p.legend {
             @if view.several() {
@@ -92,7 +92,7 @@ fn ratios(view: &ReportView<'_>) -> Markup {
 }
 
 /// Returns the section with the tables of all figures, collapsed if there are several runs.
-fn figures(view: &ReportView<'_>) -> Markup {
+fn figures(view: &ReportView<'_>) -> Html {
     html! {
         @for run in &view.runs {
             @if view.several() {

@@ -1,6 +1,6 @@
 //! A plot with axes that fits any width: the drawing stretches, its text does not.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::scale::{Scale, percent};
 
@@ -37,7 +37,7 @@ pub(super) struct PlotLine {
 
 impl Plot<'_> {
     /// Returns the plot with `lines`. Points that are not finite are left out.
-    pub(super) fn lines(&self, lines: &[PlotLine]) -> Markup {
+    pub(super) fn lines(&self, lines: &[PlotLine]) -> Html {
         let (x_ticks, y_ticks) = (self.x.scale.ticks(TICKS), self.y.scale.ticks(TICKS));
         html! {
             // The labels are HTML outside of the SVG, which would stretch them with the drawing.

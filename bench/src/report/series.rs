@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::number;
 use super::plot::{Axis, Plot, PlotLine};
@@ -12,10 +12,10 @@ use super::view::{FigureEntry, ReportView};
 use crate::measure::Series;
 
 /// Returns the section with one plot for each case whose throughput over time was recorded, or `None` if there is none.
-pub(super) fn section(view: &ReportView<'_>) -> Option<Markup> {
+pub(super) fn section(view: &ReportView<'_>) -> Option<Html> {
     // All figures of a case stem from the same runs, so one plot is enough.
     let mut seen = HashSet::new();
-    let plots: Vec<Markup> = view
+    let plots: Vec<Html> = view
         .by_id()
         .into_iter()
         .filter_map(|(_, runs)| {
@@ -41,11 +41,7 @@ pub(super) fn section(view: &ReportView<'_>) -> Option<Markup> {
 
 /// Returns the plot of one case, with a line for each run. `runs` has one of its figures in each run, and `first` is
 /// the first of them that has a recording.
-fn plot(
-    view: &ReportView<'_>,
-    runs: &[Option<&FigureEntry<'_>>],
-    first: &FigureEntry<'_>,
-) -> Markup {
+fn plot(view: &ReportView<'_>, runs: &[Option<&FigureEntry<'_>>], first: &FigureEntry<'_>) -> Html {
     let row = first.row;
     let mut lines = Vec::new();
     for (number, entry) in runs.iter().enumerate() {

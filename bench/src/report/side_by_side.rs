@@ -1,6 +1,6 @@
 //! Section with every figure of several runs side by side.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::number;
 use super::style::breakable;
@@ -8,7 +8,7 @@ use super::view::{FigureEntry, ReportView};
 use crate::summary;
 
 /// Returns the section with a table that has a column for each run, or `None` for a single run.
-pub(super) fn section(view: &ReportView<'_>) -> Option<Markup> {
+pub(super) fn section(view: &ReportView<'_>) -> Option<Html> {
     view.several().then(|| {
         html! {
             p.muted {
@@ -47,7 +47,7 @@ pub(super) fn section(view: &ReportView<'_>) -> Option<Markup> {
 }
 
 /// Returns value, noise and ratio of a figure in one run, or a dash if the run lacks the figure.
-fn cell(entry: Option<&FigureEntry<'_>>) -> Markup {
+fn cell(entry: Option<&FigureEntry<'_>>) -> Html {
     let Some(row) = entry.map(|entry| entry.row) else {
         return html! { "–" };
     };

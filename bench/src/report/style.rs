@@ -1,6 +1,6 @@
 //! Style elements that several sections of the page share.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Number of run colours in `page.css` (classes `run-0` to `run-5`). Further runs repeat them.
 const RUN_COLOURS: usize = 6;
@@ -11,7 +11,7 @@ pub(super) fn run_class(index: usize) -> String {
 }
 
 /// Returns `name` as HTML that may break its line after each `/`, `.` and `_`.
-pub(super) fn breakable(name: &str) -> Markup {
+pub(super) fn breakable(name: &str) -> Html {
     html! {
         @for (index, part) in name.split_inclusive(['/', '.', '_']).enumerate() {
             @if index > 0 { wbr; }

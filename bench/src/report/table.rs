@@ -1,6 +1,6 @@
 //! Section with every figure, its limit, its ratio and its checks.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::number;
 use super::style::breakable;
@@ -9,7 +9,7 @@ use crate::record::{FigureProof, KernelCache, Latency, Row};
 use crate::summary;
 
 /// Returns one table for each scenario of the run.
-pub(super) fn section(run: &RunView<'_>) -> Markup {
+pub(super) fn section(run: &RunView<'_>) -> Html {
     html! {
         @for scenario in run.scenarios() {
             h4 { (scenario) }
@@ -41,7 +41,7 @@ pub(super) fn section(run: &RunView<'_>) -> Markup {
 }
 
 /// Returns the line of one figure.
-fn row(entry: &FigureEntry<'_>) -> Markup {
+fn row(entry: &FigureEntry<'_>) -> Html {
     let row = entry.row;
     let detail = &row.detail;
     let latency = |pick: fn(&Latency) -> f64| {

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use millpond_proto::ring::NORMAL_WEIGHT;
 use millpond_proto::{BlockId, Epoch, FileId, Member, MemberState, NodeId, Ring};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Number of blocks of a file: 1 GiB in blocks of 4 MiB.
 const FILE_BLOCKS: u64 = 256;
@@ -94,13 +94,12 @@ fn member(node: u64) -> Member {
 /// Returns the ids of `count` blocks of random files. They depend only on `seed`.
 pub(super) fn random_blocks(seed: u64, count: usize) -> impl Iterator<Item = BlockId> + Clone {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut file = FileId([0; 16]);
-    (0..count as u64).map(move |number| {
-        let index = number % FILE_BLOCKS;
-        if index == 0 {
-            file = FileId(random.random());
-        }
-        BlockId::new(file, index)
+    let count = count as u64;
+    let files: Vec<_> = (0..count.div_ceil(FILE_BLOCKS))
+        .map(|_| FileId(random.random()))
+        .collect();
+    (0..count).map(move |number| {
+        BlockId::new(files[(number / FILE_BLOCKS) as usize], number % FILE_BLOCKS)
     })
 }
 

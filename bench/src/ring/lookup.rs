@@ -7,7 +7,7 @@ use anyhow::Result;
 use millpond_proto::ring::VNODES;
 use millpond_proto::{BlockId, Ring};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::SCENARIO;
 use super::clusters::{random_blocks, ring_of};

@@ -12,7 +12,7 @@ use millpond_proto::wire::pb;
 use millpond_proto::{BlockId, FileId};
 use prost::Message as _;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::cost::{CostMeter, StepCost};
 use super::data::{FILES, start_cluster};

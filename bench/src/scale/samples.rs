@@ -13,7 +13,7 @@ use millpond_client::{ClientConfig, FileSystem};
 use millpond_process::Size;
 use millpond_s3_fixture::S3Fixture;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::names::{LIST_PRICE, row};
 use super::{SCENARIO, ScaleArgs};

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::cluster::{MEMORY_BESIDE_LIMIT, StoreMount, rss};
 use crate::measure::{Spread, interrupt};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Result;
 use millpond_s3_fixture::pattern;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::measure::Sample;
 use crate::scenario::Context;

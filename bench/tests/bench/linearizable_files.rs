@@ -7,7 +7,7 @@ use millpond_bench::cluster::fuse_or_skip;
 use millpond_bench::control::history::{HistoryCall, HistoryOp, HistoryOutcome};
 use millpond_test_cluster::{ClusterSpec, usual_timeouts, wait_until};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::support::front_ends::{PATIENCE, WayIn, World};
 use super::support::linearizable;
@@ -28,8 +28,8 @@ impl Run {
         while !self.has_ended.load(Ordering::Relaxed) {
             let call_ns = now();
             let (op, len, outcome) = if random.random_ratio(1, 6) {
-                let len = Some(8 + self.writes.fetch_add(1, Ordering::Relaxed))
-                    .filter(|_| random.random_ratio(4, 5));
+                let unique = 8 + self.writes.fetch_add(1, Ordering::Relaxed);
+                let len = random.random_ratio(4, 5).then_some(unique);
                 let outcome = if way.write(key, len) {
                     HistoryOutcome::Ok
                 } else {

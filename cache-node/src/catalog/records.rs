@@ -229,5 +229,5 @@ pub(super) fn path_key(mount: MountId, below: &str) -> Vec<u8> {
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
     // Fails only for sequences of unknown length.
-    postcard::to_allocvec(value).unwrap_or_default()
+    postcard::to_vec(value).unwrap_or_default()
 }

@@ -90,8 +90,8 @@ impl Manifest {
     /// Writes the files that were added, so that passes see them.
     pub(super) async fn flush(&mut self) -> io::Result<()> {
         self.unwritten_bytes = 0;
-        let page = postcard::to_allocvec(&std::mem::take(&mut self.unwritten))
-            .map_err(io::Error::other)?;
+        let page =
+            postcard::to_vec(&std::mem::take(&mut self.unwritten)).map_err(io::Error::other)?;
         let (file, at) = (
             Arc::clone(&self.file),
             self.pages.last().map_or(0, |(at, len)| at + *len as u64),

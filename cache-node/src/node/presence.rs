@@ -46,7 +46,7 @@ async fn has_company(service: &NodeService, peers: &BlockClient) -> bool {
         .view()
         .serving()
         .filter(|member| member.id != service.me);
-    let witnesses = others.choose_multiple(&mut rand::rng(), WITNESSES);
+    let witnesses = others.sample(&mut rand::rng(), WITNESSES);
     let epoch = placement.epoch();
     let deadline = Instant::now() + WITNESS_PATIENCE;
     let answers: FuturesUnordered<_> = witnesses

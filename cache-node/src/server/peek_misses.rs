@@ -78,14 +78,14 @@ impl PeekMisses {
     pub(crate) fn earn(&self, len: u32, is_hit: bool) {
         let earned = u64::from(len) * if is_hit { 3 } else { 1 } / 2;
         let less = |debt: u64| (debt > 0).then(|| debt.saturating_sub(earned));
-        let _ = self.debt.fetch_update(Relaxed, Relaxed, less);
+        let _ = self.debt.try_update(Relaxed, Relaxed, less);
     }
 
     /// Pays for the fill of a block of `len` bytes that evicts others. Returns `false` while half
     /// as many bytes of earlier fills are unpaid.
     pub(crate) fn try_pay(&self, len: u32) -> bool {
         let more = |debt: u64| (debt <= u64::from(len / 2)).then(|| debt + u64::from(len));
-        self.debt.fetch_update(Relaxed, Relaxed, more).is_ok()
+        self.debt.try_update(Relaxed, Relaxed, more).is_ok()
     }
 }
 

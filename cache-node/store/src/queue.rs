@@ -177,7 +177,7 @@ mod tests {
     use hashlink::LinkedHashMap;
     use millpond_proto::FileId;
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use millpond_client::Unsent;
 use millpond_s3_fixture::S3Fixture;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::support::mount_fixture::{MILLPOND, MountFixture, wait_for};
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use millpond_test_cluster::sleep_until;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use self::judge::{Disk, Judge, QUOTA, SETS};
 use super::support::cluster::Cluster;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use millpond_test_cluster::usual_timeouts;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::support::block_files::{BlockFile, block_files};
 use super::support::lake::{Lake, NODES};

@@ -13,7 +13,7 @@ use millpond_s3_fixture::{FailurePoint, S3Fixture, S3Op};
 use millpond_test_cluster::usual_timeouts;
 use nix::sys::signal::{Signal, kill};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rustix::fs::{CWD, FileType, Mode, RenameFlags, mknodat, renameat_with};
 
 use super::support::cluster::Cluster;
@@ -378,7 +378,7 @@ fn files_of_every_kind_stay_open() {
     for (name, file, content) in open {
         close(file);
         assert!(
-            store.get(name) == Some(content).filter(|_| !name.starts_with("removed")),
+            store.get(name) == (!name.starts_with("removed")).then_some(content),
             "{name}"
         );
     }

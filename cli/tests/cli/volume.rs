@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use millpond_s3_fixture::{DATABASE_PASSWORD, Need, PostgresFixture, S3Fixture, lacks, pattern};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 

@@ -58,14 +58,14 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier,
-    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
-    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx,
-    ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow, WriteFlags,
+    AccessFlags, CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem,
+    INodeNo, IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, PollEvents,
+    PollNotifier, RenameFlags, ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
+    SecurityContext, SetAttr, StatxMask, Whence, WriteFlags, XattrFlags,
 };
 use millpond_client::{AttributeChange, NewEntry};
 
@@ -124,6 +124,12 @@ impl Filesystem for Adapter {
             .metrics
             .set_passthrough(mount.kernel.passthrough.state());
         Ok(())
+    }
+
+    /// Answers ENOSYS, after which the kernel sends no more of these. A waiting request looks at its
+    /// caller's signals itself: see [`caller`].
+    fn interrupt(&self, _req: &Request, _request: RequestId) -> Result<(), Errno> {
+        Err(Errno::ENOSYS)
     }
 
     /// Finds the inode of `name`, or of `parent` itself and its parent for the names `.` and `..`.
@@ -369,8 +375,8 @@ impl Filesystem for Adapter {
         req: &Request,
         _ino: INodeNo,
         fh: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         let (mount, reply) = (self.enter(req), Reply::new(reply));
@@ -389,8 +395,7 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
-        pid: u32,
+        kind: LockType,
         reply: ReplyLock,
     ) {
         let wanted = LockRequest {
@@ -398,8 +403,8 @@ impl Filesystem for Adapter {
             fh,
             owner: lock_owner.0,
             bytes: (start, end),
-            kind: typ,
-            pid,
+            kind,
+            pid: 0,
             tid: req.pid(),
         };
         locks::getlk(&self.mount, wanted, reply);
@@ -414,7 +419,7 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
+        kind: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -424,7 +429,7 @@ impl Filesystem for Adapter {
             fh,
             owner: lock_owner.0,
             bytes: (start, end),
-            kind: typ,
+            kind,
             pid,
             tid: req.pid(),
         };
@@ -453,9 +458,8 @@ impl Filesystem for Adapter {
         _req: &Request,
         _ino: INodeNo,
         _fh: FileHandle,
-        _ph: PollNotifier,
         _events: PollEvents,
-        _flags: PollFlags,
+        _notifier: Option<PollNotifier>,
         reply: ReplyPoll,
     ) {
         reply.error(Errno::ENOSYS);
@@ -467,7 +471,6 @@ impl Filesystem for Adapter {
         _req: &Request,
         _ino: INodeNo,
         _fh: Option<FileHandle>,
-        _flags: u32,
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
@@ -479,31 +482,21 @@ impl Filesystem for Adapter {
         &self,
         req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let attributes = AttributeChange {
-            mode: mode.map(|mode| mode & 0o7777),
-            uid,
-            gid,
-            atime: atime.map(requested_time),
-            mtime: mtime.map(requested_time),
+            mode: changes.mode.map(|mode| mode.bits().into()),
+            uid: changes.uid,
+            gid: changes.gid,
+            atime: changes.atime.map(requested_time),
+            mtime: changes.mtime.map(requested_time),
             ..AttributeChange::default()
         };
         let wanted = SetattrRequest {
-            size,
+            size: changes.size,
             clears_setid_bits: kill_suid_gid,
             attributes,
         };
@@ -517,14 +510,23 @@ impl Filesystem for Adapter {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        kind: FileType,
+        mode: Mode,
+        _umask: Mode,
         rdev: u32,
         owner: Owner,
+        _security_contexts: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (mount, reply) = self.begin(req, "mknod", Subject::Name((parent, name)), reply);
-        new_entry::mknod(&mount, owner, (parent, name), (mode, rdev), reply);
+        new_entry::mknod(
+            &mount,
+            (parent, name),
+            kind,
+            rdev,
+            new_attributes(owner, mode),
+            reply,
+        );
     }
 
     /// Makes a directory.
@@ -533,9 +535,10 @@ impl Filesystem for Adapter {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: Mode,
+        _umask: Mode,
         owner: Owner,
+        _security_contexts: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (mount, reply) = self.begin(req, "mkdir", Subject::Name((parent, name)), reply);
@@ -563,6 +566,7 @@ impl Filesystem for Adapter {
         link_name: &OsStr,
         target: &Path,
         owner: Owner,
+        _security_contexts: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let new = (parent, link_name);
@@ -607,11 +611,12 @@ impl Filesystem for Adapter {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        flags: i32,
+        mode: Mode,
+        _umask: Mode,
+        flags: OpenFlags,
         kill_suid_gid: bool,
         owner: Owner,
+        _security_contexts: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let (mount, reply) = self.begin(req, "create", Subject::Name((parent, name)), reply);
@@ -662,8 +667,9 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         let (mount, reply) = self.begin(req, "setxattr", Subject::Inode(ino), reply);
@@ -685,7 +691,7 @@ impl Filesystem for Adapter {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let subject = Subject::OpenRange(fh, offset, length);
@@ -715,7 +721,7 @@ impl Filesystem for Adapter {
         _offset_out: u64,
         _len: u64,
         _flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         if self.mount.read_only {
             return read_only::refuse(&self.mount, Reply::new(reply));

@@ -75,6 +75,7 @@ macro_rules! device_replies {
 
 device_replies!(
     ReplyAttr,
+    ReplyCopyFileRange,
     ReplyCreate,
     ReplyData,
     ReplyDirectory,
@@ -195,7 +196,7 @@ impl ReplyXattr {
 
 impl ReplyLseek {
     /// Replies with the offset that was found.
-    pub(crate) fn offset(self, offset: i64) {
+    pub(crate) fn offset(self, offset: u64) {
         self.succeed().offset(offset);
     }
 }
@@ -223,7 +224,7 @@ impl ReplyDirectoryPlus {
         attr: &FileAttr,
         generation: Generation,
     ) -> bool {
-        (self.reply).add(attr.ino, offset, name, valid, attr, generation)
+        self.reply.add(offset, name, valid, attr, generation)
     }
 
     /// Sends the entries.

@@ -101,7 +101,7 @@ impl SavedState {
 #[cfg(test)]
 #[track_caller]
 pub(crate) fn assert_format(value: &impl serde::Serialize, checksum: u32) {
-    let found = millpond_proto::checksum::crc32c(&postcard::to_stdvec(value).unwrap());
+    let found = millpond_proto::checksum::crc32c(&postcard::to_vec(value).unwrap());
     assert_eq!(
         (FORMAT, found),
         (1, checksum),

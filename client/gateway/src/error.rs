@@ -8,6 +8,7 @@ use millpond_proto::{ErrorKind, Refusal};
 use s3s::{S3Error, S3ErrorCode};
 
 use crate::buckets::NoBucket;
+use crate::s3::corrections::xml_text;
 
 /// Returns the answer of S3 for a failure of the client library.
 pub(crate) fn s3_error(error: ClientError) -> S3Error {
@@ -15,7 +16,7 @@ pub(crate) fn s3_error(error: ClientError) -> S3Error {
         Some(refusal) => code_of_refusal(refusal),
         None => code_of_kind(error.kind()),
     };
-    let message = error_chain(&error);
+    let message = xml_text(error_chain(&error));
     let mut answer = S3Error::with_message(code, message);
     if error.refusal() == Some(Refusal::Quota) {
         answer.set_status_code(StatusCode::FORBIDDEN);

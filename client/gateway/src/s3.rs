@@ -9,7 +9,7 @@
 //! | `list_requests`, `versions` | listings; old versions |
 //! | `write_requests`, `delete_requests` | changes of objects |
 //! | `part_requests`, `part_listings`, `part_checksums`, `completion` | uploads in parts |
-//! | `forms`, `unsigned_chunks` | bodies that the S3 library does not read as S3 does |
+//! | `forms`, `form_end`, `unsigned_chunks` | bodies that the S3 library does not read as S3 does |
 //! | `corrections`, `unsupported` | other differences between S3 and the libraries; parameters that are refused |
 
 mod acl;
@@ -17,7 +17,8 @@ mod bucket_requests;
 pub(crate) mod completion;
 pub(crate) mod corrections;
 pub(crate) mod delete_requests;
-pub(crate) mod forms;
+mod form_end;
+mod forms;
 pub(crate) mod list_requests;
 pub(crate) mod operations;
 pub(crate) mod part_checksums;

@@ -11,6 +11,7 @@ mod gateway {
     mod cluster;
     mod grpc;
     mod hub;
+    mod like_s3;
     mod listings;
     mod object_store_client;
     mod own_disks;

@@ -82,7 +82,7 @@ impl FileList {
 
     fn push_record(&mut self, record: &Record<'_>) {
         let start = self.records.len();
-        if postcard::to_io(record, &mut self.records).is_ok() {
+        if postcard::to_extend(record, &mut self.records).is_ok() {
             self.starts.push(start);
         }
     }
@@ -133,7 +133,7 @@ impl FileList {
 
     /// Returns the list as bytes, for another process with the same release.
     fn encode<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
-        let encoded = postcard::to_stdvec(&(&self.root, &self.records, &self.starts));
+        let encoded = postcard::to_vec(&(&self.root, &self.records, &self.starts));
         let encoded = encoded.map_err(|error| PyValueError::new_err(error.to_string()))?;
         Ok(PyBytes::new(py, &encoded))
     }

@@ -62,7 +62,7 @@ impl Room {
             return true;
         }
         let take = |spare: usize| spare.checked_sub(bytes);
-        let fits = self.spare.fetch_update(Relaxed, Relaxed, take).is_ok();
+        let fits = self.spare.try_update(Relaxed, Relaxed, take).is_ok();
         if fits {
             self.taken += bytes;
         }
@@ -118,7 +118,7 @@ impl QueueRoom {
         }
         let wanted = queued + (running + 1) * PAGE_PATHS;
         let resize = |spare: usize| (spare + self.taken).checked_sub(wanted);
-        self.is_cramped = self.spare.fetch_update(Relaxed, Relaxed, resize).is_err();
+        self.is_cramped = self.spare.try_update(Relaxed, Relaxed, resize).is_err();
         if !self.is_cramped {
             self.taken = wanted;
         }

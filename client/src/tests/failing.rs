@@ -30,7 +30,7 @@ impl Flaky {
         let left = |n: u32| n.checked_sub(1);
         match self
             .failing
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, left)
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, left)
         {
             Ok(_) => Err(UfsError::new(self.kind, UfsOp::Read, "flaky:", "as told")),
             Err(_) => Ok(()),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{FutureExt as _, TryStreamExt as _};
 use millpond_proto::ErrorKind;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::{ClientError, FileHandle, FileKind};

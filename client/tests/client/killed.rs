@@ -56,7 +56,7 @@ async fn reads_until_it_is_killed() {
         return;
     };
     let fs = open(&work).await;
-    for round in 0.. {
+    for round in 0..usize::MAX {
         read_and_compare(&fs, (0..FILES).map(|n| (n * 5 + round) % FILES)).await;
     }
 }

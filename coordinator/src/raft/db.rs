@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
+use redb::backends::FileBackend;
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable as _, TableDefinition,
     WriteTransaction,
@@ -98,12 +99,13 @@ impl LogDatabase {
         if is_new {
             let unfinished = path.with_extension("new");
             let file = open_private_file(&unfinished, true)?;
-            drop(Database::builder().create_file(file)?);
+            drop(Database::builder().create_with_backend(FileBackend::new(file))?);
             std::fs::rename(&unfinished, path).map_err(DbError::Io)?;
         }
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES);
-        let inner = builder.create_file(open_private_file(path, false)?)?;
+        let file = FileBackend::new(open_private_file(path, false)?);
+        let inner = builder.create_with_backend(file)?;
         // The directory must be synced too: a crash could otherwise lose the entry of a new file.
         let dir = path.parent().unwrap_or_else(|| Path::new("."));
         let synced = File::open(dir).and_then(|dir| dir.sync_all());

@@ -106,7 +106,7 @@ impl LogStore {
         let entries = self.db.read(move |tx| {
             let table = tx.open_table(LOG)?;
             let (mut entries, mut bytes) = (Vec::new(), 0);
-            for row in table.range::<u64>(range)? {
+            for row in table.range(range)? {
                 let (index, entry) = row?;
                 bytes += entry.value().len();
                 if bytes > max_bytes && !entries.is_empty() {
@@ -131,7 +131,8 @@ impl RaftLogStorage<RaftTypes> for LogStore {
     async fn get_log_state(&mut self) -> LogResult<LogState<RaftTypes>> {
         let sealer = self.db.sealer();
         let state = self.db.read(move |tx| {
-            let purged = tx.open_table(META)?.get(PURGED)?;
+            let meta = tx.open_table(META)?;
+            let purged = meta.get(PURGED)?;
             let last_purged_log_id = purged
                 .map(|b| sealer.decode(PURGED, b.value()))
                 .transpose()?;
@@ -222,8 +223,7 @@ impl RaftLogStorage<RaftTypes> for LogStore {
     async fn truncate(&mut self, from: LogId<u64>) -> LogResult<()> {
         // A new leader replaces entries that no majority has.
         let truncated = self.db.write(move |tx| {
-            tx.open_table(LOG)?
-                .retain_in::<u64, _>(from.index.., |_, _| false)?;
+            tx.open_table(LOG)?.retain_in(from.index.., |_, _| false)?;
             Ok(())
         });
         truncated.await.map_err(write_error)
@@ -235,8 +235,7 @@ impl RaftLogStorage<RaftTypes> for LogStore {
         let purged = self.db.write(move |tx| {
             // In the same transaction: a log without its first entries can only be read with this mark.
             sealer.put_value(tx, PURGED, &upto)?;
-            tx.open_table(LOG)?
-                .retain_in::<u64, _>(..=upto.index, |_, _| false)?;
+            tx.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?;
             Ok(())
         });
         purged.await.map_err(write_error)

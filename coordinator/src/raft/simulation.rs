@@ -39,7 +39,7 @@ mod write_back;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::{CommitError, GroupStanding, SNAPSHOT_EVERY};

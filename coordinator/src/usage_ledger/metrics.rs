@@ -14,7 +14,6 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::UsageLedger;
-use crate::metrics::escape_label;
 
 /// The end of a metric's name, its description, and its value for a row.
 type Column = (&'static str, &'static str, fn(&UsageRow) -> Option<f64>);
@@ -68,10 +67,7 @@ impl Collector for UsageCollector {
         )?;
         for store in stores {
             for fault in StoreState::FAULTS {
-                let labels = [
-                    ("mount", escape_label(&store.mount)),
-                    ("state", fault.name().to_owned()),
-                ];
+                let labels = [("mount", store.mount.as_str()), ("state", fault.name())];
                 ConstGauge::new(i64::from(store.state == fault))
                     .encode(family.encode_family(&labels)?)?;
             }
@@ -83,8 +79,8 @@ impl Collector for UsageCollector {
                 let mut family =
                     encoder.encode_descriptor(&name, help, None, MetricType::Counter)?;
                 for (row, value) in rows.iter().filter_map(|row| Some((row, value(row)?))) {
-                    let escaped = escape_label(&row.name);
-                    ConstCounter::new(value).encode(family.encode_family(&[(label, escaped)])?)?;
+                    let labels = [(label, row.name.as_str())];
+                    ConstCounter::new(value).encode(family.encode_family(&labels)?)?;
                 }
             }
         }

@@ -145,6 +145,13 @@ fn schemas() -> Value {
         {
             schema["required"] = fields.keys().cloned().collect();
         }
+        // The released document names null first.
+        let fields = schema.get_mut("properties").and_then(Value::as_object_mut);
+        for field in fields.into_iter().flat_map(|fields| fields.values_mut()) {
+            if let Some(Value::Array(choices)) = field.get_mut("oneOf") {
+                choices.sort_by_key(|choice| choice["type"] != "null");
+            }
+        }
     }
     schemas
 }

@@ -12,7 +12,7 @@ use millpond_proto::MemberState;
 use millpond_proto::timeouts::SCALES_TIMEOUTS_HEADER;
 use millpond_proto::wire::pb::WatchRequest;
 use millpond_test_cluster::{ManagedProcess, run_to_end};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -286,7 +286,10 @@ impl ConfigError {
                 nearest: keys::nearest(field, known.iter().copied()),
             };
         }
-        let origin = error.metadata.as_ref().map(|m| m.name.to_string());
+        let origin = error
+            .origins()
+            .first()
+            .map(|origin| origin.metadata.name.to_string());
         Self::Value {
             key: path.join("."),
             origin: origin.unwrap_or_else(|| "configuration".to_owned()),

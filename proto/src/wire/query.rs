@@ -295,7 +295,7 @@ impl PathAttr {
 /// # Errors
 /// [`FrameError::Field`] if the value cannot be encoded. This does not happen for the types of this module.
 pub fn encode<T: Serialize>(body: &T) -> Result<Vec<u8>, FrameError> {
-    postcard::to_stdvec(body).map_err(|_| FrameError::Field("body"))
+    postcard::to_vec(body).map_err(|_| FrameError::Field("body"))
 }
 
 /// Decodes a query or an answer.

@@ -1,5 +1,6 @@
 //! A minimal S3 client for tests, with one HTTP/1.1 request per connection.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -76,7 +77,7 @@ impl S3Client {
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> HttpReply {
-        let signed = self.sign(method, path, query);
+        let signed = self.sign_with(method, path, query, headers);
         let signed = signed.iter().map(|(n, v)| (*n, v.as_str()));
         let headers: Vec<_> = headers.iter().copied().chain(signed).collect();
         self.send(method, path, query, &headers, body).await
@@ -120,14 +121,39 @@ impl S3Client {
     /// Returns the headers of AWS Signature Version 4. The signature covers neither other headers
     /// nor the body.
     pub fn sign(&self, method: &str, path: &str, query: &str) -> [(&'static str, String); 3] {
+        self.sign_with(method, path, query, &[])
+    }
+
+    /// Does the same as [`sign`](Self::sign), and covers the `x-amz-` ones of `headers`, as S3 demands.
+    fn sign_with(
+        &self,
+        method: &str,
+        path: &str,
+        query: &str,
+        headers: &[(&str, &str)],
+    ) -> [(&'static str, String); 3] {
         const PAYLOAD: &str = "UNSIGNED-PAYLOAD";
         let now = amz_date();
         let day = &now[..8];
-        let canonical = format!(
-            "{method}\n{path}\n{query}\nhost:{}\nx-amz-content-sha256:{PAYLOAD}\nx-amz-date:{now}\n\n\
-             host;x-amz-content-sha256;x-amz-date\n{PAYLOAD}",
-            self.addr
+        let host = self.addr.to_string();
+        let mut covered = BTreeMap::from([
+            ("host", host.as_str()),
+            ("x-amz-content-sha256", PAYLOAD),
+            ("x-amz-date", now.as_str()),
+        ]);
+        covered.extend(
+            headers
+                .iter()
+                .copied()
+                .filter(|(name, _)| name.starts_with("x-amz-")),
         );
+        let names = covered.keys().copied().collect::<Vec<_>>().join(";");
+        let mut canonical = format!("{method}\n{path}\n{query}\n");
+        for (name, value) in covered {
+            let words: Vec<_> = value.split_whitespace().collect();
+            canonical.extend([name, ":", &words.join(" "), "\n"]);
+        }
+        canonical.extend(["\n", &names, "\n", PAYLOAD]);
         let scope = format!("{day}/us-east-1/s3/aws4_request");
         let text = format!(
             "AWS4-HMAC-SHA256\n{now}\n{scope}\n{}",
@@ -139,8 +165,7 @@ impl S3Client {
         }
         let signature = hex::encode(hmac(&key, text.as_bytes()));
         let authorization = format!(
-            "AWS4-HMAC-SHA256 Credential={}/{scope}, \
-             SignedHeaders=host;x-amz-content-sha256;x-amz-date, Signature={signature}",
+            "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={names}, Signature={signature}",
             self.access_key
         );
         [

@@ -1,6 +1,6 @@
 //! Headers that a store keeps with an object, beside its type and user metadata.
 
-use s3s::dto::{Tag, Timestamp};
+use s3s::dto::Tag;
 
 /// Headers that the store keeps with an object and returns with it.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub struct ObjectHeaders {
     /// `Content-Language`
     pub content_language: Option<String>,
     /// `Expires`
-    pub expires: Option<Timestamp>,
+    pub expires: Option<String>,
     /// `x-amz-storage-class`, or `None` for `STANDARD`.
     pub storage_class: Option<String>,
     /// `x-amz-tagging`

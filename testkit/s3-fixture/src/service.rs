@@ -281,8 +281,9 @@ impl S3 for S3Handlers {
             input.if_none_match.as_ref(),
         )?;
         let headers = object.headers.clone();
-        let tags = headers.tags().len();
-        let mut response = S3Response::new(HeadObjectOutput {
+        let tags = i32::try_from(headers.tags().len()).ok();
+        Ok(S3Response::new(HeadObjectOutput {
+            tag_count: tags.filter(|count| *count > 0),
             accept_ranges: Some("bytes".to_owned()),
             cache_control: headers.cache_control,
             content_disposition: headers.content_disposition,
@@ -297,11 +298,7 @@ impl S3 for S3Handlers {
             content_type: content_type(&object),
             version_id: object.version_id.clone(),
             ..Default::default()
-        });
-        if tags > 0 {
-            response.headers.insert("x-amz-tagging-count", tags.into());
-        }
-        Ok(response)
+        }))
     }
 
     async fn get_object_tagging(

@@ -212,7 +212,7 @@ fn short_hash(name: &str) -> u32 {
 
 fn append(out: &mut Vec<u8>, value: &impl Serialize) {
     // Postcard fails only for sequences of unknown length, and pages have none.
-    *out = postcard::to_extend(value, std::mem::take(out)).unwrap_or_default();
+    let _ = postcard::to_extend(value, out);
 }
 
 /// Returns `metadata` for encoding. The usual ETag, an MD5 in quotes, moves out of it as 16 bytes.

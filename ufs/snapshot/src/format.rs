@@ -167,8 +167,9 @@ impl Root {
     }
 
     /// Returns its bytes, and the snapshot's id, which follows the root in them.
-    fn encode(&self) -> Result<(Vec<u8>, Hash), postcard::Error> {
-        let mut bytes = postcard::to_extend(self, VERSION.to_le_bytes().to_vec())?;
+    fn encode(&self) -> std::io::Result<(Vec<u8>, Hash)> {
+        let mut bytes = VERSION.to_le_bytes().to_vec();
+        postcard::to_extend(self, &mut bytes).map_err(std::io::Error::other)?;
         let id = Hash::of(&bytes);
         bytes.extend(id.0);
         bytes.extend(((bytes.len() + TRAILER_LEN) as u32).to_le_bytes());

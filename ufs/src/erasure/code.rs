@@ -142,7 +142,7 @@ mod tests {
             let page = |_| Bytes::copy_from_slice(&random.random::<[u8; 192]>());
             let mut stripes = [(0..geometry.data).map(page).collect()];
             geometry.add_parity(&mut stripes);
-            let sources = (0..geometry.disks()).choose_multiple(&mut random, geometry.data);
+            let sources = (0..geometry.disks()).sample(&mut random, geometry.data);
             let pages: Vec<_> = sources.iter().map(|&place| &stripes[0][place]).collect();
             let recovery = Recovery::new(geometry, &sources);
             for place in (0..geometry.data).filter(|place| !sources.contains(place)) {

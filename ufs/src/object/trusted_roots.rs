@@ -207,7 +207,6 @@ mod tests {
 
     use super::*;
     use crate::object::credentials::TokenClient;
-    use crate::object::install_crypto;
     use crate::options::tests::text_map;
     use crate::uri::Scheme;
 
@@ -242,11 +241,13 @@ mod tests {
 
     /// Serves with a self-signed certificate, and checks that it counts only if it is named and `is_valid`.
     async fn check_trust(params: CertificateParams, is_valid: bool) {
-        install_crypto();
         let key = KeyPair::generate().expect("a key");
         let cert = params.self_signed(&key).expect("a certificate");
         let private = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
-        let config = ServerConfig::builder()
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("versions of TLS")
             .with_no_client_auth()
             .with_single_cert(vec![cert.der().clone()], private)
             .expect("a certificate and its key");

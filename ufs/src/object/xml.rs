@@ -33,7 +33,7 @@ pub(crate) fn elements<'a>(
             match reader.read_event().ok()? {
                 Event::Start(open) => {
                     let name = open.local_name();
-                    if let Some(tag) = tags.iter().find(|tag| tag.as_bytes() == name.as_ref()) {
+                    if let Some(tag) = tags.iter().find(|tag| **tag == name.as_ref()) {
                         let inner = reader.read_to_end(open.name()).ok()?;
                         let content = document.get(at(inner.start)..at(inner.end))?;
                         let span = start..at(reader.buffer_position());

@@ -53,7 +53,7 @@ async fn any_range_of_any_parts_is_read_in_any_geometry_with_damaged_disks() {
         assert!(upload.part(6, 0, all.clone()).await.is_err());
         ufs.copy("parts", "copy", &Condition::Absent).await.unwrap();
         for _ in 0..2 {
-            for place in (0..data + parity).choose_multiple(&mut random, parity) {
+            for place in (0..data + parity).sample(&mut random, parity) {
                 disks.damage(
                     place,
                     *Damage::ALL.choose(&mut random).unwrap(),

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use rand::distr::{Distribution, StandardUniform};
-use rand::{Rng as _, RngCore};
+use rand::{Rng, RngExt as _};
 
 /// Returns a random value.
 pub(crate) fn random<T>() -> T
@@ -14,7 +14,7 @@ where
 }
 
 /// Calls `choose` with the source of chance.
-pub(crate) fn with_rng<T>(choose: impl FnOnce(&mut dyn RngCore) -> T) -> T {
+pub(crate) fn with_rng<T>(choose: impl FnOnce(&mut dyn Rng) -> T) -> T {
     #[cfg(test)]
     if let Some(mut rng) = crate::simulation::next_rng() {
         return choose(&mut rng);

@@ -156,7 +156,7 @@ const fn geometry(layout: Layout) -> Geometry {
 mod tests {
     use rand::rngs::StdRng;
     use rand::seq::SliceRandom as _;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 

@@ -187,8 +187,8 @@ impl Filesystem for NullFs {
             let Some((ino, _, name)) = self.entry(at) else {
                 break;
             };
-            let (ino_no, attr) = (INodeNo(ino), self.attr(ino));
-            if reply.add(ino_no, at + 1, &name, &self.ttl, &attr, Generation(0)) {
+            let attr = self.attr(ino);
+            if reply.add(at + 1, &name, &self.ttl, &attr, Generation(0)) {
                 break;
             }
         }

@@ -151,7 +151,7 @@ impl TreeLinks {
         call: impl NodeCall<Answer = Vec<LoadedTree>>,
     ) -> Option<Vec<LoadedTree>> {
         let others = self.others().into_iter();
-        let witnesses = others.choose_multiple(&mut rand::rng(), WITNESSES);
+        let witnesses = others.sample(&mut rand::rng(), WITNESSES);
         let ask = |peer| {
             self.peers
                 .call(peer, call.clone(), self.peers.timeouts().memory_answer())

@@ -530,7 +530,7 @@ impl BlockDir {
         let add = |used: u64| Some(used + size).filter(|sum| *sum <= limit);
         (self
             .used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add))
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add))
         .is_ok()
     }
 

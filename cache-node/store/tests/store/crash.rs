@@ -45,7 +45,7 @@ async fn child_inserts_until_killed() {
     let worker = |worker: u64| {
         let store = &store;
         async move {
-            for step in 0u64.. {
+            for step in 0..u64::MAX {
                 let id = id(
                     (step % u64::from(FILES)) as u8,
                     worker * 1000 + step % BLOCKS,

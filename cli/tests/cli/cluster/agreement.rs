@@ -11,7 +11,7 @@ use millpond_proto::lease::WRITER_PATIENCE;
 use millpond_s3_fixture::S3Op;
 use millpond_test_cluster::{ClusterSpec, MountProcess, usual_timeouts, wait_until};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::cli::support::front_ends::{PATIENCE, WayIn, World, request};
 use crate::cli::support::mount_fixture::can_mount;
@@ -44,7 +44,7 @@ fn change_beside_a_frozen_client(count: usize) {
     let mut random = StdRng::seed_from_u64(1);
     let last = 7 + count;
     for step in 8..=last {
-        let len = Some(step).filter(|_| random.random_ratio(4, 5) || step == last);
+        let len = (random.random_ratio(4, 5) || step == last).then_some(step);
         assert!(ways[random.random_range(0..4)].write("d/f", len), "{step}");
         for (number, way) in ways.iter().enumerate() {
             let reads_content = len.is_some() && random.random();

@@ -157,5 +157,5 @@ pub(crate) fn request(addr: &str, method: &str, key: &str, body: &[u8]) -> Optio
     let body = answer.split_off(answer.windows(4).position(|end| end == b"\r\n\r\n")? + 4);
     let head = String::from_utf8(answer).ok()?;
     let is_whole = method != "GET" || head.contains(&format!("content-length: {}\r", body.len()));
-    Some((head.get(9..12)?.parse().ok()?, body)).filter(|_| is_whole)
+    is_whole.then_some((head.get(9..12)?.parse().ok()?, body))
 }

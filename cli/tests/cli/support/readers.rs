@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use millpond_s3_fixture::Content;
 use millpond_test_cluster::wait_until;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::tree::Tree;
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 use millpond_s3_fixture::{Content, S3Fixture};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::map::Map;
 

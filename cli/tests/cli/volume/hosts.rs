@@ -11,7 +11,7 @@ use millpond_s3_fixture::{PostgresFixture, S3Op, pattern};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 use super::{STEADY, TestVolume, Writer, kills, write_until};

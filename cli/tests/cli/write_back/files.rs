@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use nix::unistd::close;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::fixture::{
     Fixture, MIB, NODES, Tree, assert_same, content, errno, read_tree, save, tree_of,

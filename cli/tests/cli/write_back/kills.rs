@@ -11,7 +11,7 @@ use millpond_test_cluster::usual_timeouts;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::fixture::{Fixture, MIB, NODES, assert_same, bytes_of, content, read_tree, save};
 use super::setting;

@@ -11,7 +11,7 @@ use millpond_proto::lease::NODE_PATIENCE;
 use millpond_test_cluster::usual_timeouts;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::files::Operation;
 use super::fixture::{Fixture, NODES, Tree, assert_same, bytes_of, errno, read_tree};

@@ -21,7 +21,7 @@ pub(super) fn create(
     mount: &Arc<MountState>,
     (parent, name): (INodeNo, String),
     attributes: Attributes,
-    how: (i32, bool),
+    how: (OpenFlags, bool),
     reply: ReplyCreate,
 ) {
     let Some(dir) = resolve::parent_of(mount, parent, &name).into_stored() else {
@@ -29,7 +29,7 @@ pub(super) fn create(
     };
     let timer = mount.metrics.start(FuseOp::Open);
     let (task, attempt) = (Arc::clone(mount), Attempt::opening(mount));
-    let (pid, flags) = (caller::current(), OpenFlags(how.0));
+    let (pid, flags) = (caller::current(), how.0);
     let request = async move {
         let created = match dir {
             Stored::Object(dir) => {

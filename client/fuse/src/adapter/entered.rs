@@ -14,7 +14,7 @@ impl Adapter {
     /// Records `request` and its caller, and returns the mount.
     pub(super) fn enter(&self, request: &Request) -> Entered<'_> {
         caller::set_current(request.pid(), request.uid());
-        caller::set_request(RequestNumber(request.unique().0));
+        caller::set_request(RequestNumber(request.request_id().0));
         if self.mount.saved.is_some() && !self.mount.read_only {
             takeover::make_buffer_resident(request);
         }

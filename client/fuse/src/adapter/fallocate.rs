@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use fuser::{Errno, FileHandle};
+use fuser::{Errno, FallocateFlags, FileHandle};
 
 use super::changes::run_change;
 use super::{objects, setid_bits};
@@ -17,7 +17,7 @@ pub(super) fn fallocate(
     mount: &Arc<MountState>,
     fh: FileHandle,
     range: Range<u64>,
-    (mode, keeps_setid_bits): (i32, bool),
+    (mode, keeps_setid_bits): (FallocateFlags, bool),
     reply: ReplyEmpty,
 ) {
     let open = mount.open.files.get(fh.0);
@@ -25,8 +25,8 @@ pub(super) fn fallocate(
     let Some((ino, draft)) = written else {
         return reply.error(Errno::EBADF);
     };
-    let keeps_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
-    let zeros = match mode & !libc::FALLOC_FL_KEEP_SIZE {
+    let keeps_size = mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE);
+    let zeros = match mode.bits() & !libc::FALLOC_FL_KEEP_SIZE {
         0 => false,
         libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE => true,
         _ => return reply.error(Errno::EOPNOTSUPP),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fuser::{Errno, FileHandle};
+use fuser::{Errno, FileHandle, Whence};
 use millpond_client::{ClientError, FileRef};
 
 use super::resolve::{self, Stored};
@@ -14,21 +14,14 @@ use crate::reply::ReplyLseek;
 pub(super) fn lseek(
     mount: &Arc<MountState>,
     fh: FileHandle,
-    offset: i64,
-    whence: i32,
+    offset: u64,
+    whence: Whence,
     reply: ReplyLseek,
 ) {
     let Some(open) = mount.open.files.get(fh.0) else {
         return reply.error(Errno::EBADF);
     };
-    let Ok(offset) = u64::try_from(offset) else {
-        return reply.error(Errno::ENXIO);
-    };
-    let to_hole = match whence {
-        libc::SEEK_DATA => false,
-        libc::SEEK_HOLE => true,
-        _ => return reply.error(Errno::EINVAL),
-    };
+    let to_hole = whence == Whence::Hole;
     match resolve::stored(mount, open.ino) {
         Stored::Object(_) => send(seek_in_object(&open, offset, to_hole), reply),
         Stored::Volume(file) => mount.run(async move {
@@ -63,7 +56,7 @@ async fn seek_in_volume(
 }
 
 fn send(found: Option<u64>, reply: ReplyLseek) {
-    match found.and_then(|at| i64::try_from(at).ok()) {
+    match found {
         Some(at) => reply.offset(at),
         None => reply.error(Errno::ENXIO),
     }

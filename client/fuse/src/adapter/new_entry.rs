@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, INodeNo, Owner};
+use fuser::{Errno, FileType, INodeNo, Mode, Owner};
 use millpond_client::{Attributes, NewEntry};
 use millpond_proto::SpecialFile;
 use tracing::Instrument;
@@ -24,9 +24,9 @@ use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
 
 /// Returns the attributes of a new file or directory. The kernel has already applied the umask.
-pub(super) fn new_attributes(owner: Owner, mode: u32) -> Attributes {
+pub(super) fn new_attributes(owner: Owner, mode: Mode) -> Attributes {
     Attributes {
-        mode: Some(mode & PERMISSIONS),
+        mode: Some(mode.bits().into()),
         uid: Some(owner.uid),
         gid: Some(owner.gid),
         ..Attributes::default()
@@ -46,22 +46,23 @@ pub(super) enum Wanted {
 /// make a device.
 pub(super) fn mknod(
     mount: &Arc<MountState>,
-    owner: Owner,
     (parent, name): (INodeNo, &OsStr),
-    (mode, rdev): (u32, u32),
+    kind: FileType,
+    rdev: u32,
+    attributes: Attributes,
     reply: ReplyEntry,
 ) {
     let device = u64::from(rdev);
-    let special = match mode & libc::S_IFMT {
-        libc::S_IFREG | 0 => None,
-        libc::S_IFIFO => Some(SpecialFile::Pipe),
-        libc::S_IFSOCK => Some(SpecialFile::Socket),
-        libc::S_IFBLK => Some(SpecialFile::BlockDevice(device)),
-        libc::S_IFCHR => Some(SpecialFile::CharDevice(device)),
+    let special = match kind {
+        FileType::RegularFile => None,
+        FileType::NamedPipe => Some(SpecialFile::Pipe),
+        FileType::Socket => Some(SpecialFile::Socket),
+        FileType::BlockDevice => Some(SpecialFile::BlockDevice(device)),
+        FileType::CharDevice => Some(SpecialFile::CharDevice(device)),
         _ => return reply.error(Errno::EINVAL),
     };
     let entry = special.map_or(NewEntry::File, NewEntry::Special);
-    let wanted = Wanted::New(entry, new_attributes(owner, mode));
+    let wanted = Wanted::New(entry, attributes);
     make_entry(mount, "mknod", (parent, name), wanted, reply);
 }
 
@@ -76,7 +77,7 @@ pub(super) fn symlink(
     let attributes = Attributes {
         // Linux ignores the mode of a symbolic link.
         mode: None,
-        ..new_attributes(owner, 0)
+        ..new_attributes(owner, Mode::empty())
     };
     // Millpond serves no names that are not UTF-8.
     let Some(target) = target.to_str() else {
@@ -147,6 +148,3 @@ async fn make(
         },
     }
 }
-
-/// The bits of a mode that are not the file type.
-const PERMISSIONS: u32 = 0o7777;

@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fuser::{Errno, INodeNo};
+use fuser::{Errno, INodeNo, XattrFlags};
 use millpond_client::{AttributeChange, ClientError};
 use millpond_proto::Refusal;
 
@@ -161,10 +161,10 @@ pub(crate) enum XattrMode {
 
 impl XattrMode {
     /// Converts the flags of `setxattr(2)`.
-    pub(crate) const fn from_flags(flags: i32) -> Self {
-        if flags & libc::XATTR_CREATE != 0 {
+    pub(crate) const fn from_flags(flags: XattrFlags) -> Self {
+        if flags.contains(XattrFlags::XATTR_CREATE) {
             Self::Create
-        } else if flags & libc::XATTR_REPLACE != 0 {
+        } else if flags.contains(XattrFlags::XATTR_REPLACE) {
             Self::Replace
         } else {
             Self::Set

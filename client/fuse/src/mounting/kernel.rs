@@ -3,15 +3,11 @@
 /// The major and minor number of a release.
 pub type KernelVersion = (u32, u32);
 
-/// The first release whose `mount(2)` takes the option `subtype`.
-pub(crate) const SUBTYPE: KernelVersion = (5, 4);
-
 /// The first release that can look a name up again without unmounting what is on it.
 pub(crate) const EXPIRES_NAMES: KernelVersion = (6, 2);
 
 /// Each ability with the first release that has it, oldest first.
-pub const ABILITIES: [(KernelVersion, &str); 9] = [
-    (SUBTYPE, "the type fuse.millpond for mounts of root"),
+pub const ABILITIES: [(KernelVersion, &str); 8] = [
     ((5, 6), "confined links in file:// stores"),
     ((5, 9), "the pipes in .millpond"),
     ((5, 10), "the mount flag nosymfollow"),

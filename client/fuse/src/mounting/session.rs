@@ -6,7 +6,6 @@ use fuser::{Config, FopenFlags, InitFlags, KernelConfig, MountOption, SessionACL
 
 use crate::kernel_cache::kernel_listings::ListingCaching;
 use crate::kernel_cache::kernel_readahead;
-use crate::mounting::kernel;
 use crate::mounting::options::MountOptions;
 
 /// Returns the mount options and the thread settings of the session.
@@ -24,11 +23,7 @@ pub fn config(options: &MountOptions) -> Config {
         // The kernel checks permissions, with the attributes that the mount reports.
         MountOption::DefaultPermissions,
         MountOption::FSName(options.source()),
-        // fuser passes `Subtype` to fusermount only, so root's mounts would have the type `fuse`.
-        match kernel::is_at_least(kernel::SUBTYPE) {
-            true => MountOption::CUSTOM("subtype=millpond".to_owned()),
-            false => MountOption::Subtype("millpond".to_owned()),
-        },
+        MountOption::Subtype("millpond".to_owned()),
     ];
     config.mount_options.extend(options.flags.options());
     config.acl = if options.allow_other {
@@ -75,6 +70,9 @@ pub fn negotiate(config: &mut KernelConfig) {
             tracing::debug!(?flag, "the kernel lacks a FUSE capability");
         }
     }
+    // It changes the layout of `setxattr`. A connection keeps the layout that its first process
+    // chose, and processes of other releases take it over.
+    config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
     // The kernel may lower these values; any result works.
     let _ = config.set_max_write(MAX_REQUEST);
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);

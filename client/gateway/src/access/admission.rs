@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use hyper::header::{AUTHORIZATION, DATE, HOST, ORIGIN};
+use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
 use millpond_proto::MountPath;
@@ -14,11 +14,10 @@ use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 use subtle::ConstantTimeEq as _;
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
 
 use crate::access::cluster_keys::ClusterKeys;
 use crate::access::key_file::AccessKeys;
-use crate::access::rights::{Rights, denied};
+use crate::access::rights::Rights;
 use crate::error::other_error;
 use crate::objects::headers::header_text;
 
@@ -142,26 +141,16 @@ pub(super) fn unchecked_key() -> S3Error {
     S3Error::with_message(S3ErrorCode::ServiceUnavailable, message)
 }
 
-/// Makes the checks of a verified signature that S3 makes, and the S3 library does not.
-pub(crate) fn check_signed(query: &str, headers: &HeaderMap) -> S3Result<()> {
-    check_validity(query)?;
-    check_presigned_headers(query, headers)
-}
-
-/// Refuses a presigned URL that lasts for longer than [`MAX_VALIDITY`].
-fn check_validity(query: &str) -> S3Result<()> {
+/// Refuses a presigned URL of version 2 that lasts for longer than [`MAX_VALIDITY`].
+// The S3 library checks that only for version 4.
+pub(crate) fn check_validity(query: &str) -> S3Result<()> {
     for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
-        let limit = match &*name {
-            "X-Amz-Expires" => MAX_VALIDITY.whole_seconds(),
-            "Expires" => (OffsetDateTime::now_utc() + MAX_VALIDITY + CLOCK_SKEW).unix_timestamp(),
-            _ => continue,
-        };
-        if !value.parse().is_ok_and(|seconds: i64| seconds <= limit) {
-            let message = "A presigned URL lasts for at most seven days (604800 seconds).";
+        let latest = || (OffsetDateTime::now_utc() + MAX_VALIDITY + CLOCK_SKEW).unix_timestamp();
+        if name == "Expires" && !value.parse().is_ok_and(|end: i64| end <= latest()) {
             return Err(other_error(
                 StatusCode::BAD_REQUEST,
                 "AuthorizationQueryParametersError",
-                message,
+                "A presigned URL lasts for at most seven days (604800 seconds).",
             ));
         }
     }
@@ -179,35 +168,6 @@ fn token_in(value: &str) -> Option<String> {
         "bearer" => Some(token.to_owned()),
         "basic" => String::from_utf8(BASE64_STANDARD.decode(token).ok()?).ok(),
         _ => None,
-    }
-}
-
-/// Refuses `x-amz-` headers that the signature of a presigned URL does not cover.
-// The S3 library accepts them. With `x-amz-copy-source`, the holder of a URL for one upload could copy any object.
-fn check_presigned_headers(query: &str, headers: &HeaderMap) -> S3Result<()> {
-    let mut parameters = url::form_urlencoded::parse(query.as_bytes());
-    let Some((_, signed)) = parameters.find(|(name, _)| name == "X-Amz-SignedHeaders") else {
-        return Ok(());
-    };
-    let is_harmless = |name: &str| !name.starts_with("x-amz-") || name == "x-amz-content-sha256";
-    let mut names = headers.keys().map(|name| name.as_str());
-    match names.all(|name| is_harmless(name) || signed.split(';').any(|signed| signed == name)) {
-        true => Ok(()),
-        false => Err(denied(
-            "The request has x-amz- headers that are not signed.",
-        )),
-    }
-}
-
-/// Refuses an old request with a signature of version 2. The S3 library checks the time only for version 4.
-pub(crate) fn check_date_of_version_2(headers: &HeaderMap) -> S3Result<()> {
-    let date = header_text(headers, "x-amz-date").or_else(|| header_text(headers, DATE));
-    match date.and_then(|date| OffsetDateTime::parse(date, &Rfc2822).ok()) {
-        Some(date) if (OffsetDateTime::now_utc() - date).abs() <= CLOCK_SKEW => Ok(()),
-        Some(date) if date >= OffsetDateTime::UNIX_EPOCH => {
-            Err(S3ErrorCode::RequestTimeTooSkewed.into())
-        }
-        _ => Err(denied("A signed request needs a valid Date or x-amz-date.")),
     }
 }
 

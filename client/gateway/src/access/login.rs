@@ -15,7 +15,8 @@ const SECRET_KEY: &str = "x-secret-key";
 /// The parameters by which the S3 library recognises a presigned URL.
 const SIGNATURES: [&str; 2] = ["X-Amz-Signature=", "Signature="];
 
-/// The access key that a request has logged in with. It is among the request's extensions.
+/// The access key that a request has logged in with, or has proved to hold without the S3 library.
+/// It is among the request's extensions.
 #[derive(Debug, Clone)]
 pub(crate) struct Login(pub(crate) String);
 

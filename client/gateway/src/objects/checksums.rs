@@ -5,7 +5,8 @@ use base64::prelude::BASE64_STANDARD;
 use hyper::HeaderMap;
 use millpond_ufs::digest::ContentDigest;
 use s3s::checksum::ChecksumHasher;
-use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Md5, Sha1, Sha256};
+use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Md5, Sha1, Sha256, Sha512};
+use s3s::crypto::{XxHash3, XxHash64, XxHash128};
 use s3s::dto::{Checksum, ChecksumAlgorithm, ChecksumType};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
@@ -18,7 +19,8 @@ pub(crate) struct BodyChecksums {
     expected: Checksum,
     /// The header `Content-MD5`, decoded.
     expected_md5: Option<[u8; 16]>,
-    hasher: ChecksumHasher,
+    /// It takes kilobytes, and is moved through several futures.
+    hasher: Box<ChecksumHasher>,
     md5: Md5,
 }
 
@@ -26,7 +28,17 @@ pub(crate) struct BodyChecksums {
 macro_rules! checksums_of {
     ($input:expr) => {
         $crate::objects::checksums::BodyChecksums::new(
-            $crate::objects::checksums::copy_checksums!($input, s3s::dto::Checksum::default()),
+            $crate::objects::checksums::copy_checksums!(
+                $input,
+                s3s::dto::Checksum {
+                    checksum_md5: $input.checksum_md5.clone(),
+                    checksum_sha512: $input.checksum_sha512.clone(),
+                    checksum_xxhash3: $input.checksum_xxhash3.clone(),
+                    checksum_xxhash64: $input.checksum_xxhash64.clone(),
+                    checksum_xxhash128: $input.checksum_xxhash128.clone(),
+                    ..Default::default()
+                }
+            ),
             $input.checksum_algorithm.as_ref(),
             $input.content_md5.as_deref(),
         )
@@ -48,8 +60,11 @@ macro_rules! copy_checksums {
 
 pub(crate) use {checksums_of, copy_checksums};
 
-/// The algorithms that are supported.
+/// The algorithms whose checksums are kept with an object.
 pub(crate) const ALGORITHMS: [&str; 5] = ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256"];
+
+/// The algorithms whose checksums are verified in an upload, and then forgotten.
+const UNKEPT_ALGORITHMS: [&str; 5] = ["MD5", "SHA512", "XXHASH3", "XXHASH64", "XXHASH128"];
 
 /// The checksums of a body that arrived completely.
 #[derive(Debug, Clone)]
@@ -81,11 +96,14 @@ impl BodyChecksums {
         algorithm: Option<&ChecksumAlgorithm>,
         content_md5: Option<&str>,
     ) -> S3Result<Self> {
-        let algorithm = algorithm.map(|name| name.as_str().to_ascii_uppercase());
-        let algorithm = algorithm.as_deref();
-        if algorithm.is_some_and(|name| !ALGORITHMS.contains(&name)) {
-            return Err(not_implemented("this checksum algorithm"));
+        let name = algorithm.map(|name| name.as_str().to_ascii_uppercase());
+        if !name
+            .as_deref()
+            .is_some_and(|name| UNKEPT_ALGORITHMS.contains(&name))
+        {
+            require_kept(algorithm)?;
         }
+        let algorithm = name.as_deref();
         let needs = |value: &Option<String>, name| value.is_some() || algorithm == Some(name);
         let hasher = ChecksumHasher {
             crc32: needs(&expected.checksum_crc32, ChecksumAlgorithm::CRC32).then(Crc32::new),
@@ -94,6 +112,14 @@ impl BodyChecksums {
                 .then(Crc64Nvme::new),
             sha1: needs(&expected.checksum_sha1, ChecksumAlgorithm::SHA1).then(Sha1::new),
             sha256: needs(&expected.checksum_sha256, ChecksumAlgorithm::SHA256).then(Sha256::new),
+            md5: needs(&expected.checksum_md5, ChecksumAlgorithm::MD5).then(Md5::new),
+            sha512: needs(&expected.checksum_sha512, ChecksumAlgorithm::SHA512).then(Sha512::new),
+            xxhash3: needs(&expected.checksum_xxhash3, ChecksumAlgorithm::XXHASH3)
+                .then(XxHash3::new),
+            xxhash64: needs(&expected.checksum_xxhash64, ChecksumAlgorithm::XXHASH64)
+                .then(XxHash64::new),
+            xxhash128: needs(&expected.checksum_xxhash128, ChecksumAlgorithm::XXHASH128)
+                .then(XxHash128::new),
         };
         let expected_md5 = match content_md5 {
             Some(text) => Some(decode_md5(text).ok_or(S3ErrorCode::InvalidDigest)?),
@@ -102,7 +128,7 @@ impl BodyChecksums {
         Ok(Self {
             expected,
             expected_md5,
-            hasher,
+            hasher: Box::new(hasher),
             md5: Md5::new(),
         })
     }
@@ -120,7 +146,7 @@ impl BodyChecksums {
     pub(crate) fn verify(mut self, trailers: Option<&HeaderMap>) -> S3Result<VerifiedChecksums> {
         let trailer = |name: &str| header_text(trailers?, format!("x-amz-checksum-{name}"));
         let mut found = self.hasher.finalize();
-        let (expected, computed) = (fields(&mut self.expected), fields(&mut found));
+        let (expected, computed) = (all_fields(&mut self.expected), all_fields(&mut found));
         let is_equal = expected
             .zip(computed)
             .all(|((name, expected), (_, found))| {
@@ -139,21 +165,41 @@ impl BodyChecksums {
     }
 }
 
+/// Refuses an algorithm whose checksum cannot be kept with an object.
+pub(crate) fn require_kept(algorithm: Option<&ChecksumAlgorithm>) -> S3Result<()> {
+    match algorithm.map(|name| name.as_str().to_ascii_uppercase()) {
+        Some(name) if !ALGORITHMS.contains(&&*name) => {
+            Err(not_implemented("this checksum algorithm"))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Decodes the value of `Content-MD5`.
 fn decode_md5(text: &str) -> Option<[u8; 16]> {
     BASE64_STANDARD.decode(text).ok()?.try_into().ok()
 }
 
-/// Returns the field of each algorithm, with its name.
+/// Returns the field of each algorithm in [`ALGORITHMS`], with its name.
 pub(crate) fn fields(
     all: &mut Checksum,
 ) -> impl Iterator<Item = (&'static str, &mut Option<String>)> {
-    ALGORITHMS.into_iter().zip([
+    all_fields(all).take(ALGORITHMS.len())
+}
+
+/// Returns [`fields`], and then those of [`UNKEPT_ALGORITHMS`].
+fn all_fields(all: &mut Checksum) -> impl Iterator<Item = (&'static str, &mut Option<String>)> {
+    ALGORITHMS.into_iter().chain(UNKEPT_ALGORITHMS).zip([
         &mut all.checksum_crc32,
         &mut all.checksum_crc32c,
         &mut all.checksum_crc64nvme,
         &mut all.checksum_sha1,
         &mut all.checksum_sha256,
+        &mut all.checksum_md5,
+        &mut all.checksum_sha512,
+        &mut all.checksum_xxhash3,
+        &mut all.checksum_xxhash64,
+        &mut all.checksum_xxhash128,
     ])
 }
 

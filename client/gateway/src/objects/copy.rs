@@ -15,7 +15,7 @@ use s3s::dto::{Checksum, ChecksumAlgorithm};
 use crate::error::{read_error, s3_error};
 use crate::objects::body::ObjectBody;
 use crate::objects::changes::{NewObject, StoredObject, object_call};
-use crate::objects::checksums::{BodyChecksums, VerifiedChecksums};
+use crate::objects::checksums::{BodyChecksums, VerifiedChecksums, require_kept};
 use crate::objects::conditions::WriteCondition;
 use crate::objects::directories::NewPlace;
 use crate::objects::key_path::KeyPath;
@@ -150,6 +150,7 @@ pub(crate) async fn read_for_copy(
     found: &FoundObject,
     algorithm: Option<&ChecksumAlgorithm>,
 ) -> S3Result<(ObjectSource, VerifiedChecksums)> {
+    require_kept(algorithm)?;
     let mut checksums = BodyChecksums::new(Checksum::default(), algorithm, None)?;
     let Some(file) = &found.file else {
         let content = found.digest().unwrap_or_default().marker_content;

@@ -47,10 +47,7 @@ macro_rules! headers_of {
                     .and_then($crate::objects::headers::stored_encoding),
                 $input.content_language.clone(),
                 $input.content_type.clone(),
-                $input
-                    .expires
-                    .as_ref()
-                    .and_then($crate::objects::headers::http_date),
+                $input.expires.clone(),
             ],
             $input.metadata.clone().unwrap_or_default(),
             $input.tagging.as_deref().unwrap_or_default(),

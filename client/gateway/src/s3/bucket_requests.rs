@@ -71,6 +71,7 @@ pub(super) async fn list(
             ),
             name: Some(name),
             bucket_region: Some(REGION.to_owned()),
+            bucket_arn: None,
         }
     };
     Ok(dto::ListBucketsOutput {
@@ -126,6 +127,7 @@ pub(super) async fn create(
     refuse(has_locks, "object locks")?;
     let output = dto::CreateBucketOutput {
         location: Some(format!("/{}", input.bucket)),
+        bucket_arn: None,
     };
     // rclone and others try to create the bucket before they write to it.
     match scope.bucket(&input.bucket) {

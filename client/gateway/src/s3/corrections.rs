@@ -9,18 +9,14 @@ use crate::error::other_error;
 use crate::objects::headers::{header_text, set_header};
 
 /// The beginnings of messages of the S3 library, each with the code that S3 has for that mistake.
-const CODES: [(&str, S3ErrorCode); 6] = [
+const CODES: [(&str, S3ErrorCode); 5] = [
     ("Policy condition ", S3ErrorCode::AccessDenied),
     ("Bucket in form field", S3ErrorCode::AccessDenied),
     ("missing header: x-amz-date", S3ErrorCode::AccessDenied),
     ("invalid header: x-amz-date", S3ErrorCode::AccessDenied),
     (
-        "invalid header: authorization",
+        "invalid header: authorization</Message>",
         S3ErrorCode::InvalidArgument,
-    ),
-    (
-        "missing presigned url v4 fields",
-        S3ErrorCode::AuthorizationQueryParametersError,
     ),
 ];
 
@@ -43,13 +39,6 @@ pub(crate) fn correct(operation: &str, response: &mut HttpResponse) {
         correct_error(response, id);
     } else if response.headers().contains_key(CONTENT_RANGE) {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-    } else if operation == "GetObjectAttributes" {
-        // Only here an ETag has no quotes.
-        let document = document_of(response).replace("&quot;", "\"");
-        *response.body_mut() = document
-            .replace("<ETag>\"", "<ETag>")
-            .replace("\"</ETag>", "</ETag>")
-            .into();
     } else if operation == "PostObject"
         && let Some((url, etag)) =
             header_text(response.headers(), LOCATION).and_then(|url| url.rsplit_once("&etag="))
@@ -86,6 +75,16 @@ fn document_of(response: &HttpResponse) -> String {
     String::from_utf8_lossy(&response.body().bytes().unwrap_or_default()).into_owned()
 }
 
+/// Returns `text` with U+FFFD for the characters that XML cannot hold. For a response with one of
+/// them, the S3 library sends `InternalError`.
+pub(crate) fn xml_text(text: String) -> String {
+    let is_forbidden = |c: char| c < ' ' && !matches!(c, '\t' | '\n' | '\r');
+    match text.contains(is_forbidden) {
+        true => text.replace(is_forbidden, "\u{fffd}"),
+        false => text,
+    }
+}
+
 /// Reports whether the connection has to end after the response to `request`.
 // S3 answers `100 Continue` also for an empty body, and hyper does not. The AWS CLI then misreads the next response on this
 // connection, and waits for a minute.
@@ -98,7 +97,7 @@ pub(crate) fn spoils_connection(request: &Request<impl Body>) -> bool {
 
 /// Returns the answer of S3 for a body that could not be received.
 pub(crate) fn body_error(error: StdError) -> S3Error {
-    // The library's types of these errors are private.
+    // The cause may lie within other errors, whose texts end with its own.
     let text = error.to_string();
     if text.ends_with("SignatureMismatch") {
         return S3ErrorCode::SignatureDoesNotMatch.into();

@@ -17,6 +17,7 @@ use crate::objects::changes::{self, object_call};
 use crate::objects::conditions::DeleteCondition;
 use crate::objects::headers::header_text;
 use crate::objects::key_path::KeyPath;
+use crate::s3::corrections::xml_text;
 use crate::s3::unsupported::refuse;
 use crate::s3::versions;
 use crate::served::{ServedFiles, is_marker};
@@ -83,7 +84,7 @@ pub(crate) async fn delete_objects(
                 ))
                 .await
         };
-        (deleted.await, Some(object.key), object.version_id)
+        (deleted.await, Some(xml_text(object.key)), object.version_id)
     };
     let mut output = DeleteObjectsOutput::default();
     let mut outcomes = stream::iter(input.delete.objects)

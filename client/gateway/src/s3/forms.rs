@@ -1,22 +1,26 @@
-//! Prepares POST forms for the S3 library. It holds them in memory before it knows their rights, and knows neither
-//! `${filename}` nor the field `tagging`.
+//! Prepares POST forms for the S3 library. It holds them in memory before it knows their rights, knows `${filename}`
+//! only in the key, and does not know the field `tagging`.
+
+use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::Request;
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use mime_guess::Mime;
 use s3s::dto::{PostObjectInput, StreamingBlob, Tagging};
 use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize as _, Deserializer};
 use s3s::{Body, S3Error, S3ErrorCode, S3Request, S3Result};
 
+use super::form_end::end_after_file;
 use crate::access::login::Login;
 use crate::access::rights::denied;
 use crate::error::invalid;
 use crate::objects::headers::header_text;
 use crate::served::ServedFiles;
-use crate::server::request_body::{max_held, too_large};
+use crate::server::request_body::{RequestProgress, max_held, too_large};
 
 /// Bytes of a form in which its file must begin. S3 allows 20 KB.
 const HEAD: usize = 32 << 10;
@@ -37,8 +41,11 @@ pub(super) async fn prepare(served: &ServedFiles, request: &mut Request<Body>) -
     // Only the signature of a form may be days old, so the library must take the request for one.
     let kind =
         header_text(request.headers(), CONTENT_TYPE).and_then(|kind| kind.parse::<Mime>().ok());
-    if kind.is_none_or(|kind| kind.essence_str() != "multipart/form-data") {
-        return Err(S3ErrorCode::MalformedPOSTRequest.into());
+    let kind = kind
+        .filter(|kind| kind.essence_str() == "multipart/form-data")
+        .ok_or(S3ErrorCode::MalformedPOSTRequest)?;
+    if let Some(progress) = request.extensions().get::<Arc<RequestProgress>>() {
+        *progress.form_memory.lock() = Some(Vec::new());
     }
     let (mut body, mut head) = (std::mem::take(request.body_mut()).fuse(), Vec::new());
     while head.len() < HEAD
@@ -47,7 +54,7 @@ pub(super) async fn prepare(served: &ServedFiles, request: &mut Request<Body>) -
         head.extend_from_slice(&piece.map_err(|_| S3ErrorCode::IncompleteBody)?);
     }
     let mut head = expand_file_name(&head).unwrap_or(head);
-    let fields = fields(&head);
+    let (fields, _) = parse_fields(&head);
     let field = |name: &str| {
         fields
             .iter()
@@ -73,8 +80,25 @@ pub(super) async fn prepare(served: &ServedFiles, request: &mut Request<Body>) -
             head.splice(at..at, *b"x-ignore-");
         }
     }
-    let whole = stream::iter([Ok(Bytes::from(head))]).chain(body.map_err(std::io::Error::other));
-    *request.body_mut() = StreamingBlob::wrap(whole).into();
+    let file_at = parse_fields(&head).1;
+    let mut head = Bytes::from(head);
+    let before_file = file_at
+        .zip(kind.get_param("boundary"))
+        .map(|(at, boundary)| (head.split_to(at), boundary));
+    let rest = stream::iter([Ok(head)]).chain(body.map_err(io::Error::other));
+    let whole = match before_file {
+        Some((fields, boundary)) => {
+            let fields = String::from_utf8_lossy(&fields);
+            let (kind, form) = end_after_file(boundary.as_str(), &fields, rest);
+            let kind = kind.try_into().map_err(S3Error::internal_error)?;
+            request.headers_mut().insert(CONTENT_TYPE, kind);
+            StreamingBlob::wrap(form)
+        }
+        None => StreamingBlob::wrap(rest),
+    };
+    // The library would calculate the length of the file from it.
+    request.headers_mut().remove(CONTENT_LENGTH);
+    *request.body_mut() = whole.into();
     Ok(())
 }
 
@@ -93,11 +117,13 @@ struct FormField<'a> {
     value: &'a str,
 }
 
-/// Returns the fields before the file, from the beginning of a form.
-fn fields(head: &[u8]) -> Vec<FormField<'_>> {
+/// Returns the fields before the file, from the beginning of a form, and the offset of the file's
+/// content if it begins there.
+fn parse_fields(head: &[u8]) -> (Vec<FormField<'_>>, Option<usize>) {
     let text = head.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    let offset_of = |part: &str| part.as_ptr().addr() - head.as_ptr().addr();
     let boundary = text.trim_start().lines().next().unwrap_or("--");
-    let all = text.split(boundary).skip(1).map_while(|part| {
+    let parts = text.split(boundary).skip(1).map_while(|part| {
         let (headers, value) = part.split_once("\r\n\r\n")?;
         let name = headers
             .split_once("name=")?
@@ -105,14 +131,20 @@ fn fields(head: &[u8]) -> Vec<FormField<'_>> {
             .trim_start_matches('"')
             .split(['"', ';', '\r'])
             .next()?;
-        Some(FormField {
-            name,
-            name_at: name.as_ptr().addr() - head.as_ptr().addr(),
-            value: value.trim_end(),
-        })
+        Some((name, value))
     });
-    all.take_while(|field| !field.name.eq_ignore_ascii_case("file"))
-        .collect()
+    let mut fields = Vec::new();
+    for (name, value) in parts {
+        if name.eq_ignore_ascii_case("file") {
+            return (fields, Some(offset_of(value)));
+        }
+        fields.push(FormField {
+            name,
+            name_at: offset_of(name),
+            value: value.trim_end(),
+        });
+    }
+    (fields, None)
 }
 
 /// Refuses a policy that would let its holder write to every bucket.

@@ -7,6 +7,7 @@ use s3s::dto::{
     ListObjectsV2Output, Object,
 };
 
+use super::corrections::xml_text;
 use crate::error::{invalid, s3_error};
 use crate::listing::{Bookmarks, KeyListings, KeyPage, ListQuery, ListedItem};
 use crate::s3::acl::owner;
@@ -44,7 +45,7 @@ impl NameEncoding {
     /// Returns `name` in this form.
     pub(crate) fn encode(self, name: String) -> String {
         match self {
-            Self::Plain => name,
+            Self::Plain => xml_text(name),
             Self::Url => utf8_percent_encode(&name, ENCODED).to_string(),
         }
     }

@@ -19,6 +19,7 @@ use crate::error::{read_error, s3_error};
 use crate::objects::changes::object_call;
 use crate::objects::headers::checked_tags;
 use crate::objects::lookup;
+use crate::s3::corrections::xml_text;
 use crate::served::ServedFiles;
 use crate::server::web::WebOptions;
 
@@ -243,8 +244,8 @@ impl S3 for Gateway {
         );
         let tags: ObjectTags = object_call(fs, &path, call).await.map_err(read_error)?;
         let tag = |(key, value)| dto::Tag {
-            key: Some(key),
-            value: Some(value),
+            key: Some(xml_text(key)),
+            value: Some(xml_text(value)),
         };
         Ok(S3Response::new(dto::GetObjectTaggingOutput {
             tag_set: tags.into_iter().map(tag).collect(),

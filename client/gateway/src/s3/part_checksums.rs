@@ -9,7 +9,9 @@ use s3s::crypto::{Checksum as _, Md5};
 use s3s::dto::{Checksum, ChecksumAlgorithm, ChecksumType};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
-use crate::objects::checksums::{BodyChecksums, VerifiedChecksums, fields, first_of, only};
+use crate::objects::checksums::{
+    BodyChecksums, VerifiedChecksums, fields, first_of, only, require_kept,
+};
 
 /// The ETag and checksum of a part. They are kept in its label: `MD5` or `MD5.ALGORITHM.CHECKSUM`, in hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +77,7 @@ impl UploadChecksum {
         algorithm: Option<&ChecksumAlgorithm>,
         kind: Option<&ChecksumType>,
     ) -> S3Result<Self> {
-        BodyChecksums::new(Checksum::default(), algorithm, None)?;
+        require_kept(algorithm)?;
         let name = algorithm.map(|name| name.as_str().to_ascii_uppercase());
         let is_full = match kind {
             Some(kind) => kind.as_str() == ChecksumType::FULL_OBJECT,

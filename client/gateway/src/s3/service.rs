@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use hyper::header::AUTHORIZATION;
+use hyper::header::{AUTHORIZATION, HOST};
 use hyper::http::Extensions;
-use hyper::{Method, Request, StatusCode};
-use parking_lot::Mutex;
+use hyper::{Method, Request};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::config::{S3Config, StaticConfigProvider};
-use s3s::dto::{PostObjectInput, StreamingBlob};
+use s3s::dto::PostObjectInput;
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::validation::NameValidation;
 use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Request, S3Result};
@@ -18,8 +16,9 @@ use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Request, S3Result};
 use super::operations::Gateway;
 use super::write_requests::is_short_put;
 use super::{corrections, forms};
-use crate::access::admission::{CLOCK_SKEW, MAX_VALIDITY, check_date_of_version_2, check_signed};
+use crate::access::admission::{CLOCK_SKEW, MAX_VALIDITY, check_validity};
 use crate::access::login::Login;
+use crate::access::{signature, signature_v2};
 use crate::objects::headers::header_text;
 use crate::served::ServedFiles;
 use crate::server::request_body::RequestProgress;
@@ -31,85 +30,74 @@ pub(crate) struct S3Api {
     requests: S3Service,
     /// The library takes the age of a form for a wrong clock, so forms need other settings.
     forms: S3Service,
+    served: Arc<ServedFiles>,
     web: WebOptions,
 }
 
 impl S3Api {
     pub(crate) fn new(served: &Arc<ServedFiles>, web: &WebOptions) -> Self {
-        let service = |max_age: time::Duration| {
-            let mut limits = S3Config::default();
-            limits.presigned_url_max_skew_time_secs = max_age.whole_seconds() as u32;
-            limits.form_max_fields_size = forms::MAX_BUFFERED;
-            let mut s3 = S3ServiceBuilder::new(Gateway {
-                served: Arc::clone(served),
-                web: web.clone(),
-            });
-            s3.set_config(Arc::new(StaticConfigProvider::new(Arc::new(limits))));
-            s3.set_auth(served.admission.clone());
-            s3.set_access(FirstChecks(Arc::clone(served)));
-            s3.set_host(web.clone());
-            s3.set_validation(AnyName);
-            s3.build()
-        };
         Self {
-            requests: service(CLOCK_SKEW),
-            forms: service(MAX_VALIDITY),
+            requests: service(served, web, config(CLOCK_SKEW)),
+            forms: service(served, web, config(MAX_VALIDITY)),
+            served: Arc::clone(served),
             web: web.clone(),
         }
     }
 
     /// Answers a request that is no form.
-    pub(crate) async fn answer(&self, request: Request<Body>) -> S3Result<HttpResponse> {
-        if header_text(request.headers(), AUTHORIZATION)
-            .is_some_and(|value| value.starts_with("AWS "))
-        {
-            check_date_of_version_2(request.headers())?;
-            let is_bucket =
-                request.uri().path().rfind('/') == Some(0) && request.uri().path() != "/";
-            if is_bucket && !self.web.names_bucket(request.headers()) {
-                return Box::pin(self.answer_for_bucket(request)).await;
-            }
+    pub(crate) async fn answer(&self, mut request: Request<Body>) -> S3Result<HttpResponse> {
+        let bucket = header_text(request.headers(), HOST).and_then(|host| self.web.bucket_in(host));
+        let signer = signature_v2::verified_key(&self.served.admission, &request, bucket).await?;
+        if let Some(id) = signer {
+            request.extensions_mut().insert(Login(id));
         }
-        call(&self.requests, request).await
-    }
-
-    /// Answers a request for `/BUCKET` with a signature of version 2. Some clients sign that path, and boto3 `/BUCKET/`.
-    async fn answer_for_bucket(&self, request: Request<Body>) -> S3Result<HttpResponse> {
-        let (mut head, body) = request.into_parts();
-        // The library reads the body only after it has accepted the signature.
-        let unread = Arc::new(Mutex::new(Some(body)));
-        let shared = Arc::clone(&unread);
-        let lazy = stream::iter(std::iter::from_fn(move || shared.lock().take())).flatten();
-        let body = StreamingBlob::wrap(lazy.map_err(std::io::Error::other));
-        let first = call(
-            &self.requests,
-            Request::from_parts(head.clone(), body.into()),
-        )
-        .await?;
-        let Some(body) = unread.lock().take().filter(|_| {
-            first.status() == StatusCode::FORBIDDEN && operation_of(&head.extensions).is_empty()
-        }) else {
-            return Ok(first);
-        };
-        let with_slash = format!(
-            "{}/?{}",
-            head.uri.path(),
-            head.uri.query().unwrap_or_default()
-        );
-        head.uri = with_slash.parse().map_err(|_| S3ErrorCode::InvalidURI)?;
-        call(&self.requests, Request::from_parts(head, body)).await
+        let unsigned = signature::unsigned_headers(&request);
+        if unsigned.is_empty() {
+            return call(&self.requests, request).await;
+        }
+        // Proxies and simple clients add such headers. The library accepts only those that it is told.
+        let mut config = config(CLOCK_SKEW);
+        config.unsigned_amz_header_allowlist = unsigned;
+        call(&service(&self.served, &self.web, config), request).await
     }
 
     /// Answers a POST form.
-    pub(crate) async fn answer_form(
-        &self,
-        served: &ServedFiles,
-        mut request: Request<Body>,
-    ) -> S3Result<HttpResponse> {
-        forms::prepare(served, &mut request).await?;
-        let _memory = served.memory.bodies.take(forms::MAX_BUFFERED).await?;
+    pub(crate) async fn answer_form(&self, mut request: Request<Body>) -> S3Result<HttpResponse> {
+        forms::prepare(&self.served, &mut request).await?;
+        let _memory = self.served.memory.bodies.take(forms::MAX_BUFFERED).await?;
         call(&self.forms, request).await
     }
+}
+
+/// Returns the library's settings for signatures that are at most `max_age` old.
+fn config(max_age: time::Duration) -> S3Config {
+    let mut config = S3Config::default();
+    config.presigned_url_max_skew_time_secs = max_age.whole_seconds() as u32;
+    config.presigned_url_max_expires_secs = MAX_VALIDITY.whole_seconds() as u32;
+    // boto3 presigns with version 2 unless it is told otherwise.
+    config.enable_sig_v2 = true;
+    config.form_max_fields_size = forms::MAX_BUFFERED;
+    // `--staging-size` limits objects, and `--memory-limit` signed chunks.
+    config.put_object_max_size = None;
+    config.aws_chunked_stream_max_chunk_size = usize::MAX;
+    // S3 refuses a signed PUT without a length.
+    config.normalize_content_length = false;
+    // S3 ignores the parameter `x-id`.
+    config.operation_id_routing = false;
+    config
+}
+
+fn service(served: &Arc<ServedFiles>, web: &WebOptions, config: S3Config) -> S3Service {
+    let mut s3 = S3ServiceBuilder::new(Gateway {
+        served: Arc::clone(served),
+        web: web.clone(),
+    });
+    s3.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+    s3.set_auth(served.admission.clone());
+    s3.set_access(FirstChecks(Arc::clone(served)));
+    s3.set_host(web.clone());
+    s3.set_validation(AnyName);
+    s3.build()
 }
 
 async fn call(service: &S3Service, mut request: Request<Body>) -> S3Result<HttpResponse> {
@@ -155,7 +143,7 @@ impl S3Access for FirstChecks {
         let login = request.extensions_mut().get().map(|Login(id)| id.clone());
         let signer = request.credentials().map(|key| &*key.access_key);
         if signer.is_some() {
-            check_signed(request.uri().query().unwrap_or_default(), request.headers())?;
+            check_validity(request.uri().query().unwrap_or_default())?;
         }
         let scope = self
             .0

@@ -25,6 +25,7 @@ use crate::objects::read::ObjectRead;
 use crate::objects::source::ObjectSource;
 use crate::s3::unsupported::{check_new_object, refuse, refuse_keys};
 use crate::served::{RequestScope, ServedFiles};
+use crate::server::request_body::RequestProgress;
 
 /// Reports whether a request is a PUT whose body costs less to receive than a look at its bucket.
 pub(crate) fn is_short_put(method: &Method, headers: &HeaderMap) -> bool {
@@ -70,6 +71,10 @@ async fn receive_and_store(
         &served.memory.bodies,
     );
     let (object, checksums) = received.await?;
+    if let Some(progress) = request.extensions.get::<Arc<RequestProgress>>() {
+        // A form is staged now, and no longer in memory.
+        *progress.form_memory.lock() = None;
+    }
 
     let object = NewObject {
         digest: checksums.digest(object.size()),

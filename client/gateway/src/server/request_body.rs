@@ -44,6 +44,8 @@ pub(crate) struct RequestProgress {
     pub(crate) refusal: Mutex<Option<S3Error>>,
     /// Bytes of the body that are still in memory.
     held: AtomicUsize,
+    /// For a form: the memory of all its frames. The S3 library keeps copies of them.
+    pub(crate) form_memory: Mutex<Option<Vec<HeldMemory>>>,
 }
 
 /// A body whose frames take memory of a pool for as long as anybody keeps them. It goes on receiving
@@ -115,6 +117,10 @@ impl RequestBody {
             held if held > max_held(&self.memory) => return Err(too_large(&self.memory)),
             _ => Some(self.memory.try_take(bytes).ok_or_else(no_memory)?),
         };
+        if let Some(form_memory) = &mut *self.progress.form_memory.lock() {
+            form_memory.extend(memory);
+            return Ok(data);
+        }
         Ok(guarded(
             data,
             HeldFrame {

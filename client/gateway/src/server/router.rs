@@ -173,7 +173,7 @@ impl ApiRouter {
             return Ok(response.map(Body::http_body_unsync));
         }
         let answered = match posts(&request, "multipart/form-data") {
-            true => self.s3.answer_form(&self.served, request).boxed().await,
+            true => self.s3.answer_form(request).boxed().await,
             false => self.s3.answer(request).boxed().await,
         };
         let mut response = progress.refusal.lock().take().map_or(answered, Err)?;

@@ -75,6 +75,7 @@ def test_presigned_urls_and_forms(cluster: GatewayCluster, plain: str, tmp_path:
     upload = s3.generate_presigned_url("put_object", at)
     assert curl("-T", file, upload)[0] == 200
     assert curl("-XPUT", "-Hx-amz-copy-source: plain/other", upload)[0] == 403
+    assert curl("-XPUT", "-Hx-amz-copy-source: plain/other", "-HAuthorization: SignedHeaders=host", upload)[0] == 403
     assert curl(s3.generate_presigned_url("get_object", at)) == (200, "hello")
     for most, status in ((4, 400), (5, 204)):
         form = s3.generate_presigned_post(
@@ -85,6 +86,18 @@ def test_presigned_urls_and_forms(cluster: GatewayCluster, plain: str, tmp_path:
             == status
         )
     assert read(s3, plain, f"{signature}/f.txt") == b"hello"
+
+
+def test_version_2_in_a_header_needs_the_secret_and_the_time(
+    cluster: GatewayCluster, plain: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with refused("SignatureDoesNotMatch"):
+        keys(cluster.client(key=cluster.key + "x", signature_version="s3"), plain, "")
+    with refused("AccessDenied"):
+        cluster.client(key=cluster.new_key("--read-only"), signature_version="s3").put_object(Bucket=plain, Key="k")
+    monkeypatch.setattr("botocore.auth.HmacV1Auth._get_date", lambda _: "Sat, 21 Nov 2026 08:30:00 GMT")
+    with refused("RequestTimeTooSkewed"):
+        keys(cluster.client(signature_version="s3"), plain, "")
 
 
 def test_signed_chunks_are_verified_with_their_trailer(cluster: GatewayCluster, s3: Any, plain: str) -> None:

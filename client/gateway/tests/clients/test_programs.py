@@ -69,6 +69,14 @@ def test_s3cmd(cluster: GatewayCluster, bucket: str, tree: Path) -> None:
     assert "File size: 500" in run(*s3cmd, "info", f"s3://{bucket}/s3cmd/moved")
 
 
+def test_s3cmd_signs_with_version_2(cluster: GatewayCluster, s3: Any, plain: str, tree: Path) -> None:
+    address = cluster.gateway_address
+    s3cmd = ("s3cmd", "--no-ssl", f"--host={address}", f"--host-bucket={address}", "--max-retries=0", "--signature-v2")
+    run(*s3cmd, "put", tree / "a b+c", f"s3://{plain}/v2/")
+    assert "v2/a b+c" in run(*s3cmd, "ls", f"s3://{plain}/v2/")
+    assert s3.get_object(Bucket=plain, Key="v2/a b+c")["Body"].read() == (tree / "a b+c").read_bytes()
+
+
 def test_s3fs(cluster: GatewayCluster, s3: Any, plain: str, tree: Path, tmp_path: Path) -> None:
     require("s3fs")
     point = tmp_path / "mnt"

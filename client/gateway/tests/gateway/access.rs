@@ -143,8 +143,10 @@ async fn a_gateway_with_a_certificate_speaks_https() {
     roots
         .add(CertificateDer::from(made.cert.der().to_vec()))
         .unwrap();
-    millpond_process::init_crypto();
-    let config = rustls::ClientConfig::builder()
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
     let stream = TcpStream::connect(gateway.addr()).await.unwrap();

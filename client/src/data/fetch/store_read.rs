@@ -136,7 +136,7 @@ impl DataService {
         let pay = |credit: u64| credit.checked_sub(REPEAT_COST);
         let paid = self
             .repeat_credit
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, pay);
         let permitted = paid.is_ok();
         if permitted {
             self.cluster.metrics.hedges.inc();

@@ -108,7 +108,7 @@ impl Extent {
             let take = |fresh: u32| Some(fresh.saturating_sub(len));
             let fresh = self
                 .fresh
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
                 .unwrap_or_default();
             first = fresh.min(len);
         }

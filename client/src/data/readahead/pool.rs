@@ -43,7 +43,7 @@ impl Pool {
             return from_savings;
         }
         let take = |balance: u64| Some(balance.saturating_sub(lacking));
-        let before = self.balance.fetch_update(Relaxed, Relaxed, take);
+        let before = self.balance.try_update(Relaxed, Relaxed, take);
         from_savings + before.map_or(0, |before| before.min(lacking))
     }
 
@@ -61,14 +61,14 @@ impl Pool {
         let most = self.first_balance + MAX_SURPLUS;
         // A full pool is not written to, which would take its cache line from other threads.
         let add = |it: u64| (it < most && bytes > 0).then(|| it.saturating_add(bytes).min(most));
-        let _ = self.balance.fetch_update(Relaxed, Relaxed, add);
+        let _ = self.balance.try_update(Relaxed, Relaxed, add);
     }
 
     /// Returns the bytes that a guess would get now.
     pub(crate) fn balance(&self) -> u64 {
         let now = (Instant::now() - self.created).as_secs();
         let postpone = |due: u64| (due <= now).then(|| now + REFILL_INTERVAL.as_secs());
-        if (self.refill_at.fetch_update(Relaxed, Relaxed, postpone)).is_ok() {
+        if (self.refill_at.try_update(Relaxed, Relaxed, postpone)).is_ok() {
             self.balance.fetch_max(self.first_balance, Relaxed);
         }
         self.balance.load(Relaxed)

@@ -104,7 +104,7 @@ impl ReturnedNames {
 /// Compares names as if each ended in a slash. An object store's listing holds a file back until a
 /// directory of its name would have come.
 fn is_after(name: &str, other: &str) -> bool {
-    name.bytes().chain([b'/']).gt(other.bytes().chain([b'/']))
+    name.bytes().chain(*b"/").gt(other.bytes().chain(*b"/"))
 }
 
 fn is_up_to(name: &str, floor: Option<&str>) -> bool {

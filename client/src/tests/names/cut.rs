@@ -47,7 +47,7 @@ impl Cut {
         let left = |n: u32| n.checked_sub(1);
         let before = self
             .left
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, left);
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, left);
         match before {
             Ok(1) if self.takes_place => {
                 let _ = call.await;
@@ -81,7 +81,7 @@ impl Ufs for Cut {
         let left = |n: u32| n.checked_sub(1);
         let before = self
             .left
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, left);
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, left);
         match before {
             Ok(0 | 1) | Err(_) => stream::iter([Err(self.failed())]).boxed(),
             Ok(_) => self.inner.list(dir),

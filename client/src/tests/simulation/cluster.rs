@@ -14,7 +14,7 @@ use millpond_proto::wire::query::PathInMount;
 use millpond_proto::{BlockId, ClusterId, ClusterView, MemberState, NodeId};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use millpond_proto::{ErrorKind, MemberState};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
 use super::cluster::{CLIENTS, SimulatedCluster};

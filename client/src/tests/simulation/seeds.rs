@@ -9,7 +9,7 @@ use millpond_proto::timeouts::Timeouts;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::cluster::{CLIENTS, SimulatedCluster};
 use super::faults::{Fault, READER};

@@ -11,7 +11,7 @@ use millpond_ufs::UfsOp;
 use millpond_ufs::memory::{MemoryStore, RequestGate};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::network::{HostId, Network};

@@ -10,7 +10,7 @@ use millpond_net::simulated_host::SimulatedHost as _;
 use millpond_proto::ErrorKind;
 use millpond_ufs::RenameMode;
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tokio::time::sleep;
@@ -123,7 +123,7 @@ impl Program {
     pub(super) async fn keep_walking(self) {
         let metadata = &self.fs.services.metadata;
         let mount = self.fs.view().mounts.iter().next().unwrap().id;
-        for round in 0.. {
+        for round in 0..u64::MAX {
             sleep(Duration::from_millis(300)).await;
             for dir in 0..40 {
                 metadata

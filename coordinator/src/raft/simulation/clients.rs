@@ -6,7 +6,7 @@ use std::time::Duration;
 use millpond_proto::{BlockSize, ClusterId, ClusterView, Epoch, MemberState, MountPath, NodeId};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -95,7 +95,7 @@ struct SimulatedClient {
 impl SimulatedClient {
     /// Sends random requests until the task is stopped.
     async fn run(mut self) {
-        for count in 0.. {
+        for count in 0..=u64::MAX {
             // Only the first of these commands has an effect, whichever client sends it.
             let _ = self
                 .ask(ClusterOp::Bootstrap {

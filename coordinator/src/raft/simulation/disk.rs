@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rand::Rng;
-use redb::StorageBackend;
+use rand::RngExt;
+use redb::{BackendError, StorageBackend};
 
 /// The database file of one coordinator. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -57,7 +57,7 @@ impl SimulatedDisk {
     }
 
     /// Fails the power: open files become unusable, and some of the unsynced writes are lost.
-    pub(super) fn lose_power(&self, rng: &mut impl Rng) {
+    pub(super) fn lose_power(&self, rng: &mut impl RngExt) {
         let mut file = self.0.lock();
         let DiskContent {
             now,
@@ -95,16 +95,19 @@ pub(super) struct OpenDisk {
 
 impl OpenDisk {
     /// Runs `work` on the file, or fails if the power has failed since it was opened.
-    fn with<T>(&self, work: impl FnOnce(&mut DiskContent) -> io::Result<T>) -> io::Result<T> {
+    fn with<T>(
+        &self,
+        work: impl FnOnce(&mut DiskContent) -> io::Result<T>,
+    ) -> Result<T, BackendError> {
         let mut file = self.disk.0.lock();
         if file.failures != self.failures {
-            return Err(io::Error::other("the power has failed"));
+            return Err(io::Error::other("the power has failed").into());
         }
-        work(&mut file)
+        Ok(work(&mut file)?)
     }
 
     /// Applies a change that is not synced yet.
-    fn change(&self, change: DiskChange) -> io::Result<()> {
+    fn change(&self, change: DiskChange) -> Result<(), BackendError> {
         self.with(|file| {
             change.apply(&mut file.now);
             file.unsynced.push(change);
@@ -114,11 +117,11 @@ impl OpenDisk {
 }
 
 impl StorageBackend for OpenDisk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.with(|file| Ok(file.now.len() as u64))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.with(|file| {
             let at = offset as usize;
             let data = file.now.get(at..at + out.len());
@@ -127,11 +130,11 @@ impl StorageBackend for OpenDisk {
         })
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.change(DiskChange::Len(len as usize))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.with(|file| {
             for change in file.unsynced.drain(..) {
                 change.apply(&mut file.synced);
@@ -140,7 +143,7 @@ impl StorageBackend for OpenDisk {
         })
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.change(DiskChange::Write(offset as usize, data.to_vec()))
     }
 }

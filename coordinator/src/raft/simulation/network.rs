@@ -8,7 +8,7 @@ use millpond_proto::ErrorKind;
 use millpond_proto::wire::pb::{ConsensusKind, GroupKnowledge};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use crate::founding::{GroupSearch, Introduction};

@@ -10,7 +10,6 @@ use prometheus_client::metrics::MetricType::{self, Counter, Gauge};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-use crate::metrics::escape_label;
 use crate::service::CoordinatorContext;
 
 /// The end of a metric's name, its type, its description, and its value for a mount.
@@ -70,7 +69,7 @@ impl Collector for BacklogCollector {
             let name = format!("millpond_coordinator_write_back_{name}");
             let mut family = encoder.encode_descriptor(&name, help, None, kind)?;
             for backlog in &backlogs {
-                let labels = [("mount", escape_label(&backlog.mount))];
+                let labels = [("mount", backlog.mount.as_str())];
                 let series = family.encode_family(&labels)?;
                 match kind {
                     Counter => ConstCounter::new(value(backlog)).encode(series)?,

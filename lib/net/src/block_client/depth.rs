@@ -116,7 +116,7 @@ fn per_piece(fetched: &FetchedData, took: Duration) -> Option<u32> {
 
 fn shorten(shortest: &AtomicU32, sample: u32) {
     let shorter = |known| (known == 0 || sample < known).then_some(sample.max(1));
-    let _ = shortest.fetch_update(Ordering::Relaxed, Ordering::Relaxed, shorter);
+    let _ = shortest.try_update(Ordering::Relaxed, Ordering::Relaxed, shorter);
 }
 
 fn micros(time: Duration) -> u32 {

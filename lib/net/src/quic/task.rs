@@ -108,7 +108,7 @@ impl EndpointTask {
     fn notify(&self) {
         let woken = |state| (state != WAITING).then_some(WOKEN_WHILE_WORKING);
         let state = &self.state;
-        if (state.fetch_update(Ordering::AcqRel, Ordering::Acquire, woken)).is_err() {
+        if (state.try_update(Ordering::AcqRel, Ordering::Acquire, woken)).is_err() {
             self.waker.wake();
         }
     }

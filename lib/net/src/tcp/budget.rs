@@ -17,7 +17,7 @@ impl SocketShare {
     pub(crate) fn try_take() -> Option<Self> {
         let limit = descriptor_limit(usize::MAX).saturating_mul(2);
         let one_more = |open| (open < limit).then_some(open + 1);
-        let taken = OPEN.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
+        let taken = OPEN.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
         taken.is_ok().then(|| Self(()))
     }
 

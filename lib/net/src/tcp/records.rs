@@ -194,7 +194,7 @@ impl RecordSealer {
     pub(super) fn seal_file(&mut self, file: &File, offset: u64, most: usize) -> io::Result<usize> {
         let free = &mut self.buffer.borrow()[self.len..];
         let (mut places, mut left) = ([(); RECORDS].map(|()| IoSliceMut::new(&mut [])), most);
-        for (place, record) in places.iter_mut().zip(free.chunks_exact_mut(MAX_RECORD)) {
+        for (place, record) in places.iter_mut().zip(free.as_chunks_mut::<MAX_RECORD>().0) {
             let len = left.min(MAX_DATA);
             (*place, left) = (
                 IoSliceMut::new(&mut record[HEADER_LEN..][..len]),

@@ -24,7 +24,7 @@ pub(super) fn layers(
 /// Returns a table that sets the key at `path` to `text`; `None` if the key is unknown.
 fn nested(path: &[&str], text: &str, known: &Dict) -> Option<Dict> {
     let (first, rest) = path.split_first()?;
-    let value = match (known.get(*first), rest) {
+    let value = match (known.get(first), rest) {
         (Some(Value::Dict(_, below)), [free]) if below.is_empty() => {
             Dict::from([((*free).to_owned(), Value::from(text))]).into()
         }

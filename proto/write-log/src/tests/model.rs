@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::refusal::top;
@@ -137,7 +137,7 @@ impl World {
 
     fn begin_change(&mut self) -> Option<()> {
         let id = self.intents.len() as u64;
-        let [from, to] = PATHS.choose_multiple_array(&mut self.rng).unwrap();
+        let [from, to] = PATHS.sample_array(&mut self.rng).unwrap();
         let kind = self
             .rng
             .random_range(0..10 + 2 * u8::from(self.is_format_6));

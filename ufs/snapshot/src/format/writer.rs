@@ -90,7 +90,7 @@ impl<W: Write> SnapshotWriter<W> {
     fn end_page(&mut self) -> io::Result<()> {
         let frames = std::mem::take(&mut self.frames);
         if let Some(first) = frames.first() {
-            let bytes = postcard::to_stdvec(&frames).map_err(io::Error::other)?;
+            let bytes = postcard::to_vec(&frames).map_err(io::Error::other)?;
             self.begin_skippable(&bytes)?;
             let page = self.write_part(first.first.clone(), &bytes)?;
             self.root.pages.push(page);

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use millpond_proto::sizing::Limits;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 /// The concurrency limit of one mount, with the measurements that change it.

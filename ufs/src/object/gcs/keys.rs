@@ -118,11 +118,11 @@ impl Identity for GoogleIdentity {
                 Ok((GcpCredential { bearer }, Some(SystemTime::now() + LIFETIME)))
             }
             Self::User(key) => {
-                let mut user = AuthorizedUserCredentialProvider::new(OAuth2Credentials {
-                    client_id: field(key, "client_id")?,
-                    client_secret: field(key, "client_secret")?,
-                    refresh_token: field(key, "refresh_token")?,
-                });
+                let mut user = AuthorizedUserCredentialProvider::new(OAuth2Credentials::new(
+                    field(key, "client_id")?,
+                    field(key, "client_secret")?,
+                    field(key, "refresh_token")?,
+                ));
                 if let Some(uri) = key["token_uri"].as_str() {
                     user = user.with_token_uri(uri).map_err(CredentialError::denied)?;
                 }
@@ -165,10 +165,10 @@ pub(super) async fn provide(
 ) -> Issued<GcpCredential> {
     let found = provider.provide_credential(context).await;
     let found = found.map_err(|error| client.explain(error))?;
-    let token = found.and_then(|found| found.token);
+    let token = found.as_ref().and_then(Credential::token);
     let token = token.ok_or_else(|| client.explain("it has no token"))?;
-    let expiry = token.expires_at.map(|at| at.as_system_time());
-    let bearer = token.access_token;
+    let expiry = token.expires_at().map(|at| at.as_system_time());
+    let bearer = token.access_token().to_owned();
     Ok((GcpCredential { bearer }, expiry))
 }
 

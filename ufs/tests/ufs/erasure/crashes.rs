@@ -119,7 +119,7 @@ async fn kill_at_every_step(change: &str, (data, parity): (usize, usize), seed: 
         eprintln!("{change} with {data}+{parity}, seed {seed}, step {step}");
         let mut random = StdRng::seed_from_u64(seed << 32 | step);
         let disks = Disks::formatted(data, parity).await;
-        let victims = (0..data + parity).choose_multiple(&mut random, parity);
+        let victims = (0..data + parity).sample(&mut random, parity);
         prepare(&disks, change, &victims, &mut random).await;
         let is_acknowledged = run_child(&library, &disks, change, step);
         // Once the change was acknowledged or seen, the state before it must never return.

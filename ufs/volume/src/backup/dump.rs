@@ -80,7 +80,7 @@ pub(super) fn write(tx: &Transaction<'_>) -> Result<File> {
     };
     let mut out = begin().map_err(in_temporary_file)?;
     let mut put = |row: Row| {
-        let bytes = postcard::to_stdvec(&row).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(&row).map_err(io::Error::other)?;
         out.write_all(&(bytes.len() as u32).to_le_bytes())?;
         out.write_all(&bytes)
     };

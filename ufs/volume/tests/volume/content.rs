@@ -6,7 +6,7 @@ use millpond_proto::Refusal;
 use millpond_ufs::{Attributes, Condition, read_to_bytes};
 use millpond_volume::StoreOptions;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::support::{LONG, MIB, Rig, Server, assert_fails, identity, open, pattern, wait_for};
 

@@ -9,7 +9,7 @@ use millpond_ufs::object_call::{KeyBatch, KeyQuery, ObjectCall};
 use millpond_ufs::{AttributeChange, Attributes, Condition, RenameMode};
 use millpond_volume::StoreOptions;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::support::{Rig, Server, assert_fails, open};
 

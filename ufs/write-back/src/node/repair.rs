@@ -28,7 +28,7 @@ const SCRUB_PAUSE: Duration = Duration::from_secs(3);
 
 impl WriteBackNode {
     pub(super) async fn repair_shards(&self, log: &LogCopy) {
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             sleep(TICK).await;
             let mut failure = None;
             for (id, holder) in self.shards_of_others(log) {

@@ -55,7 +55,7 @@ impl Shipper {
 fn older_files<'a>(log: &'a WriteLog, record: &Record) -> Vec<&'a Arc<Record>> {
     let second = |it: &Record| {
         let is_file = it.content().is_some() && !it.is_upload_part();
-        Some(it.written_ms? / 1000).filter(|_| is_file && it.state != RecordState::Skipped)
+        (is_file && it.state != RecordState::Skipped).then_some(it.written_ms? / 1000)
     };
     let from = record.number.saturating_sub(LOOKBACK);
     let Some(own) = second(record).filter(|_| log.header().crowded <= from) else {

@@ -52,7 +52,7 @@ impl WriteBackUfs {
         WriteId::of_version(version).or_else(|| self.log.read(|log| {
             let record = log.latest(path).filter(|record| record.shards().is_some())?;
             let is_shipped = matches!(&record.state, RecordState::Shipped(Expected::Version(left)) if left == version);
-            Some(record.content()?.id).filter(|_| is_shipped)
+            is_shipped.then_some(record.content()?.id)
         }))
     }
 

@@ -305,7 +305,7 @@ impl ShardStore {
         let add = |used: u64| Some(used + bytes).filter(|used| *used <= self.limit);
         match self
             .used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add)
         {
             Ok(_) => Ok(bytes),
             Err(_) => Err(Failure::new(

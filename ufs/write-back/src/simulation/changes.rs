@@ -13,7 +13,7 @@ use millpond_proto::{ErrorKind, NodeId};
 use millpond_ufs::{AttributeChange, Attributes, Condition, RenameMode, Ufs, UfsError};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::store::{Entry, Tree, Trouble, read_entry, read_tree};
@@ -218,7 +218,7 @@ async fn play_steps(seed: u64, kind: StoreKind, steps: usize) -> Vec<String> {
         change_faults(&world, &mut rng, &mut dead).await;
         println!("{number}: {step:?}");
         let after = step.applied_to(before, number);
-        let [writer, reader] = hosts.choose_multiple_array(&mut rng).unwrap();
+        let [writer, reader] = hosts.sample_array(&mut rng).unwrap();
         if let Err(error) = step.make(&*writer, before, number).await {
             println!("failed: {error}");
             assert!(is_of_store(&error), "{error}");
@@ -234,10 +234,7 @@ async fn play_steps(seed: u64, kind: StoreKind, steps: usize) -> Vec<String> {
             let mut files = after.iter().filter(|(_, it)| **it != Entry::Directory);
             files.any(|(file, _)| below(file, path).is_some())
         };
-        for path in paths
-            .filter(|it| !is_below_file(it))
-            .choose_multiple(&mut rng, 2)
-        {
+        for path in paths.filter(|it| !is_below_file(it)).sample(&mut rng, 2) {
             check_read(&*reader, &after, path).await;
         }
         model.push(after);

@@ -9,7 +9,7 @@ use millpond_ufs::{Attributes, Condition, RenameMode, Ufs, UfsError};
 use millpond_write_log::{LogOp, WriteLog};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::store::{Entry, Tree, Trouble, read_tree};

@@ -18,7 +18,7 @@ use millpond_ufs::{
 };
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fuser::{Errno, FileHandle, INodeNo, ReplyLock};
+use fuser::{Errno, FileHandle, INodeNo, LockType, ReplyLock};
 use millpond_proto::{LockKind, LockRange};
 use tracing::Instrument;
 
@@ -22,9 +22,8 @@ pub(crate) struct LockRequest {
     pub(crate) owner: u64,
     /// The first and the last byte.
     pub(crate) bytes: (u64, u64),
-    /// `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
-    pub(crate) kind: i32,
-    /// The process that wants the lock.
+    pub(crate) kind: LockType,
+    /// The process that wants the lock, or 0 for a test.
     pub(crate) pid: u32,
     /// The thread that waits for the answer.
     pub(crate) tid: u32,
@@ -40,10 +39,9 @@ impl LockRequest {
             families: Families::FCNTL,
             range: LockRange::new(self.bytes.0, self.bytes.1).ok_or(Errno::EINVAL)?,
             kind: match self.kind {
-                libc::F_RDLCK => Some(LockKind::Shared),
-                libc::F_WRLCK => Some(LockKind::Exclusive),
-                libc::F_UNLCK => None,
-                _ => return Err(Errno::EINVAL),
+                LockType::Read => Some(LockKind::Shared),
+                LockType::Write => Some(LockKind::Exclusive),
+                LockType::Unlock => None,
             },
         })
     }
@@ -62,12 +60,12 @@ pub(in crate::adapter) fn getlk(mount: &Arc<MountState>, request: LockRequest, r
         match timer.count(found.await) {
             Ok(Some(lock)) => {
                 let kind = match lock.kind {
-                    LockKind::Shared => libc::F_RDLCK,
-                    LockKind::Exclusive => libc::F_WRLCK,
+                    LockKind::Shared => LockType::Read,
+                    LockKind::Exclusive => LockType::Write,
                 };
                 reply.locked(lock.range.first, lock.range.last, kind, lock.pid);
             }
-            Ok(None) => reply.locked(request.bytes.0, request.bytes.1, libc::F_UNLCK, 0),
+            Ok(None) => reply.locked(request.bytes.0, request.bytes.1, LockType::Unlock, 0),
             Err(errno) => reply.error(errno),
         }
     };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fuser::{Errno, INodeNo};
+use fuser::{Errno, INodeNo, OpenFlags};
 use millpond_client::{Attributes, ClientError, Draft, FileHandle, NewEntry, Writer};
 use millpond_proto::Refusal;
 
@@ -237,13 +237,13 @@ pub(in crate::adapter) async fn create(
     parent: ObjectIno,
     name: &str,
     attributes: Attributes,
-    (flags, clears_setid_bits): (i32, bool),
+    (flags, clears_setid_bits): (OpenFlags, bool),
     attempt: Attempt,
 ) -> Result<(KernelEntry, Duration, FuseFile), Errno> {
     let parent = parent.get();
     let path = mount.inodes.lock().child_path(parent, name);
     let path = path.ok_or(Errno::ESTALE)?;
-    let exclusive = attempt.is_exclusive(mount, &path, flags);
+    let exclusive = attempt.is_exclusive(mount, &path, flags.0);
     let began = Instant::now();
     let mut own_file = None;
     if exclusive && lock_scope::is_cluster_wide(mount, &path) {
@@ -272,7 +272,7 @@ pub(in crate::adapter) async fn create(
     mount.note_entry_change(parent);
     // The kernel takes every file that `create` opens for a new one, and does not truncate it
     // itself.
-    if flags & libc::O_TRUNC != 0 {
+    if flags.0 & libc::O_TRUNC != 0 {
         let emptied = writer.truncate(0).await;
         emptied.map_err(|error| log_failure("create", &error))?;
         if clears_setid_bits {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, INodeNo};
+use fuser::{Errno, INodeNo, OpenFlags};
 use millpond_client::{Attr, Attributes, FileKind, FileRef, NewEntry, Writer};
 use millpond_proto::Refusal;
 
@@ -74,12 +74,12 @@ pub(in crate::adapter) async fn create(
     mount: &Arc<MountState>,
     (parent, dir, name): (u64, &FileRef, &str),
     attributes: Attributes,
-    (flags, clears_setid_bits): (i32, bool),
+    (flags, clears_setid_bits): (OpenFlags, bool),
     attempt: Attempt,
 ) -> Result<(KernelEntry, Duration, FuseFile), Errno> {
     let failed = |error| log_failure("create", &error);
     let mark = mount.fs.change_mark();
-    let is_exclusive = flags & libc::O_EXCL != 0 && !attempt.is_repeated();
+    let is_exclusive = flags.0 & libc::O_EXCL != 0 && !attempt.is_repeated();
     let attributes = names::inherit(mount, (parent, dir), attributes, false)
         .await
         .map_err(failed)?;
@@ -115,7 +115,7 @@ pub(in crate::adapter) async fn create(
         if let Some(writer) = opened
             .writer
             .as_ref()
-            .filter(|_| !is_new && flags & libc::O_TRUNC != 0)
+            .filter(|_| !is_new && flags.0 & libc::O_TRUNC != 0)
         {
             writer.make_log();
             let mut emptied = writer.truncate(0).await;

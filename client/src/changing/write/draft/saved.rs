@@ -380,7 +380,7 @@ mod tests {
         let why = "a changed record needs a new format";
         let saved: SavedDraft<'_> = postcard::from_bytes(first).expect(why);
         assert!(saved.is_open && saved.change.mode == Some(6), "{why}");
-        assert_eq!(postcard::to_stdvec(&saved).unwrap(), first, "{why}");
+        assert_eq!(postcard::to_vec(&saved).unwrap(), first, "{why}");
         assert_eq!(SharedRecords::FORMAT, 1);
         // Release 0.7.0 has added the unanswered uploads and the size of a former file.
         let second = [first, &[1, 1, 8, 1, 5]].concat();

@@ -255,7 +255,7 @@ impl Model {
                 self.raise(Event::Removed, false);
             }
             Step::Takeover => {
-                let saved = postcard::to_stdvec(&self.life.save().unwrap_or_default()).unwrap();
+                let saved = postcard::to_vec(&self.life.save().unwrap_or_default()).unwrap();
                 self.life = Life::resume(postcard::from_bytes(&saved).unwrap(), true);
                 self.has_task = false;
                 // The new process holds a handle of its own, until it has opened those of the programs.
@@ -354,6 +354,6 @@ fn the_saved_format_is_unchanged() {
         ),
     ];
     for (life, bytes) in lives {
-        assert_eq!(postcard::to_stdvec(&life).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&life).unwrap(), bytes);
     }
 }

@@ -13,7 +13,7 @@ use millpond_names::{
 use millpond_proto::FileId;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::changing::write::draft::identity::UNKNOWN_VERSION;
 use crate::metadata::change_of;
