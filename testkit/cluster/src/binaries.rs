@@ -171,11 +171,11 @@ fn programs_in(dir: PathBuf) -> Result<Binaries> {
 }
 
 /// Returns the target directory and the profile's directory for the path of an executable like
-/// `target/debug/deps/test-0123`.
+/// `target/debug/build/package/0123/out/test-0123` or `target/debug/program`.
 fn target_layout(exe: &Path) -> Option<(&Path, &Path)> {
     let dir = exe.parent()?;
-    let profile = if dir.ends_with("deps") {
-        dir.parent()?
+    let profile = if dir.ends_with("out") {
+        dir.ancestors().nth(4)?
     } else {
         dir
     };
@@ -187,9 +187,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_lie_beside_the_deps_folder() {
-        let tests = target_layout(Path::new("/t/debug/deps/x-1")).unwrap();
-        assert_eq!(tests, (Path::new("/t"), Path::new("/t/debug")));
+    fn programs_lie_in_the_directory_of_the_profile() {
+        let test = std::env::current_exe().unwrap();
+        let (_, profile) = target_layout(&test).unwrap();
+        assert!(profile.join("build").is_dir(), "{}", profile.display());
         let program = target_layout(Path::new("/t/release/millpond-bench")).unwrap();
         assert_eq!(program, (Path::new("/t"), Path::new("/t/release")));
     }
