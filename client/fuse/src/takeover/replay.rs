@@ -142,3 +142,48 @@ const INIT: u32 = 26;
 
 /// Longest wait for the threads of a session to start.
 const START_LIMIT: Duration = Duration::from_secs(30);
+
+#[cfg(test)]
+mod tests {
+    use fuser::{Config, Filesystem, Request, SessionACL};
+
+    use super::*;
+
+    struct Negotiator;
+
+    impl Filesystem for Negotiator {
+        fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
+            session::negotiate(config);
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn requests_keep_the_layout_that_earlier_releases_chose() {
+        let longer_requests = InitFlags::FUSE_SETXATTR_EXT
+            | InitFlags::FUSE_SECURITY_CTX
+            | InitFlags::FUSE_CREATE_SUPP_GROUP;
+        let wanted = InitFlags::FUSE_ASYNC_READ | InitFlags::FUSE_INIT_EXT;
+        let offer = KernelOffer {
+            version: (7, 40),
+            capabilities: (longer_requests | wanted).bits(),
+        };
+        let (family, kind) = (AddressFamily::UNIX, SocketType::SEQPACKET);
+        let (kernel, other) =
+            rustix::net::socketpair(family, kind, SocketFlags::CLOEXEC, None).unwrap();
+        send(&kernel, INIT, &offer.body()).unwrap();
+        let _session =
+            Session::from_fd(Negotiator, other, SessionACL::Owner, Config::default()).unwrap();
+
+        // A `fuse_out_header` of four words, and a `fuse_init_out`.
+        let mut answer = [0; 80];
+        rustix::io::read(&kernel, &mut answer).unwrap();
+        let word = |at: usize| u64::from(u32::from_ne_bytes(answer.as_chunks().0[4 + at]));
+        let accepted = InitFlags::from_bits_retain(word(3) | word(8) << 32);
+        assert!(
+            accepted.contains(InitFlags::FUSE_ASYNC_READ),
+            "{accepted:?}"
+        );
+        assert!(!accepted.intersects(longer_requests), "{accepted:?}");
+    }
+}
