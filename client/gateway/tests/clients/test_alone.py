@@ -164,6 +164,9 @@ def test_presigned_requests_have_limits(alone: Alone, version: str) -> None:
     assert [curl(s3.generate_presigned_url("get_object", at, days * 86400))[0] for days in (7, 8)] == [200, 400]
     file.write_bytes(bytes(30 << 20))
     assert post(form, file) == 400
+    # Without a length, the form is refused when it has taken its share of the memory.
+    fields = [word for pair in form["fields"].items() for word in ("--form-string", "=".join(pair))]
+    assert "EntityTooLarge" in curl("-HTransfer-Encoding: chunked", *fields, f"-Ffile=@{file}", form["url"])[1]
     s3.delete_objects(Bucket="data", Delete={"Objects": [{"Key": "a"}]})
     assert "Contents" not in s3.list_objects(Bucket="data")
 

@@ -72,7 +72,7 @@ async fn control_characters_cause_no_internal_error() {
     let tags = cluster.get("/local/k", "tagging=", &[]).await;
     assert_eq!(tags.elements("Value"), ["\u{fffd}"]);
 
-    let keys = b"<Delete><Object><Key>a&#1;</Key></Object><Object><Key>k</Key></Object></Delete>";
+    let keys = b"<Delete><Object><Key>a\x01</Key></Object><Object><Key>k</Key></Object></Delete>";
     let deleted = client.request("POST", "/lake", "delete=", &[], keys).await;
     assert_eq!(deleted.elements("Key"), ["k", "a\u{fffd}"]);
     cluster.end().await;
