@@ -114,6 +114,12 @@ impl MetadataService {
         self.ask_and_cache(path, true).await?.0.attr_of(path)
     }
 
+    /// Asks for the normalized `path` although its answer is cached. A file also proves the directories above it.
+    pub(crate) async fn renew(self: &Arc<Self>, path: &str) -> Result<CachedAnswer, ClientError> {
+        let (known, asked) = self.ask_and_cache(path, true).await?;
+        Ok(self.to_answer(path, known, asked))
+    }
+
     /// Looks up the normalized `path`, in the cache or at the store.
     pub(crate) async fn find(self: &Arc<Self>, path: &str) -> Result<CachedAnswer, ClientError> {
         match self.cached_state(path) {

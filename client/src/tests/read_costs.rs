@@ -77,6 +77,7 @@ costs! {
     shuffled_shards: 273 GETs, 149 MiB, 5707 ms;
     headers_of_images_in_order: 400 GETs, 7 MiB, 432 ms;
     footers_in_order: 60 GETs, 4 MiB, 2040 ms;
+    footers_and_some_tables: 124 GETs, 38 MiB, 3393 ms;
     images_after_a_test_of_access: 200 GETs, 22 MiB, 346 ms;
     rows_after_a_shuffled_index: 60 GETs, 1 MiB, 1890 ms;
     images_beside_captions: 300 GETs, 33 MiB, 698 ms;

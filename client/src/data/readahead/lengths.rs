@@ -22,8 +22,8 @@ pub(crate) enum LengthKind {
     Elsewhere,
     /// All reads of a plan together, if they follow no order.
     AllReads,
-    /// The first byte of a file, for each handle: 1 if that has read it, and else 0.
-    FirstByte,
+    /// The first byte of a file, for each handle: 1 if that has left it out, and else 0.
+    SkippedStart,
 }
 
 /// The lengths of the latest streams that have ended, the oldest first.

@@ -256,7 +256,8 @@ impl Streams {
             stream.end = end;
             stream.may_skip = (stream.may_skip + follower.may_skip).min(MAX_SKIP);
             stream.requested = stream.requested.max(follower.requested);
-            stream.was_continued = true;
+            // Each read of a reader that goes backwards joins the last one.
+            stream.was_continued |= follower.was_continued;
         }
     }
 

@@ -80,7 +80,8 @@ impl HandleReadAhead {
             return;
         }
         let id = StreamId::next();
-        (file.record).note_end(LengthKind::FirstByte, id, self.has_read_first_byte.into());
+        let skipped = u64::from(!self.has_read_first_byte);
+        (file.record).note_end(LengthKind::SkippedStart, id, skipped);
         if let Some(len) = self.read_of_whole {
             (file.record).note_end(LengthKind::FileStart, id, length_in_file(len, file.size));
         }

@@ -35,9 +35,8 @@ const MAX_EARLY_RENEWALS: u32 = 4;
 
 /// Returns the bytes to fetch of a file of `size` bytes with this `record`: as many as were read of the last ones.
 pub(super) fn expected_len(record: &DirectoryRecord, size: u64) -> u64 {
-    let first_byte = |len| record.forecast(LengthKind::FirstByte, len);
-    // None of the last handles has read the start of its file, as with the footers of Parquet files.
-    if first_byte(1) != Forecast::Reaches(1) && first_byte(0) == Forecast::Reaches(0) {
+    // As with the footers of Parquet files.
+    if record.forecast(LengthKind::SkippedStart, 0) == Forecast::Reaches(1) {
         return 0;
     }
     let usual = match record.forecast(LengthKind::FileStart, 0) {
@@ -101,14 +100,14 @@ pub(super) async fn renew_lookups(service: &ReadService, paths: &[String]) {
 
 /// Keeps the answer about `path` valid for some lifetimes. Returns `None` once that is needless.
 async fn renew_before_expiry(service: &ReadService, path: &str) -> Option<()> {
-    for renewal in 0..MAX_EARLY_RENEWALS {
-        let valid = remaining_life(service, path)?;
-        if renewal > 0 && valid <= RENEWAL_LEAD {
-            break;
-        }
-        sleep(valid.saturating_sub(RENEWAL_LEAD)).await;
+    for _ in 0..MAX_EARLY_RENEWALS {
+        sleep(remaining_life(service, path)?.saturating_sub(RENEWAL_LEAD)).await;
         is_awaited(service, path, false).then_some(())?;
-        Box::pin(service.metadata.look_up_fresh(path)).await.ok()?;
+        Box::pin(service.metadata.renew(path)).await.ok()?;
+        // A node repeats its answer until that has expired.
+        if remaining_life(service, path)? <= RENEWAL_LEAD {
+            renew_after_expiry(service, path).await?;
+        }
     }
     Some(())
 }

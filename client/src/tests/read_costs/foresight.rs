@@ -133,8 +133,7 @@ async fn read_files(workers: usize, ranks: usize, dirs: usize, rng: &mut StdRng)
 }
 
 /// Has one worker take `pause` milliseconds for each file. Attributes expire after a second.
-async fn read_files_slowly(pause: u64, rng: &mut StdRng) {
-    let host = Host::start(&[]).await;
+async fn read_files_slowly(host: Host, pause: u64, rng: &mut StdRng) {
     let paths = files::data_set(&host.objects, "jpg", 3 * WARM_UP as u32, 20 * KIB);
     let waits = Waits::default();
     for path in &paths {
@@ -182,7 +181,8 @@ async fn a_loader_of_files_in_order_seldom_waits() {
 async fn a_slow_loader_of_files_in_order_seldom_waits() {
     let rng = &mut StdRng::seed_from_u64(0);
     for pause in [60, 100, 200, 400, 700] {
-        read_files_slowly(pause, rng).await;
+        read_files_slowly(Host::start(&[]).await, pause, rng).await;
+        read_files_slowly(Host::with_node(64 * MIB, "default").await, pause, rng).await;
     }
 }
 

@@ -169,6 +169,21 @@ pub(super) async fn footers_in_order(host: &Host) {
     }
 }
 
+/// Reads every twentieth file whole, and only the end of the others.
+pub(super) async fn footers_and_some_tables(host: &Host) {
+    let size = 4 * MIB;
+    let paths = files::data_set(&host.objects, "parquet", 100, size);
+    for (number, path) in paths.iter().enumerate() {
+        let start = if number % 20 == 19 {
+            0
+        } else {
+            size - 64 * KIB
+        };
+        let file = CachedFile::open(host, path).await;
+        file.read(start..size, MIB).await;
+    }
+}
+
 /// Opens each image twice, and reads it only the second time.
 pub(super) async fn images_after_a_test_of_access(host: &Host) {
     for path in files::data_set(&host.objects, "jpg", 200, 112 * KIB) {
