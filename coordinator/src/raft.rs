@@ -6,6 +6,7 @@
 //! | `log` | the votes and log entries in the database |
 //! | `state_machine` | the engine's state and its snapshots |
 //! | `network` | Raft messages to the other coordinators |
+//! | `wire` | the JSON of those messages, which all releases share |
 //! | `timer` | the moments of heartbeats and elections |
 //! | `contact` | checks that the others can call this coordinator, and that a leader is in touch |
 //! | `membership` | the members of the group, its leader, and changes of both |
@@ -16,10 +17,6 @@
 //!   machines loses no acknowledged change.
 //! - The log is cut after every [`SNAPSHOT_EVERY`] entries, so the file stays small however old the cluster is.
 //!   With long write-back logs it is cut less often.
-#![allow(
-    clippy::result_large_err,
-    reason = "openraft's StorageError is large and fixed by its traits"
-)]
 
 mod contact;
 mod db;
@@ -33,8 +30,8 @@ mod state_machine;
 #[cfg(test)]
 mod tests;
 mod timer;
+mod wire;
 
-use std::io::Cursor;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -44,12 +41,15 @@ use std::time::Duration;
 use millpond_proto::timeouts::Timeouts;
 use millpond_proto::wire::pb::ConsensusKind;
 use millpond_proto::{ClusterView, ErrorKind};
-use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, RaftError};
-use openraft::raft::ClientWriteResponse;
-use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
+use openraft::impls::ProgressResponder;
+use openraft::raft::{ClientWriteResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::type_config::alias::{LogIdOf, SnapshotOf, VoteOf};
+use openraft::{Config, Instant as _, ReadPolicy, SnapshotPolicy, StepDownPolicy};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::engine::write_back::WriteLogs;
@@ -67,6 +67,12 @@ openraft::declare_raft_types!(
     /// The type parameters of openraft: commands go into the log, and their results come back.
     pub(crate) RaftTypes: D = ClusterCommand, R = AppliedCommand
 );
+
+type Raft = openraft::Raft<RaftTypes, state_machine::ClusterStateMachine>;
+type LogId = LogIdOf<RaftTypes>;
+type Vote = VoteOf<RaftTypes>;
+/// The engine's state as JSON, with its place in the log.
+type Snapshot = SnapshotOf<RaftTypes, Vec<u8>>;
 
 /// Least number of log entries after which a new snapshot is made.
 pub const SNAPSHOT_EVERY: u64 = 256;
@@ -116,7 +122,7 @@ pub const NEWCOMER_IDS: Range<u64> = 500_000_000..1_000_000_000;
 pub struct Consensus {
     id: u64,
     pub(crate) timeouts: Timeouts,
-    raft: Raft<RaftTypes>,
+    raft: Raft,
     db: db::LogDatabase,
     published: watch::Receiver<PublishedState>,
     locks: watch::Receiver<Arc<LockRegistry>>,
@@ -126,6 +132,7 @@ pub struct Consensus {
     timer_task: AbortHandle,
     contact: Arc<contact::Contact>,
     contact_task: AbortHandle,
+    incoming_snapshot: parking_lot::Mutex<wire::IncomingSnapshot>,
     proposals: Semaphore,
     /// Locked while a command is written to this coordinator's log.
     appending: tokio::sync::Mutex<()>,
@@ -188,14 +195,11 @@ impl Consensus {
         let machine = state_machine::ClusterStateMachine::open(db.clone())
             .await
             .map_err(open)?;
-        // Before openraft starts, because it reads the vote only then.
-        let ended = log::require_reelection(&db, id).await;
-        ended.map_err(ConsensusError::start)?;
         let (published, locks) = (machine.published(), machine.locks());
         let write_logs = machine.write_logs();
         let log = log::LogStore::new(db.clone());
         let votes = log.votes();
-        let network = network::RaftClientFactory(Arc::clone(&transport));
+        let network = network::RaftClientFactory::new(Arc::clone(&transport));
         let raft = Raft::new(id, raft_config(timeouts)?, network, log, machine).await;
         let raft = raft.map_err(ConsensusError::start)?;
         let is_muted = Arc::default();
@@ -203,6 +207,7 @@ impl Consensus {
         let contact = Arc::new(contact::Contact::new(id, timeouts));
         let checking = Arc::clone(&contact).run(raft.metrics(), Arc::clone(&transport));
         let contact_task = tasks.spawn(async { match checking.await {} });
+        tasks.spawn(Arc::clone(&contact).follow_progress(raft.metrics()));
         let timer = timer::RaftTimer {
             id,
             raft: raft.clone(),
@@ -227,6 +232,7 @@ impl Consensus {
             timeouts,
             is_muted,
             appending: tokio::sync::Mutex::default(),
+            incoming_snapshot: parking_lot::Mutex::default(),
             proposals: Semaphore::new(MAX_PROPOSALS),
             has_founded: AtomicBool::new(false),
             timer,
@@ -253,15 +259,62 @@ impl Consensus {
         body: &[u8],
     ) -> Result<Vec<u8>, serde_json::Error> {
         match kind {
-            ConsensusKind::Append => answer_message(body, |m| self.raft.append_entries(m)).await,
-            ConsensusKind::Vote => answer_message(body, |m| self.raft.vote(m)).await,
-            ConsensusKind::Snapshot => {
-                answer_message(body, |m| self.raft.install_snapshot(m)).await
+            ConsensusKind::Append => {
+                let append = |entries| async move {
+                    let result = self.raft.append_entries(entries).await;
+                    result
+                        .map(wire::AppendAnswer::from)
+                        .map_err(wire::Refusal::stopped)
+                };
+                answer_message(body, append).await
             }
+            ConsensusKind::Vote => answer_message(body, |m| self.answer_candidate(m)).await,
+            ConsensusKind::Snapshot => answer_message(body, |m| self.receive_piece(m)).await,
             contact::CHECK => {
                 serde_json::to_vec(&self.contact.answer(&serde_json::from_slice(body)?))
             }
         }
+    }
+
+    /// Answers a request for a vote. A leader's lease holds off candidates only for the time of one answer.
+    // openraft has one lease for this and for the leader's right to accept commands, which must outlast slow syncs. To
+    // end it early is safe because no read relies on it: `catch_up` asks a majority each time.
+    async fn answer_candidate(
+        &self,
+        mut request: VoteRequest<RaftTypes>,
+    ) -> wire::Answer<VoteResponse<RaftTypes>> {
+        let lease = self.timeouts.raft_answer();
+        // `with_raft_state` would log an error if the candidate gives up first.
+        let (tell, silent_leader) = oneshot::channel();
+        let asked = self.raft.external_request(move |state| {
+            let heard = state.vote_last_modified();
+            let is_silent = heard.is_none_or(|heard| heard.elapsed() > lease);
+            let _ = tell.send(is_silent.then_some(*state.vote_ref()));
+        });
+        asked.await.map_err(wire::Refusal::stopped)?;
+        request.leadership_transfer_from = silent_leader.await.map_err(wire::Refusal::stopped)?;
+        self.raft
+            .vote(request)
+            .await
+            .map_err(wire::Refusal::stopped)
+    }
+
+    /// Keeps a piece of a snapshot, and installs the snapshot after the last one.
+    async fn receive_piece(
+        &self,
+        piece: wire::SnapshotPiece,
+    ) -> wire::Answer<SnapshotResponse<RaftTypes>> {
+        let leader = piece.vote;
+        let own = self.raft.metrics().borrow_watched().vote;
+        // A replaced leader must not disturb the transfer of the present one.
+        if own > leader {
+            return Ok(SnapshotResponse::new(own));
+        }
+        let Some(snapshot) = self.incoming_snapshot.lock().add(piece)? else {
+            return Ok(SnapshotResponse::new(own));
+        };
+        let installed = self.raft.install_full_snapshot(leader, snapshot).await;
+        installed.map_err(wire::Refusal::stopped)
     }
 
     /// Commits `command` to the disks of a majority, applies it, and returns its result.
@@ -291,6 +344,10 @@ impl Consensus {
                 let leader = to.leader_node.map(|n| n.addr);
                 Err(CommitError::NotLeader { leader })
             }
+            // Another coordinator may have the entry, and commit it.
+            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
+                Err(CommitError::Timeout)
+            }
             Err(error) => Err(CommitError::Failed(error.to_string())),
         }
     }
@@ -306,9 +363,10 @@ impl Consensus {
         &self,
         command: ClusterCommand,
         turn: tokio::sync::MutexGuard<'_, ()>,
-    ) -> Result<ClientWriteResponse<RaftTypes>, RaftError<u64, ClientWriteError<u64, BasicNode>>>
+    ) -> Result<ClientWriteResponse<RaftTypes>, RaftError<RaftTypes, ClientWriteError<RaftTypes>>>
     {
-        let result = self.raft.client_write_ff(command).await?;
+        let (responder, result) = ProgressResponder::complete_only();
+        self.raft.client_write_ff(command, Some(responder)).await?;
         self.raft.with_raft_state(|_| ()).await?;
         drop(turn);
         let result = result.await.map_err(|_| Fatal::Stopped)?;
@@ -321,30 +379,17 @@ impl Consensus {
     /// # Errors
     /// [`CommitError`] when it does not lead, or no majority answers.
     pub async fn catch_up(&self) -> Result<(), CommitError> {
-        let confirmed = async {
-            loop {
-                match self.raft.ensure_linearizable().await {
-                    Ok(_) => return Ok(()),
-                    // Busy followers can miss one round.
-                    Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))
-                        if self.is_leader() =>
-                    {
-                        tokio::time::sleep(timer::TICK).await;
-                    }
-                    Err(RaftError::APIError(refusal)) => {
-                        let leader = match refusal {
-                            CheckIsLeaderError::ForwardToLeader(to) => to.leader_node,
-                            CheckIsLeaderError::QuorumNotEnough(_) => None,
-                        };
-                        let leader = leader.map(|node| node.addr);
-                        return Err(CommitError::NotLeader { leader });
-                    }
-                    Err(error) => return Err(CommitError::Failed(error.to_string())),
-                }
-            }
-        };
+        let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         let confirmed = tokio::time::timeout(self.proposal_deadline(), confirmed).await;
-        confirmed.map_err(|_| CommitError::Timeout)?
+        let leader = match confirmed.map_err(|_| CommitError::Timeout)? {
+            Ok(_) => return Ok(()),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => to.leader_node,
+            // openraft has waited for the longest silence after which a leader still counts as one.
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => None,
+            Err(RaftError::Fatal(error)) => return Err(CommitError::Failed(error.to_string())),
+        };
+        let leader = leader.map(|node| node.addr);
+        Err(CommitError::NotLeader { leader })
     }
 
     /// Records that this process has founded the cluster.
@@ -389,7 +434,7 @@ impl Consensus {
     /// Returns the index of the last applied log entry.
     pub fn last_applied_index(&self) -> u64 {
         let metrics = self.raft.metrics();
-        let applied = metrics.borrow().last_applied;
+        let applied = metrics.borrow_watched().last_applied;
         applied.map_or(0, |id| id.index)
     }
 
@@ -397,7 +442,7 @@ impl Consensus {
     /// should end then, so that a supervisor restarts it.
     pub async fn failed(&self) -> String {
         let mut metrics = self.raft.metrics();
-        let failed = metrics.wait_for(|m| m.running_state.is_err()).await;
+        let failed = metrics.wait_until(|m| m.running_state.is_err()).await;
         match failed {
             Ok(metrics) => match &metrics.running_state {
                 Err(fatal) => fatal.to_string(),
@@ -420,12 +465,12 @@ impl Consensus {
 }
 
 /// Has snapshots made at intervals that follow the size of the state, until the consensus stops.
-async fn make_snapshots(raft: Raft<RaftTypes>, logs: watch::Receiver<WriteLogs>) {
+async fn make_snapshots(raft: Raft, logs: watch::Receiver<WriteLogs>) {
     let mut metrics = raft.metrics();
     let mut last = 0;
     while metrics.changed().await.is_ok() {
         let [applied, stored] = {
-            let now = metrics.borrow();
+            let now = metrics.borrow_watched();
             [now.last_applied, now.snapshot].map(|id| id.map_or(0, |id| id.index))
         };
         let records: usize = logs.borrow().values().map(|log| log.records().len()).sum();
@@ -494,15 +539,22 @@ fn raft_config(timeouts: Timeouts) -> Result<Arc<Config>, ConsensusError> {
     let config = Config {
         cluster_name: "millpond".to_owned(),
         // `timer` decides. The three times, which must ascend, then only limit the wait for the answer
-        // to entries, that for a vote, and the refusal of candidates after a heartbeat.
+        // to entries, that for a vote, and the time for which a leader works without a majority's answer.
         enable_heartbeat: false,
         enable_elect: false,
         heartbeat_interval: answer_ms,
         election_timeout_min: answer_ms + 1,
-        election_timeout_max: answer_ms + 2,
+        election_timeout_max: contact::longest_silence(timeouts).as_millis() as u64,
+        // A restarted leader would stand at once, and could depose its successor.
+        enable_leader_restore: Some(false),
+        // A leader that has removed itself works until the others stand for election.
+        removed_leader_step_down: StepDownPolicy::After(answer_ms),
+        // An entry is sent on before the next one is synced.
+        broadcast_submitted_on_append: Some(true),
+        // The pause after a refused connection does not grow.
+        backoff: Some("500ms 500ms 500ms".to_owned()),
         // The last piece is answered when the whole snapshot is decoded and on disk.
         install_snapshot_timeout: 20_000,
-        snapshot_max_chunk_size: BYTES_PER_MESSAGE as u64,
         max_payload_entries: ENTRIES_PER_MESSAGE,
         // `make_snapshots` decides.
         snapshot_policy: SnapshotPolicy::Never,
@@ -553,7 +605,7 @@ pub enum CommitError {
         /// Their number.
         limit: usize,
     },
-    /// The commit took too long. It may still happen.
+    /// The commit took too long, or its leader was replaced meanwhile. It may still happen.
     #[error("the change was not committed in time; it may still take effect")]
     Timeout,
     /// Another coordinator leads.

@@ -52,6 +52,13 @@ pub struct ClusterCommand {
     pub origin: Option<CommandOrigin>,
 }
 
+/// Shows nothing of the change, which may hold credentials. The consensus needs this for its log lines.
+impl fmt::Display for ClusterCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "command of format {}", self.format)
+    }
+}
+
 impl ClusterCommand {
     /// Wraps `op` with the earliest format that has it, so that earlier releases can read as many commands as possible.
     pub fn new(op: ClusterOp) -> Self {

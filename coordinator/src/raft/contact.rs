@@ -13,7 +13,9 @@ use std::time::Duration;
 use millpond_proto::ErrorKind;
 use millpond_proto::timeouts::Timeouts;
 use millpond_proto::wire::pb::ConsensusKind;
-use openraft::{BasicNode, RaftMetrics};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{Instant as _, RaftMetrics};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -21,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::timer::TICK;
-use super::{PeerError, RaftTransport};
+use super::{PeerError, RaftTransport, RaftTypes};
 
 /// The kind of a check. Releases before 0.8.0 refuse it as `Invalid`, which still shows that they
 /// can be called.
@@ -33,6 +35,12 @@ const CHECK_INTERVAL: Duration = TICK.saturating_mul(2);
 /// Number of answers in a row that make a complaint. A single one may be about the time before a
 /// restart or a pause of this process.
 const ANSWERS_PER_COMPLAINT: u32 = 2;
+
+/// Returns the time after which a confirmation or a leader's heartbeat no longer counts. Its answer
+/// and the next one may each wait for a sync on both sides.
+pub(super) fn longest_silence(timeouts: Timeouts) -> Duration {
+    3 * timeouts.election()
+}
 
 /// The reason why a coordinator must leave its callers to the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -75,7 +83,7 @@ struct ContactState {
     voters: BTreeMap<u64, Voter>,
     /// True if this coordinator votes too.
     votes: bool,
-    /// The time at which openraft last answered the timer.
+    /// The time at which openraft last published its metrics.
     progress: Instant,
     /// The time at which a leader was last heard, or this coordinator counted as one.
     leader_heard: Instant,
@@ -111,15 +119,32 @@ impl Contact {
         }
     }
 
-    /// Returns the time after which a confirmation or a leader's heartbeat no longer counts. Its
-    /// answer and the next one may each wait for a sync on both sides.
+    /// Returns the [`longest_silence`] of this coordinator.
     pub(super) fn longest_silence(&self) -> Duration {
-        3 * self.timeouts.election()
+        longest_silence(self.timeouts)
     }
 
-    /// Records that openraft is not waiting for the disk, so that its metrics are current.
-    pub(super) fn record_progress(&self) {
-        self.state.lock().progress = Instant::now();
+    /// Records each time at which openraft publishes its metrics, until it stops. The timer makes
+    /// it do so at every tick, unless it waits for the disk.
+    pub(super) async fn follow_progress(
+        self: Arc<Self>,
+        mut metrics: WatchReceiverOf<RaftTypes, RaftMetrics<RaftTypes>>,
+    ) {
+        while metrics.changed().await.is_ok() {
+            self.state.lock().progress = Instant::now();
+        }
+    }
+
+    /// Returns the age that a majority's last confirmation of this leader had when `metrics` were
+    /// published. Later ones wait in openraft's queue while it syncs.
+    pub(super) fn confirmation_age(&self, metrics: &RaftMetrics<RaftTypes>) -> Option<Duration> {
+        // A single voter is its own majority, and hears from nobody.
+        if metrics.membership_config.voter_ids().count() == 1 {
+            return Some(Duration::ZERO);
+        }
+        // Counted from when the last answered message was sent.
+        let age = metrics.last_quorum_acked?.elapsed();
+        Some(age.saturating_sub(self.state.lock().progress.elapsed()))
     }
 
     /// Records a message of a leader, or a time at which this coordinator counted as one.
@@ -180,7 +205,7 @@ impl Contact {
     /// Checks the other voters for ever. One that is silent does not delay the checks of the others.
     pub(super) async fn run(
         self: Arc<Self>,
-        metrics: watch::Receiver<RaftMetrics<u64, BasicNode>>,
+        metrics: WatchReceiverOf<RaftTypes, RaftMetrics<RaftTypes>>,
         transport: Arc<dyn RaftTransport>,
     ) -> Infallible {
         let mut checks = JoinSet::new();
@@ -189,7 +214,7 @@ impl Contact {
             while let Some(Ok(id)) = checks.try_join_next() {
                 awaited.remove(&id);
             }
-            let voters = self.update_voters(&metrics.borrow());
+            let voters = self.update_voters(&metrics.borrow_watched());
             for (id, addr) in voters {
                 if awaited.insert(id) {
                     checks.spawn(Arc::clone(&self).check(id, addr, Arc::clone(&transport)));
@@ -203,8 +228,8 @@ impl Contact {
     }
 
     /// Adopts the membership in `metrics`. Returns the addresses of the other voters.
-    fn update_voters(&self, metrics: &RaftMetrics<u64, BasicNode>) -> BTreeMap<u64, String> {
-        let group = metrics.membership_config.membership();
+    fn update_voters(&self, metrics: &RaftMetrics<RaftTypes>) -> BTreeMap<u64, String> {
+        let group = &metrics.membership_config;
         let addr_of = |id| Some((id, group.get_node(&id)?.addr.clone()));
         let mut addrs: BTreeMap<u64, String> = group.voter_ids().filter_map(addr_of).collect();
         let mut state = self.state.lock();

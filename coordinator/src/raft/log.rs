@@ -1,18 +1,17 @@
 //! Votes and log entries in the database. They are on disk before they count.
 
 use std::fmt::Debug;
+use std::io;
 use std::ops::RangeBounds;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{
-    Entry, LogId, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError, Vote,
-};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::type_config::alias::EntryOf;
+use openraft::{LogState, OptionalSend, RaftLogReader};
 use redb::ReadableTable as _;
 use tokio::sync::watch;
 
-use super::BYTES_PER_MESSAGE;
-use super::RaftTypes;
 use super::db::{DbError, LOG, LogDatabase, META};
+use super::{BYTES_PER_MESSAGE, LogId, RaftTypes, Vote};
 use crate::secret::Sealer;
 
 /// Key of the stored vote.
@@ -26,22 +25,20 @@ const PURGED: &str = "purged";
 #[derive(Clone)]
 pub(super) struct LogStore {
     db: LogDatabase,
-    latest_vote: watch::Sender<Vote<u64>>,
+    latest_vote: watch::Sender<Vote>,
 }
 
 impl LogStore {
     pub(super) fn new(db: LogDatabase) -> Self {
-        let latest_vote = watch::Sender::default();
+        let latest_vote = watch::Sender::new(Vote::new(0, 0));
         Self { db, latest_vote }
     }
 
     /// Subscribes to the votes that openraft adopts. Each appears before it is on disk.
-    pub(super) fn votes(&self) -> watch::Receiver<Vote<u64>> {
+    pub(super) fn votes(&self) -> watch::Receiver<Vote> {
         self.latest_vote.subscribe()
     }
 }
-
-type LogResult<T> = Result<T, StorageError<u64>>;
 
 /// Reports whether this coordinator ever voted or wrote a log entry.
 pub(super) async fn has_history(db: &LogDatabase) -> Result<bool, DbError> {
@@ -52,36 +49,11 @@ pub(super) async fn has_history(db: &LogDatabase) -> Result<bool, DbError> {
     .await
 }
 
-/// Makes the coordinator `id` stand for election before it leads again. openraft would let it continue to lead after a
-/// restart, and answer reads from the entries that the disk shows as committed. That mark is written lazily, so the
-/// last acknowledged changes could be missing from the answers.
-pub(super) async fn require_reelection(db: &LogDatabase, id: u64) -> Result<(), DbError> {
-    let Some(mut vote) = db.read_value::<Vote<u64>>(VOTE).await? else {
-        return Ok(());
-    };
-    if !vote.committed || vote.leader_id.node_id != id {
-        return Ok(());
-    }
-    vote.committed = false;
-    let sealer = db.sealer();
-    db.write(move |tx| sealer.put_value(tx, VOTE, &vote)).await
-}
-
-/// Wraps an error for openraft: reading the log failed.
-fn read_error(error: DbError) -> StorageError<u64> {
-    StorageIOError::read_logs(openraft::AnyError::new(&error)).into()
-}
-
-/// Wraps an error for openraft: writing the log failed.
-fn write_error(error: DbError) -> StorageError<u64> {
-    StorageIOError::write_logs(openraft::AnyError::new(&error)).into()
-}
-
 impl RaftLogReader<RaftTypes> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> LogResult<Vec<Entry<RaftTypes>>> {
+    ) -> io::Result<Vec<EntryOf<RaftTypes>>> {
         self.read_entries(range, usize::MAX).await
     }
 
@@ -89,8 +61,12 @@ impl RaftLogReader<RaftTypes> for LogStore {
         &mut self,
         start: u64,
         end: u64,
-    ) -> LogResult<Vec<Entry<RaftTypes>>> {
+    ) -> io::Result<Vec<EntryOf<RaftTypes>>> {
         self.read_entries(start..end, BYTES_PER_MESSAGE).await
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        self.db.read_value(VOTE).await.map_err(io::Error::other)
     }
 }
 
@@ -100,7 +76,7 @@ impl LogStore {
         &self,
         range: impl RangeBounds<u64>,
         max_bytes: usize,
-    ) -> LogResult<Vec<Entry<RaftTypes>>> {
+    ) -> io::Result<Vec<EntryOf<RaftTypes>>> {
         let range = (range.start_bound().cloned(), range.end_bound().cloned());
         let sealer = self.db.sealer();
         let entries = self.db.read(move |tx| {
@@ -116,19 +92,19 @@ impl LogStore {
             }
             Ok(entries)
         });
-        entries.await.map_err(read_error)
+        entries.await.map_err(io::Error::other)
     }
 }
 
 /// Opens and decodes the log entry `index`.
-fn decode_entry(sealer: &Sealer, index: u64, bytes: &[u8]) -> Result<Entry<RaftTypes>, DbError> {
+fn decode_entry(sealer: &Sealer, index: u64, bytes: &[u8]) -> Result<EntryOf<RaftTypes>, DbError> {
     sealer.decode(&format!("log entry {index}"), bytes)
 }
 
 impl RaftLogStorage<RaftTypes> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> LogResult<LogState<RaftTypes>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<RaftTypes>> {
         let sealer = self.db.sealer();
         let state = self.db.read(move |tx| {
             let meta = tx.open_table(META)?;
@@ -147,14 +123,14 @@ impl RaftLogStorage<RaftTypes> for LogStore {
                 last_log_id: last.map(|e| e.log_id).or(last_purged_log_id),
             })
         });
-        state.await.map_err(read_error)
+        state.await.map_err(io::Error::other)
     }
 
     async fn get_log_reader(&mut self) -> Self {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> LogResult<()> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.latest_vote.send_replace(*vote);
         let (vote, sealer) = (*vote, self.db.sealer());
         let put = move |tx: &redb::WriteTransaction| sealer.put_value(tx, VOTE, &vote);
@@ -164,33 +140,28 @@ impl RaftLogStorage<RaftTypes> for LogStore {
             Some(given) if given.leader_id == vote.leader_id => self.db.write_lazily(put).await,
             _ => self.db.write(put).await,
         };
-        saved.map_err(|e| StorageIOError::write_vote(openraft::AnyError::new(&e)).into())
-    }
-
-    async fn read_vote(&mut self) -> LogResult<Option<Vote<u64>>> {
-        let vote = self.db.read_value(VOTE).await;
-        vote.map_err(|e| StorageIOError::read_vote(openraft::AnyError::new(&e)).into())
+        saved.map_err(io::Error::other)
     }
 
     /// Stores the index up to which entries are committed. A crash may lose it: the leader commits the entries again,
     /// and they are in the log durably.
-    async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> LogResult<()> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let sealer = self.db.sealer();
         let saved = self
             .db
             .write_lazily(move |tx| sealer.put_value(tx, COMMITTED, &committed));
-        saved.await.map_err(write_error)
+        saved.await.map_err(io::Error::other)
     }
 
-    async fn read_committed(&mut self) -> LogResult<Option<LogId<u64>>> {
-        let committed = self.db.read_value::<Option<LogId<u64>>>(COMMITTED).await;
-        Ok(committed.map_err(read_error)?.flatten())
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        let committed = self.db.read_value::<Option<LogId>>(COMMITTED).await;
+        Ok(committed.map_err(io::Error::other)?.flatten())
     }
 
     /// Writes `entries` to the disk, and tells openraft once they are there.
-    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<RaftTypes>) -> LogResult<()>
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<RaftTypes>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<RaftTypes>> + OptionalSend,
+        I: IntoIterator<Item = EntryOf<RaftTypes>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let sealer = self.db.sealer();
@@ -198,7 +169,7 @@ impl RaftLogStorage<RaftTypes> for LogStore {
             .into_iter()
             .map(|entry| Ok((entry.log_id.index, sealer.encode(&entry)?)))
             .collect();
-        let rows = rows.map_err(write_error)?;
+        let rows = rows.map_err(io::Error::other)?;
         let appended = self.db.write(move |tx| {
             let mut table = tx.open_table(LOG)?;
             for (index, entry) in &rows {
@@ -206,31 +177,25 @@ impl RaftLogStorage<RaftTypes> for LogStore {
             }
             Ok(())
         });
-        match appended.await {
-            Ok(()) => {
-                // openraft counts the entries as stored only after this call.
-                flushed.log_io_completed(Ok(()));
-                Ok(())
-            }
-            Err(error) => {
-                flushed.log_io_completed(Err(std::io::Error::other(error.to_string())));
-                Err(write_error(error))
-            }
-        }
+        appended.await.map_err(io::Error::other)?;
+        // openraft counts the entries as stored only after this call.
+        flushed.io_completed(Ok(()));
+        Ok(())
     }
 
-    /// Removes the entries from `from` on.
-    async fn truncate(&mut self, from: LogId<u64>) -> LogResult<()> {
+    /// Removes the entries after `kept`, or all of them.
+    async fn truncate_after(&mut self, kept: Option<LogId>) -> io::Result<()> {
         // A new leader replaces entries that no majority has.
+        let from = kept.map_or(0, |kept| kept.index + 1);
         let truncated = self.db.write(move |tx| {
-            tx.open_table(LOG)?.retain_in(from.index.., |_, _| false)?;
+            tx.open_table(LOG)?.retain_in(from.., |_, _| false)?;
             Ok(())
         });
-        truncated.await.map_err(write_error)
+        truncated.await.map_err(io::Error::other)
     }
 
     /// Removes the entries up to `upto`, which a snapshot contains.
-    async fn purge(&mut self, upto: LogId<u64>) -> LogResult<()> {
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let sealer = self.db.sealer();
         let purged = self.db.write(move |tx| {
             // In the same transaction: a log without its first entries can only be read with this mark.
@@ -238,6 +203,6 @@ impl RaftLogStorage<RaftTypes> for LogStore {
             tx.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?;
             Ok(())
         });
-        purged.await.map_err(write_error)
+        purged.await.map_err(io::Error::other)
     }
 }

@@ -1,20 +1,22 @@
 //! The members of the group of coordinators, and its leader.
 //!
-//! The leader changes the group, one change at a time. Raft's joint consensus makes sure that two majorities never
-//! decide independently (section 6 of the Raft paper).
+//! The leader changes the group, one change at a time. Where an old and a new majority could decide independently, it
+//! passes through Raft's joint consensus (section 6 of the Raft paper).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use millpond_proto::ErrorKind;
-use openraft::error::{ClientWriteError, InitializeError, RaftError};
-use openraft::{BasicNode, ChangeMembers, EffectiveMembership, MembershipState};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{ClientWriteError, InitializeError, RaftError};
+use openraft::type_config::alias::{MembershipStateOf, StoredMembershipOf};
+use openraft::{BasicNode, ChangeMembers};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::timer::TICK;
-use super::{Consensus, ConsensusError, ENTERING, Unfit};
+use super::{Consensus, ConsensusError, ENTERING, RaftTypes, Unfit};
 
 // Shorter than `ENTER_TIMEOUT`, after which the caller gives up, so that the caller learns the reason.
 /// Time limit for a new coordinator to receive the log.
@@ -58,7 +60,7 @@ impl GroupStanding {
     /// Derives the standing of the coordinator `id` from the latest membership in its log, and the last one that a
     /// majority has. While it is `entering`, a membership without it means that it has received only the old part of
     /// the log.
-    fn from_membership(id: u64, entering: bool, state: &MembershipState<u64, BasicNode>) -> Self {
+    fn from_membership(id: u64, entering: bool, state: &MembershipStateOf<RaftTypes>) -> Self {
         let (latest, committed) = (state.effective(), state.committed());
         if is_full_voter(id, committed) {
             Self::Voter
@@ -75,7 +77,7 @@ impl GroupStanding {
 }
 
 /// Reports whether `id` votes in all sets of voters. There are two sets while a change of the group is in progress.
-fn is_full_voter(id: u64, membership: &EffectiveMembership<u64, BasicNode>) -> bool {
+fn is_full_voter(id: u64, membership: &StoredMembershipOf<RaftTypes>) -> bool {
     let sets = membership.get_joint_config();
     !sets.is_empty() && sets.iter().all(|voters| voters.contains(&id))
 }
@@ -133,7 +135,7 @@ impl Consensus {
     /// Returns the members of the group, as far as this coordinator knows.
     pub fn group_members(&self) -> Vec<GroupMember> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
         let behind = |id: &u64| {
             let matched = metrics.replication.as_ref()?.get(id)?;
@@ -174,15 +176,12 @@ impl Consensus {
             return false;
         }
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         if metrics.current_leader != Some(self.id) {
             return false;
         }
-        // A single voter is its own majority, and hears from nobody.
-        let alone = metrics.membership_config.voter_ids().count() == 1;
-        // Counted from when the last answered message was sent.
-        let heard = metrics.millis_since_quorum_ack.map(Duration::from_millis);
-        alone || heard.is_some_and(|ago| ago <= self.contact.longest_silence())
+        let age = self.contact.confirmation_age(&metrics);
+        age.is_some_and(|age| age <= self.contact.longest_silence())
     }
 
     /// Subscribes to the reason why this coordinator must leave its callers to the others, if there is one.
@@ -197,7 +196,7 @@ impl Consensus {
 
     /// Returns the latest Raft term that this coordinator knows.
     pub fn term(&self) -> u64 {
-        self.raft.metrics().borrow().current_term
+        self.raft.metrics().borrow_watched().current_term
     }
 
     /// Reports whether the group has a leader, as far as this coordinator knows.
@@ -309,8 +308,8 @@ impl Consensus {
             .await
     }
 
-    /// Sends no heartbeats as the leader while `other` runs, so that another coordinator can win an election. openraft
-    /// 0.9 cannot transfer leadership.
+    /// Sends no heartbeats as the leader while `other` runs, so that another coordinator can win an election. Releases
+    /// before 0.9.0 do not know openraft's message that transfers the lead.
     pub async fn pause_heartbeats_during<T>(&self, other: impl Future<Output = T>) -> T {
         self.is_muted.store(true, Ordering::Relaxed);
         let _pause = HeartbeatPause(self);
@@ -351,7 +350,7 @@ impl Consensus {
         let mut metrics = self.raft.metrics();
         tokio::select! {
             biased;
-            Ok(_) = metrics.wait_for(|now| now.current_leader == Some(self.id)) => Ok(()),
+            Ok(_) = metrics.wait_until(|now| now.current_leader == Some(self.id)) => Ok(()),
             Err(error) = self.timer.take_over() => Err(GroupError::Failed(error.to_string())),
             () = sleep(limit) => Err(GroupError::Late(limit)),
         }
@@ -383,9 +382,11 @@ impl Drop for HeartbeatPause<'_> {
 }
 
 /// Converts openraft's error of a membership change.
-fn membership_error(error: RaftError<u64, ClientWriteError<u64, BasicNode>>) -> GroupError {
+fn membership_error(error: RaftError<RaftTypes, ClientWriteError<RaftTypes>>) -> GroupError {
     match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => GroupError::NotLeader,
+        RaftError::APIError(
+            ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
+        ) => GroupError::NotLeader,
         error => GroupError::Failed(error.to_string()),
     }
 }

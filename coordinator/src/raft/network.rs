@@ -1,29 +1,26 @@
 //! openraft's messages to the other coordinators, as JSON over a transport.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use millpond_proto::ErrorKind;
 use millpond_proto::wire::pb::ConsensusKind;
-use openraft::error::{
-    InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
-};
-use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::BasicNode;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{AnyError, BasicNode, LogId, Vote};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
-use super::timer::TICK;
-use super::{PROPOSAL_DEADLINE, RaftTypes};
+use super::wire::{Answer, AppendAnswer, NamedSnapshotMeta, SnapshotPiece};
+use super::{BYTES_PER_MESSAGE, PROPOSAL_DEADLINE, RaftTypes, Snapshot, Vote};
 
-/// Length from which a message with entries may take longer than openraft waits.
-const LONG_APPEND_BYTES: usize = 16 << 10;
+/// Length from which a message may take longer than the usual time of an answer.
+const LONG_MESSAGE_BYTES: usize = 16 << 10;
 
 /// A transport for Raft messages to other coordinators. Tests use a simulated network.
 #[tonic::async_trait]
@@ -42,116 +39,100 @@ pub trait RaftTransport: Send + Sync + 'static {
     ) -> Result<Vec<u8>, PeerError>;
 }
 
-/// Creates a client for each other coordinator, as openraft asks for them.
-pub(super) struct RaftClientFactory(pub(super) Arc<dyn RaftTransport>);
+/// Creates clients for the other coordinators. openraft asks for one for each kind of message.
+pub(super) struct RaftClientFactory {
+    transport: Arc<dyn RaftTransport>,
+    /// The flags that the clients of each coordinator share, by its id.
+    silent: BTreeMap<u64, Arc<AtomicBool>>,
+}
 
 /// Sends Raft messages to one other coordinator.
 pub(super) struct RaftClient {
     transport: Arc<dyn RaftTransport>,
     target: u64,
     addr: String,
-    /// `true` if the last message got no answer.
-    silent: AtomicBool,
-    long_append: Option<LongAppend>,
+    /// `true` if the last message to that coordinator got no answer.
+    silent: Arc<AtomicBool>,
 }
 
-/// A long message with entries that is on its way. openraft gives each attempt the same short
-/// time, so it would never arrive unless the next attempt went on waiting for it.
-struct LongAppend {
-    /// The leader's vote, and the entry before the first one.
-    start: (Vote<u64>, Option<LogId<u64>>),
-    last: Option<LogId<u64>>,
-    answer: JoinSet<Result<Vec<u8>, PeerError>>,
-}
+type RaftReply<T> = Result<T, RPCError<RaftTypes>>;
 
-type RaftReply<T, E = openraft::error::Infallible> =
-    Result<T, RPCError<u64, BasicNode, RaftError<u64, E>>>;
+impl RaftClientFactory {
+    pub(super) fn new(transport: Arc<dyn RaftTransport>) -> Self {
+        let silent = BTreeMap::new();
+        Self { transport, silent }
+    }
+}
 
 impl RaftNetworkFactory<RaftTypes> for RaftClientFactory {
     type Network = RaftClient;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftClient {
         RaftClient {
-            transport: Arc::clone(&self.0),
+            transport: Arc::clone(&self.transport),
             target,
             addr: node.addr.clone(),
-            silent: AtomicBool::new(false),
-            long_append: None,
+            silent: Arc::clone(self.silent.entry(target).or_default()),
         }
     }
-}
-
-/// Returns a message that only says that the leader with `vote` is alive.
-pub(super) fn encode_heartbeat(vote: Vote<u64>) -> Vec<u8> {
-    let heartbeat = AppendEntriesRequest::<RaftTypes> {
-        vote,
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    serde_json::to_vec(&heartbeat).expect("a heartbeat has only numbers and flags")
 }
 
 impl RaftClient {
-    /// Sends a message of the leader with `vote` that may take longer than an election timeout, and
-    /// heartbeats beside it. openraft sends none meanwhile, and does not count pieces of a snapshot
-    /// as such. The follower would start an election, after which the leader has to begin again.
-    fn send_long(
+    /// Sends `message`, and decodes its answer. openraft's heartbeats go on meanwhile.
+    async fn call<T: DeserializeOwned>(
         &self,
-        vote: Vote<u64>,
         kind: ConsensusKind,
-        body: Vec<u8>,
-        limit: Duration,
-    ) -> impl Future<Output = Result<Vec<u8>, PeerError>> + use<> {
-        let (transport, target, addr) =
-            (Arc::clone(&self.transport), self.target, self.addr.clone());
-        let heartbeat = encode_heartbeat(vote);
-        async move {
-            let beat = || {
-                transport.send(
-                    target,
-                    &addr,
-                    ConsensusKind::Append,
-                    heartbeat.clone(),
-                    limit,
-                )
-            };
-            // Each piece may be too quick for the heartbeats below, although the whole snapshot is not.
-            if kind == ConsensusKind::Snapshot {
-                beat().await?;
-            }
-            let heartbeats = async {
-                loop {
-                    sleep(TICK).await;
-                    // The answer to the message itself tells of a failure, or of a newer leader.
-                    let _ = beat().await;
-                }
-            };
-            tokio::select! {
-                answer = transport.send(target, &addr, kind, body, limit) => answer,
-                never = heartbeats => never,
-            }
-        }
+        message: &(impl Serialize + Sync),
+        option: &RPCOption,
+    ) -> RaftReply<T> {
+        let body = serde_json::to_vec(message).map_err(|e| NetworkError::new(&e))?;
+        let limit = match body.len() < LONG_MESSAGE_BYTES {
+            true => option.hard_ttl(),
+            false => option.hard_ttl().max(PROPOSAL_DEADLINE),
+        };
+        let answer = self
+            .transport
+            .send(self.target, &self.addr, kind, body, limit)
+            .await;
+        self.log_reachability(answer.as_ref().err());
+        let answer = answer.map_err(|error| match error.kind() {
+            // openraft repeats the message at once after this error.
+            ErrorKind::Timeout => RPCError::Network(NetworkError::new(&error)),
+            // openraft waits a little before it tries again after this one.
+            _ => RPCError::Unreachable(Unreachable::new(&error)),
+        })?;
+        let answer: Answer<T> =
+            serde_json::from_slice(&answer).map_err(|e| NetworkError::new(&e))?;
+        answer.map_err(|refusal| Unreachable::new(&refusal).into())
     }
 
-    /// Decodes the answer to a message.
-    fn decode<T, E>(&self, answer: Result<Vec<u8>, PeerError>) -> RaftReply<T, E>
-    where
-        T: DeserializeOwned,
-        E: std::error::Error + DeserializeOwned,
-    {
-        self.log_reachability(answer.as_ref().err());
-        let answer = answer.map_err(|error| -> RPCError<_, _, _> {
-            match error.kind() {
-                // openraft repeats the message at once after this error.
-                ErrorKind::Timeout => NetworkError::new(&AnyError::new(&error)).into(),
-                // openraft waits a little before it tries again after this one.
-                _ => Unreachable::new(&AnyError::new(&error)).into(),
+    /// Sends `snapshot` in pieces. Returns the answer to the last one, or the first that names a
+    /// later vote. After an error openraft begins again.
+    async fn send_pieces(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+        option: &RPCOption,
+    ) -> RaftReply<SnapshotResponse<RaftTypes>> {
+        let meta = NamedSnapshotMeta::new(snapshot.meta);
+        let data = snapshot.snapshot;
+        let mut offset = 0;
+        loop {
+            let end = data.len().min(offset + BYTES_PER_MESSAGE);
+            let piece = SnapshotPiece {
+                vote,
+                meta: meta.clone(),
+                offset,
+                data: data[offset..end].to_vec(),
+                done: end == data.len(),
+            };
+            let answer: SnapshotResponse<RaftTypes> =
+                self.call(ConsensusKind::Snapshot, &piece, option).await?;
+            if piece.done || answer.vote > vote {
+                return Ok(answer);
             }
-        })?;
-        let answer: Result<T, RaftError<u64, E>> =
-            serde_json::from_slice(&answer).map_err(|e| NetworkError::new(&e))?;
-        answer.map_err(|error| RemoteError::new(self.target, error).into())
+            offset = end;
+        }
     }
 
     /// Logs one line when the coordinator stops answering, and one when it answers again.
@@ -167,68 +148,47 @@ impl RaftClient {
     }
 }
 
-impl RaftNetwork<RaftTypes> for RaftClient {
+impl RaftNetworkV2<RaftTypes> for RaftClient {
+    type SnapshotData = Vec<u8>;
+
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<RaftTypes>,
         option: RPCOption,
-    ) -> RaftReply<AppendEntriesResponse<u64>> {
-        let kind = ConsensusKind::Append;
-        let start = (rpc.vote, rpc.prev_log_id);
-        let last = rpc.entries.last().map(|entry| entry.log_id);
-        let long = match &mut self.long_append {
-            Some(long) if long.start == start && long.last <= last => long,
-            _ => {
-                let body = serde_json::to_vec(&rpc).map_err(|e| NetworkError::new(&e))?;
-                if body.len() < LONG_APPEND_BYTES {
-                    let sent =
-                        self.transport
-                            .send(self.target, &self.addr, kind, body, option.hard_ttl());
-                    return self.decode(sent.await);
+    ) -> RaftReply<AppendResult<RaftTypes>> {
+        Ok(
+            match self.call(ConsensusKind::Append, &rpc, &option).await? {
+                AppendAnswer::Success => Ok(rpc.last_log_id()),
+                AppendAnswer::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+                AppendAnswer::Conflict => {
+                    let impossible =
+                        || NetworkError::from_string("a conflict before the first entry");
+                    let log_id = rpc.prev_log_id.ok_or_else(impossible)?;
+                    Err(AppendError::Conflict { log_id, hint: None })
                 }
-                let mut answer = JoinSet::new();
-                answer.spawn(self.send_long(rpc.vote, kind, body, PROPOSAL_DEADLINE));
-                self.long_append.insert(LongAppend {
-                    start,
-                    last,
-                    answer,
-                })
-            }
-        };
-        let (answer, sent) = (long.answer.join_next().await, long.last);
-        self.long_append = None;
-        let Some(Ok(answer)) = answer else {
-            return Err(NetworkError::new(&AnyError::error("the process is stopping")).into());
-        };
-        match self.decode(answer) {
-            Ok(AppendEntriesResponse::Success) if sent < last => {
-                Ok(AppendEntriesResponse::PartialSuccess(sent))
-            }
-            other => other,
-        }
+            },
+        )
     }
 
-    async fn install_snapshot(
+    async fn full_snapshot(
         &mut self,
-        rpc: InstallSnapshotRequest<RaftTypes>,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
-    ) -> RaftReply<InstallSnapshotResponse<u64>, InstallSnapshotError> {
-        let body = serde_json::to_vec(&rpc).map_err(|e| NetworkError::new(&e))?;
-        let sent = self.send_long(rpc.vote, ConsensusKind::Snapshot, body, option.hard_ttl());
-        self.decode(sent.await)
+    ) -> Result<SnapshotResponse<RaftTypes>, StreamingError<RaftTypes>> {
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            answer = self.send_pieces(vote, snapshot, &option) => Ok(answer?),
+        }
     }
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<u64>,
+        rpc: VoteRequest<RaftTypes>,
         option: RPCOption,
-    ) -> RaftReply<VoteResponse<u64>> {
-        let body = serde_json::to_vec(&rpc).map_err(|e| NetworkError::new(&e))?;
-        let (kind, limit) = (ConsensusKind::Vote, option.hard_ttl());
-        let sent = self
-            .transport
-            .send(self.target, &self.addr, kind, body, limit);
-        self.decode(sent.await)
+    ) -> RaftReply<VoteResponse<RaftTypes>> {
+        self.call(ConsensusKind::Vote, &rpc, &option).await
     }
 }
 

@@ -6,11 +6,11 @@ use std::time::SystemTime;
 
 use millpond_proto::clock::unix_ms;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt as _};
-use openraft::{BasicNode, CommittedLeaderId, Entry, EntryPayload, LogId, Membership, Vote};
+use openraft::{BasicNode, Entry, EntryPayload, Membership, RaftLogReader as _};
 
 use super::db::LogDatabase;
 use super::log::LogStore;
-use super::{ConsensusError, IMPLICIT_ID, MEMBER, open_db};
+use super::{ConsensusError, IMPLICIT_ID, LogId, MEMBER, Vote, open_db};
 use crate::engine::ClusterOp;
 use crate::secret::Sealer;
 
@@ -47,11 +47,12 @@ async fn append_sole_member(db: &LogDatabase, addr: &str) -> Result<Option<u64>,
     let Some(last) = state.last_log_id else {
         return Ok(None);
     };
-    let vote = log.read_vote().await.map_err(ConsensusError::start)?;
+    let given = log.read_vote().await.map_err(ConsensusError::start)?;
     // No leader of the old group had this term, so no entry of the old group can be mistaken for this one.
-    let term = vote.map_or(0, |vote| vote.leader_id.term) + 1;
+    let term = given.map_or(0, |vote| vote.leader_id.term) + 1;
+    let vote = Vote::new(term, id);
     let nodes = BTreeMap::from([(id, BasicNode::new(addr))]);
-    let alone = Membership::new(vec![[id].into()], nodes);
+    let alone = Membership::from(nodes);
     let history = ClusterOp::NewHistory {
         now_ms: unix_ms(SystemTime::now()),
     };
@@ -63,11 +64,11 @@ async fn append_sole_member(db: &LogDatabase, addr: &str) -> Result<Option<u64>,
         .into_iter()
         .zip(last.index + 1..)
         .map(|(payload, index)| Entry {
-            log_id: LogId::new(CommittedLeaderId::new(term, id), index),
+            log_id: LogId::new(vote.leader_id, index),
             payload,
         });
     // Not a committed vote: the coordinator stands for election at its next start.
-    let voted = log.save_vote(&Vote::new(term, id)).await;
+    let voted = log.save_vote(&vote).await;
     voted.map_err(ConsensusError::start)?;
     // After the vote: the stored term must never be below that of the last log entry, not even after a crash in
     // between.

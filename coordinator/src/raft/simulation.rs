@@ -75,8 +75,8 @@ fn invariants_hold_under_simulated_faults() {
     }
 }
 
-/// Left alone, openraft would let a crashed leader that restarts at once lead on, and answer without the last
-/// acknowledged changes.
+/// If a crashed leader that restarts at once led on without an election, it would answer without the last acknowledged
+/// changes.
 #[test]
 fn a_leader_that_restarts_at_once_has_every_acknowledged_change() {
     in_simulated_time(async {

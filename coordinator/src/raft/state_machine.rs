@@ -4,20 +4,20 @@
 //! Applying an entry therefore needs no disk.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Cursor;
+use std::io;
 use std::sync::Arc;
 
+use futures::{Stream, TryStreamExt as _};
 use millpond_proto::{ClusterView, NodeId};
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    AnyError, Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot,
-    SnapshotMeta, StorageError, StorageIOError, StoredMembership,
-};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::{SnapshotMetaOf, StoredMembershipOf};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, SnapshotMeta, StoredMembership};
 use redb::ReadableTable as _;
 use tokio::sync::watch;
 
-use super::RaftTypes;
 use super::db::{DbError, LogDatabase, META, blocking, from_json, to_json};
+use super::wire::NamedSnapshotMeta;
+use super::{LogId, RaftTypes, Snapshot};
 use crate::engine::backup::Backup;
 use crate::engine::jobs::JobTable;
 use crate::engine::tokens::TokenRecord;
@@ -31,8 +31,7 @@ const SNAPSHOT_META: &str = "snapshot_meta";
 /// Key of the stored snapshot.
 const SNAPSHOT_DATA: &str = "snapshot_data";
 
-type ClusterSnapshotMeta = SnapshotMeta<u64, openraft::BasicNode>;
-type MachineResult<T> = Result<T, StorageError<u64>>;
+type ClusterSnapshotMeta = SnapshotMetaOf<RaftTypes>;
 
 /// The parts of the state that the rest of the process reads. It is replaced as a whole after every batch of applied
 /// entries.
@@ -109,8 +108,8 @@ pub(super) struct ClusterStateMachine {
 #[derive(Clone, Default)]
 struct AppliedState {
     state: ClusterState,
-    last_applied: Option<LogId<u64>>,
-    membership: StoredMembership<u64, openraft::BasicNode>,
+    last_applied: Option<LogId>,
+    membership: StoredMembershipOf<RaftTypes>,
 }
 
 impl ClusterStateMachine {
@@ -208,7 +207,8 @@ async fn store_snapshot(
         if stored.is_some_and(|s| s.last_log_id > meta.last_log_id) {
             return Ok(());
         }
-        sealer.put_value(tx, SNAPSHOT_META, &meta)?;
+        // After a downgrade, releases before 0.9.0 send the snapshot under the stored id.
+        sealer.put_value(tx, SNAPSHOT_META, &NamedSnapshotMeta::new(meta))?;
         tx.open_table(META)?
             .insert(SNAPSHOT_DATA, sealer.seal(&data).as_slice())?;
         Ok(())
@@ -217,26 +217,25 @@ async fn store_snapshot(
 }
 
 impl RaftStateMachine<RaftTypes> for ClusterStateMachine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = ClusterSnapshotBuilder;
 
     async fn applied_state(
         &mut self,
-    ) -> MachineResult<(
-        Option<LogId<u64>>,
-        StoredMembership<u64, openraft::BasicNode>,
-    )> {
+    ) -> io::Result<(Option<LogId>, StoredMembershipOf<RaftTypes>)> {
         Ok((self.applied.last_applied, self.applied.membership.clone()))
     }
 
     /// Applies committed entries, and publishes the new state once for all of them.
-    async fn apply<I>(&mut self, entries: I) -> MachineResult<Vec<AppliedCommand>>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<RaftTypes>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<RaftTypes>>> + Unpin + OptionalSend,
     {
         let mut answers = Vec::new();
+        let mut responders = Vec::new();
         let mut must_publish = false;
-        for entry in entries {
+        while let Some((entry, responder)) = entries.try_next().await? {
+            responders.push(responder);
             self.applied.last_applied = Some(entry.log_id);
             answers.push(match entry.payload {
                 // A new leader begins its term with an entry that has no command.
@@ -268,7 +267,13 @@ impl RaftStateMachine<RaftTypes> for ClusterStateMachine {
         if effects().any(|effect| *effect == Effect::WriteBack) {
             self.publish_write_logs();
         }
-        Ok(answers)
+        // Only now, because a caller expects its change in the published state.
+        for (responder, answer) in responders.into_iter().zip(answers) {
+            if let Some(responder) = responder {
+                responder.send(answer);
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> ClusterSnapshotBuilder {
@@ -278,25 +283,17 @@ impl RaftStateMachine<RaftTypes> for ClusterStateMachine {
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> MachineResult<Box<Cursor<Vec<u8>>>> {
-        Ok(Box::default())
-    }
-
     /// Stores a snapshot that the leader sent, and continues from its state.
     async fn install_snapshot(
         &mut self,
         meta: &ClusterSnapshotMeta,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> MachineResult<()> {
-        let data = snapshot.into_inner();
-        let failed = |error: &DbError| {
-            StorageIOError::write_snapshot(Some(meta.signature()), AnyError::new(error))
-        };
+        data: Vec<u8>,
+    ) -> io::Result<()> {
         // Decoded first: a snapshot that this release cannot read must not be stored.
         let decoded = blocking(move || Ok((from_json(SNAPSHOT_DATA, &data)?, data))).await;
-        let (state, data) = decoded.map_err(|e| failed(&e))?;
+        let (state, data) = decoded.map_err(io::Error::other)?;
         let stored = store_snapshot(&self.db, meta.clone(), data).await;
-        stored.map_err(|e| failed(&e))?;
+        stored.map_err(io::Error::other)?;
         self.applied = AppliedState {
             state,
             last_applied: meta.last_log_id,
@@ -310,12 +307,12 @@ impl RaftStateMachine<RaftTypes> for ClusterStateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> MachineResult<Option<Snapshot<RaftTypes>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let read = read_snapshot(&self.db).await;
-        let read = read.map_err(|e| StorageIOError::read_snapshot(None, AnyError::new(&e)))?;
+        let read = read.map_err(io::Error::other)?;
         Ok(read.map(|(meta, data)| Snapshot {
             meta,
-            snapshot: Box::new(Cursor::new(data)),
+            snapshot: data,
         }))
     }
 }
@@ -327,28 +324,25 @@ pub(super) struct ClusterSnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<RaftTypes> for ClusterSnapshotBuilder {
+    type SnapshotData = Vec<u8>;
+
     /// Stores the copied state as a snapshot, and returns it.
-    async fn build_snapshot(&mut self) -> MachineResult<Snapshot<RaftTypes>> {
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let index = self.applied.last_applied.map_or(0, |id| id.index);
         let meta = SnapshotMeta {
             last_log_id: self.applied.last_applied,
             last_membership: self.applied.membership.clone(),
-            // openraft tells snapshots apart by this id when they are sent in pieces, so it must be unique.
-            snapshot_id: format!("{index}-{:08x}", rand::random::<u32>()),
-        };
-        let failed = |error: &DbError| {
-            StorageIOError::write_snapshot(Some(meta.signature()), AnyError::new(error))
         };
         let applied = Arc::clone(&self.applied);
         let data = blocking(move || to_json(&applied.state))
             .await
-            .map_err(|e| failed(&e))?;
+            .map_err(io::Error::other)?;
         let stored = store_snapshot(&self.db, meta.clone(), data.clone()).await;
-        stored.map_err(|e| failed(&e))?;
+        stored.map_err(io::Error::other)?;
         tracing::debug!(index, bytes = data.len(), "state snapshot written");
         Ok(Snapshot {
             meta,
-            snapshot: Box::new(Cursor::new(data)),
+            snapshot: data,
         })
     }
 }

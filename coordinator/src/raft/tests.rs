@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use millpond_proto::{BlockSize, ClusterId, MountPath};
 use openraft::StorageError;
-use openraft::testing::{StoreBuilder, Suite};
+use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
 use super::log::LogStore;
@@ -17,7 +17,9 @@ use crate::secret::GroupSecret;
 struct Builder;
 
 impl StoreBuilder<RaftTypes, LogStore, ClusterStateMachine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, ClusterStateMachine), StorageError<u64>> {
+    async fn build(
+        &self,
+    ) -> Result<(TempDir, LogStore, ClusterStateMachine), StorageError<RaftTypes>> {
         let dir = tempfile::tempdir().unwrap();
         let db =
             db::LogDatabase::open(&dir.path().join(DB_FILE), secret(&dir).sealer(), None).unwrap();
@@ -26,9 +28,9 @@ impl StoreBuilder<RaftTypes, LogStore, ClusterStateMachine, TempDir> for Builder
     }
 }
 
-#[test]
-fn the_store_passes_openrafts_suite() {
-    Suite::test_all(Builder).unwrap();
+#[tokio::test]
+async fn the_store_passes_openrafts_suite() {
+    Suite::test_all(Builder).await.unwrap();
 }
 
 fn bootstrap() -> ClusterOp {
@@ -127,11 +129,15 @@ async fn the_state_is_complete_after_snapshots_have_cut_the_log() {
     first.raft.trigger().snapshot().await.unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
     let mut metrics = first.raft.metrics();
-    while metrics.borrow().purged.is_none_or(|p| p.index < 100) {
+    while metrics
+        .borrow_watched()
+        .purged
+        .is_none_or(|p| p.index < 100)
+    {
         assert!(
             Instant::now() < deadline,
             "the log was not cut: {:?}",
-            metrics.borrow()
+            metrics.borrow_watched()
         );
         let _ = tokio::time::timeout(Duration::from_millis(100), metrics.changed()).await;
     }
@@ -143,7 +149,7 @@ async fn the_state_is_complete_after_snapshots_have_cut_the_log() {
 
     let second = start(&dir).await;
     assert_eq!(second.view().unwrap(), before);
-    assert!(second.raft.metrics().borrow().snapshot.is_some());
+    assert!(second.raft.metrics().borrow_watched().snapshot.is_some());
     second.shutdown().await;
 }
 

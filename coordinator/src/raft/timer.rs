@@ -1,8 +1,8 @@
 //! Decides when the leader sends heartbeats, and when a follower stands for election.
 //!
-//! openraft's own timer is off. It drops each answer that takes longer than the interval of
-//! heartbeats, and it blames the leader for the time in which this process syncs or stands still.
-//! This one counts ticks, and such a pause is one tick however long it lasts.
+//! openraft's own timer is off. Its interval of heartbeats is also the time limit for their answers,
+//! and it blames the leader for the time in which this process syncs or stands still. This one
+//! counts ticks, and such a pause is one tick however long it lasts.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -10,16 +10,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use millpond_proto::wire::pb::ConsensusKind;
-use openraft::error::{Fatal, RaftError};
-use openraft::raft::{VoteRequest, VoteResponse};
-use openraft::{LogId, Raft, ServerState, Vote};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::Fatal;
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use openraft::type_config::alias::InstantOf;
+use openraft::{Instant as _, ServerState};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::contact::Contact;
-use super::network::encode_heartbeat;
-use super::{RaftTransport, RaftTypes};
+use super::wire::Answer;
+use super::{LogId, Raft, RaftTransport, RaftTypes, Vote};
 
 /// Interval of the leader's heartbeats, and of a follower's looks at the last one.
 pub(super) const TICK: Duration = Duration::from_millis(150);
@@ -31,11 +33,11 @@ const STAGGER: Duration = Duration::from_millis(600);
 #[derive(Clone)]
 pub(super) struct RaftTimer {
     pub(super) id: u64,
-    pub(super) raft: Raft<RaftTypes>,
+    pub(super) raft: Raft,
     pub(super) contact: Arc<Contact>,
     pub(super) transport: Arc<dyn RaftTransport>,
     /// The votes that openraft adopts, before they are on disk.
-    pub(super) votes: watch::Receiver<Vote<u64>>,
+    pub(super) votes: watch::Receiver<Vote>,
     pub(super) election_timeout: Duration,
     /// True while the leader is to send no heartbeats.
     pub(super) is_muted: Arc<AtomicBool>,
@@ -44,9 +46,9 @@ pub(super) struct RaftTimer {
 /// The state of the consensus at one tick.
 struct Observation {
     role: ServerState,
-    vote: Vote<u64>,
+    vote: Vote,
     /// The time at which a leader was last heard, or a vote was given.
-    heard: Option<Instant>,
+    heard: Option<InstantOf<RaftTypes>>,
     /// Number of voters that stand before this one.
     rank: u32,
     is_only_voter: bool,
@@ -56,15 +58,15 @@ struct Observation {
 /// This coordinator's latest attempt to be elected.
 #[derive(Default)]
 pub(super) struct Campaign {
-    answers: JoinSet<Option<(u64, VoteResponse<u64>)>>,
-    last_log: Option<LogId<u64>>,
+    answers: JoinSet<Option<(u64, VoteResponse<RaftTypes>)>>,
+    last_log: Option<LogId>,
     /// The votes for themselves of candidates that lack entries which this coordinator has.
-    outdated_rivals: Vec<Vote<u64>>,
+    outdated_rivals: Vec<Vote>,
 }
 
 impl RaftTimer {
     /// Runs until the consensus stops.
-    pub(super) async fn run(self) -> Result<Infallible, Fatal<u64>> {
+    pub(super) async fn run(self) -> Result<Infallible, Fatal<RaftTypes>> {
         let mut campaign = Campaign::default();
         let mut heard = None;
         let mut left = self.election_timeout;
@@ -82,7 +84,9 @@ impl RaftTimer {
             match seen.role {
                 ServerState::Leader if seen.is_removed || self.is_muted() => {}
                 ServerState::Leader => self.raft.trigger().heartbeat().await?,
-                ServerState::Follower if seen.is_only_voter => self.raft.trigger().elect().await?,
+                ServerState::Follower if seen.is_only_voter => {
+                    self.raft.trigger().elect(false).await?
+                }
                 ServerState::Follower | ServerState::Candidate
                     if (left.is_zero() || campaign.has_lost_to_outdated(seen.vote))
                         && !self.contact.is_shut_out()
@@ -96,18 +100,18 @@ impl RaftTimer {
         }
     }
 
-    /// Tells `contact` that openraft runs, and when a leader was last confirmed.
+    /// Tells `contact` when a leader was last confirmed.
     fn report_contact(&self, seen: &Observation) {
-        self.contact.record_progress();
         if seen.role != ServerState::Leader {
             if let Some(heard) = seen.heard.filter(|_| seen.vote.committed) {
-                self.contact.record_leader(heard);
+                self.contact.record_leader(Instant::now() - heard.elapsed());
             }
             return;
         }
-        let confirmed = self.raft.metrics().borrow().millis_since_quorum_ack;
-        let confirmed = confirmed.or_else(|| seen.is_only_voter.then_some(0));
-        let Some(age) = confirmed.map(Duration::from_millis) else {
+        let age = self
+            .contact
+            .confirmation_age(&self.raft.metrics().borrow_watched());
+        let Some(age) = age else {
             return;
         };
         if age <= self.contact.longest_silence() {
@@ -120,7 +124,7 @@ impl RaftTimer {
     }
 
     /// Returns the present state. Waits while openraft waits for the disk.
-    async fn observe(&self) -> Result<Observation, Fatal<u64>> {
+    async fn observe(&self) -> Result<Observation, Fatal<RaftTypes>> {
         let id = self.id;
         let seen = self.raft.with_raft_state(move |state| {
             let group = &state.membership_state;
@@ -149,8 +153,14 @@ impl RaftTimer {
         let mut sending = JoinSet::new();
         while Instant::now() < end {
             sleep(TICK).await;
-            let vote = self.raft.metrics().borrow().vote;
-            if vote.committed && vote.leader_id.node_id == self.id && !self.is_muted() {
+            let (role, vote) = {
+                let metrics = self.raft.metrics();
+                let now = metrics.borrow_watched();
+                (now.state, now.vote)
+            };
+            // The vote is the one on disk, which outlasts the role in a restart.
+            let leads = role.is_leader() && vote.committed && vote.leader_id.node_id == self.id;
+            if leads && !self.is_muted() {
                 for call in self.call_others(ConsensusKind::Append, &encode_heartbeat(vote)) {
                     sending.spawn(call);
                 }
@@ -160,13 +170,13 @@ impl RaftTimer {
     }
 
     /// Stands for election, unless openraft refuses that: the last campaign may just have won.
-    pub(super) async fn stand(&self) -> Result<Campaign, Fatal<u64>> {
+    pub(super) async fn stand(&self) -> Result<Campaign, Fatal<RaftTypes>> {
         let mut votes = self.votes.clone();
         votes.mark_unchanged();
-        self.raft.trigger().elect().await?;
+        self.raft.trigger().elect(false).await?;
         // `with_raft_state` would log an error if its answer is not awaited.
         let (waiting, handled) = oneshot::channel::<()>();
-        self.raft.external_request(|_| drop(waiting));
+        self.raft.external_request(|_| drop(waiting)).await?;
         tokio::select! {
             Ok(()) = votes.changed() => {}
             _ = handled => {}
@@ -178,7 +188,7 @@ impl RaftTimer {
     /// Stands for election until this is dropped, although the group has a leader.
     // Followers refuse a candidate until just before they would stand themselves. So they are asked
     // often, and a group that needs their votes elects in the second round.
-    pub(super) async fn take_over(&self) -> Result<Infallible, Fatal<u64>> {
+    pub(super) async fn take_over(&self) -> Result<Infallible, Fatal<RaftTypes>> {
         loop {
             let mut announcements = vec![self.stand().await?];
             // Announced after a win too, because the first heartbeat waits for a sync.
@@ -195,20 +205,20 @@ impl RaftTimer {
     /// way they connect and sync meanwhile, and then answer it at once.
     // Safe, because only the answers to openraft's own requests are counted. But openraft must
     // have the vote: a leader that hears of a later vote for itself neither leads nor stands again.
-    fn announce_campaign(&self, vote: Vote<u64>) -> Campaign {
+    fn announce_campaign(&self, vote: Vote) -> Campaign {
         if vote.committed || vote.leader_id.node_id != self.id {
             return Campaign::default();
         }
         let mut campaign = Campaign {
-            last_log: self.raft.data_metrics().borrow().last_log,
+            last_log: self.raft.data_metrics().borrow_watched().last_log,
             ..Campaign::default()
         };
-        let request = serde_json::to_vec(&VoteRequest::new(vote, campaign.last_log));
+        let request = serde_json::to_vec(&VoteRequest::<RaftTypes>::new(vote, campaign.last_log));
         let request = request.expect("a vote has only numbers and flags");
         for call in self.call_others(ConsensusKind::Vote, &request) {
             campaign.answers.spawn(async {
                 let (voter, answer) = call.await?;
-                let answer: Result<_, RaftError<u64>> = serde_json::from_slice(&answer).ok()?;
+                let answer: Answer<_> = serde_json::from_slice(&answer).ok()?;
                 Some((voter, answer.ok()?))
             });
         }
@@ -221,7 +231,7 @@ impl RaftTimer {
         kind: ConsensusKind,
         body: &[u8],
     ) -> Vec<impl Future<Output = Option<(u64, Vec<u8>)>> + use<>> {
-        let group = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        let group = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
         let limit = 2 * self.election_timeout;
         let others = group
             .nodes()
@@ -241,10 +251,21 @@ impl RaftTimer {
     }
 }
 
+/// Returns a message that only says that the leader with `vote` is alive.
+fn encode_heartbeat(vote: Vote) -> Vec<u8> {
+    let heartbeat = AppendEntriesRequest::<RaftTypes> {
+        vote,
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    serde_json::to_vec(&heartbeat).expect("a heartbeat has only numbers and flags")
+}
+
 impl Campaign {
     /// Reports whether `vote`, which has ended this campaign, is for a candidate that this
     /// coordinator cannot elect. Given time, that one would only raise its term again.
-    fn has_lost_to_outdated(&mut self, vote: Vote<u64>) -> bool {
+    fn has_lost_to_outdated(&mut self, vote: Vote) -> bool {
         while let Some(answer) = self.answers.try_join_next() {
             if let Ok(Some((voter, answer))) = answer
                 && answer.vote.leader_id.node_id == voter

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use millpond_proto::ClusterView;
 use millpond_proto::timeouts::Timeouts;
+use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -103,7 +104,7 @@ impl SimulatedGroup {
         let running: BTreeSet<u64> = all.iter().map(|one| one.id()).collect();
         let knows = |one: &Arc<Consensus>| {
             let metrics = one.raft.metrics();
-            let metrics = metrics.borrow();
+            let metrics = metrics.borrow_watched();
             let membership = &metrics.membership_config;
             membership.voter_ids().collect::<BTreeSet<_>>() == running
                 && *membership.log_id() <= metrics.last_applied
@@ -278,7 +279,7 @@ impl SimulatedGroup {
         let mut all = String::new();
         for one in (0..self.len()).filter_map(|n| self.network.coordinator_at(n)) {
             let standing = one.standing().await;
-            let metrics = one.raft.metrics().borrow().to_string();
+            let metrics = one.raft.metrics().borrow_watched().to_string();
             all += &format!("\n{standing:?} {metrics}");
         }
         all

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -138,7 +139,7 @@ fn a_candidate_that_wins_just_as_its_time_is_up_asks_for_no_further_term() {
     in_simulated_time(async {
         let group = start(2, 1, 0, 0).await;
         let winner = group.caught_up_leader().await;
-        let vote = winner.raft.metrics().borrow().vote;
+        let vote = winner.raft.metrics().borrow_watched().vote;
         let late_timer = RaftTimer {
             id: winner.id(),
             raft: winner.raft.clone(),

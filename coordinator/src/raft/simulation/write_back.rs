@@ -111,7 +111,7 @@ impl Writer {
             shards: None,
             source: None,
         };
-        // Every fourth entry is long, and so outlives openraft's attempts to send it.
+        // Every fourth entry is long, and so has a longer time limit than the heartbeats beside it.
         let details = "x".repeat(if id % 4 == 3 { 16 << 10 } else { 0 });
         let record = NewRecord {
             path: id.to_string(),
