@@ -118,7 +118,7 @@ const MAX_SIBLINGS: u64 = 1024;
 const PARALLEL_SIBLINGS: usize = 256;
 
 /// Most of their lookups that are renewed at a time. The first ones then earn a listing for the others.
-const PARALLEL_RENEWALS: usize = 16;
+const PARALLEL_RENEWALS: usize = 32;
 
 /// Number of readers of directories that are followed at a time.
 const READERS: usize = 32;
@@ -268,8 +268,11 @@ impl ReadService {
                     .start(async move { learn_order(&service, dir).await });
             }
             // Their look-ups could not be cached, and would double those of the reader.
-            Advice::Fetch(_) if self.metadata.is_immutable_without_lease(path) => {}
-            Advice::Fetch(names) => {
+            Advice::Fetch { .. } if self.metadata.is_immutable_without_lease(path) => {}
+            Advice::Fetch {
+                names,
+                is_confirmed,
+            } => {
                 // If no slot is free, the reader is faster than prefetching.
                 let count = names.len().min(slots.available_permits());
                 let Ok(taken) = Arc::clone(slots).try_acquire_many_owned(count as u32) else {
@@ -284,7 +287,7 @@ impl ReadService {
                     counts.siblings.fetch_add(fetched, Ordering::Relaxed);
                     drop(taken);
                     if !lifetime.is_zero() {
-                        fetch_ahead::renew_lookups(&service, &paths).await;
+                        fetch_ahead::renew_lookups(&service, &paths, is_confirmed).await;
                     }
                 });
             }

@@ -82,6 +82,17 @@ pub(crate) struct NameStreams {
     trusted_jumps: u32,
 }
 
+/// The consequences of an open.
+#[derive(Debug)]
+pub(crate) struct NotedOpen {
+    /// The indexes of the names to fetch.
+    pub(crate) next: Vec<u32>,
+    /// The number of names in its stream.
+    pub(crate) run: u64,
+    /// True if its own name was proposed before.
+    pub(crate) is_foreseen: bool,
+}
+
 #[derive(Debug, Clone, Copy)]
 enum NameUse {
     Requested,
@@ -118,14 +129,13 @@ impl NameStreams {
     }
 
     /// Records that the name `index` of `count` was opened in the directory with this `grid`.
-    /// Returns the indexes of the names to fetch, and the number of names in its stream.
     pub(crate) fn opened(
         &mut self,
         grid: &mut NameGrid,
         index: u32,
         count: u32,
         mut limits: NameLimits,
-    ) -> (Vec<u32>, u64) {
+    ) -> NotedOpen {
         let now = Instant::now();
         grid.note(index, self.last_step);
         self.last_step = grid.step;
@@ -180,7 +190,11 @@ impl NameStreams {
         while self.uses.len() > MAX_REMEMBERED {
             self.uses.pop_front();
         }
-        (indexes, stream.len / PAGE)
+        NotedOpen {
+            next: indexes,
+            run: stream.len / PAGE,
+            is_foreseen,
+        }
     }
 
     /// Reports whether the name `index` of the directory with this `grid` was requested, and not

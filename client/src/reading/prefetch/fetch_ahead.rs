@@ -86,9 +86,10 @@ async fn fetch_starts(service: &ReadService, files: Vec<(Arc<OpenFile>, u64)>) -
 
 /// Renews the lookups of those of the files at `paths` that are not opened in time. Answers from a listing all expire
 /// together, however near their opens are. After that, a file is left to the next stream that nears it.
-pub(super) async fn renew_lookups(service: &ReadService, paths: &[String]) {
+/// Only a reader that `is_confirmed` is worth several renewals of one lookup.
+pub(super) async fn renew_lookups(service: &ReadService, paths: &[String], is_confirmed: bool) {
     let renew = async |path: &String| {
-        match paths.len() <= FEW_FILES {
+        match is_confirmed && paths.len() <= FEW_FILES {
             true => renew_before_expiry(service, path).await?,
             false => renew_after_expiry(service, path).await?,
         }

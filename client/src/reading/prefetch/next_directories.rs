@@ -80,7 +80,7 @@ impl NextDirectories {
             Advice::Nothing => return,
             Advice::List if parent.is_empty() => vec!["/".to_owned()],
             Advice::List => vec![parent.to_owned()],
-            Advice::Fetch(names) => names
+            Advice::Fetch { names, .. } => names
                 .iter()
                 .map(|name| format!("{parent}/{name}"))
                 .collect(),

@@ -46,7 +46,11 @@ pub(super) enum Advice {
     /// Nothing.
     Nothing,
     /// Fetch these files of the directory.
-    Fetch(Vec<String>),
+    Fetch {
+        names: Vec<String>,
+        /// True if the reader has just opened a file that was foreseen for it.
+        is_confirmed: bool,
+    },
     /// List the directory: its files are opened in order, and their names are not known.
     List,
 }
@@ -166,17 +170,20 @@ impl SiblingPredictor {
         let Some(index) = names.index_of(name) else {
             return Advice::Nothing;
         };
-        let (next, run) = (self.streams).opened(&mut directory.grid, index, names.len(), limits);
-        if index + 1 == names.len() && run > IN_ORDER.into() {
+        let open = (self.streams).opened(&mut directory.grid, index, names.len(), limits);
+        if index + 1 == names.len() && open.run > IN_ORDER.into() {
             self.trusted = TRUSTED_DIRECTORIES;
         }
-        match next.is_empty() {
+        match open.next.is_empty() {
             true => Advice::Nothing,
-            false => Advice::Fetch(
-                next.into_iter()
-                    .map(|it| names.name(it).to_owned())
+            false => Advice::Fetch {
+                names: open
+                    .next
+                    .iter()
+                    .map(|it| names.name(*it).to_owned())
                     .collect(),
-            ),
+                is_confirmed: open.is_foreseen,
+            },
         }
     }
 
@@ -249,7 +256,7 @@ mod tests {
 
     fn fetched(advice: Advice) -> Vec<String> {
         match advice {
-            Advice::Fetch(names) => names,
+            Advice::Fetch { names, .. } => names,
             Advice::Nothing | Advice::List => Vec::new(),
         }
     }

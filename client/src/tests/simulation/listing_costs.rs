@@ -42,7 +42,7 @@ costs! {
     find_not_flat: find(NOT_FLAT) [(201, 0, 395), (201, 0, 530), (201, 0, 395), (201, 0, 530)];
     find_pruned: find_pruned(SMALL_BESIDE_LARGE) [(55, 0, 305), (56, 0, 430), (55, 0, 305), (55, 0, 430)];
     epoch_large: epoch(LARGE) [(10, 176, 3540), (10, 177, 3595), (4, 0, 3320), (4, 0, 3355)];
-    epoch_large_shuffled: epoch_shuffled(LARGE) [(38, 6, 555), (39, 6, 580), (12, 0, 465), (12, 0, 485)];
+    epoch_large_shuffled: epoch_shuffled(LARGE) [(38, 10, 555), (39, 6, 580), (12, 0, 465), (12, 0, 485)];
     epoch_small: epoch(SMALL) [(231, 0, 3565), (231, 0, 3620), (224, 0, 3485), (224, 0, 3555)];
     epoch_small_shuffled: epoch_shuffled(SMALL) [(804, 0, 3405), (804, 0, 3590), (728, 0, 3110), (725, 0, 3290)];
     loaded_epoch_large: loaded_epoch(LARGE) [(18, 104, 2085), (19, 103, 2270), (14, 0, 1645), (14, 0, 1755)];
