@@ -157,16 +157,16 @@ async fn serve() -> Result<()> {
     }
 }
 
-/// Returns the path of the program `millpond-bench`: this executable, or the program beside it if this is a test.
+/// Returns the path of the program `millpond-bench`: this executable, or the nearest one in a directory above it if this is a test.
 fn bench_program() -> Result<PathBuf> {
     const NAME: &str = "millpond-bench";
     if let Some(exe) = own_program()? {
         return Ok(exe);
     }
     let exe = std::env::current_exe().context("cannot find this program")?;
-    let mut dirs = exe.ancestors().skip(1).take(2).map(|dir| dir.join(NAME));
+    let mut dirs = exe.ancestors().skip(1).map(|dir| dir.join(NAME));
     dirs.find(|path| path.is_file())
-        .with_context(|| format!("there is no {NAME} beside {}", exe.display()))
+        .with_context(|| format!("there is no {NAME} above {}", exe.display()))
 }
 
 /// Reads `stdout` in the background, and returns a channel that receives its first ready line. If there is none, the

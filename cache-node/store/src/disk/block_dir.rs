@@ -630,7 +630,8 @@ mod tests {
             let removing = blocks.removing.read();
             let evicted = blocks.index().truncate(0);
             let writer = scope.spawn(|| write(&blocks));
-            while !blocks.removing.is_locked_exclusive() && !writer.is_finished() {
+            // A waiting writer keeps out further readers.
+            while blocks.removing.try_read().is_some() && !writer.is_finished() {
                 std::thread::yield_now();
             }
             blocks.remove_evicted(evicted);

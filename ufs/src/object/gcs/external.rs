@@ -1,13 +1,11 @@
 //! Workload identity federation through reqsign (<https://google.aip.dev/auth/4117>).
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
-use bytes::Bytes;
-use http::{Request, Response};
+use http::Request;
 use object_store::aws::AwsAuthorizer;
 use object_store::client::HttpRequestBody;
 use object_store::gcp::GcpCredential;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use reqsign_core::{CommandExecute, CommandOutput, Context, Error, FileRead, HttpSend, StaticEnv};
+use reqsign_core::{CommandExecute, CommandOutput, Context, Error, FileRead, StaticEnv};
 use reqsign_google::StaticCredentialProvider;
 use serde_json::{Value, json};
 
@@ -45,12 +43,12 @@ pub(super) async fn issue(
     let context = Context::new()
         .with_env(variables)
         .with_file_read(host.clone())
-        .with_command_execute(host.clone())
-        .with_http_send(host);
+        .with_command_execute(host)
+        .with_http_send(client.clone());
     provide(provider, &context, client).await
 }
 
-/// Gives reqsign the files, programs and requests for one key file.
+/// Gives reqsign the files and programs for one key file.
 #[derive(Clone)]
 struct Host {
     key: Value,
@@ -83,30 +81,38 @@ impl CommandExecute for Host {
         let mut command = tokio::process::Command::new(program);
         command.env("GOOGLE_EXTERNAL_ACCOUNT_INTERACTIVE", "0");
         let output = run_program(command.args(args)).await?;
-        Ok(CommandOutput {
+        let output = CommandOutput {
             status: output.status.code().unwrap_or(-1),
             stdout: output.stdout,
             stderr: output.stderr,
-        })
+        };
+        // reqsign leaves the reason out of its error.
+        if let Some(reason) = reason_of_failure(&output) {
+            self.client.fail(CredentialError::denied(reason));
+        }
+        Ok(output)
     }
 }
 
-impl HttpSend for Host {
-    /// Adds the client or the project of a workforce pool to the exchange. reqsign knows neither.
-    async fn http_send(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
-        let get = |name: &str| self.key[name].as_str();
-        if get("token_url").is_some_and(|url| request.uri() == url) {
-            if let Some(id) = get("client_id") {
-                let pair = format!("{id}:{}", get("client_secret").unwrap_or_default());
-                let basic = format!("Basic {}", BASE64_STANDARD.encode(pair)).parse()?;
-                request.headers_mut().insert("authorization", basic);
-            } else if let Some(project) = get("workforce_pool_user_project") {
-                let options = format!("&options={}", encode(&json!({"userProject": project})));
-                request = request.map(|form| [&form[..], options.as_bytes()].concat().into());
-            }
-        }
-        self.client.http_send(request).await
+/// Returns the reason that a program gives for its failure. The rest of its output may be secret.
+fn reason_of_failure(output: &CommandOutput) -> Option<String> {
+    let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    if answer["success"] == false {
+        let get = |name: &str| answer[name].as_str().unwrap_or_default();
+        return Some(format!(
+            "its program has failed with the code {}: {}",
+            get("code"),
+            get("message")
+        ));
     }
+    let said = String::from_utf8_lossy(&output.stderr);
+    (!output.success()).then(|| {
+        format!(
+            "its program has ended with status {}: {}",
+            output.status,
+            said.trim()
+        )
+    })
 }
 
 /// Signs a `GetCallerIdentity` request, which Google sends to AWS to learn the identity.

@@ -318,7 +318,8 @@ async fn a_workforce_pool_gets_its_client_or_project() {
         ),
     ] {
         let key = json!({
-            "type": "external_account", "audience": "a", "subject_token_type": JWT, name: "x",
+            "type": "external_account", "subject_token_type": JWT, name: "x",
+            "audience": "//iam.googleapis.com/locations/global/workforcePools/a/providers/b",
             "token_url": format!("{}/token", google.url),
             "credential_source": {"url": format!("{}/subject", google.url)},
         });
@@ -326,6 +327,6 @@ async fn a_workforce_pool_gets_its_client_or_project() {
             .await
             .expect("a token");
         let asked = google.asked().pop().unwrap_or_default();
-        assert!(asked.contains(expected), "{asked}");
+        assert_eq!(asked.matches(expected).count(), 1, "{asked}");
     }
 }
