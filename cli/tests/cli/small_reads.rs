@@ -72,8 +72,8 @@ fn assert_costs(option: &str, flags: &[&str], limits: [f64; 6]) {
     let node_flags = ["--listen", "127.0.0.1:0", "--disk-capacity", "256MiB"];
     let command = counting(&cluster, "node");
     cluster.node_by("node", 0, command, &node_flags);
-    // Not in the order of their names, so that none is prefetched.
-    let path = |n: u64| format!("{}/{}", n % 3, n * 7919 % 1009);
+    // Against the order of their names, so that none is prefetched, even by chance.
+    let path = |n: u64| format!("{}/{:03}", n % 3, 2 * FILES - n);
     let store = cluster.path("store");
     for n in 0..2 * FILES {
         fs::create_dir_all(store.join(path(n)).parent().unwrap()).unwrap();
