@@ -40,6 +40,7 @@ costs! {
     from_pretrained_beyond_memory: 172 GETs, 393 MiB, 700 ms;
     many_tensors_beyond_memory: 350 GETs, 516 MiB, 945 ms;
     shuffled_tensors: 175 GETs, 461 MiB, 3416 ms;
+    shuffled_tensors_without_a_table: 71 GETs, 256 MiB, 353 ms;
     weights_under_another_name: 100 GETs, 386 MiB, 381 ms;
     torch_load: 102 GETs, 393 MiB, 412 ms;
     torch_load_mapped: 182 GETs, 389 MiB, 418 ms;

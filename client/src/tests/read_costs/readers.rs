@@ -190,6 +190,14 @@ pub(super) async fn shuffled_tensors(host: &Host) {
         .await;
 }
 
+/// Copies short tensors in no order, from weights whose table is not understood.
+pub(super) async fn shuffled_tensors_without_a_table(host: &Host) {
+    files::put(&host.objects, "/model.gguf", 256 * MIB, &[], &[]);
+    let tensors = (0..128).map(|n| 2 * n * MIB..2 * (n + 1) * MIB);
+    let file = CachedFile::open(host, "/model.gguf").await;
+    file.copy(&shuffled(tensors), 1).await;
+}
+
 /// Copies the tensors of each layer in an order of its own, from a file that is not named like weights.
 pub(super) async fn weights_under_another_name(host: &Host) {
     let path = "/flux.safetensors".to_owned();

@@ -97,9 +97,14 @@ impl TensorReads {
             false => COPY_BYTES.max(COPY_READS * self.longest_read),
         };
         let Some(table) = &mut self.table else {
+            // Without a table, a tensor may begin anywhere.
+            let ends = [bytes.start, bytes.end.saturating_sub(copy_len)];
+            let is_copy_at = |at: u64| {
+                at >= SCANNED_PIECES * TRANSFER && map.covers(&(base + at..base + at + copy_len))
+            };
             return TensorRead {
                 is_visit: bytes.start == 0,
-                shows_load: self.is_weights && has_read_on,
+                shows_load: self.is_weights && (has_read_on || ends.into_iter().any(is_copy_at)),
                 ..TensorRead::default()
             };
         };
