@@ -213,7 +213,9 @@ async fn check_seeds(seeds: std::ops::Range<u64>) {
 
 #[tokio::test(start_paused = true)]
 async fn programs_are_sent_twice_what_they_read_and_what_the_pools_lend_at_most() {
-    check_seeds(0..2).await;
+    // One at a time, so that each has to read enough.
+    check_seeds(0..1).await;
+    check_seeds(1..2).await;
 }
 
 #[tokio::test(start_paused = true)]
