@@ -1,7 +1,7 @@
 //! The thread that sent a FUSE request, as seen through `/proc`.
 //!
-//! fuser reports neither whether a lock request comes from `flock` or from `fcntl`, nor that a
-//! waiting thread was interrupted. `/proc` shows both, if this process may look at the thread.
+//! `/proc` shows whether a lock request comes from `flock` or from `fcntl`, and that a waiting
+//! thread was interrupted, if this process may look at the thread.
 //!
 //! Once a request has been read from the kernel, its thread cannot leave the call before the reply,
 //! not even when it is killed (Linux, fs/fuse/dev.c: `request_wait_answer`).
