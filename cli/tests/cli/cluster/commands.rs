@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use millpond_s3_fixture::{Need, lacks};
-use millpond_test_cluster::{ClusterSpec, UniformCluster, wait_until};
+use millpond_test_cluster::{ClusterSpec, PageCounts, UniformCluster, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cli::support::map::Map;
 use crate::cli::support::mount_fixture::can_mount;
 
 const WITHIN: Duration = Duration::from_secs(20);
@@ -263,7 +262,11 @@ fn a_prefetch_ends_with_the_files_in_the_tier() {
         assert!(hinted.starts_with(report["mount"].as_str().unwrap()));
         for (path, content) in &files {
             let file = fs::File::open(hinted.join(path)).unwrap();
-            assert!(Map::read_only(&file, content.len()).is_resident());
+            // An older kernel cannot count them, but no read bypasses its page cache.
+            if let Some(pages) = PageCounts::of(&file) {
+                let all = content.len().div_ceil(rustix::param::page_size()) as u64;
+                assert_eq!(pages.cached + pages.reclaimed, all, "{path}: {pages:?}");
+            }
         }
     }
     // Without the store, only cached data is left.

@@ -51,15 +51,6 @@ impl Map {
         unsafe { std::slice::from_raw_parts_mut(self.start.cast(), self.len) }
     }
 
-    /// Reports whether all pages are in the page cache. Reads none of them.
-    pub(crate) fn is_resident(&self) -> bool {
-        let mut pages = vec![0u8; self.len.div_ceil(rustix::param::page_size())];
-        // SAFETY: start and length are those of the mapping, and `pages` has a byte for each page.
-        let result = unsafe { libc::mincore(self.start, self.len, pages.as_mut_ptr()) };
-        assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
-        pages.iter().all(|page| page & 1 == 1)
-    }
-
     /// Unmaps the pages, so that the kernel may drop them and the next access faults.
     pub(crate) fn release_pages(&self) {
         // SAFETY: start and length are those of the mapping, and a shared one keeps its content.

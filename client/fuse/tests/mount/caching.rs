@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::Read as _;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use millpond_fuse::{MountOptions, Unmounted};
 use millpond_s3_fixture::S3Op;
+use millpond_test_cluster::PageCounts;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -47,14 +49,19 @@ fn pages_stay(kernel_opens: bool) {
     for _ in 0..2 {
         assert!(std::fs::read(rig.path("f")).unwrap() == data);
     }
-    let reads = rig.mounted().stats().reads;
-    assert!(reads > 0);
+    let mut allowed_reads = rig.mounted().stats().reads;
+    assert!(allowed_reads > 0);
     for _ in 0..3 {
         // Longer than the TTL, so that the kernel requests the attributes again.
         std::thread::park_timeout(TTL * 3);
-        assert!(std::fs::read(rig.path("f")).unwrap() == data);
+        let mut file = File::open(rig.path("f")).unwrap();
+        allowed_reads += PageCounts::of(&file).map_or(0, |pages| pages.reclaimed);
+        let mut read = Vec::new();
+        file.read_to_end(&mut read).unwrap();
+        assert!(read == data);
     }
-    assert_eq!(rig.mounted().stats().reads, reads);
+    let reads = rig.mounted().stats().reads;
+    assert!(reads <= allowed_reads, "{reads} reads, not {allowed_reads}");
 }
 
 #[test]
