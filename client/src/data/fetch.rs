@@ -122,6 +122,15 @@ impl FetchMode {
         reason: FetchReason::Plan,
     };
 
+    /// For bytes that a plan has paid for, and beyond which no source is to fetch anything.
+    pub(crate) const fn planned_part(holder: Option<StreamId>) -> Self {
+        Self {
+            isolated: true,
+            holder,
+            reason: FetchReason::Plan,
+        }
+    }
+
     /// Reports whether the range belongs to a stream that reads all bytes.
     pub(crate) const fn is_streaming(self) -> bool {
         self.holder.is_some() && !self.isolated

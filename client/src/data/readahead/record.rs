@@ -25,20 +25,15 @@ const MAX_RECORDS: usize = 2048;
 /// that wastes does not slow the load of a model, and a wide window leaves enough for small files.
 #[derive(Debug)]
 pub(crate) struct FileRecords {
-    small: DirectoryRecords,
-    weights: DirectoryRecords,
-    others: DirectoryRecords,
+    small: RwLock<RecordTable>,
+    weights: RwLock<RecordTable>,
+    others: RwLock<RecordTable>,
 }
 
 /// The records of one kind of file, by directory.
 #[derive(Debug)]
-struct DirectoryRecords {
-    pool: Arc<Pool>,
-    table: RwLock<RecordTable>,
-}
-
-#[derive(Debug, Default)]
 struct RecordTable {
+    pool: Arc<Pool>,
     records: HashMap<Box<str>, Arc<DirectoryRecord>>,
     /// Number of records that were left when some were last forgotten.
     in_use: usize,
@@ -56,9 +51,12 @@ pub(crate) struct DirectoryRecord {
 impl FileRecords {
     /// Returns empty records for a client whose memory tier has `memory` bytes.
     pub(crate) fn new(memory: u64) -> Self {
-        let with_pool = |first_balance| DirectoryRecords {
-            pool: Arc::new(Pool::new(first_balance)),
-            table: RwLock::default(),
+        let with_pool = |first_balance| {
+            RwLock::new(RecordTable {
+                pool: Arc::new(Pool::new(first_balance)),
+                records: HashMap::new(),
+                in_use: 0,
+            })
         };
         Self {
             small: with_pool(SMALL_FILES_POOL),
@@ -75,24 +73,21 @@ impl FileRecords {
             _ => &self.others,
         };
         let dir = path.rsplit_once('/').unwrap_or_default().0;
-        let known = kind.table.read().records.get(dir).cloned();
-        known.unwrap_or_else(|| {
-            let table = &mut *kind.table.write();
-            table.make_room();
-            table.record_of(dir, &kind.pool)
-        })
+        let known = kind.read().records.get(dir).cloned();
+        known.unwrap_or_else(|| kind.write().record_of(dir))
     }
 }
 
 impl RecordTable {
     /// Returns the record of `dir`. Adds it, and those above it, if they are missing.
-    fn record_of(&mut self, dir: &str, pool: &Arc<Pool>) -> Arc<DirectoryRecord> {
+    fn record_of(&mut self, dir: &str) -> Arc<DirectoryRecord> {
+        self.make_room();
         // From the root down, so that each parent is there.
         let ends = dir.match_indices('/').map(|(at, _)| at).chain([dir.len()]);
         let record = ends.fold(None, |parent, end| {
             let record = self.records.entry(dir[..end].into());
             Some(Arc::clone(record.or_insert_with(|| {
-                DirectoryRecord::new(Arc::clone(pool), parent)
+                DirectoryRecord::new(Arc::clone(&self.pool), parent)
             })))
         });
         record.expect("there is at least one end")

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::file_plan::PlanStep;
 use crate::data::fetch::FetchMode;
-use crate::data::memory::{FetchReason, StreamId};
+use crate::data::memory::StreamId;
 
 /// Recent jumps in which a progression is looked for, and most strides that one handle follows.
 const RECENT: usize = 8;
@@ -140,11 +140,7 @@ impl Stride {
                 _ => ranges.push(range),
             }
         }
-        let mode = FetchMode {
-            isolated: true,
-            holder: Some(self.id),
-            reason: FetchReason::Plan,
-        };
+        let mode = FetchMode::planned_part(Some(self.id));
         for range in ranges {
             step.fetch(step.base + range.start..step.base + range.end, mode);
         }

@@ -19,7 +19,7 @@ use rangemap::RangeSet;
 use super::file_plan::PlanStep;
 use super::{SHARD_SPAN, ShardRange};
 use crate::data::fetch::FetchMode;
-use crate::data::memory::{FetchReason, StreamId};
+use crate::data::memory::StreamId;
 use crate::pieces::TRANSFER;
 use read_map::ReadMap;
 use tensors::TensorReads;
@@ -83,13 +83,6 @@ pub(super) struct LoadRead {
     pub(super) is_visit: bool,
     /// True if the load may want more than before.
     pub(super) has_moved: bool,
-}
-
-impl ShardRange {
-    fn pieces(&self) -> Range<u64> {
-        let first = self.shard * SHARD_PIECES;
-        first + self.bytes.start / TRANSFER..first + self.bytes.end.div_ceil(TRANSFER)
-    }
 }
 
 impl WholeLoad {
@@ -175,7 +168,11 @@ impl WholeLoad {
             );
             has_moved = true;
         }
-        fetch_visits(seen.next_visits, step);
+        for visit in seen.next_visits {
+            if step.affordable_end(&visit) == visit.end {
+                step.fetch(visit, FetchMode::planned_part(None));
+            }
+        }
         if !self.is_loading {
             return LoadRead::default();
         }
@@ -214,11 +211,11 @@ impl WholeLoad {
 
     /// Records that `range` is on its way into memory.
     pub(super) fn hold(&mut self, range: &ShardRange) {
-        self.request(range);
-        for piece in range.pieces().filter(|piece| !self.read.is_used(*piece)) {
+        let pieces = pieces_of(&range.in_plan());
+        for piece in pieces.clone().filter(|piece| !self.read.is_used(*piece)) {
             self.held.insert(piece, self.read.whole_pieces());
         }
-        self.unfetched.remove(range.pieces());
+        self.mark_present(pieces);
     }
 
     /// See [`FilePlan::next_for_nodes`](super::file_plan::FilePlan::next_for_nodes).
@@ -228,12 +225,12 @@ impl WholeLoad {
 
     /// Records that a node was asked to fill `range`.
     pub(super) fn request(&mut self, range: &ShardRange) {
-        self.unrequested.remove(range.pieces());
+        self.unrequested.remove(pieces_of(&range.in_plan()));
     }
 
     /// See [`FilePlan::decline`](super::file_plan::FilePlan::decline).
     pub(super) fn decline(&mut self, range: &ShardRange) -> bool {
-        let declined = Vec::from_iter(within(&self.unfetched, range.pieces()));
+        let declined = Vec::from_iter(within(&self.unfetched, pieces_of(&range.in_plan())));
         self.unrequested.extend(declined.iter().cloned());
         !declined.is_empty()
     }
@@ -329,12 +326,17 @@ impl WholeLoad {
                 self.held.remove(&piece);
             }
             if became_whole {
-                self.unfetched.remove(piece..piece + 1);
-                self.unrequested.remove(piece..piece + 1);
+                self.mark_present(piece..piece + 1);
                 ends_piece = true;
             }
         }
         ends_piece
+    }
+
+    /// Records that nobody has to fetch these `pieces` any more.
+    fn mark_present(&mut self, pieces: Range<u64>) {
+        self.unfetched.remove(pieces.clone());
+        self.unrequested.remove(pieces);
     }
 
     fn bytes_of(&self, pieces: &Range<u64>) -> ShardRange {
@@ -359,21 +361,6 @@ fn move_cursor(cursors: &mut Vec<Cursor>, used: u64, bytes: &Range<u64>) -> bool
     let piece = (bytes.end - 1) / TRANSFER;
     cursors.push(Cursor { piece, used });
     is_jump
-}
-
-/// Fetches these `visits`, which are bytes of the file, as far as they can be paid for.
-fn fetch_visits(visits: Vec<Range<u64>>, step: &mut PlanStep<'_>) {
-    let mode = FetchMode {
-        isolated: true,
-        holder: None,
-        reason: FetchReason::Plan,
-    };
-    for visit in visits {
-        let range = step.base + visit.start..step.base + visit.end;
-        if step.affordable_end(&range) == range.end {
-            step.fetch(range, mode);
-        }
-    }
 }
 
 /// Returns the runs of the members of `set` within `pieces`.

@@ -44,7 +44,7 @@ pub(super) struct TensorReads {
 pub(super) struct TensorRead {
     /// True if it may only look at the header or the start of a tensor, and so tells no position.
     pub(super) is_visit: bool,
-    /// The bytes of the file that the next visits will read.
+    /// The bytes of the plan that the next visits will read.
     pub(super) next_visits: Vec<Range<u64>>,
     /// The bytes of the plan that have its tensor, if that is being copied.
     pub(super) copied: Option<Range<u64>>,
@@ -114,11 +114,9 @@ impl TensorReads {
                 ..TensorRead::default()
             };
         };
-        let tensor = base + tensor.start..base + tensor.end;
-        let mut next_visits = table.note(bytes);
-        next_visits
-            .iter_mut()
-            .for_each(|it| it.end = it.end.min(size));
+        let in_plan = |it: Range<u64>| base + it.start..base + it.end.min(size);
+        let next_visits = table.note(bytes).into_iter().map(in_plan).collect();
+        let tensor = in_plan(tensor);
         let has_tensors = self.is_named_so || !table.is_zip;
         // On some processors, `memcpy` goes backwards.
         let ends = [
