@@ -7,8 +7,8 @@ use std::sync::Arc;
 use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
-use millpond_proto::MountPath;
 use millpond_proto::change::is_below;
+use millpond_proto::{ErrorKind, MountPath};
 use tokio::sync::watch;
 
 use super::claims::Claims;
@@ -209,6 +209,9 @@ impl Finder {
         let before = self.waiting.len();
         match step {
             WalkStep::Files(page) => self.take_page(page, &PageSource::Tree(&tree)),
+            // It was removed after its parent was listed. Or it has only old versions, which MinIO lists.
+            WalkStep::Failed(dir, error)
+                if error.kind() == ErrorKind::NotFound && !tree.has_root(&dir) => {}
             failed => self.ready.push(failed),
         }
         let queued = self.waiting.len();
@@ -478,6 +481,31 @@ impl SearchedTree for PacedTree {
 mod tests {
     use super::*;
     use crate::tests::{fresh_store, small, standalone};
+
+    #[tokio::test]
+    async fn a_directory_that_is_gone_when_it_is_listed_counts_as_empty() {
+        let (store, uri) = fresh_store();
+        store.put("set/gone/image", "x");
+        store.put("set/kept/image", "x");
+        let fs = standalone(&uri, small()).await;
+        let mode = FindMode::AsRead {
+            refresher: None,
+            within: None,
+        };
+        let roots = Box::new(std::iter::once("/set".to_owned()));
+        let mut finder = Finder::new(&fs.services.changing, roots, mode);
+        // The page of the parent.
+        assert!(matches!(finder.next().await, Some(WalkStep::Files(_))));
+        store.delete("set/gone/image");
+        let mut found = 0;
+        while let Some(step) = finder.next().await {
+            match step {
+                WalkStep::Files(page) => found += page.files().count(),
+                WalkStep::Failed(path, error) => panic!("{path}: {error}"),
+            }
+        }
+        assert_eq!(found, 1);
+    }
 
     #[tokio::test]
     async fn without_room_all_files_are_found_with_one_page_in_the_queue() {

@@ -60,6 +60,10 @@ impl WalkedTree {
         }
     }
 
+    pub(super) fn has_root(&self, dir: &str) -> bool {
+        self.root == dir
+    }
+
     /// Lists the directory `dir` of this tree.
     pub(super) fn pages(
         self: Arc<Self>,
