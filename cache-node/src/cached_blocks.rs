@@ -18,7 +18,7 @@ use crate::fill::Fills;
 use crate::pins::mount_policy;
 use crate::quotas::Quotas;
 use crate::suspects::Suspects;
-use crate::ufs_table::{is_hub, is_snapshot};
+use crate::ufs_table::is_hub;
 use crate::view::CurrentView;
 
 /// Time after a read for which a file stays in the catalog without a block. Its first block may still be on its way.
@@ -61,22 +61,20 @@ impl CachedBlocks {
                 for block in blocks {
                     self.store.keep_loaded(block).await;
                 }
-                // A load then names the source of an unknown file, which gives it back its rank.
-                let is_kept = |block: &BlockId| self.is_cached(block) && self.is_known(block);
+                // A load then names the source of the file. That gives an unknown file back its
+                // rank, and a pinned one to the mount of its pin.
+                let is_kept = |block: &BlockId| {
+                    self.is_cached(block)
+                        && self.is_known(block)
+                        && !(self.store.is_pinned(block) && self.pin_takes(block.file, mount))
+                };
                 blocks.iter().map(is_kept).collect()
             }
             BlockChange::Free => {
                 self.quotas.remove(blocks);
                 self.store.remove_all(blocks).await
             }
-            BlockChange::Pin => {
-                let mut pinned = self.set_policy(blocks, Policy::Pin).await;
-                // A load then names the source, with which the snapshot gets the file.
-                for (is_pinned, block) in pinned.iter_mut().zip(blocks) {
-                    *is_pinned &= !self.goes_to_snapshot(block.file, mount);
-                }
-                pinned
-            }
+            BlockChange::Pin => self.set_policy(blocks, Policy::Pin).await,
             BlockChange::Unpin => {
                 let mount = self.view.load().view().mounts.by_id(mount).cloned();
                 let policy = mount.as_ref().map(mount_policy).unwrap_or_default();
@@ -89,17 +87,12 @@ impl CachedBlocks {
         }
     }
 
-    /// Reports whether a pin in `mount` takes `file` from the mount that it belongs to. That of a
-    /// snapshot does, unless the other has pinned it: the file must stay when its path changes there.
-    pub(crate) fn goes_to_snapshot(&self, file: FileId, mount: MountId) -> bool {
-        let is_loose = |it: CatalogEntry| it.mount != mount && it.rule != Some(Policy::Pin);
-        let placement = self.view.load();
-        placement
-            .view()
-            .mounts
-            .by_id(mount)
-            .is_some_and(is_snapshot)
-            && self.quotas.catalog.get(file).is_some_and(is_loose)
+    /// Reports whether a pinned load in `mount` takes `file` from the mount that it belongs to. It
+    /// does unless that one pins it. Otherwise nobody would count it, or keep it when its path changes there.
+    pub(crate) fn pin_takes(&self, file: FileId, mount: MountId) -> bool {
+        let is_loose = |it: &CatalogEntry| it.is_gone || it.rule != Some(Policy::Pin);
+        let entry = self.quotas.catalog.get(file);
+        entry.is_some_and(|it| it.mount != mount && is_loose(&it))
     }
 
     /// Has the files of `blocks` checked that still count as pinned, as by another revision.

@@ -41,7 +41,8 @@ const READ_LEN: usize = 256 << 10;
 /// Most blocks of one file that are looked for. Sizes come from clients, and a wrong one must not cause an endless search.
 const MAX_BLOCKS: u64 = 1 << 24;
 
-/// The files that were requested from this node. A file that several mounts contain belongs to the first one.
+/// The files that were requested from this node. A file that several mounts contain belongs to the first one, until a
+/// pinned load takes it.
 #[derive(Debug, Default)]
 pub struct FileCatalog {
     /// Reads share this lock. A pass over millions of files takes it for a few at a time.

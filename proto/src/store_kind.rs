@@ -14,6 +14,12 @@ pub fn is_snapshot(uri: &str) -> bool {
     uri.starts_with(SNAPSHOT_PREFIX)
 }
 
+/// Returns the URI of the bucket and prefix of which `uri` names a snapshot, if it does.
+#[doc(hidden)]
+pub fn snapshot_source(uri: &str) -> Option<&str> {
+    Some(uri.strip_prefix(SNAPSHOT_PREFIX)?.rsplit_once('@')?.0)
+}
+
 /// A kind of store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreKind {

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use futures::StreamExt as _;
 use futures::future::join_all;
+use futures::{StreamExt as _, stream};
 use millpond_client::{Attr, BlockNames, ClientError, FindPurpose, WalkStep, WalkedFiles};
 use millpond_proto::change::parent;
 use millpond_proto::error::error_chain;
@@ -15,25 +15,37 @@ use super::begin_load::ListedPaths;
 use super::commits::Commits;
 use super::manifest::{Manifest, ManifestFile};
 use super::run::JobRun;
+use super::snapshot_pins::SnapshotPins;
 use super::tally::PathTally;
 use crate::hub_pins::HubPins;
 
+/// Number of files whose paths in other mounts are looked up at a time.
+const PARALLEL_LOOKUPS: usize = 32;
+
+/// The files that a free or unpin has left out of its manifest.
+#[derive(Default)]
+pub(super) struct LeftOut {
+    /// The roots that do not exist. Their blocks may still be cached.
+    pub(super) missing: Vec<(String, ClientError)>,
+    /// True if another mount may pin a file. Nodes may still know it by its path in this one.
+    pub(super) has_shared_files: bool,
+}
+
 impl JobRun {
-    /// Adds the files at and below `roots` to `manifest`, and their `commits`. Returns the roots of a
-    /// free or unpin that do not exist: their blocks may still be cached.
+    /// Adds the files at and below `roots` to `manifest`, and their `commits`.
     pub(super) async fn list(
         &self,
         roots: Box<dyn Iterator<Item = String> + Send>,
         manifest: &mut Manifest,
         commits: &mut Commits,
         tally: &mut PathTally<'_>,
-    ) -> io::Result<Vec<(String, ClientError)>> {
+    ) -> io::Result<LeftOut> {
         let purpose = match self.spec.kind {
             JobKind::Load if !self.is_restore => FindPurpose::Load,
             _ => FindPurpose::Survey,
         };
         let mut steps = (self.files).find_files_within(roots, purpose, self.within.clone());
-        let mut missing = Vec::new();
+        let mut left_out = LeftOut::default();
         let mut listed = ListedPaths::new(&self.spec.paths);
         if purpose == FindPurpose::Load {
             listed.announce(&self.nodes).await;
@@ -44,14 +56,15 @@ impl JobRun {
             match step {
                 WalkStep::Files(found) => {
                     listed.add(&found);
-                    self.add_files(&found, &other_pins, manifest, commits, tally)
+                    left_out.has_shared_files |= self
+                        .add_files(&found, &other_pins, manifest, commits, tally)
                         .await?;
                 }
                 WalkStep::Failed(path, error) => {
                     tally.fail();
                     let is_named = self.spec.paths.iter().any(|named| named.as_str() == path);
                     match takes_missing && is_named && error.kind() == ErrorKind::NotFound {
-                        true => missing.push((path, error)),
+                        true => left_out.missing.push((path, error)),
                         false => self.progress.fail(&path, &error_chain(&error)),
                     }
                 }
@@ -68,10 +81,11 @@ impl JobRun {
             let above: std::collections::BTreeSet<&str> = above.collect();
             join_all(above.into_iter().map(|dir| self.files.look_up(dir))).await;
         }
-        Ok(missing)
+        Ok(left_out)
     }
 
-    /// Counts the files of `found`, and adds those with blocks to `manifest`.
+    /// Counts the files of `found`, and adds those with blocks to `manifest`. Returns true if it has
+    /// left out one that another mount may pin.
     async fn add_files(
         &self,
         found: &WalkedFiles,
@@ -79,10 +93,18 @@ impl JobRun {
         manifest: &mut Manifest,
         commits: &mut Commits,
         tally: &mut PathTally<'_>,
-    ) -> io::Result<()> {
+    ) -> io::Result<bool> {
         let view = self.files.view();
         let hub_pins = HubPins::new(&view.mounts, other_pins.iter().map(MountPath::as_str));
-        for entry in found.files() {
+        let snapshot_pins = &SnapshotPins::new(&view.mounts, other_pins);
+        let searches = found.files().map(|entry| async move {
+            let path = found.path_of(entry);
+            let pin = snapshot_pins.find(&self.files, &path, &entry.attr).await;
+            (entry, path, pin)
+        });
+        let mut files = stream::iter(Vec::from_iter(searches)).buffered(PARALLEL_LOOKUPS);
+        let mut has_shared_files = false;
+        while let Some((entry, path, pin_elsewhere)) = files.next().await {
             let bytes = if self.spec.metadata_only {
                 0
             } else {
@@ -94,9 +116,16 @@ impl JobRun {
                 progress.done_files += u64::from(bytes == 0);
             });
             if bytes > 0 {
-                let path = found.path_of(entry);
                 if let Some(pin) = other_pins.iter().find(|pin| self.is_in_the_way(pin, &path)) {
                     self.fail_as_pinned(&path, pin.as_str());
+                    continue;
+                }
+                if let Some(pin) = pin_elsewhere.transpose() {
+                    has_shared_files = true;
+                    match pin {
+                        Ok(pin) => self.leave_to_pin(&path, bytes, pin.as_str()),
+                        Err(error) => self.progress.fail(&path, &error_chain(&error)),
+                    }
                     continue;
                 }
                 let names = self.files.block_names(&path, &entry.attr).await;
@@ -114,7 +143,7 @@ impl JobRun {
                 }
             }
         }
-        Ok(())
+        Ok(has_shared_files)
     }
 
     /// Returns the pins that this job has to respect and does not name, if it frees or unpins.
@@ -154,14 +183,22 @@ impl JobRun {
         let id = file.names.get(view.block_size, 0).id.file;
         match Box::pin(pins.find(&self.host.ufs, mount, path, id, version)).await {
             Ok(None) => return false,
-            Ok(Some(_)) if self.spec.kind == JobKind::Unpin => self.progress.update(|progress| {
-                progress.done_files += 1;
-                progress.done_bytes += file.size;
-            }),
-            Ok(Some(place)) => self.fail_as_pinned(&file.path, place.pin),
+            Ok(Some(place)) => self.leave_to_pin(&file.path, file.size, place.pin),
             Err(error) => self.progress.fail(&file.path, &error_chain(&error)),
         }
         true
+    }
+
+    /// Counts the file at `path` of `size` bytes, which `pin` covers at another path. An unpin is
+    /// done with it, and a free fails.
+    fn leave_to_pin(&self, path: &str, size: u64, pin: &str) {
+        match self.spec.kind {
+            JobKind::Unpin => self.progress.update(|progress| {
+                progress.done_files += 1;
+                progress.done_bytes += size;
+            }),
+            _ => self.fail_as_pinned(path, pin),
+        }
     }
 
     fn fail_as_pinned(&self, path: &str, pin: &str) {

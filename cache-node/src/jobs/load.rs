@@ -207,7 +207,8 @@ impl<'a> Loader<'a> {
                 let (node, copies) = answer.await;
                 let mut held: Vec<usize> = copies.into_iter().flatten().map(|(at, _)| at).collect();
                 let pins = spec.pin.then_some(BlockChange::Pin);
-                for change in [BlockChange::Renew].into_iter().chain(pins) {
+                // The pin comes first, so that the renewal tells which files have to follow it.
+                for change in pins.into_iter().chain([BlockChange::Renew]) {
                     if pass == Pass::Check || held.is_empty() {
                         break;
                     }

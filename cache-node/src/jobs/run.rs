@@ -89,7 +89,7 @@ impl JobRun {
         let mut tally = PathTally::new(&self.spec, failed_before.is_none());
         let mut manifest = Manifest::create(self.dir.clone()).await?;
         let mut commits = Commits::default();
-        let missing = self
+        let left_out = self
             .list(roots, &mut manifest, &mut commits, &mut tally)
             .await?;
         self.progress.set_listed(tally.finish());
@@ -112,6 +112,11 @@ impl JobRun {
             JobKind::Unpin => BlockChange::Unpin,
         };
         self.change_all(&manifest, change).await?;
+        // A sweep cannot tell the shared files from those that are gone. The job has failed for them.
+        if change == BlockChange::Free && left_out.has_shared_files {
+            return Ok(());
+        }
+        let missing = left_out.missing;
         for path in &self.spec.paths {
             let swept = self.sweep(path, change).await;
             // Removing the pin of a deleted directory is no failure. Freeing a path that never was is a typing error.

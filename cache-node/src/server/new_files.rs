@@ -78,11 +78,11 @@ impl NodeService {
         }
     }
 
-    /// Gives the file of `request` to its mount, if that is a snapshot whose pin takes it.
+    /// Gives the file of `request` to its mount, if a pinned load there takes it.
     pub(super) async fn take_for_pin(&self, request: &NodeRequest) {
         let file = request.block.file;
         if let Some(source) = &request.source
-            && self.blocks().goes_to_snapshot(file, source.mount)
+            && self.blocks().pin_takes(file, source.mount)
             && let Ok(mount) = self.known_mount(source.mount).await
         {
             self.give_to(&mount, file, source, request.file_size).await;

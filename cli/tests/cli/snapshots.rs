@@ -31,19 +31,33 @@ fn add_snapshot(lake: &Lake, count: usize) -> BTreeMap<String, String> {
     for (path, content) in &files {
         (lake.store).put("lake", &format!("train/{path}"), content.clone());
     }
-    let (is_made, printed) = snapshot(lake, "create", &["v1"]);
+    create_and_add(lake, "v1");
+    files
+}
+
+/// Makes the snapshot `name` of the present files, and adds it as `/NAME`.
+fn create_and_add(lake: &Lake, name: &str) {
+    let (is_made, printed) = snapshot(lake, "create", &[name]);
     assert!(is_made, "{printed}");
     let flags = lake.store_flags();
-    let mut args = vec![
-        "mounts",
-        "add",
-        "/v1",
-        "s3://lake/train",
-        "--option=snapshot=v1",
-    ];
+    let path = format!("/{name}");
+    let option = format!("--option=snapshot={name}");
+    let mut args = vec!["mounts", "add", &path, "s3://lake/train", &option];
     args.extend(flags.iter().map(String::as_str));
     lake.run(&args);
-    files
+}
+
+/// Waits until the pinned load of `path` is complete, with so many `bytes` cached and pinned.
+fn wait_for_pinned_load(lake: &Lake, path: &str, bytes: u64) {
+    wait_for("the pinned load to be complete", || {
+        let status = lake.json(&["status"]);
+        let mut loads = status["pinned_loads"].as_array().unwrap().iter();
+        let load = loads.find(|load| load["path"] == path).unwrap();
+        load["state"] == "complete"
+            && load["wanted_bytes"] == bytes
+            && load["present_bytes"] == bytes
+            && lake.cached(path)["pinned_bytes"] == bytes
+    });
 }
 
 /// Returns the paths of the files in the subdirectories of `root`, sorted.
@@ -188,13 +202,51 @@ fn a_pin_of_the_snapshot_takes_the_files_that_the_live_mount_has_loaded() {
         fetches.iter().all(|it| !it.key.contains("class-")),
         "{fetches:?}"
     );
-    let shown = || lake.json(&["status"])["pinned_loads"][0].clone();
-    wait_for("the pinned load to be counted", || {
-        shown()["state"] == "complete"
-    });
-    let load = shown();
-    assert_eq!(load["present_bytes"], 45, "{load}");
-    assert_eq!(load["wanted_bytes"], 45, "{load}");
+    wait_for_pinned_load(&lake, "/v1", 45);
+}
+
+#[test]
+fn a_free_leaves_the_files_that_a_snapshot_or_its_live_mount_pins() {
+    for (pinned, freed) in [("/v1", "/data/train"), ("/data/train", "/v1")] {
+        let lake = Lake::start(1, 1, &[]);
+        add_snapshot(&lake, 5);
+        lake.store.put("lake", "train/class-0/0", "later 000");
+        lake.run(&["load", "/data/train", "--wait"]);
+        lake.run(&["pin", pinned, "--wait"]);
+        let before = lake.cached(pinned)["cached_bytes"].clone();
+        let output = lake.command(&["free", freed]);
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!output.status.success(), "{printed}");
+        assert!(printed.contains(&format!("unpin {pinned} ")), "{printed}");
+        assert_eq!(lake.cached(pinned)["cached_bytes"], before);
+        // The file that only one of them has is gone.
+        assert_eq!(lake.cached(freed)["cached_bytes"], 36);
+        lake.run(&["free", freed, "--force"]);
+        assert_eq!(lake.cached(freed)["cached_bytes"], 0);
+    }
+}
+
+#[test]
+fn a_pinned_snapshot_stays_cached_when_an_earlier_one_is_retired() {
+    let lake = Lake::start(1, 1, &[]);
+    lake.store.backend().keep_versions("lake").unwrap();
+    add_snapshot(&lake, 5);
+    lake.store.put("lake", "train/class-0/0", "later 000");
+    create_and_add(&lake, "v2");
+    for path in ["/v1", "/v2"] {
+        lake.run(&["load", path, "--pin", "--wait"]);
+    }
+    wait_for_pinned_load(&lake, "/v2", 45);
+    lake.store.reset_counters();
+    lake.run(&["unpin", "/v1"]);
+    lake.command(&["free", "/v1"]);
+    lake.run(&["mounts", "rm", "/v1"]);
+    wait_for_pinned_load(&lake, "/v2", 45);
+    assert_eq!(lake.store.fetches().len(), 0);
+    // Nodes now count the files for the later snapshot, so it sees their loss.
+    lake.run(&["free", "/data/train", "--force"]);
+    wait_for("a restore", || lake.store.fetches().len() == 5);
+    wait_for_pinned_load(&lake, "/v2", 45);
 }
 
 #[test]

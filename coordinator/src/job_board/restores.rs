@@ -1,6 +1,8 @@
 //! Compares the pinned loads with the nodes' counts, and decides when one is restored. Pure: time
 //! is an argument.
 
+mod upsets;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
@@ -10,6 +12,7 @@ use millpond_proto::pinned_load::{Census, LoadState, NO_ROOM, PinnedLoad};
 use millpond_proto::profile::{cache_quota, cache_ttl, restores_pins};
 use millpond_proto::{ClusterView, Epoch, Member, MemberState, Mount, MountPath, NodeId};
 
+use self::upsets::Upsets;
 use super::MAX_RUNNING;
 use crate::engine::jobs::{JobRole, JobTable, LoadOrder, OrderOp};
 
@@ -59,6 +62,7 @@ pub(crate) struct Restores {
     away_since: HashMap<NodeId, Instant>,
     /// The nodes that have given up their shares, so that nobody waits for them.
     drained: BTreeSet<NodeId>,
+    upsets: Upsets,
     loads: BTreeMap<MountPath, WatchedLoad>,
 }
 
@@ -69,6 +73,10 @@ struct WatchedLoad {
     lack: Option<Lack>,
     /// The restore whose end has not been judged yet.
     attempt: Option<Attempt>,
+    /// The number of [`Upsets`] so far.
+    upsets: u64,
+    /// Bytes that a restore has found since the last upset, and that nodes count under other paths.
+    under_other_paths: u64,
     pauses: Backoff,
     not_before: Instant,
     /// The least room while its last job ran, and the end of that job.
@@ -101,7 +109,7 @@ struct Absences {
 /// The state in which a restore was ordered.
 #[derive(Debug, Clone, Copy)]
 struct Attempt {
-    epoch: Epoch,
+    upsets: u64,
     present: u64,
     /// The job, once the log has it.
     job: Option<JobId>,
@@ -143,6 +151,7 @@ impl Restores {
         let Round { table, now, .. } = *cluster;
         let away = self.note_absences(cluster.view, now);
         let counts = self.counts(cluster.view);
+        let upsets = self.upsets.note(cluster, counts.as_ref());
         let active = Vec::from_iter(table.jobs().filter(|job| job.state.is_active()));
         let (restores, of_users): (Vec<&Job>, Vec<&Job>) =
             (active.iter()).partition(|job| table.role(job.id) == JobRole::Restores);
@@ -157,6 +166,9 @@ impl Restores {
             }
             let known = before.remove(path);
             let mut load = known.unwrap_or_else(|| WatchedLoad::new(path, now));
+            if std::mem::replace(&mut load.upsets, upsets) != upsets {
+                load.under_other_paths = 0;
+            }
             let names_it = |job: &&&Job| job.spec.pin && job.spec.paths.contains(path);
             let counted = counts.as_ref().and_then(|it| it.of(order));
             let present = counted.map(|it| load.note_count(order, it, &away, cluster));
@@ -180,7 +192,7 @@ impl Restores {
                 Need::Restore if may_start && is_free() => {
                     may_start = false;
                     load.attempt = present.map(|present| Attempt {
-                        epoch: cluster.view.epoch,
+                        upsets,
                         present,
                         job: None,
                     });
@@ -266,6 +278,8 @@ impl WatchedLoad {
             },
             lack: None,
             attempt: None,
+            upsets: 0,
+            under_other_paths: 0,
             pauses: PAUSES,
             not_before: now,
             tried_with: None,
@@ -283,6 +297,8 @@ impl WatchedLoad {
     ) -> u64 {
         let Round { view, now, .. } = *cluster;
         let wanted = (order.bytes).map(|it| it.saturating_mul(order.replicas.into()));
+        let lacking = wanted.map_or(0, |wanted| wanted.saturating_sub(counted));
+        let counted = counted + self.under_other_paths.min(lacking);
         let lacks = wanted.is_none_or(|wanted| counted < wanted);
         let lack = self.lack.get_or_insert_with(|| Lack {
             waits_since: None,
@@ -330,6 +346,7 @@ impl WatchedLoad {
         }
         self.tried_with = Some((room, cluster.now));
         self.lack = None;
+        self.under_other_paths = 0;
         if cluster.table.role(job.id) != JobRole::Restores {
             self.attempt = None;
             self.has_second_try = false;
@@ -377,7 +394,9 @@ impl WatchedLoad {
         }
         // Nodes know a file with several paths by only one of them.
         if found_nothing {
-            return Need::Expect(present / copies);
+            let all = order.bytes.unwrap_or(0).saturating_mul(copies);
+            self.under_other_paths = all.saturating_sub(present);
+            return Need::Nothing;
         }
         if !may_restore(&self.shown.path, view) {
             return self.set(LoadState::RestoreOff);
@@ -430,7 +449,7 @@ impl WatchedLoad {
         let has_read = job.is_some_and(|job| job.progress.changed_bytes > 0);
         self.has_second_try = has_read && !self.has_second_try;
         job.is_some_and(|job| job.state == JobState::Done && job.progress.changed_bytes == 0)
-            && attempt.epoch == cluster.view.epoch
+            && attempt.upsets == self.upsets
             && attempt.present == present
     }
 }

@@ -200,6 +200,39 @@ fn bytes_that_nodes_count_under_another_path_are_not_restored_for_ever() {
 }
 
 #[test]
+fn bytes_under_another_path_are_looked_for_again_after_each_upset() {
+    let other = || MountPath::parse("/other").unwrap();
+    let upsets: [&dyn Fn(&mut Leader); 5] = [
+        &|leader| assert!(leader.table.pins.remove(&other())),
+        &|leader| drop(leader.view.mounts.remove(&other()).unwrap()),
+        &|leader| leader.view.epoch.0 += 1,
+        &|leader| leader.present -= 1,
+        // A new leader.
+        &|leader| leader.restores = Restores::default(),
+    ];
+    for upset in upsets {
+        let mut leader = Leader::after_load(&[]);
+        let mount = Mount {
+            id: MountId(2),
+            path: other(),
+            ..leader.view.mounts.by_id(MountId(1)).unwrap().clone()
+        };
+        leader.view.mounts.add(mount).unwrap();
+        leader.table.pins.insert(other());
+        leader.present = 100;
+        let restore = leader.restore_within(20).unwrap();
+        leader.end(restore, 0, None);
+        leader.table.pins.insert(MountPath::parse("/more").unwrap());
+        assert_eq!(leader.restore_within(3600), None);
+        let shown = leader.restores.shown().next().unwrap();
+        assert_eq!(shown.wanted_bytes, Some(BYTES));
+        assert_eq!(shown.present_bytes, Some(BYTES));
+        upset(&mut leader);
+        assert!(leader.restore_within(20).is_some());
+    }
+}
+
+#[test]
 fn nothing_is_restored_against_an_option_or_without_a_token() {
     for (options, has_token, shown) in [
         (&[("cache_restore", "false")][..], true, "restoring is off"),
