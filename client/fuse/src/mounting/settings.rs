@@ -167,11 +167,11 @@ millpond_process::settings! {
     ///
     /// A file counts as a log if it is opened for appending, if it is a program's standard output
     /// or error, or if --log-names matches it. A log is also uploaded when its writer is killed.
-    #[arg(long, value_name = "DURATION", help_heading = MONITORING)]
+    #[arg(long, value_name = "DURATION", help_heading = WRITING)]
     log_interval: Option<String> => #[serde(with = "humantime_serde")] Duration = ClientConfig::default().log_interval,
     /// Name patterns of log files (see --log-interval), separated by colons
     /// [default: *.log:*.tfevents.*]
-    #[arg(long, value_name = "PATTERN:…", help_heading = MONITORING)]
+    #[arg(long, value_name = "PATTERN:…", help_heading = WRITING)]
     log_names: Option<String> => String = LogNames::DEFAULT.into(),
     /// Scope of flock and fcntl locks: local (this host) or cluster [default: local]
     ///
@@ -193,7 +193,7 @@ millpond_process::settings! {
     /// With strict, each open and stat asks the store. With ttl, the store is asked again after
     /// --metadata-ttl. With immutable, it is asked again only after `millpond fs refresh`. If a
     /// cluster mount has the store option `metadata`, that option overrides this flag.
-    #[arg(long, value_name = "MODE", help_heading = FILES)]
+    #[arg(long, value_name = "MODE", help_heading = CACHES)]
     metadata: Option<MetadataMode> => MetadataMode = MetadataMode::Ttl,
     /// Time for which metadata is cached with --metadata ttl [default: 1s]
     ///
