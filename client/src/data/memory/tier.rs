@@ -24,6 +24,13 @@ impl StreamId {
     }
 }
 
+impl Default for StreamId {
+    /// Returns a new id.
+    fn default() -> Self {
+        Self::next()
+    }
+}
+
 /// The cached extents, by piece.
 #[derive(Debug)]
 pub(super) struct PieceCache {

@@ -50,7 +50,7 @@ pub(crate) struct FilePlan {
 }
 
 /// One handle, as its plan sees it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct PlanReader {
     id: StreamId,
     /// The bytes that it has said it will read in order. It reads none beyond them.
@@ -122,7 +122,7 @@ impl FilePlan {
             streams: Streams::new(STREAM_LIMITS),
             filling: None,
             coverage: Coverage::default(),
-            load: WholeLoad::new(StreamId::next()),
+            load: WholeLoad::default(),
             closed_reader: None,
         }
     }
@@ -138,14 +138,8 @@ impl FilePlan {
     pub(crate) fn open_reader(&mut self, announced: Option<Range<u64>>) -> PlanReader {
         let closed = self.closed_reader.take_if(|_| announced.is_none());
         closed.unwrap_or_else(|| PlanReader {
-            id: StreamId::next(),
             announced,
-            last_stream: None,
-            strides: Strides::default(),
-            skips: SkipRun::default(),
-            needs_close: false,
-            is_reopened: false,
-            has_read: false,
+            ..PlanReader::default()
         })
     }
 
@@ -195,8 +189,13 @@ impl FilePlan {
             let has_moved = seen.has_moved;
             return NotedRead { mode, has_moved };
         }
+        let is_jump = self.streams.is_jump(&bytes);
+        // Streams do not hear of the reads that a load has served. Only one that repeats them needs them.
+        if let Some(next_read) = seen.next_read.filter(|_| is_jump || !seen.is_repeated) {
+            step.end = step.end.min(next_read);
+        }
         let mut stride = None;
-        if !step.is_announced && self.streams.is_jump(&bytes) {
+        if !step.is_announced && is_jump {
             let (last_end, last_len) = reader.last_stream.unwrap_or_default();
             // A read within a window has only overtaken others.
             let is_new = !step.is_foreseen;

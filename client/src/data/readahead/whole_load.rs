@@ -43,7 +43,7 @@ const NEW_PASS: u64 = 2 * TRANSFER;
 const MAX_RECORDS: usize = 1 << 16;
 
 /// The files of a plan that may be fetched whole, and their load.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct WholeLoad {
     /// The holder of the pieces that it fetches.
     pub(super) id: StreamId,
@@ -81,28 +81,15 @@ pub(super) struct LoadRead {
     pub(super) is_part_of_load: bool,
     /// True if the read may only look at the header or the start of a tensor.
     pub(super) is_visit: bool,
+    /// True if its bytes seem to have been read before. The last ones of a tensor may only seem so.
+    pub(super) is_repeated: bool,
+    /// The start of the next piece that was read whole, as a byte of the plan.
+    pub(super) next_read: Option<u64>,
     /// True if the load may want more than before.
     pub(super) has_moved: bool,
 }
 
 impl WholeLoad {
-    pub(super) fn new(id: StreamId) -> Self {
-        Self {
-            id,
-            files: BTreeMap::new(),
-            is_loading: false,
-            read: ReadMap::default(),
-            reread_bytes: 0,
-            unfetched: RangeSet::new(),
-            unrequested: RangeSet::new(),
-            held: LinkedHashMap::new(),
-            cursors: Vec::new(),
-            reads: 0,
-            tensor: 0..0,
-            window: 0,
-        }
-    }
-
     /// Adds the file `path` of `size` bytes, which is not empty, as a new `shard`.
     pub(super) fn add_file(&mut self, shard: u64, path: &str, size: u64) {
         let place = shard * SHARD_SPAN..shard * SHARD_SPAN + size;
@@ -191,6 +178,8 @@ impl WholeLoad {
         LoadRead {
             is_part_of_load: !is_repeated && !is_miss,
             is_visit: seen.is_visit,
+            is_repeated,
+            next_read: self.read.next_whole(bytes.end),
             has_moved,
         }
     }
@@ -277,10 +266,11 @@ impl WholeLoad {
             all.insert(pieces_of(&file.place));
         }
         *self = Self {
+            id: self.id,
             files: std::mem::take(&mut self.files),
             unfetched: all.clone(),
             unrequested: all,
-            ..Self::new(self.id)
+            ..Self::default()
         };
     }
 

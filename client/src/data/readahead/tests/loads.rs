@@ -45,6 +45,38 @@ fn a_loader_finds_its_tensors_in_memory_and_nodes_fill_beyond_that() {
     }
 }
 
+/// A mount keeps no bytes that the kernel has, so such a fetch would cross the link again.
+#[test]
+fn streams_beside_a_load_fetch_no_tensor_that_was_read() {
+    let mut tensors = Vec::new();
+    let mut size = 0;
+    let layer = [8, 8192, 8192, 8192, 8, 1024, 3072, 3072, 1024];
+    for len in layer.repeat(12) {
+        tensors.push(size..size + len * KIB);
+        size += len * KIB;
+    }
+    tensors.shuffle(&mut StdRng::seed_from_u64(1));
+    let mut loader = open("/model.safetensors", 1, size, 16 * MIB);
+    let mut read = RangeSet::new();
+    let mut fetched_again = 0;
+    for tensor in tensors {
+        // The kernel cuts its requests at the ends of pieces.
+        let mut at = tensor.start;
+        while at < tensor.end {
+            let end = (at + 1).next_multiple_of(MIB).min(tensor.end);
+            loader.read(at, end - at);
+            at = end;
+        }
+        for fetch in loader.host.fetches.drain(..) {
+            let new: u64 = read.gaps(&fetch).map(|it| it.end - it.start).sum();
+            fetched_again += fetch.end - fetch.start - new;
+        }
+        read.insert(tensor);
+    }
+    assert!(loader.plan.is_loading());
+    assert!(fetched_again < size / 50, "{} MiB", fetched_again / MIB);
+}
+
 #[test]
 fn scattered_rows_start_no_load() {
     let mut reader = open("/model.safetensors", 1, 4096 * MIB, 256 * MIB);

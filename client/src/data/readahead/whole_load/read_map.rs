@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use rangemap::RangeSet;
 
+use super::within;
 use crate::pieces::TRANSFER;
 
 /// Bytes for which a piece has one bit. Such a cell counts as read with its last byte.
@@ -41,6 +42,12 @@ impl ReadMap {
         let per_piece = u64::from(u16::BITS);
         (bytes.start / CELL..bytes.end.div_ceil(CELL))
             .all(|cell| self.cells(cell / per_piece) >> (cell % per_piece) & 1 == 1)
+    }
+
+    /// Returns the start of the first piece behind the byte `at` that was read whole.
+    pub(super) fn next_whole(&self, at: u64) -> Option<u64> {
+        let mut behind = within(&self.whole, at.div_ceil(TRANSFER)..u64::MAX);
+        Some(behind.next()?.start * TRANSFER)
     }
 
     /// Reports whether enough of `piece` was read to pay for its fetch.
