@@ -189,13 +189,8 @@ impl FilePlan {
             let has_moved = seen.has_moved;
             return NotedRead { mode, has_moved };
         }
-        let is_jump = self.streams.is_jump(&bytes);
-        // Streams do not hear of the reads that a load has served. Only one that repeats them needs them.
-        if let Some(next_read) = seen.next_read.filter(|_| is_jump || !seen.is_repeated) {
-            step.end = step.end.min(next_read);
-        }
         let mut stride = None;
-        if !step.is_announced && is_jump {
+        if !step.is_announced && self.streams.is_jump(&bytes) {
             let (last_end, last_len) = reader.last_stream.unwrap_or_default();
             // A read within a window has only overtaken others.
             let is_new = !step.is_foreseen;

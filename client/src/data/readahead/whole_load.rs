@@ -21,7 +21,7 @@ use super::{SHARD_SPAN, ShardRange};
 use crate::data::fetch::FetchMode;
 use crate::data::memory::StreamId;
 use crate::pieces::TRANSFER;
-use read_map::ReadMap;
+use read_map::{CELL, ReadMap};
 use tensors::TensorReads;
 
 const SHARD_PIECES: u64 = SHARD_SPAN / TRANSFER;
@@ -51,6 +51,8 @@ pub(super) struct WholeLoad {
     is_loading: bool,
     read: ReadMap,
     reread_bytes: u64,
+    /// True once more was read again in a row than an unread part of one cell accounts for.
+    is_reread: bool,
     /// The pieces that were neither read whole nor requested for memory.
     unfetched: RangeSet<u64>,
     /// The unfetched pieces that no node was asked for.
@@ -81,10 +83,6 @@ pub(super) struct LoadRead {
     pub(super) is_part_of_load: bool,
     /// True if the read may only look at the header or the start of a tensor.
     pub(super) is_visit: bool,
-    /// True if its bytes seem to have been read before. The last ones of a tensor may only seem so.
-    pub(super) is_repeated: bool,
-    /// The start of the next piece that was read whole, as a byte of the plan.
-    pub(super) next_read: Option<u64>,
     /// True if the load may want more than before.
     pub(super) has_moved: bool,
 }
@@ -130,6 +128,7 @@ impl WholeLoad {
             true => self.reread_bytes + (bytes.end - bytes.start),
             false => 0,
         };
+        self.is_reread |= self.reread_bytes > CELL;
         if self.reread_bytes > NEW_PASS || self.read.records() > MAX_RECORDS {
             self.begin_anew(step);
         }
@@ -163,6 +162,10 @@ impl WholeLoad {
         if !self.is_loading {
             return LoadRead::default();
         }
+        // Streams do not hear of the reads that the load has served, and would fetch those bytes again.
+        if let Some(next) = self.read.next_whole(bytes.end).filter(|_| !self.is_reread) {
+            step.end = step.end.min(next);
+        }
         if let Some(tensor) = seen.copied {
             has_moved |= std::mem::replace(&mut self.tensor, pieces_of(&tensor)) != self.tensor;
         }
@@ -178,8 +181,6 @@ impl WholeLoad {
         LoadRead {
             is_part_of_load: !is_repeated && !is_miss,
             is_visit: seen.is_visit,
-            is_repeated,
-            next_read: self.read.next_whole(bytes.end),
             has_moved,
         }
     }

@@ -78,6 +78,17 @@ fn streams_beside_a_load_fetch_no_tensor_that_was_read() {
 }
 
 #[test]
+fn a_reader_in_order_seldom_waits_after_one_that_has_read_every_second_part() {
+    let mut loader = open("/model.gguf", 1, 256 * MIB, 64 * MIB);
+    (0..64).for_each(|n| loader.read_in_steps(4 * n * MIB, 2 * MIB, MIB));
+    loader.reopen();
+    loader.host.in_memory.clear();
+    loader.misses = 0;
+    loader.read_in_steps(0, 256 * MIB, 128 * KIB);
+    assert!(loader.misses < 64, "{}", loader.misses);
+}
+
+#[test]
 fn scattered_rows_start_no_load() {
     let mut reader = open("/model.safetensors", 1, 4096 * MIB, 256 * MIB);
     (1..500).for_each(|n| reader.copy(n * n * 1237 % 3989 * MIB, READ, 1));

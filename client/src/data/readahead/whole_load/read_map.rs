@@ -9,7 +9,7 @@ use super::within;
 use crate::pieces::TRANSFER;
 
 /// Bytes for which a piece has one bit. Such a cell counts as read with its last byte.
-const CELL: u64 = TRANSFER / u16::BITS as u64;
+pub(super) const CELL: u64 = TRANSFER / u16::BITS as u64;
 
 #[derive(Debug, Default)]
 pub(super) struct ReadMap {
