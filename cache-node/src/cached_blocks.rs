@@ -15,10 +15,11 @@ use tracing::warn;
 
 use crate::catalog::{CatalogEntry, Depth, FileCatalog, blocks_of};
 use crate::fill::Fills;
-use crate::pins::mount_policy;
+use crate::namesakes::namesake;
+use crate::pins::{Pins, mount_policy};
 use crate::quotas::Quotas;
 use crate::suspects::Suspects;
-use crate::ufs_table::is_hub;
+use crate::ufs_table::{is_hub, is_snapshot};
 use crate::view::CurrentView;
 
 /// Time after a read for which a file stays in the catalog without a block. Its first block may still be on its way.
@@ -39,6 +40,7 @@ pub(crate) struct CachedBlocks {
     pub(crate) fills: Fills,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) suspects: Suspects,
+    pub(crate) pins: Pins,
 }
 
 impl CachedBlocks {
@@ -74,7 +76,12 @@ impl CachedBlocks {
                 self.quotas.remove(blocks);
                 self.store.remove_all(blocks).await
             }
-            BlockChange::Pin => self.set_policy(blocks, Policy::Pin).await,
+            BlockChange::Pin => {
+                for of_file in blocks.chunk_by(|a, b| a.file == b.file) {
+                    self.take_namesake(of_file[0].file, mount);
+                }
+                self.set_policy(blocks, Policy::Pin).await
+            }
             BlockChange::Unpin => {
                 let mount = self.view.load().view().mounts.by_id(mount).cloned();
                 let policy = mount.as_ref().map(mount_policy).unwrap_or_default();
@@ -87,12 +94,35 @@ impl CachedBlocks {
         }
     }
 
-    /// Reports whether a pinned load in `mount` takes `file` from the mount that it belongs to. It
-    /// does unless that one pins it. Otherwise nobody would count it, or keep it when its path changes there.
+    /// Reports whether a pin in `mount` takes `file` from the mount that it belongs to. It does unless
+    /// that one pins it. A snapshot's pin also wins over a live one, whose path can lose the file.
     pub(crate) fn pin_takes(&self, file: FileId, mount: MountId) -> bool {
-        let is_loose = |it: &CatalogEntry| it.is_gone || it.rule != Some(Policy::Pin);
-        let entry = self.quotas.catalog.get(file);
-        entry.is_some_and(|it| it.mount != mount && is_loose(&it))
+        let Some(entry) = self.quotas.catalog.get(file).filter(|it| it.mount != mount) else {
+            return false;
+        };
+        let placement = self.view.load();
+        let is_fixed = |id| placement.view().mounts.by_id(id).is_some_and(is_snapshot);
+        entry.is_gone
+            || entry.rule != Some(Policy::Pin)
+            || (is_fixed(mount) && !is_fixed(entry.mount))
+    }
+
+    /// Gives `file` to `mount` if a pin there takes it, and its path there follows from its present one.
+    fn take_namesake(&self, file: FileId, mount: MountId) {
+        let placement = self.view.load();
+        let mounts = &placement.view().mounts;
+        if self.pin_takes(file, mount)
+            && let Some(entry) = self.quotas.catalog.get(file)
+            && let Some((own, taker)) = mounts.by_id(entry.mount).zip(mounts.by_id(mount))
+            && let Some(below) = namesake(own, &entry.below, taker)
+        {
+            let rule = Some(self.pins.policy(taker, &below));
+            let taken = CatalogEntry {
+                version: entry.version,
+                ..CatalogEntry::new(mount, &below, entry.size, rule)
+            };
+            self.quotas.catalog.replace(file, taken);
+        }
     }
 
     /// Has the files of `blocks` checked that still count as pinned, as by another revision.

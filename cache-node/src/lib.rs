@@ -15,7 +15,7 @@
 //! | [`view`] | the cluster view in use, and the previous owners of blocks |
 //! | [`quotas`] | limits what one mount may keep in the tiers |
 //! | [`jobs`] | runs the jobs that load, free, pin and unpin files |
-//! | [`catalog`], [`pins`], `hub_pins`, `retention` | the paths of cached files; pinned paths; applies pins and idle times to cached blocks |
+//! | [`catalog`], [`pins`], `hub_pins`, `namesakes`, `retention` | the paths of cached files; pinned paths, also in other revisions and snapshots; applies pins and idle times to cached blocks |
 //! | [`reconcile`], `suspects` | releases the blocks of deleted and replaced files; the paths that it is to check |
 //! | [`renames`], `transfer` | lets blocks follow renames; sends a block to its owner |
 //! | [`usage`] | counts and reports reads |
@@ -48,6 +48,7 @@ pub mod jobs;
 pub mod memory;
 pub mod metadata;
 pub mod metrics;
+mod namesakes;
 pub mod node;
 mod own_client;
 pub mod peers;

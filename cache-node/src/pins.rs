@@ -6,11 +6,12 @@ use std::sync::Arc;
 use millpond_proto::change::parent;
 use millpond_proto::pinned_load::{Census, LoadToKeep, LoadsToKeep};
 use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
-use millpond_proto::{Mount, MountPath, MountTable, Profile};
+use millpond_proto::{Mount, MountId, MountPath, MountTable, Profile};
 use millpond_store::Policy;
 use tokio::sync::watch;
 
 use crate::hub_pins::HubPins;
+use crate::namesakes::namesake;
 use crate::ufs_table::is_snapshot;
 
 /// The pins, as this node last heard of them. Clones share them.
@@ -107,6 +108,20 @@ impl PinSet {
     /// Returns those that lie in the hubs of `mounts`.
     pub(crate) fn of_hubs(&self, mounts: &MountTable) -> HubPins {
         HubPins::new(mounts, self.0.iter().map(String::as_str))
+    }
+
+    /// Returns a pinned path in a live one of `mounts` that names the same object as `below` in `own`.
+    pub(crate) fn live_namesake(
+        &self,
+        mounts: &MountTable,
+        own: &Mount,
+        below: &str,
+    ) -> Option<(MountId, String)> {
+        let mut live = mounts.iter().filter(|mount| !is_snapshot(mount));
+        live.find_map(|mount| {
+            let below = namesake(own, below, mount)?;
+            (self.policy(mount, &below) == Policy::Pin).then_some((mount.id, below))
+        })
     }
 
     /// Returns the policy for the blocks of the file at `below` in `mount`.

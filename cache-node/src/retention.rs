@@ -32,6 +32,8 @@ const CENSUS_PAUSE: Duration = Duration::from_secs(2);
 const CENSUS_REST: u32 = 100;
 /// The same, if they do.
 const CENSUS_SHORT_REST: u32 = 5;
+/// Pause before a file that a snapshot gives back is checked. The catalog has its new path by then.
+const GIVE_BACK_CHECK_DELAY: Duration = Duration::from_secs(1);
 /// Most blocks whose policy is changed at a time.
 const BATCH: usize = 1024;
 /// Pause between two saves of the catalog, for each started 100,000 files.
@@ -67,7 +69,8 @@ impl RetentionKeeper {
         blocks.warmed_up().await;
         blocks.demote_unknown().await;
         let mut pins = self.pins.subscribe();
-        let (mut applied, mut pruned_to) = (None, 0);
+        let mut applied: Option<(MountTable, Arc<PinSet>)> = None;
+        let mut pruned_to = 0;
         let mut loads = self.pins.loads.subscribe();
         let mut idle_checked = None;
         let mut counted: Option<LastCensus> = None;
@@ -79,7 +82,8 @@ impl RetentionKeeper {
             if let Some(known) = known {
                 let rules = (mounts.clone(), known);
                 if applied.as_ref() != Some(&rules) {
-                    self.apply_rules(rules.0.clone(), Arc::clone(&rules.1))
+                    let earlier = applied.take().map(|(mounts, _)| mounts);
+                    self.apply_rules(rules.0.clone(), earlier, Arc::clone(&rules.1))
                         .await;
                     applied = Some(rules);
                 }
@@ -171,7 +175,13 @@ impl RetentionKeeper {
     }
 
     /// Gives the blocks of each file the policy that `mounts` and `pins` prescribe, if that has changed.
-    async fn apply_rules(&self, mounts: MountTable, pins: Arc<PinSet>) {
+    /// The `earlier` table has the mounts that were just removed.
+    async fn apply_rules(
+        &self,
+        mounts: MountTable,
+        earlier: Option<MountTable>,
+        pins: Arc<PinSet>,
+    ) {
         let hub_pins = pins.of_hubs(&mounts);
         let suspects = self.blocks.suspects.clone();
         let found = self.blocks.find_blocks(move |entry| {
@@ -186,6 +196,18 @@ impl RetentionKeeper {
                 return None;
             }
             if entry.is_gone {
+                return None;
+            }
+            // A snapshot has taken it from the live mount's pin, and now gives it back.
+            if rule != Policy::Pin
+                && entry.rule == Some(Policy::Pin)
+                && let Some(own) = mount.or_else(|| earlier.as_ref()?.by_id(entry.mount))
+                && let Some((live, below)) = pins.live_namesake(&mounts, own, &entry.below)
+            {
+                // Its path there may have another version by now.
+                suspects.add(live, &below, Depth::File, GIVE_BACK_CHECK_DELAY);
+                entry.mount = live;
+                entry.below = below.into();
                 return None;
             }
             // The next read of a snapshot then takes its object from a removed or a live mount.

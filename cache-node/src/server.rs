@@ -191,6 +191,7 @@ impl NodeService {
             fills: self.fills.clone(),
             quotas: Arc::clone(&self.quotas),
             suspects: self.suspects.clone(),
+            pins: self.pins.clone(),
         }
     }
 

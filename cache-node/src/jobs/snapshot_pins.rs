@@ -1,10 +1,9 @@
-//! Finds the pin that covers a file in another cluster mount. Snapshots share their files with each
-//! other, and with the live mount of their bucket.
+//! Finds the pin that covers a file at one of its [namesakes](crate::namesakes).
 
 use millpond_client::{Attr, ClientError, FileSystem};
-use millpond_proto::store_kind::snapshot_source;
 use millpond_proto::{Mount, MountPath, MountTable};
 
+use crate::namesakes::namesake;
 use crate::ufs_table::is_snapshot;
 
 /// The pins that a job has to respect, by the mounts that they reach.
@@ -36,8 +35,8 @@ impl<'a> SnapshotPins<'a> {
         attr: &Attr,
     ) -> Result<Option<&'a MountPath>, ClientError> {
         let mut failure = None;
-        for (pin, namesake) in self.namesakes(path) {
-            match Box::pin(files.look_up(&namesake)).await {
+        for (pin, other_path) in self.namesakes(path) {
+            match Box::pin(files.look_up(&other_path)).await {
                 Ok(found)
                     if found
                         .attr
@@ -59,21 +58,11 @@ impl<'a> SnapshotPins<'a> {
         let Some((own, below)) = place.flatten() else {
             return Vec::new();
         };
-        let object = format!("{}/{below}", prefix_of(own));
-        let shares = |other: &Mount| other.id != own.id && (is_snapshot(other) || is_snapshot(own));
-        let others = self.pinned.iter().filter(|(other, _)| shares(other));
-        let found = others.filter_map(|(other, pins)| {
-            let below = object.strip_prefix(prefix_of(other))?.strip_prefix('/')?;
-            let namesake = other.path.join(below);
-            let pin = pins.iter().find(|pin| pin.covers(&namesake))?;
-            Some((*pin, namesake))
+        let found = self.pinned.iter().filter_map(|(other, pins)| {
+            let path = other.path.join(&namesake(own, below, other)?);
+            let pin = pins.iter().find(|pin| pin.covers(&path))?;
+            Some((*pin, path))
         });
         found.collect()
     }
-}
-
-/// Returns the URI below which the objects of `mount` lie.
-fn prefix_of(mount: &Mount) -> &str {
-    let source = snapshot_source(&mount.ufs).unwrap_or(&mount.ufs);
-    source.trim_end_matches('/')
 }

@@ -227,6 +227,45 @@ fn a_free_leaves_the_files_that_a_snapshot_or_its_live_mount_pins() {
 }
 
 #[test]
+fn a_pinned_snapshot_keeps_the_files_that_its_pinned_live_mount_loses() {
+    for pin in [
+        &["pin", "/v1", "--wait"][..],
+        &["load", "/v1", "--pin", "--wait"],
+    ] {
+        let lake = Lake::start(1, 1, &[]);
+        let files = add_snapshot(&lake, 5);
+        lake.run(&["load", "/data/train", "--pin", "--wait"]);
+        lake.run(pin);
+        for path in files.keys() {
+            (lake.store).put("lake", &format!("train/{path}"), "rewritten");
+        }
+        lake.run(&["load", "/data/train", "--pin", "--wait"]);
+        lake.run(&["unpin", "/data/train"]);
+        lake.run(&["free", "/data/train"]);
+        assert_eq!(lake.cached("/v1")["pinned_bytes"], 45, "{pin:?}");
+    }
+}
+
+#[test]
+fn a_snapshot_gives_the_files_back_to_the_pin_of_its_live_mount() {
+    for end in [&["unpin", "/v1"][..], &["mounts", "rm", "/v1"]] {
+        let lake = Lake::start(1, 1, &[]);
+        add_snapshot(&lake, 5);
+        lake.run(&["load", "/data/train", "--wait"]);
+        lake.run(&["pin", "/data/train", "--wait"]);
+        let pinned = || lake.cached("/data/train")["pinned_bytes"].as_u64().unwrap();
+        let before = pinned();
+        lake.run(&["load", "/v1", "--pin", "--wait"]);
+        lake.run(end);
+        // The node has applied that end once it counts a later load.
+        lake.put_files("later", 1, 9);
+        lake.run(&["load", "/data/later", "--pin", "--wait"]);
+        wait_for_pinned_load(&lake, "/data/later", 9);
+        assert!(before >= 45 && pinned() == before, "{end:?}");
+    }
+}
+
+#[test]
 fn a_pinned_snapshot_stays_cached_when_an_earlier_one_is_retired() {
     let lake = Lake::start(1, 1, &[]);
     lake.store.backend().keep_versions("lake").unwrap();
