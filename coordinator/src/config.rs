@@ -49,7 +49,7 @@ pub struct CoordinatorCommand {
     #[arg(long, value_name = "FACTOR", env = "MILLPOND_PATIENCE")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_PATIENCE)))]
     pub(crate) patience: Option<u8>,
-    /// Remove nodes from the list once they have been dead or gone for this long [default: never]
+    /// Remove nodes from the list once they have been dead or gone for this long [default: none]
     ///
     /// This is for hosts that an autoscaler replaces. A removed node can still come back, without
     /// its cordon and the weight that you gave it.
