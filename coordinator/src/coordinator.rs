@@ -167,8 +167,14 @@ impl Coordinator {
             // Messages of other coordinators are answered before there is a majority: otherwise there would never be
             // one.
             let stop = context.stop.clone();
-            let incoming =
-                IncomingConnections::new(listener, loopback, locals, &context.peers, &tasks, stop);
+            let incoming = IncomingConnections::trusting(
+                listener,
+                loopback,
+                locals,
+                &context.peers,
+                &tasks,
+                stop,
+            );
             tasks.spawn(tasks::serve_calls(Arc::clone(&context), incoming));
             // Already during the start, which may be waiting for the lost majority. The operator then compares the gauges of
             // all coordinators, to continue with the one that knows most.

@@ -70,8 +70,21 @@ pub struct IncomingConnections {
 
 impl IncomingConnections {
     /// Accepts connections of `listener` until `stop` is cancelled. `loopback` is the additional port for
-    /// administrators of this host, if there is one. `locals` need no token at either.
+    /// administrators of this host, if there is one.
     pub fn new(
+        listener: TcpListener,
+        loopback: Option<TcpListener>,
+        peers: &Arc<CoordinatorPeers>,
+        tasks: &TaskTracker,
+        stop: CancellationToken,
+    ) -> Self {
+        let addr = listener.local_addr();
+        let locals = addr.map_or(TrustedLocals::OwnUser, |it| TrustedLocals::at(it, false));
+        Self::trusting(listener, loopback, locals, peers, tasks, stop)
+    }
+
+    /// Does the same as [`new`](Self::new), but `locals` are the users who need no token at either port.
+    pub(crate) fn trusting(
         listener: TcpListener,
         loopback: Option<TcpListener>,
         locals: TrustedLocals,

@@ -45,7 +45,7 @@ pub(crate) async fn listen_on_loopback(addr: SocketAddr) -> Option<TcpListener> 
 
 /// The users of this host who need no token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TrustedLocals {
+pub(crate) enum TrustedLocals {
     /// Every user.
     All,
     /// Root, and the user of this process.
