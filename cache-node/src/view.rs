@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use millpond_proto::overlap::PathAliases;
+use millpond_proto::ring::MAX_OWNERS;
 use millpond_proto::timeouts::Timeouts;
 use millpond_proto::{BlockId, ClusterView, Epoch, MemberState, Mount, MountId, NodeId, Ring};
 
@@ -113,16 +114,16 @@ impl Placement {
     }
 
     /// Returns at most two nodes other than `me` that may hold `block`: its present owner first, then its
-    /// previous owners. Leaves out nodes that no longer answer.
+    /// previous owners. One that no longer answers is replaced by the next in its ring, which may have a replica.
     pub fn holders(&self, block: &BlockId, me: NodeId, now: Instant) -> Vec<NodeId> {
         let current = std::iter::once(&self.ring);
         let past = self.past.iter().filter(|p| p.until > now).map(|p| &p.ring);
         let mut holders = Vec::new();
         for ring in current.chain(past) {
-            let Some(owner) = ring.owner(block) else {
+            let Some(owner) = self.first_serving(ring, block) else {
                 continue;
             };
-            if owner != me && !holders.contains(&owner) && serves_blocks(&self.view, owner) {
+            if owner != me && !holders.contains(&owner) {
                 holders.push(owner);
             }
             if holders.len() == MAX_HOLDERS {
@@ -130,6 +131,15 @@ impl Placement {
             }
         }
         holders
+    }
+
+    /// Returns the first owner of `block` in `ring` that still serves blocks.
+    fn first_serving(&self, ring: &Ring, block: &BlockId) -> Option<NodeId> {
+        let serves = |node: &NodeId| serves_blocks(&self.view, *node);
+        ring.owner(block).filter(serves).or_else(|| {
+            let owners = ring.owners(block, MAX_OWNERS);
+            owners.as_slice().iter().copied().find(serves)
+        })
     }
 }
 
@@ -327,6 +337,30 @@ mod tests {
             .map(block)
             .find(|b| one.ring.owner(b) == Some(NodeId(1)));
         assert_eq!(two.holders(&moved.unwrap(), NodeId(2), now), [NodeId(1)]);
+    }
+
+    #[test]
+    fn the_next_owner_is_asked_in_place_of_a_dead_one() {
+        let now = Instant::now();
+        let (dead, new) = (NodeId(1), NodeId(4));
+        let mut nodes = vec![(1, ACTIVE), (2, ACTIVE), (3, ACTIVE)];
+        let before = first(view(1, &nodes));
+        nodes[0].1 = MemberState::Dead;
+        let without = next(&before, view(2, &nodes), now);
+        // The node that follows the dead one is the new owner, and has nobody to ask.
+        for block in (0..100).map(block) {
+            let owner = without.ring.owner(&block).unwrap();
+            assert!(without.holders(&block, owner, now).is_empty());
+        }
+
+        nodes.push((4, ACTIVE));
+        let replaced = next(&before, view(2, &nodes), now);
+        let has_moved = |block: &BlockId| {
+            before.ring.owner(block) == Some(dead) && replaced.ring.owner(block) == Some(new)
+        };
+        let moved = (0..100).map(block).find(has_moved).unwrap();
+        let replica = before.ring.owners(&moved, 2).as_slice()[1];
+        assert_eq!(replaced.holders(&moved, new, now), [replica]);
     }
 
     #[test]
