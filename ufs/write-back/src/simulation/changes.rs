@@ -141,13 +141,26 @@ async fn change_faults(world: &Arc<World>, rng: &mut StdRng, dead: &mut Option<N
 }
 
 /// Checks that `reader` gets the entry at `path` that `tree` has, or an error of the store.
-async fn check_read(reader: &dyn Ufs, tree: &Tree, path: &str) {
-    let read = async {
+async fn check_read(world: &World, reader: &dyn Ufs, tree: &Tree, path: &str) {
+    let read = async || {
         let metadata = reader.stat(path).await?;
         println!("   reads {path} in {:?}", metadata.version);
         read_entry(reader, path, &metadata).await
     };
-    match read.await {
+    // The shipping of a mode gives an object a new ETag. Nothing proves that this has the same
+    // bytes, so the reader has to look the object up again. A local file's inode does prove it.
+    let awaits_new_etag = || {
+        let log = world.log.borrow();
+        !reader.abilities().local_files && log.amendments(path, u64::MAX).any(|it| it.is_pending())
+    };
+    let outcome = loop {
+        let may_be_stale = awaits_new_etag();
+        match read().await {
+            Err(error) if error.kind() == ErrorKind::Stale && may_be_stale => {}
+            outcome => break outcome,
+        }
+    };
+    match outcome {
         Ok(entry) => assert_eq!(Some(&entry), tree.get(path), "{path}"),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             assert_eq!(tree.get(path), None, "{error}")
@@ -235,7 +248,7 @@ async fn play_steps(seed: u64, kind: StoreKind, steps: usize) -> Vec<String> {
             files.any(|(file, _)| below(file, path).is_some())
         };
         for path in paths.filter(|it| !is_below_file(it)).sample(&mut rng, 2) {
-            check_read(&*reader, &after, path).await;
+            check_read(&world, &*reader, &after, path).await;
         }
         model.push(after);
     }
