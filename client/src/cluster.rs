@@ -40,6 +40,7 @@ use millpond_proto::timeouts::Timeouts;
 use millpond_proto::{BlockId, MountId};
 use millpond_stack::Role;
 use millpond_ufs::{Ufs, UfsContext};
+use tokio_util::task::TaskTracker;
 
 use crate::accounts::{Accounts, ReadAccount};
 use crate::config::ClientConfig;
@@ -68,6 +69,8 @@ pub(crate) struct ClusterService {
     /// Held during a report, so that the last one cannot overtake another.
     usage_reporter: tokio::sync::Mutex<UsageReporter>,
     pub(crate) tasks: Tasks,
+    /// Those of the tasks that test a store with an object, which they have yet to remove.
+    trials: TaskTracker,
     /// The cache nodes; `None` for a client without a cluster.
     pub(crate) peers: Option<Peers>,
     ufs_context: UfsContext,
@@ -84,6 +87,7 @@ shareable!(ClusterService {
     slow_opens,
     usage_reporter,
     tasks,
+    trials,
     peers,
     ufs_context,
     snapshot
@@ -109,6 +113,7 @@ impl ClusterService {
             config,
             metrics,
             tasks: Tasks::new(),
+            trials: TaskTracker::new(),
             peers,
             snapshot: ArcSwap::from_pointee(first),
         })

@@ -128,6 +128,7 @@ impl FileSystem {
     /// - Files that were closed and are not in their stores yet are sent first, which may take up to 20 s.
     /// - Files that are still open for writing are not sent. Their bytes stay in the staging directory, where the next
     ///   client [finds](Self::finish_writes) them.
+    /// - A test of a store's conditional writes gets up to 5 s to remove its object.
     /// - Reads under way fail with [`ClientError::ShutDown`]. Blocks on their way to the local disk tier get a moment
     ///   to arrive.
     /// - A formatted volume first gets the upkeep that is due, which may include a backup of its database.

@@ -67,6 +67,7 @@ impl Services {
         let (cluster, disk) = (&self.cluster, self.data.disk.as_ref());
         let limit = cluster.config.deadline.min(LAST_SENDS);
         self.changing.drafts.shut_down(hurry, limit).await;
+        cluster.finish_trials().await;
         if let Some(peers) = &cluster.peers {
             let flushed =
                 tokio::time::timeout(LAST_NOTICES, self.metadata.announcements.flush_batches());

@@ -1,6 +1,8 @@
 //! `millpond run`, for a user without root.
 
-use millpond_s3_fixture::{Need, S3Op, lacks};
+use std::time::Duration;
+
+use millpond_s3_fixture::{Need, Quirk, S3Op, lacks};
 
 use super::support::mount_fixture::wait_for;
 use super::support::ordinary_user::OrdinaryUser;
@@ -48,6 +50,25 @@ fn the_command_has_a_private_mount_and_gives_its_status() {
                     sample\nstatus 138\nm:\n\ntmp:\n";
     assert_eq!(output, expected);
     assert_eq!(user.stored("out").unwrap(), "1\n");
+}
+
+/// The mount tests the store's conditions with an object, which such a store takes.
+#[test]
+fn a_short_command_leaves_no_object_of_a_trial() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    user.store.quirks().add(Quirk::BlindUploads);
+    user.store.faults().set_latency(Duration::from_millis(200));
+    let changes = || user.store.backend().take_history("lake").unwrap();
+    changes();
+    let output = user.shell("run true; echo status $?");
+    assert!(output.ends_with("status 0\n"), "{output}");
+    let changes = changes();
+    assert!(!changes.is_empty());
+    for (key, _) in changes {
+        assert_eq!(user.stored(&key), None, "{key}");
+    }
 }
 
 #[test]

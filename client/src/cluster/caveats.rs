@@ -1,10 +1,14 @@
 //! Guarantees that the stores of a client do not give.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use millpond_ufs::Ufs;
 
 use crate::cluster::ClusterService;
+
+/// Longest time for which a client that ends waits for the tests of its stores.
+const LAST_TRIALS: Duration = Duration::from_secs(5);
 
 impl ClusterService {
     /// Tests in the background whether the store of a standalone client honours conditional writes.
@@ -13,7 +17,7 @@ impl ClusterService {
             return;
         }
         let service = Arc::clone(self);
-        self.tasks.start(async move {
+        self.start_trial(async move {
             let snapshot = service.snapshot();
             for mount in snapshot.view().mounts.iter() {
                 // Calls that use the store report why it cannot be opened.
@@ -39,8 +43,17 @@ impl ClusterService {
     /// Tests in the background whether `ufs` honours conditional writes. The store remembers the answer.
     pub(crate) fn find_conditions_of(&self, ufs: &Arc<dyn Ufs>) {
         let ufs = Arc::clone(ufs);
-        self.tasks
-            .start(async move { find_conditions(&*ufs).await });
+        self.start_trial(async move { find_conditions(&*ufs).await });
+    }
+
+    fn start_trial(&self, trial: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.start(self.trials.track_future(trial));
+    }
+
+    /// Waits for the tests that are under way. One that is cancelled can leave its object in the store.
+    pub(crate) async fn finish_trials(&self) {
+        self.trials.close();
+        let _ = tokio::time::timeout(LAST_TRIALS, self.trials.wait()).await;
     }
 }
 
