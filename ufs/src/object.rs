@@ -572,7 +572,7 @@ impl ObjectTree {
                 dir,
                 hidden,
                 "some keys are hidden because they cannot be file names: they are empty, \
-                 . or .., too long, have control characters, begin with {UNFINISHED}, or there \
+                 . or .., too long, have control characters, or there \
                  is a directory of the same name; logged once per mount, \
                  counted in millpond_ufs_hidden_names_total"
             );

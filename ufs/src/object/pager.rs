@@ -77,6 +77,8 @@ impl EntryPager {
                     name: name.to_owned(),
                     metadata: object.into(),
                 }),
+                // Millpond's own objects, such as that of a trial, are no cause for a warning.
+                None if self.is_reserved(&object.key) => {}
                 None => hidden += 1,
             }
         }
@@ -115,6 +117,11 @@ impl EntryPager {
             self.last_directory = Some(directory.name.clone());
         }
         EntryPage { entries, hidden }
+    }
+
+    fn is_reserved(&self, key: &str) -> bool {
+        let name = key.strip_prefix(&self.prefix);
+        name.is_some_and(|name| name.starts_with(name::UNFINISHED))
     }
 
     /// Returns the name of an entry from its key, or `None` if it cannot be shown.
@@ -192,6 +199,12 @@ mod tests {
     fn odd_names_are_hidden_and_counted() {
         let keys = ["d/", "d/.", "d/..", "d//x", "d/ok", "d/../y", "d/a\nb"];
         assert_eq!(list("d/", &keys, 100), (vec!["ok".into()], 5));
+    }
+
+    #[test]
+    fn reserved_names_are_hidden_without_a_count() {
+        let keys = ["d/.millpond-unfinished-trial-0", "d/ok"];
+        assert_eq!(list("d/", &keys, 100), (vec!["ok".into()], 0));
     }
 
     proptest! {
