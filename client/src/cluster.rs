@@ -69,7 +69,7 @@ pub(crate) struct ClusterService {
     /// Held during a report, so that the last one cannot overtake another.
     usage_reporter: tokio::sync::Mutex<UsageReporter>,
     pub(crate) tasks: Tasks,
-    /// Those of the tasks that test a store with an object, which they have yet to remove.
+    /// Tracks the tests of stores, so that shutdown can wait until they have removed their objects.
     trials: TaskTracker,
     /// The cache nodes; `None` for a client without a cluster.
     pub(crate) peers: Option<Peers>,
