@@ -8,7 +8,7 @@ name: millpond
 x-coordinators: &coordinators coordinator-1:7000,coordinator-2:7000,coordinator-3:7000
 
 x-millpond: &millpond
-  image: ${MILLPOND_IMAGE:-millpond:0.9.0}
+  image: ${MILLPOND_IMAGE:-millpond:0.10.0}
   # The image is built here. A public image of the same name would be somebody else's.
   pull_policy: never
   read_only: true
@@ -130,7 +130,7 @@ services:
   bootstrap:
     <<: *job
     command: [/compose/bootstrap, cluster]
-    # A coordinator trusts its own loopback address, so the first tokens need no token.
+    # A coordinator trusts root on its own loopback address, so the first tokens need no token.
     network_mode: service:coordinator-1
     environment: *store-keys
     tmpfs: [/tmp]

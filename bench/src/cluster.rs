@@ -52,7 +52,6 @@ pub fn fuse_or_skip() -> bool {
 }
 
 /// Size and settings of a cluster. Texts have the form that the command-line flags take.
-// Released, and `.ci/semver` would take a re-export of the test kit's type for a removal.
 #[derive(Debug, Clone)]
 pub struct ClusterSpec {
     /// Number of cache nodes.

@@ -1,4 +1,4 @@
-//! The client library from outside: faults of stores, the death of its process, and the released interface.
+//! The client library from outside: faults of stores, and the death of its process.
 
 #![allow(
     clippy::unwrap_used,
@@ -8,5 +8,4 @@
 mod client {
     mod faulty;
     mod killed;
-    mod released;
 }

@@ -60,7 +60,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: bootstrap
-          image: "millpond:0.9.0"
+          image: "millpond:0.10.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command: [millpond, kubernetes, bootstrap, "--ttl=365days"]
@@ -114,7 +114,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: bootstrap
-              image: "millpond:0.9.0"
+              image: "millpond:0.10.0"
               imagePullPolicy: IfNotPresent
               terminationMessagePolicy: FallbackToLogsOnError
               command: [millpond, kubernetes, bootstrap, "--ttl=365days"]

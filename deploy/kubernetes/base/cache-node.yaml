@@ -104,7 +104,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: millpond, app.kubernetes.io/component: cache-node}
       initContainers:
         - name: zone
-          image: "millpond:0.9.0"
+          image: "millpond:0.10.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command: [sh, -c, 'exec millpond kubernetes zone --label="$ZONE_LABELS" "$NODE_NAME" >/run/zone/name']
@@ -124,7 +124,7 @@ spec:
             capabilities: {drop: [ALL]}
       containers:
         - name: cache-node
-          image: "millpond:0.9.0"
+          image: "millpond:0.10.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command:

@@ -81,7 +81,7 @@ spec:
       initContainers:
         # The coordinator refuses a secret that a group can read, and the files of a Secret belong to root and fsGroup.
         - name: secret
-          image: "millpond:0.9.0"
+          image: "millpond:0.10.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command: [sh, -c, "install -m 600 /etc/millpond/group/* /run/group/"]
@@ -97,7 +97,7 @@ spec:
             capabilities: {drop: [ALL]}
       containers:
         - name: coordinator
-          image: "millpond:0.9.0"
+          image: "millpond:0.10.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command: [millpond-coordinator, --peers=$(PEERS)]

@@ -83,7 +83,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: driver
-          image: "millpond:0.9.0"
+          image: "millpond:0.10.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command: [millpond, csi, --controller, "--endpoint=unix:///csi/csi.sock", --state-dir=/tmp/csi]

@@ -54,7 +54,7 @@ spec:
       securityContext: {runAsUser: 0, runAsGroup: 0}
       initContainers:
         - name: zone
-          image: "millpond:0.9.0"
+          image: "millpond:0.10.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command: [sh, -c, 'exec millpond kubernetes zone --label="$ZONE_LABELS" "$NODE_NAME" >/run/zone/name']
@@ -74,7 +74,7 @@ spec:
             capabilities: {drop: [ALL]}
       containers:
         - name: driver
-          image: "millpond:0.9.0"
+          image: "millpond:0.10.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command:

@@ -42,7 +42,7 @@ spec:
       securityContext: {runAsUser: 0, runAsGroup: 0}
       containers:
         - name: mounter
-          image: "millpond:0.9.0"
+          image: "millpond:0.10.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           command: [millpond, csi, mounter, "--socket=/var/lib/millpond/csi/mounter.sock"]

@@ -16,7 +16,7 @@ spec:
       containers:
         # As an init container of a training pod, it makes that pod wait for its data.
         - name: warm-up
-          image: millpond:0.9.0 # Name the place to which you pushed the image.
+          image: millpond:0.10.0 # Name the place to which you pushed the image.
           command: [millpond, load, /datasets, --pin, --wait]
           env:
             - {name: MILLPOND_COORDINATOR, value: "millpond-coordinator.millpond.svc:7000"}

@@ -36,7 +36,7 @@ mv /programs/{millpond-,}coordinator
 mv /programs/{millpond-,}cache-node
 tar -C /programs --strip-components=4 --wildcards -xzf /packages/*.tar.gz '*/THIRD-PARTY-NOTICES'
 cd /src
-podman build --network none -f deploy/Containerfile -t millpond:0.9.0 \
+podman build --network none -f deploy/Containerfile -t millpond:0.10.0 \
     --build-arg BASE_IMAGE=localhost/base --build-context programs=/programs --build-context notices=/programs .
 """
 
@@ -90,7 +90,7 @@ def test_the_files_name_the_present_versions() -> None:
 
 
 def test_the_image_runs_as_an_ordinary_user_and_has_certificates(host: Machine) -> None:
-    run = "podman run --rm --network none --cap-drop ALL millpond:0.9.0"
+    run = "podman run --rm --network none --cap-drop ALL millpond:0.10.0"
     assert host.run(f"{run} id") == "uid=10001(millpond) gid=10001(millpond) groups=10001(millpond)"
     host.run(f"{run} grep -q CERTIFICATE /etc/ssl/certs/ca-certificates.crt")
     check_notices(host.run(f"{run} cat /usr/local/share/doc/millpond/THIRD-PARTY-NOTICES"))
@@ -99,7 +99,7 @@ def test_the_image_runs_as_an_ordinary_user_and_has_certificates(host: Machine) 
     few_files = "--ufs file:///usr/share/common-licenses"
     host.run(f"{run} millpond dev --once {few_files}")
     may_mount = "--user 0 --device /dev/fuse --cap-add SYS_ADMIN"
-    check_dev(host, f"podman run --rm --network none {may_mount} millpond:0.9.0 millpond", few_files)
+    check_dev(host, f"podman run --rm --network none {may_mount} millpond:0.10.0 millpond", few_files)
 
 
 def test_the_sample_data_is_read_through_the_nodes_and_prometheus_sees_all(cluster: Machine) -> None:
