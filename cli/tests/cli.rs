@@ -14,6 +14,7 @@ mod cli {
     mod backup;
     mod cluster;
     mod coherence;
+    mod competing_writers;
     mod coordinators;
     mod crash;
     mod csi;
@@ -35,6 +36,7 @@ mod cli {
     mod leaving_hosts;
     mod limits;
     mod load_paths;
+    mod lock_scope;
     mod locked_appends;
     mod locks;
     mod look_ups;
@@ -51,7 +53,6 @@ mod cli {
     mod s3_server;
     mod same_file;
     mod shared_hosts;
-    mod shared_option;
     mod small_changes;
     mod small_reads;
     mod snapshots;
@@ -66,6 +67,7 @@ mod cli {
     mod upgrade;
     mod usage;
     mod volume;
+    mod works_or_fails;
     mod write_back;
     mod support {
         pub(super) mod block_files;

@@ -68,7 +68,7 @@ pub struct ClientConfig {
     /// Percentage of its disk that the staging directory leaves free once it holds 256 MiB.
     pub staging_reserve: u8,
     /// True if closing a file fails with `Stale` if its store has got another version since it was opened for writing.
-    /// If `false`, the last close wins.
+    /// If `false`, a whole save replaces that version, and appends and different ranges are merged with it.
     pub if_match: bool,
     /// Time between two uploads of a [log](crate::Writer::make_log) that is open and changes; longer for long logs.
     /// With zero it is not sent regularly.

@@ -37,8 +37,7 @@ use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
 use crate::attr::StatFs;
-use crate::cluster::locks::ClusterLocks;
-use crate::cluster::snapshot::is_shared;
+use crate::cluster::locks::{self, ClusterLocks};
 use crate::cluster::{ClusterService, connect};
 use crate::config::ClientConfig;
 use crate::error::ClientError;
@@ -178,24 +177,12 @@ impl FileSystem {
         peers.map(|peers| peers.client.clone())
     }
 
-    /// Reports whether the normalized `path` is in a mount with the option `shared`.
-    #[doc(hidden)]
-    pub fn is_shared(&self, path: &str) -> bool {
+    /// Reports whether a lock on the normalized `path` must exclude other hosts, because they may
+    /// write the file. `is_writer` says that the locking descriptor is open for writing.
+    pub fn needs_cluster_lock(&self, path: &str, is_writer: bool) -> bool {
         let snapshot = self.services.cluster.snapshot();
         let found = snapshot.view().mounts.resolve(path);
-        found.is_some_and(|(mount, _)| is_shared(mount))
-    }
-
-    /// Returns the paths of the mounts with the option `shared` that hold `root` or lie below it.
-    #[doc(hidden)]
-    pub fn shared_mounts(&self, root: &str) -> Vec<String> {
-        let view = self.view();
-        let holder = view.mounts.resolve(root).map(|(mount, _)| mount.id);
-        let shown = view.mounts.iter().filter(|mount| {
-            holder == Some(mount.id) || millpond_proto::change::is_below(mount.path.as_str(), root)
-        });
-        let shared = shown.filter(|mount| is_shared(mount));
-        shared.map(|mount| mount.path.to_string()).collect()
+        found.is_some_and(|(mount, _)| locks::must_exclude_hosts(mount, is_writer))
     }
 
     /// Returns locks that hold for all clients of the cluster. Lists of locks show them as those of `client`.

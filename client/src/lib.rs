@@ -66,7 +66,7 @@ pub use changing::write::{
     Draft, FIRST_PART, PARTS_AT_ONCE, PartUpload, ResumedDraft, Unsent, UploadSource, Writer,
     WriterDeath,
 };
-pub use cluster::locks::{ClusterLocks, LockError, LockGrant, LockLease};
+pub use cluster::locks::{ClusterLocks, LockError, LockGrant, LockLease, PathLocks};
 pub use config::ClientConfig;
 pub use data::block_names::{BlockName, BlockNames};
 pub use data::disk::Backing;

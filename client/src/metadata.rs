@@ -13,6 +13,7 @@
 //! | `object_info`, `new_keys` | headers and user metadata of objects; objects that a HEAD finds without a look-up |
 //! | `name_search` | look-ups of new names, many of which one request answers |
 //! | `seen`, `markers` | the cached entries that changes begin with; directories that have a marker object |
+//! | `unfinished_renames` | directories to which a rename is still copying |
 //! | `own_changes`, `announcements` | changes of this client: forgotten here, and reported to the nodes in batches |
 //! | `remote_changes`, `change_feed` | changes of other clients: received with a lease, and passed on to followers |
 //! | `watched_paths`, `stalls` | the directories for which writers wait for this client; the time that it loses itself |
@@ -27,7 +28,6 @@ pub(crate) mod key_answers;
 mod last_known;
 mod late_owner;
 pub(crate) mod listing;
-pub(crate) mod lock_notes;
 pub(crate) mod lookup;
 mod markers;
 pub(crate) mod name_search;
@@ -41,6 +41,7 @@ pub(crate) mod remote_changes;
 pub(crate) mod seen;
 mod stalls;
 pub(crate) mod turns;
+mod unfinished_renames;
 pub(crate) mod unlinks;
 mod watched_paths;
 mod without_lease;
@@ -94,9 +95,9 @@ pub(crate) struct MetadataService {
     /// Held while the node is told of watched paths, so that callers share the next message.
     watch_turn: tokio::sync::Mutex<()>,
     unlinks: unlinks::Unlinks,
-    pub(crate) lock_notes: lock_notes::LockNotes,
     /// Directories that remain when their last entry is removed.
     pub(crate) marked: MarkedDirectories,
+    pub(crate) suspects: unfinished_renames::Suspects,
 }
 
 shareable!(MetadataService {
@@ -119,8 +120,8 @@ shareable!(MetadataService {
     first_lease,
     watch_turn,
     unlinks,
-    lock_notes,
-    marked
+    marked,
+    suspects
 });
 
 impl MetadataService {
@@ -160,8 +161,8 @@ impl MetadataService {
             first_lease: CancellationToken::new(),
             watch_turn: tokio::sync::Mutex::default(),
             unlinks: unlinks::Unlinks::default(),
-            lock_notes: lock_notes::LockNotes::default(),
             marked: MarkedDirectories::default(),
+            suspects: Default::default(),
             cluster,
         })
     }

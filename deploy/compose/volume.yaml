@@ -31,7 +31,6 @@ services:
       - mount
       - coordinator-1:7000,coordinator-2:7000,coordinator-3:7000/home
       - /mnt/data
-      - --locks=cluster
       - --token-file=/run/client/token
       - --supervise
       - --allow-other

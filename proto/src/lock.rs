@@ -41,6 +41,9 @@ impl LockRange {
         last: i64::MAX as u64,
     };
 
+    /// The first of the bytes by which clients share the work of locking. No program sees these.
+    pub const FIRST_HIDDEN_BYTE: u64 = Self::WHOLE.last + 2;
+
     /// Returns the range from `first` to `last`; `None` if `last` is less than `first`.
     pub fn new(first: u64, last: u64) -> Option<Self> {
         (first <= last).then_some(Self { first, last })

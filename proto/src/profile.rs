@@ -72,7 +72,7 @@ pub fn copies_on_link(options: &BTreeMap<String, String>) -> Result<bool, MountT
     flag(options, COPY_ON_LINK_OPTION)
 }
 
-/// Mount option for a working directory of several hosts: locks between them, symbolic links and modes.
+/// Mount option for a working directory of several hosts: symbolic links and modes.
 pub const SHARED_OPTION: &str = "shared";
 
 /// Returns the value of [`SHARED_OPTION`]; false if it is not set.
@@ -81,6 +81,11 @@ pub const SHARED_OPTION: &str = "shared";
 /// [`MountTableError::BadOption`] for a value that is neither true nor false.
 pub fn is_shared(options: &BTreeMap<String, String>) -> Result<bool, MountTableError> {
     flag(options, SHARED_OPTION)
+}
+
+/// Reports whether the options forbid all changes of the store.
+pub fn is_read_only(options: &BTreeMap<String, String>) -> bool {
+    flag(options, "read_only").unwrap_or_default()
 }
 
 /// Mount option that lets clients fetch a whole model once its tensors are read.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use millpond_client::{ClientConfig, FileSystem};
-use millpond_fuse::{FuseMetrics, MountError, MountOptions, MountedFs, PageCacheMode};
+use millpond_fuse::{FuseMetrics, LockScope, MountError, MountOptions, MountedFs, PageCacheMode};
 use millpond_net::control::ControlClient;
 use millpond_process::{SharedRegistry, Size, shared_registry, telemetry};
 use millpond_proto::{ErrorKind, MountPath};
@@ -136,13 +136,14 @@ impl DevEnvironment {
         let registry = SharedRegistry::default();
         telemetry::export_metrics(&registry);
         let metrics = FuseMetrics::new(&mut registry.lock());
-        let options = MountOptions {
+        let mut options = MountOptions {
             fs_name: "dev".to_owned(),
             metrics: Some(metrics.into()),
             // Otherwise the kernel would answer the later passes, and no node would be needed.
             page_cache: PageCacheMode::Never,
             ..MountOptions::default()
         };
+        options.locks = LockScope::choose(None, &options, &fs, &dir)?;
         let runtime = Handle::current();
         let mounting = self.spawn_writer(move || MountedFs::mount(fs, runtime, &dir, &options));
         let mounted = match mounting.await? {

@@ -74,12 +74,6 @@ fn live_mount(dir: &str, config: &Config) -> Vec<DoctorFinding> {
             "check the disks, the processors and the network of that node",
         ));
     }
-    for (path, text) in config.unshared_locks() {
-        findings.push(MOUNT.warning(
-            format!("{dir}, in {path}: {text}"),
-            "unmount it, and mount the cluster again without --locks local",
-        ));
-    }
     if !config.unsent.is_empty() {
         findings.push(MOUNT.failure(
             format!("{dir} keeps written files that never reached their store: {}", config.unsent.len()),

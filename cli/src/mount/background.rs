@@ -5,6 +5,7 @@
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -46,7 +47,6 @@ pub(super) async fn start(dir: &Path, state_dir: &Path) -> anyhow::Result<()> {
         }
     };
     if let Some(line) = ready {
-        super::locks::print_notes(dir);
         let mut out = std::io::stdout().lock();
         writeln!(out, "{line}")?;
         out.flush()?;
@@ -91,8 +91,11 @@ fn open_log(state_dir: &Path) -> anyhow::Result<(File, PathBuf)> {
         // moving their next line.
         .append(true)
         .read(true)
+        // It has the names of files.
+        .mode(0o600)
         .open(&path)
         .with_context(|| format!("cannot open the log {}", path.display()))?;
+    let _ = millpond_disk::make_private(&path);
     Ok((log, path))
 }
 

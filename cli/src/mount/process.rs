@@ -8,14 +8,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use millpond_client::FileSystem;
 use millpond_fuse::takeover::Takeover;
-use millpond_fuse::{FuseMetrics, MountOptions, MountedFs, dead};
+use millpond_fuse::{FuseMetrics, LockScope, MountOptions, MountedFs, dead};
 use millpond_process::ready::address_or_none;
 use millpond_process::{Readiness, SharedRegistry, announce_ready};
 use millpond_proto::Epoch;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::locks::LockScope;
 use super::settings::MountSetup;
 use super::supervised::SupervisorLink;
 use super::{MountArgs, background, mount_error, shrink_under_pressure};
@@ -42,7 +41,7 @@ impl MountProcess<'_> {
             tracing::info!(mount = %dir.display(), "unmounted by another process; not mounting again");
             return Ok(None);
         }
-        let mut options = self.options(LockScope::choose(self.setup, fs))?;
+        let mut options = self.options();
         if !options.read_only && !fs.can_be_written().await {
             tracing::info!("no store of this namespace can be written: mounting read-only");
             options.read_only = true;
@@ -50,8 +49,7 @@ impl MountProcess<'_> {
             // times faster.
             options.kernel_opens = self.setup.opens_if_read_only;
         }
-        // Locks need handles.
-        options.kernel_opens &= options.locks.is_none();
+        options.locks = LockScope::choose(self.setup.locks, &options, fs, dir)?;
         // Changes that a killed mount left unfinished come first: a program must not see a half-renamed directory.
         if !options.read_only {
             fs.finish_renames().await;
@@ -68,7 +66,7 @@ impl MountProcess<'_> {
         if writes {
             fs.finish_renames().await;
         }
-        let options = self.options(LockScope::of_takeover(&takeover))?;
+        let options = self.options();
         let mounted = takeover
             .resume(fs.clone(), Handle::current(), &options)
             .await?;
@@ -108,16 +106,15 @@ impl MountProcess<'_> {
     }
 
     /// Returns the options of the mount.
-    fn options(&self, locks: LockScope) -> anyhow::Result<MountOptions> {
+    fn options(&self) -> MountOptions {
         let mut options = self.setup.mount.clone();
         if options.fs_name.is_empty() {
             options.fs_name = file_system_name(self.fs);
         }
         options.admin = self.admin;
         options.registry = Some(Arc::clone(self.registry));
-        options.locks = locks.open(self.fs, self.dir)?;
         options.metrics = Some(Arc::new(FuseMetrics::new(&mut self.registry.lock())));
-        Ok(options)
+        options
     }
 }
 

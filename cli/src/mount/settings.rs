@@ -30,7 +30,7 @@ pub(crate) struct MountSettings {
     pub(super) otlp_endpoint: Option<String>,
     pub(super) mount: MountSection,
     pub(super) log: LogConfig,
-    /// True if the user has set `locks`. Its default yields to the store option `shared`.
+    /// True if the user has set `locks`. Otherwise the kind of mount decides.
     #[serde(skip)]
     has_locks: bool,
 }
@@ -141,7 +141,7 @@ impl MountSettings {
         if mount.locks == LocksMode::Cluster && mount.coordinators.is_empty() {
             return Err(UsageError::new(
                 "--locks cluster needs a cluster, whose coordinators keep the locks: mount HOST:PORT/PATH \
-                 instead of a store, or leave the flag out (locks then hold on this host)",
+                 instead of a store, or give --locks local if no other mount uses these files",
             )
             .into());
         }

@@ -23,15 +23,12 @@ const CHILD_APPENDS: &str = "child = subprocess.Popen(['sh', '-c', \
 
 const APPENDS: &str = "file = open(name, 'ab', 0); file.write(b'part')";
 
-/// Starts a cluster with these `options`, and mounts all of it as `one` and `two`.
-fn two_hosts(options: &[&str]) -> Option<Lake> {
+/// Starts a cluster, and mounts all of it as `one` and `two`.
+fn two_hosts() -> Option<Lake> {
     if lacks(&[Need::Tool("python3")]) || !can_mount() {
         return None;
     }
-    let mut lake = Lake::start(1, 1, options);
-    fs::create_dir(lake.path("plain")).unwrap();
-    let plain = format!("file://{}", lake.path("plain").display());
-    lake.run(&["mounts", "add", "/plain", &plain]);
+    let mut lake = Lake::start(1, 1, &[]);
     for name in ["one", "two"] {
         lake.mount_path(name, "/", Command::new(MILLPOND), &[NO_TIMER]);
     }
@@ -82,7 +79,7 @@ pub(super) fn check_appends_precede_the_next_holder(one: &Path, two: &Path) {
 
 #[test]
 fn the_store_has_the_appends_of_a_holder_before_its_lock_passes_on() {
-    let Some(lake) = two_hosts(&["shared=true"]) else {
+    let Some(lake) = two_hosts() else {
         return;
     };
     let [one, two] = ["one/data", "two/data"].map(|dir| lake.path(dir));
@@ -106,50 +103,8 @@ fn the_store_has_the_appends_of_a_holder_before_its_lock_passes_on() {
 }
 
 #[test]
-fn what_two_hosts_append_under_locks_of_their_own_is_stored_once_but_for_logs() {
-    // With a shared cluster mount beside it, the mount keeps these locks, and otherwise the kernel.
-    for options in [&[][..], &["shared=true"]] {
-        let Some(lake) = two_hosts(options) else {
-            return;
-        };
-        let mut hosts = ["one/plain", "two/plain"].map(|dir| Python::start(&lake.path(dir)));
-        let late = "file = open(name, 'ab', 0); lockf(file, LOCK_EX); file.write(b'part')";
-        let long = format!("{late}; file.write(b'part' * 2000)");
-        let long_once = "part".repeat(2001);
-        let by_helper = "subprocess.run(['flock', '0'], stdin=lock)";
-        let of_directory = "lock = os.open('.', 0); flock(lock, LOCK_EX)";
-        for (name, lock, append, stored) in [
-            ("unlocked", "pass", APPENDS, "partpart"),
-            ("shared", "flock(lock, LOCK_SH)", APPENDS, "partpart"),
-            ("a.log", "flock(lock, LOCK_EX)", APPENDS, "partpart"),
-            ("flock", "flock(lock, LOCK_EX)", APPENDS, "part"),
-            ("child", "lockf(lock, LOCK_EX)", CHILD_APPENDS, "part"),
-            ("helper", by_helper, APPENDS, "part"),
-            ("record", "pass", late, "partpart"),
-            ("itself", "pass", &long, &long_once),
-            ("directory", of_directory, APPENDS, "part"),
-        ] {
-            for host in &mut hosts {
-                host.run(&format!(
-                    "name = '{name}'; lock = open(name + '.lock', 'w')"
-                ));
-                host.run(&format!("{lock}; {append}"));
-            }
-            for host in &mut hosts {
-                host.run(match append {
-                    CHILD_APPENDS => "child.communicate()",
-                    _ => "file.close()",
-                });
-            }
-            let found = fs::read_to_string(lake.path("plain").join(name)).unwrap();
-            assert_eq!(found, stored, "{name}, {options:?}");
-        }
-    }
-}
-
-#[test]
 fn an_append_in_mode_a_plus_is_one_request_and_can_be_read_and_mapped() {
-    let Some(lake) = two_hosts(&[]) else {
+    let Some(lake) = two_hosts() else {
         return;
     };
     let config = fs::read_to_string(lake.path("one/.millpond/config")).unwrap();
@@ -181,33 +136,8 @@ fn an_append_in_mode_a_plus_is_one_request_and_can_be_read_and_mapped() {
 }
 
 #[test]
-fn a_download_that_waits_for_its_first_bytes_keeps_its_offset() {
-    let Some(lake) = two_hosts(&[]) else { return };
-    let [mut fast, mut slow] = ["one/data", "two/data"].map(|dir| Python::start(&lake.path(dir)));
-    fs::write(lake.path("one/data/part"), "a").unwrap();
-    for host in [&mut slow, &mut fast] {
-        host.run("lock = open('lock', 'w'); flock(lock, LOCK_EX); file = open('part', 'ab', 0)");
-    }
-    fast.run("file.write(b'b'); os.fsync(file)");
-    slow.run("os.stat('part'); os.fstat(file.fileno()); file.write(b'bc'); file.close()");
-    assert_eq!(lake.read("/data/part"), b"abc");
-
-    // What a faster host has stored does not come back after that has renamed it.
-    slow.run("behind = open('behind', 'ab', 0); behind.write(b'a')");
-    fast.run("ahead = open('behind', 'ab', 0); ahead.write(b'ab'); ahead.close()");
-    slow.run("os.fsync(behind)");
-    fast.run("os.rename('behind', 'done')");
-    slow.run("behind.close(); assert not os.path.exists('behind')");
-
-    // The rest of a download does not begin a new file.
-    slow.run("file = open('part', 'ab', 0)");
-    fast.run("file.close(); os.rename('part', 'part.bad')");
-    assert_eq!(slow.ask("file.write(b'd'); file.close()"), "ESTALE");
-}
-
-#[test]
 fn ranks_that_hold_locks_of_their_own_keep_equal_lines_and_follow_a_rotation() {
-    let Some(lake) = two_hosts(&[]) else { return };
+    let Some(lake) = two_hosts() else { return };
     let mut ranks = ["one/data", "two/data"].map(|dir| Python::start(&lake.path(dir)));
     for (number, rank) in ranks.iter_mut().enumerate() {
         rank.run(&format!(
@@ -223,18 +153,11 @@ fn ranks_that_hold_locks_of_their_own_keep_equal_lines_and_follow_a_rotation() {
     ranks[1].run("os.rename('own', 'own.1')");
     ranks[0].run("file.write(b'new'); file.close()");
     assert_eq!(lake.read("/data/own"), b"new");
-    for rank in &mut ranks {
-        rank.run("votes = open('votes', 'ab', 0); flock(votes, LOCK_EX); votes.write(b'ok')");
-    }
-    for rank in &mut ranks {
-        rank.run("votes.close()");
-    }
-    assert_eq!(lake.read("/data/votes"), b"okok");
 }
 
 #[test]
 fn the_next_holder_sees_what_was_written_through_a_mapping() {
-    let Some(lake) = two_hosts(&["shared=true"]) else {
+    let Some(lake) = two_hosts() else {
         return;
     };
     fs::write(lake.path("one/data/f"), "......").unwrap();
@@ -253,7 +176,7 @@ fn the_next_holder_sees_what_was_written_through_a_mapping() {
 
 #[test]
 fn a_job_under_a_lock_keeps_its_lines_when_another_host_empties_or_removes_its_log() {
-    let Some(lake) = two_hosts(&[]) else { return };
+    let Some(lake) = two_hosts() else { return };
     let [mut job, mut other] = ["one/data", "two/data"].map(|dir| Python::start(&lake.path(dir)));
     job.run("lock = open('job.lock', 'w'); flock(lock, LOCK_EX)");
     let rotations = [
@@ -272,7 +195,7 @@ fn a_job_under_a_lock_keeps_its_lines_when_another_host_empties_or_removes_its_l
 
 #[test]
 fn a_flock_does_not_end_with_that_of_the_file_that_was_closed_before() {
-    let Some(lake) = two_hosts(&["shared=true"]) else {
+    let Some(lake) = two_hosts() else {
         return;
     };
     let [mut near, mut far] = ["one/data", "two/data"].map(|dir| Python::start(&lake.path(dir)));

@@ -14,12 +14,15 @@ const HELPERS: &str = "from pathlib import Path; import shutil; \
     save = lambda name, text: Path(name).write_text(text); load = lambda name: Path(name).read_text()";
 
 /// Starts a cluster with `options`, and a program on each of two mounts.
-fn two_hosts(options: &[&str]) -> Option<(Lake, Python, Python)> {
+pub(super) fn two_hosts(options: &[&str]) -> Option<(Lake, Python, Python)> {
     two_hosts_with_flags(options, &[])
 }
 
 /// Does the same, and gives both mounts `flags`.
-fn two_hosts_with_flags(options: &[&str], flags: &[&str]) -> Option<(Lake, Python, Python)> {
+pub(super) fn two_hosts_with_flags(
+    options: &[&str],
+    flags: &[&str],
+) -> Option<(Lake, Python, Python)> {
     if lacks(&[Need::Tool("python3")]) || !can_mount() {
         return None;
     }
@@ -39,7 +42,7 @@ fn two_hosts_with_flags(options: &[&str], flags: &[&str]) -> Option<(Lake, Pytho
 }
 
 /// Waits until the near host keeps an unsent file with `content`.
-fn wait_for_unsent(lake: &Lake, content: &str) {
+pub(super) fn wait_for_unsent(lake: &Lake, content: &str) {
     wait_for("an unsent file", || {
         let kept = fs::read_dir(lake.path("near-staging/unsent"))
             .into_iter()

@@ -81,7 +81,7 @@ fn a_second_host_is_refused_until_the_first_has_finished() {
     if lacks(&[Need::Tool("python3")]) || !can_mount() {
         return;
     }
-    let mut lake = Lake::start(1, 1, &["shared=true"]);
+    let mut lake = Lake::start(1, 1, &[]);
     lake.mount_path("one", "/data", Command::new(MILLPOND), &[]);
     lake.mount_with("two", &[]);
     check_one_host_at_a_time(&lake.path("one"), &lake.path("two"));

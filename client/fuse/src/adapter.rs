@@ -97,8 +97,8 @@ impl Adapter {
 }
 
 impl Filesystem for Adapter {
-    /// Negotiates capabilities when the kernel connects. Fails if cluster locks are wanted and the
-    /// kernel cannot send lock requests.
+    /// Negotiates capabilities when the kernel connects. Fails if locks must not stay with the
+    /// kernel, and that cannot send lock requests.
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         session::negotiate(config);
         let mount = &self.mount;
@@ -107,7 +107,7 @@ impl Filesystem for Adapter {
             .gets_locks
             .then(|| session::negotiate_locks(config))
         {
-            Some(Err(error)) if mount.open.cluster_locks.is_some() => return Err(error),
+            Some(Err(error)) if !mount.open.lock_scope.is_host() => return Err(error),
             Some(Err(_)) => tracing::warn!(
                 "this kernel cannot send lock requests, so locks on volumes hold on this host only"
             ),
@@ -498,6 +498,7 @@ impl Filesystem for Adapter {
         let wanted = SetattrRequest {
             size: changes.size,
             clears_setid_bits: kill_suid_gid,
+            is_touch: matches!(changes.mtime, Some(fuser::TimeOrNow::Now)),
             attributes,
         };
         let (mount, reply) = self.begin(req, "setattr", Subject::Inode(ino), reply);

@@ -3,13 +3,11 @@
 //! | module | holds |
 //! |---|---|
 //! | `caller`, `proc_status` | the calling thread, as `/proc` shows it; fields of `/proc/PID/status` |
-//! | `kernel_locks` | finds the locks that the kernel keeps for a process |
 //! | `writer_processes` | decides whether a `close` uploads the file |
 //! | `creators` | owners of new files in stores that keep none |
 
 pub(crate) mod caller;
 pub(crate) mod creators;
-pub(crate) mod kernel_locks;
 pub(crate) mod proc_status;
 pub(crate) mod writer_processes;
 

@@ -62,6 +62,7 @@ pub const LOCATION_XATTR: &str = adapter::LOCATION;
 pub use kernel_cache::page_cache::PageCacheMode;
 pub use kernel_cache::passthrough::Passthrough;
 pub use latency::LatencyCounts;
+pub use lock_scope::LockScope;
 pub use metrics::FuseMetrics;
 pub use mounting::mount_flags::{MountFlags, remount};
 pub use mounting::mounted::{MountError, MountStats, MountedFs, Unmounted};

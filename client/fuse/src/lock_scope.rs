@@ -1,17 +1,97 @@
-//! Decides for which files the coordinators keep the locks, and what that costs an open file.
+//! Decides who keeps the locks of a file, and what that costs an open file.
 //!
-//! With `--locks cluster` they keep all locks. Otherwise they keep those in cluster mounts with the
-//! option `shared`, if there was one when the mount was made: only then can the kernel be asked to
-//! send lock requests.
+//! A granted lock must exclude everybody who may write the file. The kernel sends all lock requests
+//! of a mount or none, and is told which when the mount is made.
 
-use millpond_client::FileSystem;
+use std::path::Path;
+use std::sync::Once;
+
+use fuser::Errno;
+use millpond_client::{ClientError, ClusterLocks, FileSystem};
 use millpond_proto::MemberState;
-use millpond_proto::profile::SHARED_OPTION;
 
 use crate::mount_state::MountState;
+use crate::mounting::options::MountOptions;
+use crate::mounting::settings::LocksMode;
 
-/// The beginning of the caveat about a shared cluster mount whose locks a mount does not share.
-pub(crate) const NOT_SHARED: &str = "locks hold on this host only, despite";
+/// Longest client name that coordinators accept, in bytes.
+const MAX_CLIENT_NAME: usize = 255;
+
+/// The keeper of the locks on a mount, outside of formatted volumes.
+#[derive(Debug, Clone, Default)]
+pub enum LockScope {
+    /// This host keeps them: the mount is read-only, or its user has promised to be alone.
+    #[default]
+    Host,
+    /// There is no cluster, so files that others may write get only shared locks.
+    SharedOnly,
+    /// The coordinators keep those of files that others may write.
+    Cluster(ClusterLocks),
+    /// The coordinators keep all. The kernel must send a request for each open and look-up.
+    Everywhere(ClusterLocks),
+}
+
+impl LockScope {
+    /// Returns the scope of a new mount of `fs` at `dir`, whose user may have chosen a `mode`.
+    ///
+    /// # Errors
+    /// `Invalid` for [`LocksMode::Cluster`] without a cluster.
+    pub fn choose(
+        mode: Option<LocksMode>,
+        options: &MountOptions,
+        fs: &FileSystem,
+        dir: &Path,
+    ) -> Result<Self, ClientError> {
+        Ok(match mode {
+            Some(LocksMode::Cluster) => Self::Everywhere(connect(fs, dir)?),
+            Some(LocksMode::Local) => Self::Host,
+            None if options.read_only => Self::Host,
+            None if !fs.config().coordinators.is_empty() => Self::Cluster(connect(fs, dir)?),
+            None if fs.is_volume(&options.subtree) => Self::Host,
+            None => Self::SharedOnly,
+        })
+    }
+
+    /// Returns the way to the coordinators, if they keep any locks.
+    pub(crate) const fn cluster(&self) -> Option<&ClusterLocks> {
+        match self {
+            Self::Cluster(locks) | Self::Everywhere(locks) => Some(locks),
+            Self::Host | Self::SharedOnly => None,
+        }
+    }
+
+    /// Reports whether the kernel may keep all locks.
+    pub const fn is_host(&self) -> bool {
+        matches!(self, Self::Host)
+    }
+
+    pub(crate) const fn is_everywhere(&self) -> bool {
+        matches!(self, Self::Everywhere(_))
+    }
+
+    /// Reports whether readers of files that this host locks need not report their `close`.
+    pub(crate) const fn spares_readers(&self) -> bool {
+        matches!(self, Self::SharedOnly | Self::Cluster(_))
+    }
+
+    /// Returns the scope as `.millpond/config` shows it.
+    pub(crate) const fn name(&self) -> &'static str {
+        match self {
+            Self::Host => "local",
+            Self::SharedOnly => "shared-only",
+            Self::Cluster(_) | Self::Everywhere(_) => "cluster",
+        }
+    }
+}
+
+/// Connects the mount at `dir` to the cluster's locks. `millpond locks` lists it as `HOST:DIR`.
+pub(crate) fn connect(fs: &FileSystem, dir: &Path) -> Result<ClusterLocks, ClientError> {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name = format!("{}:{}", host.trim(), dir.display());
+    let end = name.floor_char_boundary(MAX_CLIENT_NAME);
+    // Coordinators refuse names with control characters.
+    fs.cluster_locks(&name[..end].replace(char::is_control, ""))
+}
 
 /// The demands of locks on a handle that is being opened.
 #[derive(Debug, Clone, Copy)]
@@ -23,14 +103,42 @@ pub(crate) struct OpenNeeds {
     pub(crate) allows_passthrough: bool,
 }
 
-/// Reports whether the coordinators keep new locks of the object `path`.
-pub(crate) fn is_cluster_wide(mount: &MountState, path: &str) -> bool {
-    mount.open.locks_everywhere() || (mount.open.has_shared_locks() && mount.fs.is_shared(path))
+/// Reports whether the coordinators keep new locks of the object `path`, if the locking descriptor
+/// `is_writer` or not.
+pub(crate) fn is_cluster_wide(mount: &MountState, path: &str, is_writer: bool) -> bool {
+    match mount.open.lock_scope {
+        LockScope::Host | LockScope::SharedOnly => false,
+        LockScope::Cluster(_) => mount.fs.needs_cluster_lock(path, is_writer),
+        LockScope::Everywhere(_) => true,
+    }
+}
+
+/// Fails if nobody could keep other hosts from an exclusive lock on the object `path`.
+pub(crate) fn check_exclusive(
+    mount: &MountState,
+    path: &str,
+    is_writer: bool,
+) -> Result<(), Errno> {
+    static EXPLAINED: Once = Once::new();
+    if !matches!(mount.open.lock_scope, LockScope::SharedOnly)
+        || !mount.fs.needs_cluster_lock(path, is_writer)
+    {
+        return Ok(());
+    }
+    EXPLAINED.call_once(|| {
+        tracing::warn!(
+            path,
+            "refused an exclusive lock, because without a cluster it would not exclude other mounts \
+             of this store; mount a cluster, or give --locks local if no other mount uses these files"
+        );
+    });
+    // On this error filelock falls back to `O_EXCL`, and HDF5 goes on. ENOLCK would end both.
+    Err(Errno::ENOSYS)
 }
 
 /// Returns the demands of locks on a new handle of `ino`.
 pub(crate) fn needs_of_open(mount: &MountState, ino: u64) -> OpenNeeds {
-    if !mount.open.has_shared_locks() {
+    if !mount.open.lock_scope.spares_readers() {
         return OpenNeeds {
             reports_close: mount.open.gets_locks,
             allows_passthrough: true,
@@ -38,25 +146,22 @@ pub(crate) fn needs_of_open(mount: &MountState, ino: u64) -> OpenNeeds {
     }
     let locks = &mount.open.locks;
     let path = mount.inodes.lock().path(ino);
-    let shared = path.filter(|path| mount.fs.is_shared(path));
+    let common = path.filter(|path| is_cluster_wide(mount, path, false));
     OpenNeeds {
-        reports_close: shared.is_some() || mount.volumes.is_used() || locks.keeper(ino).is_some(),
-        allows_passthrough: shared.is_none_or(|path| !locks.may_have_locked(&path)),
+        reports_close: common.is_some() || mount.volumes.is_used() || locks.keeper(ino).is_some(),
+        allows_passthrough: common.is_none_or(|path| !locks.may_have_writers(&path)),
     }
 }
 
 /// Lets a program that has just got a lock see what other hosts changed before they released theirs.
 pub(crate) async fn see_changes_of_others(mount: &MountState) {
-    if mount.open.locks_everywhere() {
+    if mount.open.lock_scope.is_everywhere() {
         return mount.fs.forget_everything();
     }
     // The nodes have told this mount and its kernel of each change before it returned.
-    if has_active_node(&mount.fs) {
-        return;
-    }
-    for path in shared_mounts(mount) {
+    if !has_active_node(&mount.fs) {
         // It fails only for a malformed path.
-        let _ = mount.fs.refresh(&path, true).await;
+        let _ = mount.fs.refresh(&mount.control.options.subtree, true).await;
     }
 }
 
@@ -65,42 +170,4 @@ fn has_active_node(fs: &FileSystem) -> bool {
     view.members
         .iter()
         .any(|it| it.state == MemberState::Active)
-}
-
-fn shared_mounts(mount: &MountState) -> Vec<String> {
-    mount.fs.shared_mounts(&mount.control.options.subtree)
-}
-
-/// Returns the scope as `.millpond/config` shows it.
-pub(crate) fn name(mount: &MountState) -> &'static str {
-    if mount.open.locks_everywhere() {
-        "cluster"
-    } else if mount.open.cluster_locks.is_some() && !shared_mounts(mount).is_empty() {
-        "shared"
-    } else {
-        "local"
-    }
-}
-
-/// Returns the path of each shared cluster mount whose locks this mount does not share, with a
-/// sentence about it.
-pub(crate) fn caveats(mount: &MountState) -> Vec<(String, String)> {
-    if mount.open.cluster_locks.is_some() {
-        return Vec::new();
-    }
-    let why = match mount.fs.config().coordinators.is_empty() {
-        true => "this mount has no cluster",
-        false => "this mount was made before the option was set, or with --locks local",
-    };
-    let caveat = |path| (path, format!("{NOT_SHARED} {SHARED_OPTION}=true: {why}"));
-    shared_mounts(mount).into_iter().map(caveat).collect()
-}
-
-/// Logs the [`caveats`] that are not `logged` yet.
-pub(crate) fn log_new_caveats(mount: &MountState, logged: &mut Vec<(String, String)>) {
-    let present = caveats(mount);
-    for (path, text) in present.iter().filter(|it| !logged.contains(it)) {
-        tracing::warn!(path, "{text}");
-    }
-    *logged = present;
 }

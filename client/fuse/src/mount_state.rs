@@ -62,8 +62,6 @@ pub(crate) struct MountState {
     pub(crate) saved: Option<SavedState>,
     /// The version and the capabilities that the kernel has offered.
     pub(crate) kernel_offer: OnceLock<KernelOffer>,
-    /// The major and minor device number of the mount.
-    pub(crate) device: OnceLock<(u32, u32)>,
     /// Stops the threads of the session between two requests.
     pub(crate) gate: SessionGate,
     /// Requests and other work in flight; an unmount waits for them.
@@ -119,7 +117,7 @@ impl MountState {
         let may_have_files = fs.has_disk() || is_resumed;
         let wants_passthrough = options.passthrough && !options.kernel_opens && may_have_files;
         let inodes = InodeTable::new(binding).with_root(&options.subtree);
-        let open_attr_ttl = match options.locks_everywhere() {
+        let open_attr_ttl = match options.locks.is_everywhere() {
             true => Duration::ZERO,
             false => fs.metadata_ttl().min(MAX_KERNEL_TTL),
         };
@@ -144,7 +142,6 @@ impl MountState {
             metrics,
             saved,
             kernel_offer: OnceLock::new(),
-            device: OnceLock::new(),
             gate: SessionGate::default(),
             tasks: TaskTracker::new(),
             services: TaskTracker::new(),
@@ -158,7 +155,7 @@ impl MountState {
     pub(crate) fn kernel_ttl(&self, valid: Duration) -> Duration {
         // With cluster locks the client forgets its metadata whenever it gets a lock that others
         // had. The kernel would not, so it caches nothing.
-        match self.open.locks_everywhere() {
+        match self.open.lock_scope.is_everywhere() {
             true => Duration::ZERO,
             false => valid.min(MAX_KERNEL_TTL),
         }

@@ -17,14 +17,14 @@ pub(crate) mod locks;
 pub(crate) mod logs;
 mod recent_appends;
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use millpond_client::{ClusterLocks, Draft, FileHandle, Writer};
+use millpond_client::{Draft, FileHandle, Writer};
 
 use crate::callers::writer_processes::WriterProcesses;
 use crate::inode::HandleGroup;
+use crate::lock_scope::LockScope;
 use crate::mounting::options::MountOptions;
 use crate::takeover::{HandleRecord, SavedState};
 
@@ -48,15 +48,12 @@ pub(crate) struct OpenFiles {
     pub(crate) handle_cache: HandleCache,
     /// True if the kernel sends lock requests. Otherwise it keeps all locks, for this host.
     pub(crate) gets_locks: bool,
-    /// The way to the coordinators, if they are to keep locks of files outside volumes.
-    pub(crate) cluster_locks: Option<ClusterLocks>,
+    /// The keeper of the locks of files outside volumes.
+    pub(crate) lock_scope: LockScope,
     /// The locks that the kernel has sent.
     pub(crate) locks: LockTable,
     /// The appends that the store must have before a lock passes on.
     pub(crate) locked_appends: LockedAppends,
-    /// A random number of this mount. It names files without a path in lock requests, together with
-    /// their inode numbers, so that two mounts never lock the same name by accident.
-    pub(crate) unnamed_lock_id: u64,
     /// The names of files that are logs.
     pub(crate) log_names: LogNames,
     /// The latest appends of other clients.
@@ -77,24 +74,13 @@ impl OpenFiles {
             files: Handles::new(first_number),
             dirs: Handles::new(first_number),
             handle_cache: HandleCache::new(),
-            gets_locks: options.locks.is_some() || has_volume,
-            cluster_locks: options.locks.clone(),
+            gets_locks: !options.locks.is_host() || has_volume,
+            lock_scope: options.locks.clone(),
             locks: LockTable::new(records.cloned()),
             locked_appends: LockedAppends::default(),
-            unnamed_lock_id: RandomState::new().hash_one(0),
             log_names: options.log_names.clone(),
             recent_appends: parking_lot::Mutex::default(),
         }
-    }
-
-    /// Reports whether the coordinators keep the locks of all objects.
-    pub(crate) fn locks_everywhere(&self) -> bool {
-        self.cluster_locks.is_some() && !self.has_shared_locks()
-    }
-
-    /// Reports whether the coordinators keep only the locks of shared cluster mounts.
-    pub(crate) fn has_shared_locks(&self) -> bool {
-        (self.cluster_locks.as_ref()).is_some_and(ClusterLocks::is_for_shared_mounts)
     }
 }
 

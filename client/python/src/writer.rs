@@ -95,7 +95,7 @@ impl Writer {
             save: (!is_log).then(|| process.saves.add(at.client.clone(), Arc::clone(&draft))),
         };
         let handle = ProcessBound::new(process, unsent);
-        if mode == 'w' && draft.size() > 0 {
+        if mode == 'w' {
             draft.truncate(0).await.at(&at.url)?;
         }
         let url = at.url.into();

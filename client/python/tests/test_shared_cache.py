@@ -86,7 +86,7 @@ def test_three_processes_on_two_hosts(
     with ExitStack() as cleanup, ThreadPoolExecutor() as pool:
         for host in "ab":
             (tmp_path / host / "mount").mkdir(parents=True)
-            flags = ("--locks=cluster", "--state-dir=state", "--memory-limit=256MiB")
+            flags = ("--state-dir=state", "--memory-limit=256MiB")
             mount = (program("millpond"), "mount", f"{cluster.address}/{name}", "mount", *flags)
             Process(cleanup, tmp_path / host, *mount).ready()
         assert list(pool.map(download, "aab")) == [list(SUMS.values())] * 3

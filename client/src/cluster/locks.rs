@@ -2,37 +2,56 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | `delegation` | lets a client grant shared locks by itself for a moment |
 //! | `lease` | the lease of locks that a formatted volume keeps |
 //! | `lock_client` | sends calls to the coordinators, in order and each once |
+//! | `path_locks` | takes, tests and releases the locks of one file |
 //! | `session` | the lease of the locks, and callers that wait for a lock |
 //!
 //! # Invariants
 //! - A lock is valid as long as the client's lease. Both end here before another client can get the lock.
 //! - Every call ends: with an answer, or with the lease.
 
+mod delegation;
 mod lease;
 mod lock_client;
+mod path_locks;
 mod session;
 
-use std::sync::Arc;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
 use futures::future::BoxFuture;
 use millpond_net::control::ControlConfig;
+use millpond_proto::profile::{Profile, is_read_only};
+use millpond_proto::store_kind::is_snapshot;
 use millpond_proto::timeouts::Timeouts;
-use millpond_proto::{Lock, LockAnswer, LockCall, LockFamily, LockRange};
+use millpond_proto::{Lock, LockAnswer, LockCall, Mount, StoreKind};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::ClusterService;
 use crate::error::ClientError;
+use crate::tasks::Tasks;
+use delegation::Delegations;
 pub use lease::LockLease;
 use lock_client::LockClient;
+pub use path_locks::PathLocks;
 use session::LockSession;
 
-/// Most calls that wait to be sent. Further callers wait for room.
-const BACKLOG: usize = 256;
+/// Reports whether a lock on a file of `mount` must exclude other hosts. A volume sees to that
+/// itself. In a data set, only a descriptor that `is_writer` expects changes.
+pub(crate) fn must_exclude_hosts(mount: &Mount, is_writer: bool) -> bool {
+    let has_writable_objects = match StoreKind::of(&mount.ufs) {
+        StoreKind::Volume | StoreKind::Web | StoreKind::Hub => false,
+        _ => !is_snapshot(&mount.ufs) && !is_read_only(&mount.options),
+    };
+    let is_data_set = || matches!(Profile::from_options(&mount.options), Ok(Profile::Dataset));
+    has_writable_objects && (is_writer || !is_data_set())
+}
 
 /// Returns settings by which the control client tries each call once.
 // The lock client repeats calls itself, until the lease ends.
@@ -50,14 +69,18 @@ fn single_try(timeouts: Timeouts) -> ControlConfig {
 #[derive(Debug, Clone)]
 pub struct ClusterLocks {
     /// Passes calls to the task that sends them.
-    calls: mpsc::Sender<PendingCall>,
+    calls: mpsc::UnboundedSender<PendingCall>,
     /// Number of the next lock that is waited for.
     tickets: Arc<AtomicU64>,
     /// Number of the last lease that ended.
     ended: watch::Receiver<u64>,
     session: Arc<ArcSwapOption<LockSession>>,
     closing: CancellationToken,
-    is_for_shared_mounts: bool,
+    cluster: Weak<ClusterService>,
+    tasks: Tasks,
+    /// The files on which locks are held or requested, by path.
+    files: Arc<Mutex<HashMap<String, Weak<PathLocks>>>>,
+    delegations: Arc<Delegations>,
 }
 
 /// A lock that was granted.
@@ -129,7 +152,11 @@ impl ClusterService {
         let control = peers
             .control()
             .with_patience(single_try(peers.client.timeouts()))?;
-        let (calls, requests) = mpsc::channel(BACKLOG);
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "each call has a waiting program or a lock behind it, and a drop cannot wait"
+        )]
+        let (calls, requests) = mpsc::unbounded_channel();
         let (ending, ended) = watch::channel(0);
         let tasks = self.tasks.clone();
         let session = Arc::new(ArcSwapOption::empty());
@@ -143,43 +170,27 @@ impl ClusterService {
             ended,
             session,
             closing,
-            is_for_shared_mounts: false,
+            cluster: Weak::clone(&self.me),
+            tasks,
+            files: Arc::default(),
+            delegations: Arc::default(),
         })
     }
 }
 
 impl ClusterLocks {
-    /// Asks a FUSE mount to use these locks only in cluster mounts with the option `shared`.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn for_shared_mounts(mut self) -> Self {
-        self.is_for_shared_mounts = true;
-        self
+    /// Returns a number that this client has not used for a ticket yet.
+    fn new_ticket(&self) -> u64 {
+        self.tickets.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Reports whether these locks come from [`for_shared_mounts`](Self::for_shared_mounts).
-    #[doc(hidden)]
-    pub const fn is_for_shared_mounts(&self) -> bool {
-        self.is_for_shared_mounts
-    }
-
-    /// Takes `lock`, and replaces what its owner holds of the range. If other owners hold it, waits until `patience`
-    /// ends; with `None` it does not wait.
-    ///
-    /// # Errors
-    /// [`LockError`].
-    ///
-    /// # Cancel safety
-    /// None: the lock may be taken, or taken later, and has to be [`release`](Self::release)d.
-    pub async fn take(
+    /// Takes `lock`. If other owners hold it, `waits` has a ticket, and the patience with which the
+    /// request waits under that.
+    async fn take(
         &self,
         lock: Lock,
-        patience: Option<impl Future<Output = ()> + Send>,
+        waits: Option<(u64, impl Future<Output = ()> + Send)>,
     ) -> Result<LockGrant, LockError> {
-        let waits = patience.map(|patience| {
-            let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
-            (ticket, patience)
-        });
         let ticket = waits.as_ref().map(|(ticket, _)| *ticket);
         let (granted, mut is_granted) = oneshot::channel();
         let take = LockCall::Take { lock, ticket };
@@ -205,50 +216,6 @@ impl ClusterLocks {
             (LockAnswer::Done { .. }, _) => Err(LockError::Ended),
             _ => Err(LockError::GivenUp),
         }
-    }
-
-    /// Returns a lock that conflicts with `lock`, and whether its owner uses this client; `None` if there is none.
-    ///
-    /// # Errors
-    /// [`LockError::Unreachable`], [`LockError::Ended`].
-    pub fn test(&self, lock: Lock) -> BoxFuture<'_, Result<Option<(Lock, bool)>, LockError>> {
-        Box::pin(async move {
-            match self.ask(LockCall::Test { lock }, None).await?.0 {
-                LockAnswer::Done { .. } => Ok(None),
-                LockAnswer::Held {
-                    holder,
-                    same_client,
-                } => Ok(Some((holder, same_client))),
-                other => Err(error_for(other)),
-            }
-        })
-    }
-
-    /// Releases what `owner` holds of `range` in the file `path`. Other owners can take it when this returns, or at the
-    /// latest when the lease ends.
-    ///
-    /// # Errors
-    /// [`LockError::Full`] if more locks than there may be would be left.
-    pub fn release<'a>(
-        &'a self,
-        path: &'a str,
-        family: LockFamily,
-        owner: u64,
-        range: LockRange,
-    ) -> BoxFuture<'a, Result<(), LockError>> {
-        Box::pin(async move {
-            let release = LockCall::Release {
-                path: path.to_owned(),
-                family,
-                owner,
-                range,
-            };
-            match self.ask(release, None).await {
-                Ok((LockAnswer::Full, _)) => Err(LockError::Full),
-                // If the lease ended, the lock is released too.
-                Ok(_) | Err(_) => Ok(()),
-            }
-        })
     }
 
     /// Reports whether `lease` has ended, and with it the locks granted under it.
@@ -280,18 +247,22 @@ impl ClusterLocks {
         })
     }
 
-    /// Has `call` sent to the coordinators, and waits for the answer. If a lock has to wait, `granted` receives a
-    /// message when it is granted.
-    async fn ask(&self, call: LockCall, granted: Option<oneshot::Sender<()>>) -> CallResult {
+    /// Has `call` sent to the coordinators, behind all earlier ones, also if nobody awaits the answer.
+    /// If a lock has to wait, `granted` receives a message when it is granted.
+    fn ask(
+        &self,
+        call: LockCall,
+        granted: Option<oneshot::Sender<()>>,
+    ) -> BoxFuture<'static, CallResult> {
         let (answer, answered) = oneshot::channel();
-        let request = PendingCall {
+        // A call that is not taken drops the sender of its answer.
+        let _ = self.calls.send(PendingCall {
             call,
             answer,
             granted,
-        };
-        let gone = || LockError::Unreachable("the client is shut down".to_owned());
-        self.calls.send(request).await.map_err(|_| gone())?;
-        answered.await.unwrap_or_else(|_| Err(gone()))
+        });
+        let gone = |_| Err(LockError::Unreachable("the client is shut down".to_owned()));
+        Box::pin(async move { answered.await.unwrap_or_else(gone) })
     }
 }
 

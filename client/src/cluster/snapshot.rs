@@ -8,7 +8,6 @@ use millpond_net::block_client::PeerAddr;
 use millpond_net::control::Routing;
 use millpond_proto::credentials::is_nodes_only;
 use millpond_proto::hedge::HedgeLimit;
-use millpond_proto::metadata::DEFAULT_STALE_IF_ERROR;
 use millpond_proto::overlap::PathAliases;
 use millpond_proto::profile::{caches_writes, copies_on_link, prefetches_models};
 use millpond_proto::sizing::Limits;
@@ -25,6 +24,7 @@ use tokio::sync::OnceCell;
 
 use crate::cluster::ClusterService;
 use crate::cluster::pace::Pace;
+use crate::cluster::same_directory::DirectoryProof;
 use crate::cluster::through_nodes::ThroughNodes;
 
 /// Owners of a block that are asked before the store.
@@ -37,11 +37,6 @@ const UPLOAD_SLOWDOWN: u32 = 12;
 /// Reports whether `mount` is a formatted volume.
 pub(crate) fn is_volume(mount: &Mount) -> bool {
     StoreKind::of(&mount.ufs) == StoreKind::Volume
-}
-
-/// Reports whether the coordinators are to keep the locks of `mount`. A volume keeps its own.
-pub(crate) fn is_shared(mount: &Mount) -> bool {
-    millpond_proto::profile::is_shared(&mount.options).unwrap_or_default() && !is_volume(mount)
 }
 
 /// A view and everything derived from it. Immutable: a later view replaces the whole snapshot.
@@ -149,7 +144,7 @@ impl Snapshot {
             .metadata
             .get(&mount)
             .and_then(|options| options.stale_if_error);
-        set.unwrap_or(DEFAULT_STALE_IF_ERROR)
+        set.unwrap_or_default()
     }
 
     /// Reports whether a link in `mount` may be a copy.
@@ -232,6 +227,7 @@ pub(crate) struct LazyStore {
     pub(crate) pace: Arc<Mutex<Pace>>,
     pub(crate) ahead_gate: Arc<AheadGate>,
     upload_window: OnceLock<Arc<TransferWindow>>,
+    pub(super) directory_proof: DirectoryProof,
 }
 
 impl LazyStore {
@@ -246,6 +242,7 @@ impl LazyStore {
             pace: Arc::default(),
             ahead_gate: Arc::default(),
             upload_window: OnceLock::new(),
+            directory_proof: DirectoryProof::default(),
         }
     }
 

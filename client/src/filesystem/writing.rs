@@ -34,12 +34,7 @@ impl FileSystem {
         attributes: Attributes,
         exclusive: bool,
     ) -> BoxFuture<'a, Result<Writer, ClientError>> {
-        Box::pin(self.services.changing.create(
-            path,
-            attributes,
-            NameCheck::LookUp.or_exclusive(exclusive),
-            Purpose::Shared,
-        ))
+        Box::pin(self.create_for(Purpose::Shared, path, attributes, exclusive))
     }
 
     /// Does the same for a kernel, which has found the name free in the same system call.
@@ -51,9 +46,8 @@ impl FileSystem {
         &'a self,
         path: &'a str,
         attributes: Attributes,
-        exclusive: bool,
     ) -> BoxFuture<'a, Result<Writer, ClientError>> {
-        let check = NameCheck::Done.or_exclusive(exclusive);
+        let check = NameCheck::Done;
         Box::pin((self.services.changing).create(path, attributes, check, Purpose::Shared))
     }
 
@@ -83,12 +77,7 @@ impl FileSystem {
         attributes: Attributes,
         exclusive: bool,
     ) -> BoxFuture<'a, Result<Writer, ClientError>> {
-        Box::pin(self.services.changing.create(
-            path,
-            attributes,
-            NameCheck::LookUp.or_exclusive(exclusive),
-            Purpose::Private,
-        ))
+        Box::pin(self.create_for(Purpose::Private, path, attributes, exclusive))
     }
 
     /// Opens the file `path` for reading and writing. With `truncate` it is emptied.
@@ -184,10 +173,26 @@ impl FileSystem {
         condition: &Condition,
         source: &S,
     ) -> Result<Attr, S::Error> {
-        self.services
-            .changing
-            .send(path, attributes, condition, source)
-            .await
+        let changing = &self.services.changing;
+        if *condition != Condition::Absent {
+            changing.check_one_name(path).await?;
+        }
+        changing.send(path, attributes, condition, source).await
+    }
+
+    async fn create_for(
+        &self,
+        purpose: Purpose,
+        path: &str,
+        attributes: Attributes,
+        exclusive: bool,
+    ) -> Result<Writer, ClientError> {
+        let changing = &self.services.changing;
+        if !exclusive {
+            changing.check_one_name(path).await?;
+        }
+        let check = NameCheck::LookUp.or_exclusive(exclusive);
+        changing.create(path, attributes, check, purpose).await
     }
 
     /// Makes the stored content of `path` survive a power failure: a file, or the names in a directory. Does not send

@@ -62,10 +62,8 @@ impl MetadataService {
         let mut log = self.unlinks.others.lock();
         if changes.is_none_or(|changes| changes.contains(&PathChange::everything())) {
             log.note_gap(clock::now());
-            self.lock_notes.note_gap();
         }
         let changes = changes.unwrap_or_default();
-        self.lock_notes.hear(changes);
         for change in changes {
             if let Some(note) = UnlinkNote::parse(change).filter(|it| reader.watches_near(it.path))
             {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use millpond_proto::LockRange;
 use millpond_proto::wire::pb;
 
 use super::failure::CallFailure;
@@ -94,10 +95,11 @@ impl ControlService {
         Ok(pb::AwaitLocksResponse::default())
     }
 
-    /// Lists all file locks, held and queued.
+    /// Lists all locks of programs, held and queued.
     pub(super) fn all_file_locks(&self) -> pb::ListLocksResponse {
         let locks = Arc::clone(&self.context.consensus.locks().borrow());
-        let listed = locks.list().map(|listed| pb::ListedLock {
+        let shown = (locks.list()).filter(|it| it.lock.range.first < LockRange::FIRST_HIDDEN_BYTE);
+        let listed = shown.map(|listed| pb::ListedLock {
             lock: Some((&listed.lock).into()),
             client: listed.client.to_owned(),
             waits: listed.waits,

@@ -108,10 +108,10 @@ pub(super) const COMMON: &[OptionSpec] = &[
     ),
     plain(
         "stale_if_error",
-        "24h",
-        "Keeps cached files readable while the store is down. Expired metadata is then used for up \
-         to this long after it expired: such as 10m or 7d, or 0 for never. It has no effect with \
-         metadata=strict.",
+        "0",
+        "Time after its expiry for which cached metadata still serves while the store is down, such \
+         as 10m or 7d. Readers may then get files that were replaced or deleted. Metadata that does \
+         not expire needs none. It has no effect with metadata=strict.",
     ),
     plain(
         "cache_profile",
@@ -130,9 +130,8 @@ pub(super) const COMMON: &[OptionSpec] = &[
     plain(
         "shared",
         "false",
-        "Makes a cluster mount a working directory for several hosts: true or false. Its file \
-         locks then hold between all hosts, and it keeps symbolic links and modes. Set it before \
-         the hosts mount.",
+        "Makes a cluster mount a working directory for several hosts: true or false. It then \
+         keeps symbolic links and modes, as with posix_attributes=full.",
     ),
     plain(
         "copy_on_link",

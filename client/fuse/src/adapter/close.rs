@@ -51,11 +51,11 @@ pub(super) fn flush(mount: &Arc<MountState>, fh: FileHandle, pid: u32, reply: Re
         let finished = update_inode(&task, open.ino, writer, writer.finish()).await;
         // The call returns only now.
         super::locks::note_close(&task, open.ino, fh);
-        finished
+        finished.and_then(|()| objects::check_put_off_mode(&open))
     });
 }
 
-/// Holds back the replacement that was written through `open`, if the thread `pid` closes it because
+/// Keeps the save through `open` from replacing a stored file, if the thread `pid` closes it because
 /// its process was killed. Returns `None` if this is a close like any other.
 pub(super) async fn end_if_killed(
     mount: &Arc<MountState>,
@@ -65,7 +65,7 @@ pub(super) async fn end_if_killed(
     let writer = open
         .writer
         .as_ref()
-        .filter(|writer| writer.is_replacement())?;
+        .filter(|writer| writer.is_replacement() || writer.is_first_save())?;
     if !mount
         .callers
         .killed_writers
@@ -89,7 +89,7 @@ pub(super) async fn update_inode(
     let had_changes = draft.is_changed() || draft.is_log();
     // After an append the name stays with its inode, which `tail -F` may be following.
     let replaces_file = draft.is_changed() && !draft.has_unsent_appends();
-    let result = call.await;
+    let mut result = call.await;
     files::report_foreign_changes(mount, ino, draft).await;
     if !detach_if_nameless(mount, ino, draft).await && result.is_ok() {
         match resolve::stored(mount, ino) {
@@ -97,7 +97,7 @@ pub(super) async fn update_inode(
                 if replaces_file && !draft.is_changed() {
                     Box::pin(objects::attach_after_upload(mount, ino, draft)).await;
                 }
-                objects::link_after_upload(mount, object, draft).await;
+                result = objects::link_after_upload(mount, object, draft).await;
             }
             // Its names stay one file.
             Stored::Volume(_) => {}

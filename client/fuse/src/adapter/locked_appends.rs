@@ -1,53 +1,25 @@
-//! Appends whose writer holds a lock, on whatever file of this mount.
-//!
-//! | the lock | the appended bytes |
-//! |---|---|
-//! | holds between hosts | are sent before it ends |
-//! | is exclusive, and holds only on this host | may come from another host too, so their draft is told |
+//! Appends whose writer holds a lock between hosts, on whatever file of this mount. They are sent
+//! before the lock ends.
 //!
 //! A writer holds the locks that it or an ancestor has taken, or whose file one of them has opened:
 //! in `(flock 9; curl -C - …) 9>lock`, the process that took the lock is gone.
 
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use fuser::{Errno, OpenFlags};
+use fuser::Errno;
 use futures::future::join_all;
 use millpond_client::{Draft, Writer};
-use millpond_proto::LockKind;
 
 use super::close;
-use crate::callers::{caller, kernel_locks};
+use crate::callers::caller;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
-use crate::open_files::locked_appends::{GrantedLock, LockedBytes, Reach};
+use crate::open_files::locked_appends::{GrantedLock, LockedBytes};
 
 /// Longest time for which the exit of a killed process waits for the appends under one lock.
 const KILLED_HOLDER_WAIT: Duration = Duration::from_secs(1);
-
-/// Looks at the locks of this host that the thread `tid` holds, which is opening `open` with `flags`.
-/// A download learns its offset now, and its first bytes may come much later.
-pub(super) fn note_open(mount: &Arc<MountState>, open: &FuseFile, flags: OpenFlags, tid: u32) {
-    let appends = |writer: &&Writer| flags.0 & libc::O_APPEND != 0 && writer.inode().is_none();
-    // A lock needs an open file.
-    let may_be_locked = mount.open.files.len() + mount.open.dirs.len() > 0;
-    let Some(writer) = open
-        .writer
-        .as_ref()
-        .filter(|it| may_be_locked && appends(it))
-    else {
-        return;
-    };
-    if mount.open.log_names.has_log_name(writer) {
-        return;
-    }
-    note_host_locks(mount, writer, &held_locks(mount, tid, || false));
-    if let Some(look) = kernel_look(mount, writer, tid) {
-        mount.spawn(look);
-    }
-}
 
 /// Looks at the locks that the mount has granted, before the thread `tid` appends through `open`.
 pub(super) fn note_append(mount: &MountState, open: &FuseFile, writer: &Writer, tid: u32) {
@@ -55,16 +27,12 @@ pub(super) fn note_append(mount: &MountState, open: &FuseFile, writer: &Writer, 
     if !appends.is_check_due(&open.append_checks, tid) {
         return;
     }
-    let held = held_locks(mount, tid, || is_plain_log(mount, open, writer, tid));
-    for lock in held.iter().filter(|lock| lock.reach == Reach::AllHosts) {
+    for lock in held_locks(mount, tid, || is_plain_log(mount, open, writer, tid)) {
         appends.add(lock.bytes, open.ino, writer.draft());
-    }
-    if writer.inode().is_none() {
-        note_host_locks(mount, writer, &held);
     }
 }
 
-/// Returns those of the mount's own locks that the thread `tid` holds. `is_log` tells whether it
+/// Returns the locks between hosts that the thread `tid` holds. `is_log` tells whether it
 /// writes a plain log.
 fn held_locks(mount: &MountState, tid: u32, is_log: impl Fn() -> bool) -> Vec<GrantedLock> {
     let mut granted = mount.open.locks.granted();
@@ -84,68 +52,6 @@ fn held_locks(mount: &MountState, tid: u32, is_log: impl Fn() -> bool) -> Vec<Gr
     granted
 }
 
-/// Tells `draft` of those among the `held` locks that are exclusive on this host only.
-fn note_host_locks(mount: &MountState, draft: &Draft, held: &[GrantedLock]) {
-    let is_host_lock = |lock: &&GrantedLock| lock.reach == Reach::ThisHost(LockKind::Exclusive);
-    let inodes = held.iter().filter(is_host_lock).map(|lock| lock.bytes.ino);
-    note_locked_inodes(mount, draft, &inodes.collect::<Vec<_>>());
-}
-
-fn note_locked_inodes(mount: &MountState, draft: &Draft, locked: &[u64]) {
-    if !locked.is_empty() {
-        let path = |ino: &u64| mount.inodes.lock().path(*ino);
-        draft.note_host_locks(&locked.iter().filter_map(path).collect::<Vec<_>>());
-    }
-}
-
-/// Returns a look at the locks that the kernel keeps, if this is the first append through `open`
-/// and the thread `tid` may hold any. The append has to wait for it, or its writer could unlock
-/// first.
-pub(super) fn look_at_kernel_locks(
-    mount: &Arc<MountState>,
-    open: &FuseFile,
-    writer: &Writer,
-    tid: u32,
-) -> Option<impl Future<Output = ()> + use<>> {
-    let is_first = !(open.append_checks.has_appended).swap(true, Ordering::Relaxed);
-    if !is_first || writer.inode().is_some() {
-        return None;
-    }
-    if is_plain_log(mount, open, writer, tid) {
-        writer.note_plain_log();
-        return None;
-    }
-    kernel_look(mount, writer, tid)
-}
-
-/// Returns a look at the kernel's locks that tells the draft of `writer`, if `tid` may hold any.
-fn kernel_look(
-    mount: &Arc<MountState>,
-    writer: &Writer,
-    tid: u32,
-) -> Option<impl Future<Output = ()> + use<>> {
-    // The kernel always keeps the locks of directories, and their openers are not recorded.
-    let has_dirs = mount.open.dirs.len() > 0;
-    if mount.open.gets_locks && !has_dirs {
-        return None;
-    }
-    let device = *mount.device.get()?;
-    let mut processes = mount.callers.process_ids.lineage(tid);
-    let own = *processes.first()?;
-    // A lock needs an open file, which only the writer itself is expected to have inherited.
-    let has_opened = |process| {
-        (mount.open.files).any(|file: &FuseFile| file.writer_processes.opener() == process)
-    };
-    processes.retain(|process| *process == own || has_dirs || has_opened(*process));
-    let draft = Arc::clone(writer.draft());
-    let mount = Arc::clone(mount);
-    Some(async move {
-        let look = move || Some(kernel_locks::locked_inodes(&processes, device));
-        let locked = caller::within_exec_limit(look).await;
-        note_locked_inodes(&mount, &draft, &locked.unwrap_or_default());
-    })
-}
-
 fn is_plain_log(mount: &MountState, open: &FuseFile, writer: &Writer, tid: u32) -> bool {
     let find = || mount.open.log_names.is_plain_log(writer, open.ino, tid);
     *open.append_checks.is_plain_log.get_or_init(find)
@@ -153,12 +59,11 @@ fn is_plain_log(mount: &MountState, open: &FuseFile, writer: &Writer, tid: u32) 
 
 /// Puts all unsent appends under all locks, because an earlier process knew whose they are.
 pub(super) fn resume(mount: &MountState) {
-    let mut locks = mount.open.locks.granted();
+    let locks = mount.open.locks.granted();
     if locks.is_empty() {
         return;
     }
     mount.open.locked_appends.begin_round();
-    locks.retain(|lock| lock.reach == Reach::AllHosts);
     for open in mount.open.files.all() {
         if let Some(writer) = open.writer.as_ref().filter(|it| it.has_unsent_appends()) {
             for lock in &locks {
@@ -198,8 +103,7 @@ pub(super) async fn send_files(
             mount.spawn_to_end(async move {
                 let sent = close::update_inode(&task, ino, &draft, draft.flush()).await;
                 if sent.is_err() && draft.inode().is_none() {
-                    // The lock ends anyway, and its next holder may write the same bytes.
-                    draft.note_host_locks(&[]);
+                    draft.fix_appends();
                 }
                 let _ = done.send(sent.map_err(|error| log_failure("unlock", &error)));
             });

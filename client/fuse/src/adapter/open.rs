@@ -98,7 +98,6 @@ pub(super) fn note_opener(
     if let Some(writer) = &opened.writer {
         mount.open.log_names.apply(writer, flags);
     }
-    super::locked_appends::note_open(mount, opened, flags, pid);
 }
 
 /// Answers an open on a mount whose inodes are bound to versions. The answer only tells whether the

@@ -49,10 +49,13 @@ pub(super) fn write(
     // `O_APPEND`.
     let appends =
         flags.0 & libc::O_APPEND != 0 && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-    let lock_check = open.writer.as_ref().filter(|_| appends).and_then(|writer| {
-        locked_appends::note_append(mount, &open, writer, pid);
-        locked_appends::look_at_kernel_locks(mount, &open, writer, pid)
-    });
+    match &open.writer {
+        Some(writer) if appends => locked_appends::note_append(mount, &open, writer, pid),
+        Some(writer) if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) => {
+            writer.note_mapped_write();
+        }
+        _ => {}
+    }
     let attempt = Attempt::current();
     attempt.begin_write(&open);
     let written = data.len() as u32;
@@ -75,7 +78,6 @@ pub(super) fn write(
     // The kernel computes the place of an append from the size that it has cached. If that is
     // outdated, the slow path finds the real end.
     if let Some(writer) = &open.writer
-        && lock_check.is_none()
         && beyond_quota.is_none()
         && !clears_setid_bits
         && !lacks_appends
@@ -92,9 +94,6 @@ pub(super) fn write(
     let request = async move {
         let work = Box::pin(async {
             let writer = open.writer.as_ref()?;
-            if let Some(lock_check) = lock_check {
-                lock_check.await;
-            }
             if lacks_appends {
                 objects::take_appends(&task, open.ino, writer.draft()).await;
             }

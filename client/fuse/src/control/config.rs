@@ -8,7 +8,6 @@ use millpond_proto::Member;
 use serde::{Deserialize, Serialize};
 
 use crate::kernel_cache::passthrough::Passthrough;
-use crate::lock_scope;
 use crate::mount_state::MountState;
 
 /// The settings in effect. Options of stores are left out, because some of them are secrets.
@@ -71,8 +70,8 @@ pub struct Config {
     pub process: u32,
     /// Number of times that another process has taken the mount over. `None` if none could.
     pub takeovers: Option<u64>,
-    /// Scope of `flock` and `fcntl` locks: `local` for this host, `cluster` for all mounts, `shared`
-    /// for all mounts in cluster mounts with that option.
+    /// Scope of `flock` and `fcntl` locks: `local` for this host, `cluster` for all mounts, and
+    /// `shared-only` if exclusive ones are refused.
     pub locks: String,
     /// Rule by which attributes are considered valid, unless the store's mount has its own:
     /// `strict`, `ttl` or `immutable`.
@@ -141,14 +140,6 @@ pub struct ConfigMount {
 }
 
 impl Config {
-    /// Returns the caveats about cluster mounts whose option `shared` this mount cannot follow.
-    #[doc(hidden)]
-    pub fn unshared_locks(&self) -> impl Iterator<Item = &(String, String)> {
-        self.caveats
-            .iter()
-            .filter(|(_, text)| text.starts_with(lock_scope::NOT_SHARED))
-    }
-
     /// Collects the settings of `mount`.
     pub(super) fn collect(mount: &MountState) -> Self {
         let (view, client) = (mount.fs.view(), mount.fs.config());
@@ -209,7 +200,7 @@ impl Config {
             page_cache: mount.kernel.page_cache.mode().to_string(),
             page_cache_because: mount.kernel.page_cache.reason().map(str::to_owned),
             io_uring: false,
-            locks: lock_scope::name(mount).to_owned(),
+            locks: mount.open.lock_scope.name().to_owned(),
             metadata_mode: client.metadata_mode.to_string(),
             metadata_ttl: mount.fs.metadata_ttl().as_secs_f64(),
             deadline: client.deadline.as_secs_f64(),
@@ -218,7 +209,7 @@ impl Config {
             threads: shown.threads,
             takes_hints: mount.control.pipes.is_open(),
             unsent: mount.fs.unsent(),
-            caveats: [mount.fs.caveats(), lock_scope::caveats(mount)].concat(),
+            caveats: mount.fs.caveats(),
             allow_other: shown.allow_other,
             uid: shown.uid,
             gid: shown.gid,

@@ -19,7 +19,6 @@ use crate::kernel_cache::inode_limit;
 use crate::kernel_cache::invalidation;
 use crate::kernel_cache::notifier::KernelNotifier;
 use crate::kernel_cache::passthrough::Passthrough;
-use crate::lock_scope;
 use crate::metrics::FuseOp;
 use crate::mount_state::MountState;
 pub use crate::mounting::mount_error::MountError;
@@ -165,11 +164,10 @@ impl MountedFs {
             Arc::clone(&mount),
             ended.clone(),
         ));
-        if mount.open.cluster_locks.is_some() {
+        if mount.open.lock_scope.cluster().is_some() {
             mount.spawn_service(watch_lost_locks(Arc::clone(&mount), ended.clone()));
         }
         if let Some(device) = own.as_ref().map(OwnMount::device) {
-            let _ = mount.device.set(device);
             mount.spawn_service(control::serve(Arc::clone(&mount), device));
         }
         Self {
@@ -257,7 +255,7 @@ impl MountedFs {
             self.mount.services.close();
             let tasks = futures::future::join(self.mount.tasks.wait(), self.mount.services.wait());
             let _ = tokio::time::timeout(LAZY_END_TIMEOUT, tasks).await;
-            if let Some(cluster) = &self.mount.open.cluster_locks {
+            if let Some(cluster) = self.mount.open.lock_scope.cluster() {
                 // If the store is too slow for this, the locks end only with the client.
                 let release = async {
                     crate::adapter::send_all_locked_appends(&self.mount).await;
@@ -335,11 +333,9 @@ impl SessionThread {
 }
 
 /// Every [`SWEEP_INTERVAL`], drops client handles that nobody reads and cached listings that
-/// expire, and logs new caveats about locks, until the mount has ended.
+/// expire, until the mount has ended.
 async fn sweep_periodically(mount: Arc<MountState>, mut ended: watch::Receiver<bool>) {
-    let mut logged = Vec::new();
     loop {
-        lock_scope::log_new_caveats(&mount, &mut logged);
         let gone = ended.wait_for(|ended| *ended);
         match tokio::time::timeout(SWEEP_INTERVAL, gone).await {
             Ok(_) => return,
@@ -353,7 +349,7 @@ async fn sweep_periodically(mount: Arc<MountState>, mut ended: watch::Receiver<b
 
 /// Logs lost locks until the mount has ended.
 async fn watch_lost_locks(mount: Arc<MountState>, mut ended: watch::Receiver<bool>) {
-    if let Some(cluster) = &mount.open.cluster_locks {
+    if let Some(cluster) = mount.open.lock_scope.cluster() {
         tokio::select! {
             _ = ended.wait_for(|ended| *ended) => {}
             () = mount.open.locks.watch_leases(cluster.clone()) => {}
@@ -363,8 +359,8 @@ async fn watch_lost_locks(mount: Arc<MountState>, mut ended: watch::Receiver<boo
 
 /// Rejects options with invalid values, and those that exclude each other.
 pub(crate) fn validate(options: &MountOptions) -> Result<(), MountError> {
-    if (options.locks.is_some() && options.kernel_opens)
-        || (options.locks_everywhere() && options.passthrough)
+    if (!options.locks.is_host() && options.kernel_opens)
+        || (options.locks.is_everywhere() && options.passthrough)
     {
         return Err(MountError::Setting {
             setting: "locks",

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use millpond_client::ClusterLocks;
 use millpond_process::limits::usable_cpus;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
 use crate::kernel_cache::page_cache::PageCacheMode;
+use crate::lock_scope::LockScope;
 use crate::metrics::FuseMetrics;
 use crate::mounting::mount_flags::MountFlags;
 use crate::open_files::logs::LogNames;
@@ -77,11 +77,9 @@ pub struct MountOptions {
     /// Offers extended attributes. Without them, the kernel sends one request less for each written
     /// file. Default: on.
     pub xattr: bool,
-    /// Keeps `flock` and `fcntl` locks for all mounts of the cluster. The kernel then sends a
-    /// request for each open and look-up, so [`kernel_opens`](Self::kernel_opens) and
-    /// [`passthrough`](Self::passthrough) must be off. Default: `None`, the kernel keeps locks for
-    /// this host.
-    pub locks: Option<ClusterLocks>,
+    /// The keeper of `flock` and `fcntl` locks. Any but this host needs
+    /// [`kernel_opens`](Self::kernel_opens) off. Default: this host.
+    pub locks: LockScope,
     /// Lets the file of a killed program replace the stored one, unless the mount is stopped with
     /// the program. Default: off, the store keeps its version of a file that was being written anew.
     pub send_killed: bool,
@@ -119,7 +117,7 @@ impl Default for MountOptions {
             survives_process: false,
             resend: true,
             xattr: true,
-            locks: None,
+            locks: LockScope::Host,
             send_killed: false,
             log_names: LogNames::default(),
             metrics: None,
@@ -135,13 +133,6 @@ impl MountOptions {
     pub fn threads_for(cpus: usize) -> usize {
         // Each takes about 10,000 small files a second.
         cpus.clamp(2, 4).max(cpus / 3).min(32)
-    }
-
-    /// Reports whether the coordinators are to keep the locks of all objects.
-    pub(crate) fn locks_everywhere(&self) -> bool {
-        self.locks
-            .as_ref()
-            .is_some_and(|it| !it.is_for_shared_mounts())
     }
 
     /// Returns the mount's source for the kernel's list of mounts: `millpond`, or `millpond:` and

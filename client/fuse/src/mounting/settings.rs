@@ -151,9 +151,10 @@ millpond_process::settings! {
     /// The first 256MiB of staged data are allowed regardless.
     #[arg(long, value_name = "PERCENT", help_heading = WRITING)]
     staging_reserve: Option<u8> => u8 = 0,
-    /// Make `close` fail with ESTALE if another writer has replaced the file since it was opened
+    /// Make `close` fail with ESTALE if another writer has changed the file since it was opened
     ///
-    /// Without this flag, the writer that closes the file last wins.
+    /// Without this flag, a file that is saved as a whole replaces the other version, and appends
+    /// and different ranges are merged with it.
     #[arg(long, help_heading = WRITING)]
     if_match: bool => bool = false,
     /// Upload a half-written file even if its program was killed while overwriting it
@@ -173,11 +174,12 @@ millpond_process::settings! {
     /// [default: *.log:*.tfevents.*]
     #[arg(long, value_name = "PATTERN:…", help_heading = WRITING)]
     log_names: Option<String> => String = LogNames::DEFAULT.into(),
-    /// Scope of flock and fcntl locks: local (this host) or cluster [default: local]
+    /// Keeper of all flock and fcntl locks: local (this host) or cluster (the coordinators)
     ///
-    /// With cluster, the coordinators keep the locks. A lock then applies on all hosts that mount
-    /// the cluster with --locks cluster. Without this flag, they keep the locks of cluster mounts
-    /// that have the store option shared=true.
+    /// Without this flag, the coordinators keep the locks of files that other hosts may write, and
+    /// a writable mount without a cluster refuses exclusive locks. Give local to promise that no
+    /// other mount uses the files that you lock. With cluster, the locks of read-only mounts and
+    /// data sets hold between hosts too.
     #[arg(long, value_name = "local|cluster", value_enum, help_heading = CLUSTER)]
     locks: Option<LocksMode> => LocksMode = LocksMode::Local,
     /// Maximum number of entries in a directory tree that is renamed in an object store
@@ -225,7 +227,7 @@ millpond_process::settings! {
 pub enum LocksMode {
     /// The kernel keeps them. They hold on this host.
     Local,
-    /// The coordinators keep them. They hold on all mounts of the cluster that have this setting.
+    /// The coordinators keep them. That includes those of read-only mounts and data sets.
     Cluster,
 }
 

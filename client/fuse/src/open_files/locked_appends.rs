@@ -3,11 +3,11 @@
 //! A lock file often guards another file, such as a download that can be resumed. The next holder
 //! continues that at the end which the store has, so the store must have all appends by then.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use millpond_client::Draft;
-use millpond_proto::{LockKind, LockRange};
+use millpond_proto::LockRange;
 use parking_lot::Mutex;
 
 /// The bytes of a file that one owner has locked, or gives up.
@@ -28,7 +28,7 @@ impl LockedBytes {
     }
 }
 
-/// A lock that this mount has granted.
+/// A lock between hosts that this mount has granted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GrantedLock {
     pub(crate) bytes: LockedBytes,
@@ -36,14 +36,6 @@ pub(crate) struct GrantedLock {
     pub(crate) pid: u32,
     /// The handle through which it was taken.
     pub(crate) fh: u64,
-    pub(crate) reach: Reach,
-}
-
-/// The hosts that can see a lock.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reach {
-    AllHosts,
-    ThisHost(LockKind),
 }
 
 /// The appends under all locks of a mount.
@@ -118,8 +110,6 @@ impl LockedAppends {
 pub(crate) struct AppendChecks {
     /// The round and the thread of the last look at the locks that the mount has granted.
     last: AtomicU64,
-    /// True from the first append on.
-    pub(crate) has_appended: AtomicBool,
     /// True if the file is a log for another reason than `O_APPEND`.
     pub(crate) is_plain_log: OnceLock<bool>,
 }

@@ -22,7 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use super::locked_appends::{GrantedLock, LockedBytes, Reach};
+use super::locked_appends::{GrantedLock, LockedBytes};
 
 pub(crate) use file_locks::{Families, FileLocks, LockChange};
 pub(crate) use keeper::{ClusterFile, Keeper, Lease};
@@ -46,8 +46,9 @@ struct State {
     /// By owner, the file and the `fcntl` lock that it waits for, unless coordinators keep that.
     waiting: HashMap<u64, (u64, Lock)>,
     departures: Vec<Arc<Departure>>,
-    /// Hashes of all paths that coordinators were asked for. They are short, and so are few.
-    ever_locked: HashSet<u16>,
+    /// Hashes of the paths whose locks have shown that writers are expected. They are short, and
+    /// so are few.
+    with_writers: HashSet<u16>,
 }
 
 /// A file on which locks are held or requested.
@@ -169,19 +170,16 @@ impl LockTable {
         self.changed.notified()
     }
 
-    /// Returns the locks of all files.
+    /// Returns the locks that hold between hosts.
     pub(crate) fn granted(&self) -> Vec<GrantedLock> {
         let mut granted = Vec::new();
-        for (&ino, file) in &self.state.lock().files {
+        let state = self.state.lock();
+        for (&ino, file) in state.files.iter().filter(|(_, it)| it.lease.is_some()) {
             for (owner, fh) in file.held.holders() {
                 granted.extend(file.held.locks_of(owner).map(|lock| GrantedLock {
                     bytes: LockedBytes::new(ino, owner, lock.range),
                     pid: lock.pid,
                     fh,
-                    reach: match file.lease {
-                        Some(_) => Reach::AllHosts,
-                        None => Reach::ThisHost(lock.kind),
-                    },
                 }));
             }
         }
@@ -195,10 +193,17 @@ impl LockTable {
         locked.find_map(|file| file.keeper.path().map(str::to_owned))
     }
 
-    /// Reports whether coordinators were ever asked for a lock on `path`. May err towards `true`.
-    pub(crate) fn may_have_locked(&self, path: &str) -> bool {
+    /// Records that other hosts are expected to write `path` under locks.
+    pub(crate) fn expect_writers(&self, path: &str) {
+        let mut state = self.state.lock();
+        let hash = state.short_hash(path);
+        state.with_writers.insert(hash);
+    }
+
+    /// Reports whether [writers are expected](Self::expect_writers) at `path`. May err towards `true`.
+    pub(crate) fn may_have_writers(&self, path: &str) -> bool {
         let state = self.state.lock();
-        state.ever_locked.contains(&state.short_hash(path))
+        state.with_writers.contains(&state.short_hash(path))
     }
 
     /// Reports whether a lock that was taken through the handle `fh` of `ino` is lost. Others may
@@ -326,9 +331,6 @@ impl LockTable {
 impl State {
     /// Returns the file `ino`. If it is new, `keeper` gets its locks.
     fn file(&mut self, ino: u64, keeper: &Keeper) -> &mut LockedFile {
-        if let Some(path) = keeper.path() {
-            self.ever_locked.insert(self.short_hash(path));
-        }
         self.files.entry(ino).or_insert_with(|| LockedFile {
             keeper: keeper.clone(),
             ..LockedFile::default()
@@ -336,7 +338,7 @@ impl State {
     }
 
     fn short_hash(&self, path: &str) -> u16 {
-        self.ever_locked.hasher().hash_one(path) as u16
+        self.with_writers.hasher().hash_one(path) as u16
     }
 
     fn note_lost(&mut self, locks: &SavedLocks, record: Option<Record>) {

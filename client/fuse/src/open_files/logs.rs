@@ -35,11 +35,6 @@ impl LogNames {
         })
     }
 
-    /// Reports whether the file of `writer` is a log by its name.
-    pub(crate) fn has_log_name(&self, writer: &Writer) -> bool {
-        has_name(writer, |name| self.matches(name))
-    }
-
     /// Reports whether a file with this `name` is a log.
     pub(crate) fn matches(&self, name: &str) -> bool {
         self.0.iter().any(|pattern| pattern.matches(name))

@@ -64,18 +64,6 @@ impl Takeover {
         self.saved.read_only
     }
 
-    /// Reports whether the kernel sends lock requests, so that the options must have
-    /// [`locks`](MountOptions::locks).
-    pub const fn has_cluster_locks(&self) -> bool {
-        self.saved.has_cluster_locks
-    }
-
-    /// Reports whether the coordinators keep the locks of cluster mounts with the option `shared`.
-    #[doc(hidden)]
-    pub const fn has_shared_locks(&self) -> bool {
-        self.saved.has_shared_locks
-    }
-
     /// Serves the mount from `fs`, with the inodes, open files and drafts of the earlier process.
     /// Of the `options`, those that the kernel relies on stay as they were.
     ///
@@ -88,12 +76,9 @@ impl Takeover {
         runtime: Handle,
         options: &MountOptions,
     ) -> BoxFuture<'static, Result<MountedFs, MountError>> {
-        let options = self.saved.apply_to(options);
+        let options = self.saved.apply_to(options, &fs);
         Box::pin(async move {
-            if options.locks_everywhere() != self.saved.has_cluster_locks {
-                let why = "the keeper of locks cannot change while it is mounted";
-                return Err(failed(io::Error::other(why)));
-            }
+            let options = options.map_err(|error| failed(io::Error::other(error)))?;
             mounted::validate(&options)?;
             let mut saved = self.saved;
             saved.takeovers += 1;

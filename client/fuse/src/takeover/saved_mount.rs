@@ -7,12 +7,13 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::SystemTime;
 
-use millpond_client::{RecordKind, saved_time};
+use millpond_client::{ClientError, FileSystem, RecordKind, saved_time};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::kept::second_descriptor;
 use super::{KernelOffer, SavedState};
 use crate::kernel_cache::passthrough::Passthrough;
+use crate::lock_scope::{self, LockScope};
 use crate::mount_state::MountState;
 use crate::mounting::options::MountOptions;
 
@@ -27,16 +28,17 @@ pub(super) struct SavedMount {
     pub(super) read_only: bool,
     pub(super) kernel_opens: bool,
     pub(super) passthrough: bool,
-    pub(super) has_cluster_locks: bool,
+    has_locks_everywhere: bool,
     pub(super) allow_other: bool,
     pub(super) subtree: String,
     #[serde(with = "saved_time")]
     pub(super) started: SystemTime,
     pub(super) takeovers: u64,
-    /// True if the coordinators keep the locks of shared cluster mounts. The records of 0.6.0 end
-    /// before this field, and that release ignores it.
+    /// True for [`LockScope::Cluster`]. Earlier records end before this field or the next.
     #[serde(deserialize_with = "false_if_absent")]
-    pub(super) has_shared_locks: bool,
+    has_locks_for_writers: bool,
+    #[serde(deserialize_with = "false_if_absent")]
+    has_only_shared_locks: bool,
 }
 
 fn false_if_absent<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
@@ -45,8 +47,23 @@ fn false_if_absent<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error>
 
 impl SavedMount {
     /// Returns `options` with the settings that the kernel relies on.
-    pub(super) fn apply_to(&self, options: &MountOptions) -> MountOptions {
-        MountOptions {
+    pub(super) fn apply_to(
+        &self,
+        options: &MountOptions,
+        fs: &FileSystem,
+    ) -> Result<MountOptions, ClientError> {
+        let connect = || lock_scope::connect(fs, Path::new(&self.dir));
+        let locks = if self.has_locks_everywhere {
+            LockScope::Everywhere(connect()?)
+        } else if self.has_locks_for_writers {
+            LockScope::Cluster(connect()?)
+        } else if self.has_only_shared_locks {
+            LockScope::SharedOnly
+        } else {
+            LockScope::Host
+        };
+        Ok(MountOptions {
+            locks,
             read_only: self.read_only,
             kernel_opens: self.kernel_opens,
             passthrough: self.passthrough,
@@ -54,7 +71,7 @@ impl SavedMount {
             subtree: self.subtree.clone(),
             survives_process: true,
             ..options.clone()
-        }
+        })
     }
 }
 
@@ -80,12 +97,13 @@ impl SavedState {
             read_only: options.read_only,
             kernel_opens: mount.kernel_opens,
             passthrough: mount.kernel.passthrough.state() != Passthrough::Off,
-            has_cluster_locks: options.locks_everywhere(),
+            has_locks_everywhere: options.locks.is_everywhere(),
             allow_other: options.allow_other,
             subtree: options.subtree.clone(),
             started: self.started,
             takeovers: 0,
-            has_shared_locks: mount.open.has_shared_locks(),
+            has_locks_for_writers: matches!(options.locks, LockScope::Cluster(_)),
+            has_only_shared_locks: matches!(options.locks, LockScope::SharedOnly),
         };
         self.update_mount(&saved);
         second_descriptor(connection, saved.resend)

@@ -13,7 +13,7 @@
 //! | `hard_links` | the other names of a local file |
 //! | `other_writers` | decides what happens if other clients write the file too: pure |
 //! | `sharing`, `appending` | files that several clients write under locks; that they append to |
-//! | `host_locks` | appends under locks that other hosts cannot see |
+//! | `overlap` | finds out whether another client has changed the same bytes |
 //! | `former` | the file that readers keep when appends go to another one |
 //! | `inode` | files of a volume: their patches, sizes and later versions |
 //! | `retained` | base versions that their store is about to lose |
@@ -30,7 +30,6 @@ mod ending;
 mod flush;
 mod former;
 pub(super) mod hard_links;
-mod host_locks;
 pub(super) mod identity;
 mod inode;
 pub(super) mod life;
@@ -38,6 +37,7 @@ mod local_write;
 mod log_timer;
 mod noting;
 mod other_writers;
+mod overlap;
 mod reading;
 mod resume;
 mod retained;
@@ -51,10 +51,9 @@ use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 use futures::future::BoxFuture;
-use millpond_net::clock;
 use millpond_proto::{ErrorKind, FileId, Refusal};
 use millpond_ufs::{Abilities, AttributeChange, Attributes, Metadata};
 use millpond_write_back::is_saved_version;
@@ -75,6 +74,7 @@ use copied::BaseCopy;
 use identity::Identity;
 use life::{Event, Life, Purpose};
 use other_writers::{OtherWriters, Placement};
+use overlap::Original;
 pub use resume::ResumedDraft;
 use saved::{DraftRecord, SavingLock, SendProgress, StateGuard};
 use sharing::HeldLock;
@@ -101,6 +101,8 @@ pub struct Draft {
     views: AtomicU32,
     /// True while the inode that shows the draft has lost its name.
     is_set_aside: AtomicBool,
+    /// True once the kernel has written pages of a mapping.
+    has_mapped_writes: AtomicBool,
 }
 
 /// The state of a draft.
@@ -139,14 +141,12 @@ struct DraftState {
     /// True if the store has the file only as the empty one that its exclusive creation has made.
     is_just_made: bool,
     others: OtherWriters,
-    /// Hashes of the paths of the [locks of this host](host_locks) that its writers hold.
-    host_locks: Vec<FileId>,
+    /// Bytes of the base version that were overwritten here.
+    original: Option<Box<Original>>,
     /// The [former file](former), which reads and attributes show in place of the content.
     former: Option<Arc<Draft>>,
     /// The number of the last change in the cluster when the file was opened or sent.
     known_change: u64,
-    /// The time at which the file was opened, or the store last had all of its changes.
-    in_step_at: Instant,
     /// The abilities of the store when the file was opened.
     abilities: Abilities,
     /// The upload of the parts that are sent while the file is written.
@@ -244,6 +244,7 @@ impl Draft {
         Self {
             views: AtomicU32::new(0),
             is_set_aside: AtomicBool::new(false),
+            has_mapped_writes: AtomicBool::new(false),
             service: Arc::clone(service),
             change_lock: Arc::default(),
             ended: Notify::new(),
@@ -268,10 +269,9 @@ impl Draft {
                 exclusive: false,
                 is_just_made: false,
                 others: OtherWriters::new(service.cluster.config.if_match),
-                host_locks: Vec::new(),
+                original: None,
                 former: None,
                 known_change: service.metadata.coherence.seq(),
-                in_step_at: clock::now(),
                 abilities: target.abilities,
                 upload: UploadState::None,
                 life: Life::default(),
@@ -360,7 +360,7 @@ impl Draft {
             } else if replaces {
                 attributes = match target.attributes(seen).await {
                     Ok(kept) => kept,
-                    // The file was removed meanwhile. The last close wins, so it is created again.
+                    // The file was removed meanwhile. The condition of the upload decides.
                     Err(error) if error.kind() == ErrorKind::NotFound => attributes,
                     Err(error) => return Err(error.into()),
                 };
@@ -448,6 +448,11 @@ impl Draft {
         attr.mtime = change.mtime.or(attr.mtime);
         attr.atime = change.atime.or(attr.atime);
         attr
+    }
+
+    /// Gives the unsent changes the present time.
+    pub fn touch(&self) {
+        self.state.lock().modified = SystemTime::now();
     }
 
     /// Reports whether extended attributes were set that the store does not have yet.

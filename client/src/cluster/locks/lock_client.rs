@@ -62,7 +62,7 @@ impl LockClient {
     /// Sends `requests` until `closing` is cancelled or no caller is left. Then releases all locks.
     pub(super) async fn run(
         mut self,
-        mut requests: mpsc::Receiver<PendingCall>,
+        mut requests: mpsc::UnboundedReceiver<PendingCall>,
         closing: CancellationToken,
     ) {
         let mut batch = Vec::new();

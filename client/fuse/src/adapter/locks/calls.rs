@@ -53,7 +53,7 @@ pub(in crate::adapter) fn getlk(mount: &Arc<MountState>, request: LockRequest, r
     let task = Arc::clone(mount);
     let answer = async move {
         let found = Box::pin(async {
-            let keeper = kept_file::keeper(&task, request.ino);
+            let keeper = kept_file::keeper(&task, request.ino, request.fh);
             let file = KeptFile::open(&task, request.fh, keeper)?;
             file.test(request.change()?).await
         });
@@ -80,7 +80,7 @@ pub(in crate::adapter) fn setlk(
     reply: ReplyEmpty,
 ) {
     let timer = mount.metrics.start(FuseOp::Other);
-    let keeper = kept_file::keeper(mount, request.ino);
+    let keeper = kept_file::keeper(mount, request.ino, request.fh);
     // The coordinators carry out calls in order, so closing the file undoes a dropped request. A
     // commit to a volume that is dropped could overtake a later one.
     let may_be_dropped = matches!(keeper, Keeper::Coordinators(_));

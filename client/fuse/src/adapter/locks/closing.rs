@@ -136,7 +136,7 @@ pub(super) async fn wait_for_closes(file: &KeptFile<'_>, wanted: LockChange) -> 
         (holders.into_iter()).any(|(owner, fh)| owner != wanted.owner && is_reader(fh))
     };
     let readers_report = !matches!(file.keeper, Keeper::Host)
-        || !open.has_shared_locks()
+        || !open.lock_scope.spares_readers()
         || file.mount.volumes.is_used();
     match wanted.families.contains(LockFamily::Flock) || (!readers_report && has_other_reader()) {
         true => began + CLOSE_GRACE,

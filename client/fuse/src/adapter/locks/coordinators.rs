@@ -11,7 +11,8 @@ use fuser::Errno;
 use futures::TryFutureExt as _;
 use futures::future::{OptionFuture, join_all};
 use millpond_client::{LockError, LockGrant};
-use millpond_proto::{Lock, LockRange};
+use millpond_proto::{Lock, LockKind, LockRange};
+use tokio::time::Instant;
 
 use super::kept_file::{KeptFile, Patience};
 use crate::adapter::objects::lock_renewal;
@@ -24,23 +25,18 @@ use crate::open_files::locks::{ClusterFile, Lease, LockChange};
 /// The patience of a call that does not wait.
 const AT_ONCE: Option<Ready<()>> = None;
 
-/// Returns the object `ino` as the coordinators get it, if they keep its locks. A file that this
-/// mount has removed gets a name that is unique to it, because nobody else can open it.
-pub(super) fn file(mount: &MountState, ino: u64) -> Option<Arc<ClusterFile>> {
-    let cluster = mount.open.cluster_locks.as_ref()?;
-    let inodes = mount.inodes.lock();
-    let is_removed = (inodes.draft(ino)).is_some_and(|it| it.path().is_none() && !it.is_unlinked());
-    let path = inodes.path(ino);
-    drop(inodes);
-    if !mount.open.locks_everywhere() && !mount.fs.is_shared(path.as_ref()?) {
-        return None;
-    }
-    let unique = || format!("#{ino}.{:x}", mount.open.unnamed_lock_id);
-    Some(Arc::new(ClusterFile {
-        cluster: cluster.clone(),
-        path: path.filter(|_| !is_removed).unwrap_or_else(unique),
-        requests: Default::default(),
-    }))
+/// Returns the object `path` as the coordinators get it, if they keep the locks that a descriptor
+/// takes which `is_writer` or not.
+pub(super) fn file(mount: &MountState, path: String, is_writer: bool) -> Option<Arc<ClusterFile>> {
+    let cluster = mount.open.lock_scope.cluster()?;
+    lock_scope::is_cluster_wide(mount, &path, is_writer).then(|| {
+        Arc::new(ClusterFile {
+            cluster: cluster.clone(),
+            locks: cluster.of_path(&path),
+            path,
+            requests: Default::default(),
+        })
+    })
 }
 
 /// Returns a lock that is in the way of `lock`, and whether a program on this mount holds it.
@@ -49,10 +45,13 @@ pub(super) async fn test(
     at: &ClusterFile,
     lock: Lock,
 ) -> Result<Option<(Lock, bool)>, Errno> {
-    let test = |lock| (at.cluster.test(with_path(at, lock))).map_err(|it| errno_of_lock(&it));
+    let test = |lock| at.locks.test(lock).map_err(|it| errno_of_lock(&it));
     let is_unclaimed = sqlite_wal::is_index(&at.path) && file.table.lease(file.ino).is_none();
     if is_unclaimed && test(sqlite_wal::claim(file.ino)).await?.is_some() {
         return Err(sqlite_wal::refuse(&at.path));
+    }
+    if lock.kind == LockKind::Exclusive {
+        Box::pin(end_delegations(file, at, None)).await?;
     }
     test(lock).await
 }
@@ -68,11 +67,17 @@ pub(super) async fn take(
     let _request = at.requests.read().await;
     decide_family(file, at, wanted).await;
     let mut lease = Box::pin(claim(file, at)).await?;
+    if wanted.kind == Some(LockKind::Exclusive) {
+        let announced = Box::pin(end_delegations(file, at, patience.waiter())).await?;
+        if *lease.get_or_insert(announced) != announced {
+            return Err(refusal(at, &LockError::Ended));
+        }
+    }
     let locks = wanted.locks();
     let mut others = false;
     for (done, lock) in locks.iter().enumerate() {
         let end = (!patience.is_over()).then(|| patience.end());
-        let (error, taken) = match at.cluster.take(with_path(at, lock.clone()), end).await {
+        let (error, taken) = match at.locks.take(lock.clone(), end).await {
             Ok(grant) if *lease.get_or_insert(grant.lease) == grant.lease => {
                 others |= grant.others;
                 continue;
@@ -94,6 +99,21 @@ pub(super) async fn take(
     Ok(())
 }
 
+/// Waits until the coordinators know all shared locks on the file, and returns the lease under which
+/// that holds. A call without a `waiter` has to wait for it too: until then, its answer is unknown.
+async fn end_delegations(
+    file: &KeptFile<'_>,
+    at: &ClusterFile,
+    waiter: Option<u32>,
+) -> Result<u64, Errno> {
+    let deadline = Instant::now() + file.mount.fs.config().deadline;
+    let patience = waiter.map_or(Patience::Until(deadline), Patience::UntilSignal);
+    tokio::select! {
+        ended = at.locks.end_delegations() => ended.map_err(|error| refusal(at, &error)),
+        () = patience.end() => Err(waiter.map_or(Errno::ENOLCK, |_| Errno::EINTR)),
+    }
+}
+
 /// Claims the file if it is an index, and returns the lease of the claim.
 async fn claim(file: &KeptFile<'_>, at: &ClusterFile) -> Result<Option<u64>, Errno> {
     if !sqlite_wal::is_index(&at.path) {
@@ -103,8 +123,8 @@ async fn claim(file: &KeptFile<'_>, at: &ClusterFile) -> Result<Option<u64>, Err
     if let Some(Lease::Cluster(_, lease)) = file.table.lease(file.ino) {
         return Ok(Some(lease));
     }
-    let claim = with_path(at, sqlite_wal::claim(file.ino));
-    let LockGrant { lease, others } = match at.cluster.take(claim, AT_ONCE).await {
+    let claim = sqlite_wal::claim(file.ino);
+    let LockGrant { lease, others } = match at.locks.take(claim, AT_ONCE).await {
         Err(LockError::Held { .. }) => return Err(sqlite_wal::refuse(&at.path)),
         taken => taken.map_err(|error| refusal(at, &error))?,
     };
@@ -125,14 +145,10 @@ async fn undo(file: &KeptFile<'_>, at: &ClusterFile, taken: &[Lock]) {
         let before = held
             .locks_of(lock.owner)
             .find(|it| it.family == lock.family);
-        let undone = match before.map(|before| with_path(at, before.clone())) {
+        let undone = match before.cloned() {
             // It is never stronger than the lock that is undone, so nobody can be in the way.
-            Some(before) => at.cluster.take(before, AT_ONCE).await.map(drop),
-            None => {
-                (at.cluster
-                    .release(&at.path, lock.family, lock.owner, lock.range))
-                .await
-            }
+            Some(before) => at.locks.take(before, AT_ONCE).await.map(drop),
+            None => at.locks.release(lock.family, lock.owner, lock.range).await,
         };
         if let Err(error) = undone {
             tracing::warn!(path = at.path, %error, "cannot undo a lock: it ends with its file");
@@ -148,7 +164,7 @@ pub(super) async fn release(
     decide_family(file, at, unlock).await;
     let is_index = sqlite_wal::is_index(&at.path);
     let mut turn = OptionFuture::from(is_index.then(|| file.open.group.lock_turn.lock())).await;
-    let release = |family, owner, range| at.cluster.release(&at.path, family, owner, range);
+    let release = |family, owner, range| at.locks.release(family, owner, range);
     // The table changes first, and all calls are queued at once. So it never lacks a lock that the
     // same owner takes meanwhile, and a request that is dropped leaves none behind.
     let mut calls = Vec::new();
@@ -171,7 +187,7 @@ pub(super) async fn release(
 /// Releases the lock that an owner has got in the other family, if `change` shows which it uses.
 async fn decide_family(file: &KeptFile<'_>, at: &ClusterFile, change: LockChange) {
     if let Some(Some(other)) = file.table.edit(file.ino, |held| held.decide(change)) {
-        let released = (at.cluster).release(&at.path, other, change.owner, LockRange::WHOLE);
+        let released = at.locks.release(other, change.owner, LockRange::WHOLE);
         // Releasing everything cannot split a lock, so it never exceeds the limit on locks.
         let _ = released.await;
     }
@@ -185,9 +201,4 @@ fn refusal(at: &ClusterFile, error: &LockError) -> Errno {
         _ => tracing::debug!(path = at.path, %error, "a file was not locked"),
     }
     errno
-}
-
-fn with_path(at: &ClusterFile, lock: Lock) -> Lock {
-    let path = at.path.clone();
-    Lock { path, ..lock }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, INodeNo};
-use millpond_proto::{Lock, LockFamily, LockKind};
+use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
 use tokio::time::{Instant, sleep_until};
 
 use super::{closing, coordinators, host, volume};
@@ -13,20 +13,31 @@ use crate::adapter::{locked_appends, sqlite_wal};
 use crate::callers::caller;
 use crate::inode::Event;
 use crate::kernel_cache::files;
+use crate::lock_scope;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 use crate::open_files::locked_appends::LockedBytes;
 use crate::open_files::locks::{Keeper, Lease, LockChange, LockTable};
 
-/// Returns the keeper that has the locks of `ino`, or would get them.
-pub(super) fn keeper(mount: &MountState, ino: INodeNo) -> Keeper {
+/// Returns the keeper that has the locks of `ino`, or would get one through the handle `fh`.
+pub(super) fn keeper(mount: &MountState, ino: INodeNo, fh: FileHandle) -> Keeper {
     let present = mount.open.locks.keeper(ino.0);
     present.unwrap_or_else(|| match resolve::inode(mount, ino) {
         Resolved::Volume(_) => Keeper::Volume,
         Resolved::Control | Resolved::Object(_) => {
-            coordinators::file(mount, ino.0).map_or(Keeper::Host, Keeper::Coordinators)
+            let is_writer = (mount.open.files.get(fh.0)).is_some_and(|it| it.writer.is_some());
+            let file = object_path(mount, ino.0)
+                .and_then(|path| coordinators::file(mount, path, is_writer));
+            file.map_or(Keeper::Host, Keeper::Coordinators)
         }
     })
+}
+
+/// Returns the path by which other hosts can open `ino`; `None` if this mount has removed the file.
+fn object_path(mount: &MountState, ino: u64) -> Option<String> {
+    let inodes = mount.inodes.lock();
+    let is_removed = (inodes.draft(ino)).is_some_and(|it| it.path().is_none() && !it.is_unlinked());
+    inodes.path(ino).filter(|_| !is_removed)
 }
 
 /// The limit of a request's wait for the locks in its way.
@@ -39,6 +50,14 @@ pub(super) enum Patience {
 }
 
 impl Patience {
+    /// Returns the thread that wants to wait.
+    pub(super) const fn waiter(self) -> Option<u32> {
+        match self {
+            Self::Until(_) => None,
+            Self::UntilSignal(tid) => Some(tid),
+        }
+    }
+
     pub(super) fn is_over(self) -> bool {
         matches!(self, Self::Until(deadline) if deadline <= Instant::now())
     }
@@ -116,7 +135,16 @@ impl<'a> KeptFile<'a> {
         mut wanted: LockChange,
         waiter: Option<u32>,
     ) -> Result<(), Errno> {
+        let is_exclusive = wanted.kind == Some(LockKind::Exclusive);
+        if is_exclusive && let Some(path) = object_path(self.mount, self.ino) {
+            lock_scope::check_exclusive(self.mount, &path, self.open.writer.is_some())?;
+        }
         self.keeper = (self.table.register(self.ino, &self.keeper, &mut wanted)).await;
+        // The remaining kind of lock is that with which HDF5 reads a file.
+        let expects_writers = is_exclusive || waiter.is_some() || wanted.range != LockRange::WHOLE;
+        if let Some(path) = self.keeper.path().filter(|_| expects_writers) {
+            self.table.expect_writers(path);
+        }
         // The new lock may be weaker than one that it replaces.
         self.send_appends(wanted).await?;
         self.send_written("lock").await?;

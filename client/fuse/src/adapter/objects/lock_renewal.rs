@@ -41,6 +41,7 @@ async fn check_passed_version(mount: &MountState, path: &str, passed: FileId) ->
     if found.attr.is_none_or(|attr| attr.file_id == Some(passed)) {
         return Ok(());
     }
+    mount.open.locks.expect_writers(path);
     tracing::warn!(
         path,
         "refused a lock, because the file has changed since it was opened with passthrough; \

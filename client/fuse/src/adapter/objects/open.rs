@@ -46,7 +46,7 @@ pub(in crate::adapter) async fn open_for_reading(
             return Err(Errno::ESTALE);
         }
         files::report_foreign_changes(mount, ino.0, draft).await;
-    } else if lock_scope::is_cluster_wide(mount, &path)
+    } else if lock_scope::is_cluster_wide(mount, &path, false)
         && same_file::detach_unlinked_readers(mount, ino.0, &path).await
     {
         // A lock of this reader would move the earlier ones too.
@@ -114,6 +114,7 @@ pub(in crate::adapter) async fn open_for_writing(
     };
     let writer = open_writer(mount, ino).await.map_err(stale_if_gone)?;
     let draft = Arc::clone(writer.draft());
+    super::hard_links::check_names(mount, ino.0, &draft).await?;
     yield_to_writer(mount, ino, &draft).await?;
     if let Some(version) = draft.version() {
         version_switch::switch_or_detach(mount, ino.0, version).await;
@@ -246,14 +247,15 @@ pub(in crate::adapter) async fn create(
     let exclusive = attempt.is_exclusive(mount, &path, flags.0);
     let began = Instant::now();
     let mut own_file = None;
-    if exclusive && lock_scope::is_cluster_wide(mount, &path) {
+    if exclusive {
         // Programs that share lock files between hosts must know at once who has made one.
         let made = mount.fs.make_file(&path, &attributes).await;
         let made = attempt
             .made(mount, &path, Some(&NewEntry::File), made)
             .await;
         own_file = Some(made.map_err(|error| log_failure("create", &error))?);
-    } else if sqlite_wal::is_index_or_log(&path) && lock_scope::is_cluster_wide(mount, &path) {
+    } else if sqlite_wal::is_index_or_log(&path) && lock_scope::is_cluster_wide(mount, &path, true)
+    {
         // Two hosts may make it at once. The one that is then refused must not replace it with an
         // empty file at its `close`.
         match mount.fs.make_file(&path, &attributes).await {
@@ -266,7 +268,7 @@ pub(in crate::adapter) async fn create(
     let (user, is_stored) = (attributes.uid, own_file.is_some());
     let created = match own_file {
         Some(attr) => mount.fs.open_made(&path, attr, began).await,
-        None => (mount.fs.create_looked_up(&path, attributes, exclusive)).await,
+        None => (mount.fs.create_looked_up(&path, attributes)).await,
     };
     let writer = created.map_err(|error| log_failure("create", &error))?;
     mount.note_entry_change(parent);

@@ -79,7 +79,7 @@ fn open_known(mount: &MountState, ino: INodeNo, path: String) -> (FileHandle, Fo
         Some(listing) => {
             // On a writable mount new files must show at the next rewind, and with cluster
             // locks also those of others. So the kernel caches no listing.
-            let may_cache = mount.read_only && !mount.open.locks_everywhere();
+            let may_cache = mount.read_only && !mount.open.lock_scope.is_everywhere();
             let listings = &mount.kernel.listings;
             let (whole, caching) =
                 InMemoryDir::open(listings, ino.0, listing, (path, mark), may_cache);

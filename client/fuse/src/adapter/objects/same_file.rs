@@ -166,7 +166,8 @@ pub(super) async fn follows_writes(mount: &MountState, ino: u64, path: &str) -> 
     }
     // SQLite notes the inode number when it opens a database, and locks only at the first query.
     // It never writes again if the number has changed by then.
-    let may_lock = |it: &Arc<Draft>| it.has_writers() && lock_scope::is_cluster_wide(mount, path);
+    let may_lock =
+        |it: &Arc<Draft>| it.has_writers() && lock_scope::is_cluster_wide(mount, path, true);
     let Some(draft) = draft.filter(may_lock) else {
         return false;
     };

@@ -237,10 +237,6 @@ async fn try_switch(
     ino: u64,
     path: &str,
 ) -> Result<Option<Switched>, ClientError> {
-    let open = mount.inodes.lock().draft(ino);
-    if open.is_some_and(|draft| draft.may_be_duplicated()) {
-        return Ok(None);
-    }
     let Some(old) = OldVersion::of_inode(mount, ino) else {
         return Ok(None);
     };

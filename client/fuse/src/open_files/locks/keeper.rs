@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_client::{ClusterLocks, Draft, LockLease};
+use millpond_client::{ClusterLocks, Draft, LockLease, PathLocks};
 use tokio::sync::RwLock;
 use tokio_util::sync::CancellationToken;
 
 /// The one that decides whether a lock on a file is free. A file stays with its keeper while locks
-/// are held or requested, also if it is renamed or the option `shared` changes.
+/// are held or requested, also if it is renamed or the options of its store change.
 #[derive(Debug, Clone, Default)]
 pub(crate) enum Keeper {
     /// This mount, for its own programs only.
@@ -34,6 +34,7 @@ impl Keeper {
 pub(crate) struct ClusterFile {
     pub(crate) cluster: ClusterLocks,
     pub(crate) path: String,
+    pub(crate) locks: Arc<PathLocks>,
     /// Read by each request for a lock, until that is recorded, refused or dropped.
     pub(crate) requests: RwLock<()>,
 }

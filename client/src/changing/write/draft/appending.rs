@@ -21,8 +21,7 @@ use crate::metadata::change_of;
 use crate::reading::file::FileHandle;
 
 use super::former::Comparison;
-use super::identity::Identity;
-use super::other_writers::{AppendAction, Appends, Conflict, News, Placement};
+use super::other_writers::{AppendAction, Appends, Conflict, Placement};
 use super::{Draft, DraftState, usize_of};
 
 /// Bytes that are compared or moved at a time.
@@ -124,14 +123,10 @@ impl Draft {
         Ok(rest_at.saturating_sub(done as u64))
     }
 
-    /// Returns what the cluster has told of `path` since the draft was opened or sent.
-    pub(super) fn news_of(&self, path: &str) -> News {
-        let known = self.state().known_change;
-        match self.service.metadata.has_other_change(path, known) {
-            Some(true) => News::Changed,
-            Some(false) => News::Unchanged,
-            None => News::Incomplete,
-        }
+    /// Ties the unsent appends to their offsets, because the lock under which they were made has
+    /// ended without them. Its next holder may write the same bytes.
+    pub fn fix_appends(&self) {
+        self.state().others.on_write(Placement::Fixed, false);
     }
 
     /// Moves appends behind the store's version, if the cluster has told of other writers of the file.
@@ -139,7 +134,9 @@ impl Draft {
         &self,
         target: &Target,
     ) -> Result<CaughtUp, ClientError> {
-        if !self.state().only_appends() || self.news_of(&target.path) != News::Changed {
+        let since = self.state().known_change;
+        let has_changed = || self.service.metadata.has_other_change(&target.path, since);
+        if !self.state().only_appends() || has_changed() != Some(true) {
             return Ok(CaughtUp::ToSend);
         }
         // A single writer does not pay for this test. After a failure the next upload repeats it.
@@ -201,20 +198,14 @@ impl Draft {
         match action {
             AppendAction::MoveFrom(_) if stored.is_none() && self.below().is_none() => {}
             AppendAction::MoveFrom(from) => {
-                self.move_appends(target, from..conflict.len, stored, compared)
+                self.move_appends(target, from..self.size(), stored, compared)
                     .await?;
-            }
-            AppendAction::Stay => {
-                // From now on, a rename of the faster host's file concerns this one too.
-                let version = stored.map(|stored| stored.file_id());
-                self.state().identity = Identity::named_now(version);
-                return Ok(CaughtUp::Stored);
             }
             AppendAction::Fail => {
                 tracing::warn!(
                     path = target.path,
                     "appended bytes are not uploaded: another host has renamed or removed the file, and they \
-                     would be stored twice or without what precedes them; if the hosts rely on locks, set shared=true"
+                     could be stored twice"
                 );
                 return Err(self.stale());
             }
@@ -294,25 +285,23 @@ impl Draft {
     }
 
     /// Finds out how `stored`, the version at `path`, relates to the draft. Reads it, and asks the
-    /// nodes, only if an answer was lost or under a lock of this host.
+    /// nodes, only if an answer was lost.
     async fn compare_appends(
         &self,
         path: &str,
         stored: Option<&FileHandle>,
     ) -> Result<Conflict, ClientError> {
         let appended = self.state().content.beyond_base();
-        let end = self.state().others.compared_end(appended.end);
+        let end = self.state().others.compared_end();
         let mut conflict = Conflict {
             base_len: appended.start,
-            len: appended.end,
             stored_len: stored.map(|stored| stored.attr().size),
             equal_end: appended.start,
-            same_lock: self.same_lock(path),
             was_unlinked: self.is_unlinked(),
             was_rotated: false,
         };
         let base = self.state().base.clone();
-        if let Some(base) = base.filter(|_| self.state().others.needs_whereabouts()) {
+        if let Some(base) = base.filter(|_| self.state().others.has_unanswered()) {
             let renamed = base.renamed_to().await;
             conflict.was_rotated =
                 renamed.is_some_and(|to| to.rsplit('/').next() != path.rsplit('/').next());

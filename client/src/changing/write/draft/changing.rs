@@ -237,7 +237,9 @@ impl Draft {
         let resized = self.resize(size).await;
         match resized {
             Ok(()) if size == 0 => {
-                self.state().note(Event::Emptied);
+                let mut state = self.state();
+                state.note(Event::Emptied);
+                state.others.on_emptied();
             }
             Ok(()) => {}
             Err(_) => {
@@ -384,8 +386,8 @@ impl Draft {
         !state.patches() && is_short && kept > 0 && !covers && state.content.needs_base()
     }
 
-    /// Prepares a write to `range` and a cut to `size`: stages the rest of the base version if necessary. Merges the
-    /// changes of other clients if it was replaced.
+    /// Prepares a write to `range` and a cut to `size`: stages the rest of the base version if necessary, and keeps
+    /// its [original](super::overlap) bytes. Merges the changes of other clients if it was replaced.
     async fn copy_up(&self, range: &Range<u64>, size: u64) -> Result<(), ClientError> {
         loop {
             let error = match self.copy_up_once(range, size).await {
@@ -397,7 +399,9 @@ impl Draft {
             if self.state().only_appends() || Box::pin(self.was_removed()).await {
                 return Ok(());
             }
-            if !self.can_be_merged(&error) {
+            // Without changes yet, it is as if the file had been opened later.
+            let may_move_on = !self.is_changed() && self.is_edited_in_place(&self.state());
+            if !may_move_on && !self.can_be_merged(&error) {
                 return Err(error);
             }
             self.merge_locked().await?;
@@ -406,9 +410,14 @@ impl Draft {
 
     /// Does the same as [`copy_up`](Self::copy_up), but fails if the base version was replaced.
     async fn copy_up_once(&self, range: &Range<u64>, size: u64) -> Result<(), ClientError> {
-        if !self.needs_copy_up(range, size) {
-            return Ok(());
+        if self.needs_copy_up(range, size) {
+            self.stage_base(size).await?;
         }
+        self.keep_original(range).await
+    }
+
+    /// Stages the bytes of the base version up to `size` that are not staged yet.
+    async fn stage_base(&self, size: u64) -> Result<(), ClientError> {
         let plan = {
             let state = self.state.lock();
             state.content.plan(0..state.content.base().min(size))

@@ -10,7 +10,7 @@ use crate::changing::write::upload::early_upload::{EarlyUpload, PartToSend, Uplo
 use crate::changing::write::upload::send_part;
 use crate::error::ClientError;
 
-use super::other_writers::News;
+use super::flush::Maturity;
 use super::reading::DraftBytes;
 use super::{Draft, DraftState};
 
@@ -125,7 +125,7 @@ impl Draft {
         };
         let target = self.service.cluster.writable_target("write", &path).await?;
         let attributes = self.attributes_to_send(&target, None).await?;
-        let is_conditional = self.state().condition(true, News::Incomplete) != Condition::Any;
+        let is_conditional = self.state().condition(Maturity::Finished) != Condition::Any;
         let begun = (target.ufs).upload_with(&target.below, &attributes, is_conditional);
         let upload = begun.await?;
         self.note(NoteLine::Upload(upload.id().to_owned())).await;

@@ -14,6 +14,7 @@ use crate::changing::write::upload::early_upload::UploadState;
 use crate::changing::write::upload::plan::Edit;
 use crate::error::ClientError;
 
+use super::flush::Maturity;
 use super::life::{Action, Change, Event, Flaw, Life, NOT_CLOSED, WRITER_KILLED};
 use super::{Draft, DraftState, log_timer};
 
@@ -70,6 +71,12 @@ impl Draft {
     /// Reports whether all bytes of the store's version were cut off, and that is not sent yet.
     pub fn is_replacement(&self) -> bool {
         self.state().difference() == Change::Replacement
+    }
+
+    /// Reports whether the file was emptied or made for a save, whose upload replaces any version
+    /// once a program has finished it.
+    pub fn is_first_save(&self) -> bool {
+        self.state().is_first_save()
     }
 
     /// Reports whether the file is a [log](crate::Writer::make_log).
@@ -142,28 +149,34 @@ impl Draft {
     /// Does the same as [`handle`](Self::handle) for a caller that has locked the draft.
     pub(crate) async fn handle_locked(&self, event: Event) -> Result<(), ClientError> {
         let action = self.state().raise(event);
+        let maturity = match event {
+            Event::Sync | Event::Close => Maturity::Finished,
+            _ => Maturity::Unfinished,
+        };
         match action {
             // A shutdown that meets a failing upload would keep the file a second time.
             Action::SendOrKeep if self.is_rescued() => {}
-            Action::Send | Action::SendOrKeep => match (self.send_changes(None).await, action) {
-                // The program learns of it now, and must be able to open the file anew.
-                (Err(error), Action::Send)
-                    if self.state().others.is_stuck()
-                        && matches!(event, Event::Sync | Event::Close) =>
-                {
-                    rescue::keep_unsent(self, &error).await;
-                    self.note_name_taken();
-                    return Err(error);
+            Action::Send | Action::SendOrKeep => {
+                match (self.send_changes(maturity, None).await, action) {
+                    // The program learns of it now, and must be able to open the file anew.
+                    (Err(error), Action::Send)
+                        if self.state().others.is_stuck()
+                            && matches!(event, Event::Sync | Event::Close) =>
+                    {
+                        rescue::keep_unsent(self, &error).await;
+                        self.note_name_taken();
+                        return Err(error);
+                    }
+                    (Err(error), Action::Send) if self.is_last_attempt(event, &error) => {
+                        // The next open may come before the release, and must find the store's version.
+                        self.strand();
+                        return Err(error);
+                    }
+                    (sent, Action::Send) => return sent,
+                    (Ok(()), _) => self.release_staged(),
+                    (Err(error), _) => rescue::keep_unsent(self, &error).await,
                 }
-                (Err(error), Action::Send) if self.is_last_attempt(event, &error) => {
-                    // The next open may come before the release, and must find the store's version.
-                    self.strand();
-                    return Err(error);
-                }
-                (sent, Action::Send) => return sent,
-                (Ok(()), _) => self.release_staged(),
-                (Err(error), _) => rescue::keep_unsent(self, &error).await,
-            },
+            }
             Action::Refuse(flaw) => return Err(self.flaw_error(flaw)),
             Action::Discard(flaw) => {
                 if let Some((flaw, path)) = flaw.zip(self.path()) {
@@ -198,7 +211,7 @@ impl Draft {
     pub(super) async fn send_edit(&self, edit: Edit) -> Result<(), ClientError> {
         let action = self.state().raise(Event::Sync);
         match action {
-            Action::Send => self.send_changes(Some(edit)).await,
+            Action::Send => self.send_changes(Maturity::Finished, Some(edit)).await,
             Action::Refuse(flaw) => Err(self.flaw_error(flaw)),
             _ => Err(self.stale()),
         }

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use millpond_net::clock;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, Metadata};
 use tokio::time::{Instant, sleep};
@@ -27,7 +26,6 @@ use crate::reading::file::FileHandle;
 
 use super::appending::CaughtUp;
 use super::identity::UploadRight;
-use super::other_writers::News;
 use super::reading::DraftBytes;
 use super::{Draft, DraftState, SendProgress, cache_fill};
 
@@ -45,6 +43,15 @@ const MAX_PAUSE_FACTOR: u32 = 2;
 // A store that copies no parts needs three: one that refuses copies, one that refuses copies without checksums, and one
 // with all bytes.
 const MAX_UPLOADS: u32 = 4;
+
+/// Whether a program stands behind the content that is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Maturity {
+    /// A living program has closed, synced or renamed the file.
+    Finished,
+    /// Its writer was killed, or is still at work.
+    Unfinished,
+}
 
 /// The failed uploads of one flush, without the early upload of an object.
 #[derive(Debug, Default)]
@@ -114,12 +121,18 @@ impl DraftState {
         content.base() == 0 && (was_emptied || has_no_gap) && !self.only_appends()
     }
 
-    /// Returns the condition of an upload. `store_checks` says that a condition costs no request.
-    pub(super) fn condition(&self, store_checks: bool, news: News) -> Condition {
-        let is_careful = (self.others).needs_condition(self.only_appends(), store_checks, news);
-        match is_careful || self.exclusive {
-            true => self.base_condition(),
-            false => Condition::Any,
+    /// Reports whether the file was emptied since its base version, and is being saved anew.
+    pub(super) fn is_first_save(&self) -> bool {
+        self.others.is_emptied() && !self.only_appends() && !self.patches()
+    }
+
+    /// Returns the condition of an upload, which replaces only what the draft has seen. A finished
+    /// first save owes nothing to that, and a volume merges patches itself.
+    pub(super) fn condition(&self, maturity: Maturity) -> Condition {
+        let is_free = self.patches() || (self.is_first_save() && maturity == Maturity::Finished);
+        match is_free && !self.exclusive && !self.others.is_always_conditional() {
+            true => Condition::Any,
+            false => self.base_condition(),
         }
     }
 
@@ -215,14 +228,14 @@ impl DraftState {
 impl Draft {
     /// Makes the draft the store's new version, if it has a name and there is a change. In a
     /// volume, `edit` follows its changes. The caller must have locked it.
-    pub(super) async fn send_changes(&self, edit: Option<Edit>) -> Result<(), ClientError> {
+    pub(super) async fn send_changes(
+        &self,
+        maturity: Maturity,
+        edit: Option<Edit>,
+    ) -> Result<(), ClientError> {
         let Some(path) = self.path().filter(|_| edit.is_some() || self.is_changed()) else {
             return Ok(());
         };
-        let size = self.size();
-        if self.state().others.is_behind(size) {
-            return Ok(());
-        }
         let target = self.service.cluster.writable_target("write", &path).await?;
         let inode = self.inode_id();
         // The same number means another file in another volume.
@@ -250,13 +263,12 @@ impl Draft {
         if let Some(note) = self.state().append_note() {
             changes.insert(0, note.to_change(&target.path));
         }
-        changes.extend(self.lock_notes(&target.path));
         let is_wholly_new = self.state().is_wholly_new();
         let seen = metadata.seen(&target.path);
         let mut is_dated = true;
         let sending = async {
             let has_edit = edit.is_some();
-            match self.store(&target, seen, edit).await {
+            match self.store(&target, seen, maturity, edit).await {
                 Ok(Some(Stored::Object(mut metadata))) => {
                     is_dated = metadata.mtime.is_some();
                     metadata.mtime.get_or_insert_with(|| self.state().modified);
@@ -273,16 +285,13 @@ impl Draft {
         };
         let begun = metadata.coherence.seq();
         self.state().progress.begin();
-        let turn = Turn::of_upload(&self.state().condition(true, News::Incomplete));
+        let turn = Turn::of_upload(&self.state().condition(maturity));
         let change = Box::pin(async {
             let sent = metadata.change(&changes, turn, Box::pin(sending)).await;
             let known_change = metadata.coherence.seq();
             let mut state = self.state();
             state.progress.end();
             state.known_change = known_change;
-            if !state.content.is_changed() {
-                state.in_step_at = clock::now();
-            }
             sent
         });
         // Another client may have moved or removed the directory since the file was opened.
@@ -321,6 +330,7 @@ impl Draft {
         &self,
         target: &Target,
         mut seen: Option<SeenEntry<'_>>,
+        maturity: Maturity,
         mut edit: Option<Edit>,
     ) -> Result<Option<Stored>, ClientError> {
         let right = Box::pin(self.upload_right()).await?;
@@ -340,8 +350,6 @@ impl Draft {
         if Box::pin(self.follow_other_writers(target)).await? == CaughtUp::Stored {
             return Ok(None);
         }
-        let store_checks =
-            target.abilities.if_version || self.service.cluster.writes_back(target.mount);
         loop {
             // An append that continues another version by now needs another note.
             let note = self.state().append_note();
@@ -359,18 +367,15 @@ impl Draft {
             self.finish_early_parts(&target.below).await;
             let abilities = failed.abilities(target);
             let only_appends = self.state().only_appends();
-            let news = match only_appends {
-                true => self.news_of(&target.path),
-                false => News::Incomplete,
-            };
             let condition = match right {
                 UploadRight::OverBase => self.state().base_condition(),
-                _ => self.state().condition(store_checks, news),
+                _ => self.state().condition(maturity),
             };
             let plan = self
                 .state()
                 .plan_flush(&abilities, condition, edit.as_ref());
-            let is_alone = only_appends && merges == 0 && !self.state().others.is_locked();
+            // Until the store is known to check conditions, each costs a request. Its trial costs several.
+            let is_alone = only_appends && merges == 0 && !self.state().others.has_stored();
             if plan.condition != Condition::Any && self.inode().is_none() && !is_alone {
                 self.service.cluster.find_conditions_of(&target.ufs);
             }
@@ -494,6 +499,7 @@ impl Draft {
         state.exclusive = false;
         state.is_just_made = false;
         state.others.on_stored();
+        state.original = None;
         state.upload = UploadState::None;
         drop(state);
         self.regain_name();

@@ -114,6 +114,7 @@ impl DraftState {
 
     /// Records that the store may have taken a new file, so that other hosts may have renamed it.
     pub(super) fn note_unanswered_upload(&mut self) {
+        self.others.on_doubt();
         if let Identity::Named(seen) = &mut self.identity {
             seen.version.get_or_insert(UNKNOWN_VERSION);
         }
@@ -142,7 +143,6 @@ impl Draft {
     pub(crate) fn opened_since(mut self, start: OpenStart) -> Self {
         let state = self.state.get_mut();
         state.known_change = start.known_change;
-        state.in_step_at = start.time;
         if let Identity::Named(seen) = &mut state.identity {
             seen.asked = start.time;
         }

@@ -38,7 +38,8 @@ impl Draft {
         let _lock = self.try_begin_write(offset, placement)?;
         let range = range(offset, data.len() as u64);
         let is_in_file = matches!(self.state.lock().staged, Staged::File(_));
-        if range.end > IN_MEMORY || is_in_file || self.needs_copy_up(&range, u64::MAX) {
+        let needs_base = || self.needs_copy_up(&range, u64::MAX) || self.lacks_original(&range);
+        if range.end > IN_MEMORY || is_in_file || needs_base() {
             return None;
         }
         self.write_in_memory(&range, data).then_some(())

@@ -4,13 +4,12 @@
 //! | the draft | if the store has another version than its base |
 //! |---|---|
 //! | has only appends | they move behind that version, or begin a new file |
-//! | the same, under a lock that the other host has granted too | those that the store has at their offset stay there |
+//! | is the finished first save of an emptied file | it replaces that version, unless it is locked or `if_match` is set |
 //! | is written under a cluster lock | its written ranges are laid over that version, if that is the [same file](super::identity) |
-//! | otherwise | it replaces that version; with `if_match` it fails |
+//! | is changed in place, in a cluster | the same, unless the two [overlap](super::overlap) |
+//! | otherwise | it fails |
 //!
 //! Whatever would store a byte twice, or mix two files, fails with `Stale` and keeps the data.
-
-use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
@@ -26,14 +25,16 @@ pub(super) struct OtherWriters {
     is_locked: bool,
     /// `Some` if the file was only created or appended to since the base version.
     appends: Option<Appends>,
-    purpose: AppendPurpose,
-    /// True once there was a sign of another writer.
-    are_seen: bool,
+    /// True if a program has emptied the file since the base version.
+    is_emptied: bool,
+    /// True if the store may have taken an upload since the base version.
+    is_in_doubt: bool,
     /// True if programs read the draft.
     has_readers: bool,
     /// True once the store has taken an upload of the draft.
     has_stored: bool,
-    standing: Standing,
+    /// True if the appends have no place in the version that the store has.
+    is_stuck: bool,
     /// True if the base version has got changes of others, and nobody has asked since.
     has_foreign_changes: bool,
     /// The length to which others have extended the draft since that was last asked, or 0.
@@ -48,32 +49,6 @@ pub(super) struct Appends {
     unanswered: Vec<u64>,
 }
 
-/// The last result of comparing the appends with another version.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Standing {
-    /// They have a place, or there was no conflict.
-    #[default]
-    Placed,
-    /// The store has this length of the draft, and more from a faster host.
-    Behind(u64),
-    /// They have no place.
-    Stuck,
-}
-
-/// The known purpose of the appends, which decides whether they may move.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum AppendPurpose {
-    /// None is known, so the bytes belong at the end of the file, wherever that is.
-    #[default]
-    Unknown,
-    /// The writer holds a lock that other hosts cannot see, and so takes itself for the only one.
-    Exclusive,
-    /// So may the writer on another host, under the same lock, as when both download a file.
-    Duplicated,
-    /// The file is a log: by its name, or because others write other bytes, or under no such lock.
-    Log,
-}
-
 /// The way in which a write has got its offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Placement {
@@ -83,40 +58,16 @@ pub(super) enum Placement {
     End,
 }
 
-/// The announced changes of the draft's path since it was opened or sent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum News {
-    /// Nobody else has changed it.
-    Unchanged,
-    /// Somebody has.
-    Changed,
-    /// This client may have missed a change.
-    Incomplete,
-}
-
-/// The time at which another host has written the file under a lock that the writer holds on this host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SameLock {
-    Never,
-    /// Before the draft was opened or sent.
-    Earlier,
-    /// Since then, or this client cannot tell.
-    Meanwhile,
-}
-
 /// A draft with appends, beside the other version that the store has.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Conflict {
     /// The length of the base version, where the appends begin.
     pub(super) base_len: u64,
-    /// The length of the draft.
-    pub(super) len: u64,
     /// The length of the store's version; `None` if there is no file.
     pub(super) stored_len: Option<u64>,
     /// The offset up to which that has the appended bytes, as far as they were
     /// [compared](OtherWriters::compared_end).
     pub(super) equal_end: u64,
-    pub(super) same_lock: SameLock,
     /// True if the file of the base version is known to have lost its name.
     pub(super) was_unlinked: bool,
     /// True if exactly the base version is known to have got another file name.
@@ -128,8 +79,6 @@ pub(super) struct Conflict {
 pub(super) enum AppendAction {
     /// The bytes from this offset on move behind the store's version, which has the earlier ones.
     MoveFrom(u64),
-    /// The store has them all, and more. The draft stays as it is, so that later ones keep their offsets.
-    Stay,
     Fail,
 }
 
@@ -142,12 +91,11 @@ impl OtherWriters {
         }
     }
 
-    /// Continues from what an earlier process has saved, which may have seen readers and writers.
+    /// Continues from what an earlier process has saved, which may have seen readers.
     pub(super) fn resume(&mut self, appends: Option<Appends>, is_locked: bool) {
         self.appends = appends;
         self.is_locked = is_locked;
         self.has_readers = true;
-        self.are_seen = true;
     }
 
     pub(super) const fn appends(&self) -> Option<&Appends> {
@@ -167,14 +115,12 @@ impl OtherWriters {
         self.has_stored
     }
 
-    pub(super) fn is_stuck(&self) -> bool {
-        self.standing == Standing::Stuck
+    pub(super) const fn is_stuck(&self) -> bool {
+        self.is_stuck
     }
 
-    /// Reports whether a faster host has stored all `len` bytes of the draft. They are not sent again,
-    /// whatever has become of that file.
-    pub(super) fn is_behind(&self, len: u64) -> bool {
-        self.appends.is_some() && self.standing == Standing::Behind(len)
+    pub(super) const fn is_emptied(&self) -> bool {
+        self.is_emptied
     }
 
     pub(super) const fn has_readers(&self) -> bool {
@@ -183,20 +129,6 @@ impl OtherWriters {
 
     pub(super) const fn has_foreign_changes(&self) -> bool {
         self.has_foreign_changes
-    }
-
-    /// Reports whether appended bytes have to keep their offsets. The draft then does not grow by
-    /// those of others.
-    pub(super) const fn keeps_offsets(&self) -> bool {
-        matches!(
-            self.purpose,
-            AppendPurpose::Exclusive | AppendPurpose::Duplicated
-        )
-    }
-
-    /// Reports whether another host may write the same bytes, if it has used the `same_lock` so.
-    pub(super) fn may_be_duplicated(&self, same_lock: SameLock) -> bool {
-        self.purpose == AppendPurpose::Duplicated || same_lock == SameLock::Meanwhile
     }
 
     /// Reports whether a write with this `placement` changes anything here. `is_first` says that
@@ -225,23 +157,14 @@ impl OtherWriters {
         self.has_readers = true;
     }
 
-    /// Records that the writer holds a lock that other hosts cannot see.
-    pub(super) fn on_host_lock(&mut self) {
-        if self.purpose == AppendPurpose::Unknown {
-            self.purpose = AppendPurpose::Exclusive;
-        }
+    /// Records that a program has cut the file to no bytes.
+    pub(super) const fn on_emptied(&mut self) {
+        self.is_emptied = true;
     }
 
-    /// Records that the file is a log, whatever locks its writers hold.
-    pub(super) const fn on_plain_log(&mut self) {
-        self.purpose = AppendPurpose::Log;
-    }
-
-    /// Records that what an earlier process has heard of other writers is lost.
-    pub(super) fn on_news_lost(&mut self) {
-        if self.purpose == AppendPurpose::Exclusive {
-            self.purpose = AppendPurpose::Duplicated;
-        }
+    /// Records that an upload has failed, although the store may have taken it.
+    pub(super) const fn on_doubt(&mut self) {
+        self.is_in_doubt = true;
     }
 
     /// Records that a lock between hosts is taken or released.
@@ -249,11 +172,15 @@ impl OtherWriters {
         self.is_locked = true;
     }
 
-    /// Reports whether an upload may replace only the base version. That costs a request if the store
-    /// does not check conditions itself, so appends then do without until there is a sign of others.
-    pub(super) fn needs_condition(&self, moves: bool, store_checks: bool, news: News) -> bool {
-        let may_have_company = self.are_seen || news != News::Unchanged;
-        self.is_locked || self.is_strict || (moves && (store_checks || may_have_company))
+    /// Reports whether even a whole save may replace only the base version.
+    pub(super) const fn is_always_conditional(&self) -> bool {
+        self.is_locked || self.is_strict
+    }
+
+    /// Reports whether ranges that were written without a lock may be laid over another version.
+    /// Only a cluster tells whether that is the same file. Without one, it may be the draft's own.
+    pub(super) const fn may_lay_over(&self, has_cluster: bool) -> bool {
+        (has_cluster || self.is_in_doubt) && !self.is_always_conditional() && !self.is_emptied
     }
 
     /// Records that `size` bytes are about to be uploaded. Returns `false` unless that puts more
@@ -284,16 +211,15 @@ impl OtherWriters {
     pub(super) fn on_stored(&mut self) {
         self.appends = None;
         self.has_stored = true;
-        self.standing = Standing::Placed;
+        self.is_emptied = false;
+        self.is_in_doubt = false;
+        self.is_stuck = false;
     }
 
-    /// Returns the offset up to which a draft of `len` bytes has to be compared with the store's
-    /// version. Ranks often write equal lines, so equal bytes alone prove nothing.
-    pub(super) fn compared_end(&self, len: u64) -> u64 {
-        match self.keeps_offsets() {
-            true => len,
-            false => self.unanswered().last().copied().unwrap_or(0),
-        }
+    /// Returns the offset up to which the draft has to be compared with the store's version. Ranks
+    /// often write equal lines, so equal bytes alone prove nothing.
+    pub(super) fn compared_end(&self) -> u64 {
+        self.unanswered().last().copied().unwrap_or(0)
     }
 
     /// Reports whether the store may have taken appends in an upload without an answer.
@@ -301,76 +227,26 @@ impl OtherWriters {
         !self.unanswered().is_empty()
     }
 
-    /// Reports whether it matters where the base version is, if the path has lost it.
-    pub(super) fn needs_whereabouts(&self) -> bool {
-        self.keeps_offsets() || self.has_unanswered()
-    }
-
-    /// Decides what becomes of the appends.
+    /// Decides what becomes of the appends. They belong at the end, unless an upload without an
+    /// answer has stored them.
     pub(super) fn place_appends(&mut self, conflict: Conflict) -> AppendAction {
-        let action = self
-            .place_at_offsets(conflict)
-            .unwrap_or_else(|| self.place_at_end(conflict));
-        self.standing = match action {
-            AppendAction::MoveFrom(_) => Standing::Placed,
-            AppendAction::Stay => Standing::Behind(conflict.len),
-            AppendAction::Fail => Standing::Stuck,
-        };
-        action
-    }
-
-    /// Decides for appends that keep their offsets. Returns `None` if they turn out to be a log's.
-    fn place_at_offsets(&mut self, conflict: Conflict) -> Option<AppendAction> {
-        if !self.keeps_offsets() {
-            return None;
-        }
-        let stored_len = conflict.stored_len.unwrap_or(0);
-        let is_duplicated = self.purpose == AppendPurpose::Duplicated;
-        let may_be_duplicated = self.may_be_duplicated(conflict.same_lock);
-        let resumes_other = !self.has_stored && conflict.same_lock == SameLock::Earlier;
-        let is_log = match stored_len.cmp(&conflict.base_len) {
-            // Nobody else has written the file, so its renamer has not finished the same download.
-            _ if conflict.was_rotated && self.has_stored && !is_duplicated => true,
-            // The rest of a download must not pass for the whole.
-            Ordering::Less if may_be_duplicated || resumes_other => {
-                return Some(AppendAction::Fail);
-            }
-            Ordering::Less => true,
-            Ordering::Equal => return Some(AppendAction::MoveFrom(stored_len)),
-            Ordering::Greater => {
-                let has_other_bytes = conflict.equal_end < conflict.len.min(stored_len);
-                has_other_bytes || !may_be_duplicated
-            }
-        };
-        if is_log {
-            self.purpose = AppendPurpose::Log;
-            return None;
-        }
-        self.purpose = AppendPurpose::Duplicated;
-        Some(match stored_len > conflict.len {
-            true => AppendAction::Stay,
-            false => AppendAction::MoveFrom(stored_len),
-        })
-    }
-
-    /// Decides for appends that belong at the end, unless an upload without an answer has stored them.
-    fn place_at_end(&self, conflict: Conflict) -> AppendAction {
         let base_len = conflict.base_len;
         let is_cut = conflict.stored_len.unwrap_or(0) < base_len;
         let in_doubt = self.unanswered().iter().filter(|size| **size > base_len);
-        match in_doubt.clone().rfind(|size| **size <= conflict.equal_end) {
+        let action = match in_doubt.clone().rfind(|size| **size <= conflict.equal_end) {
             _ if conflict.was_rotated => AppendAction::MoveFrom(base_len),
             Some(size) => AppendAction::MoveFrom(*size),
             // The file that was moved away may have got the bytes.
             None if in_doubt.count() > 0 && (is_cut || conflict.was_unlinked) => AppendAction::Fail,
             None => AppendAction::MoveFrom(base_len),
-        }
+        };
+        self.is_stuck = action == AppendAction::Fail;
+        action
     }
 
     /// Records that the appends have moved to another base version. `has_rest` says that some are unsent.
     pub(super) fn on_moved(&mut self, has_rest: bool) {
         self.appends = has_rest.then(Appends::default);
-        self.are_seen = true;
         self.on_rebased(0, u64::MAX);
     }
 

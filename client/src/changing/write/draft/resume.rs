@@ -142,12 +142,10 @@ impl ChangeService {
             // The coordinators' locks have ended with the earlier process.
             state.lock_lease = Some(HeldLock::Until(Arc::new(LockLease::until(Duration::ZERO))));
         }
-        state
-            .others
-            .resume(saved.sharing.unsent.clone(), saved.shared);
-        if saved.sharing.keeps_offsets {
-            state.others.on_host_lock();
-            state.others.on_news_lost();
+        let appends = (saved.sharing.unsent.clone()).filter(|_| !saved.sharing.keeps_offsets);
+        state.others.resume(appends, saved.shared);
+        if state.is_cut() && state.content.base() == 0 {
+            state.others.on_emptied();
         }
         state.former = saved.sharing.former_size.map(|size| {
             Draft::nameless(

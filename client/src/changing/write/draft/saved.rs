@@ -70,7 +70,8 @@ pub(super) struct SavedSharing {
     pub(super) unsent: Option<Appends>,
     /// The size of the [former file](super::former). Its bytes are not saved.
     pub(super) former_size: Option<u64>,
-    /// Releases up to 0.7.0 neither write nor read the fields from here on.
+    /// True in records of 0.9.0 and earlier if the `unsent` bytes must not move. Releases up to
+    /// 0.7.0 neither write nor read the fields from here on.
     #[serde(deserialize_with = "read_if_there")]
     pub(super) keeps_offsets: bool,
     /// The time at which the file was last known to have its name.
@@ -328,7 +329,7 @@ impl DraftRecord {
             sharing: SavedSharing {
                 unsent: state.others.appends().cloned(),
                 former_size: state.former.as_ref().map(|former| former.size()),
-                keeps_offsets: state.others.keeps_offsets(),
+                keeps_offsets: false,
                 named_at: SavedOpenTime::from_time(state.identity.named_at()),
                 unlinked: state.identity.unlinked(),
             },

@@ -1,4 +1,4 @@
-//! Files that several clients write, each while it holds a lock.
+//! Files that several clients write in place: under locks, or each in ranges of its own.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -171,8 +171,7 @@ impl Draft {
         Box::pin(async move {
             let _lock = self.lock().await;
             let is_other = from != Some(to.file_id());
-            let is_own = self.is_changed() || self.may_be_duplicated();
-            if is_other && self.below() == from && !is_own && self.path().is_some() {
+            if is_other && self.below() == from && !self.is_changed() && self.path().is_some() {
                 self.state().replace_base(to);
             }
         })
@@ -196,11 +195,20 @@ impl Draft {
             Some(refusal) => refusal == Refusal::Exists,
             None => error.kind() == ErrorKind::Stale,
         };
-        let has_appends = state.only_appends() && state.content.is_changed();
+        let has_own_place = state.only_appends() || self.is_edited_in_place(&state);
         is_from_other
-            && (state.others.is_locked() || has_appends)
+            && (state.others.is_locked() || (has_own_place && state.content.is_changed()))
             && !state.exclusive
             && !state.content.has_released()
+    }
+
+    /// Reports whether changes without a lock may be laid over another version of the file.
+    pub(super) fn is_edited_in_place(&self, state: &DraftState) -> bool {
+        let has_cluster = self.service.cluster.peers.is_some();
+        state.others.may_lay_over(has_cluster)
+            && !state.only_appends()
+            && !state.is_cut()
+            && !state.patches()
     }
 
     /// Merges the changes of other clients, for a caller that has locked the draft and found bytes of the base version
@@ -227,8 +235,8 @@ impl Draft {
     }
 
     /// Fetches the store's present version, and puts the bytes written here behind it or over it.
-    /// Returns `None` if they have no place, because the file was removed or is another one, or their
-    /// lock is lost.
+    /// Returns `None` if they have no place, because the file was removed or is another one, their
+    /// lock is lost, or they overlap the changes of others.
     pub(super) async fn merge(&self, target: &Target) -> Result<Option<CaughtUp>, ClientError> {
         if self.state().only_appends() && self.is_changed() {
             return Box::pin(self.catch_up(target)).await.map(Some);
@@ -241,14 +249,20 @@ impl Draft {
         if !self.is_same_file(present).await {
             return Ok(None);
         }
-        // Asked after the store, so that its version cannot be that of the lock's next holder.
-        if self.is_changed() && !self.holds_lock() && self.below() != present {
+        let has_place = match &stored {
+            _ if self.below() == present => true,
+            // Asked after the store, so that its version cannot be that of the lock's next holder.
+            _ if self.is_locked() => !self.is_changed() || self.holds_lock(),
+            Some(stored) => Box::pin(self.fit_over(stored)).await?,
+            None => false,
+        };
+        if !has_place {
             self.strand();
             return Ok(None);
         }
         let is_blank = self.is_changed() && self.state().content.base() == 0;
         match stored {
-            // Clients that hold locks on different ranges write at the same time, while stores only
+            // Clients write different ranges at the same time, while stores only
             // take whole objects. So each lays its own ranges over the version of the others.
             Some(stored) => self.rebase_onto(stored),
             // It owes nothing to the old file, as with a lock file that was opened during its removal.
@@ -279,6 +293,7 @@ impl Draft {
         }
         state.shown = base.attr().clone();
         state.base = Some(Arc::new(base));
+        state.original = None;
         state.confirm_name();
         state.stamp = rand::random();
         state.others.on_rebased(old_size, new_size);
@@ -287,6 +302,11 @@ impl Draft {
 }
 
 impl DraftState {
+    /// Reports whether bytes of the base version were cut off.
+    pub(super) fn is_cut(&self) -> bool {
+        (self.base.as_ref()).is_some_and(|base| self.content.base() < base.attr().size)
+    }
+
     /// Makes `base` the base version of an unchanged draft.
     pub(super) fn replace_base(&mut self, base: Arc<FileHandle>) {
         self.shown = base.attr().clone();

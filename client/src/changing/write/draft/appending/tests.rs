@@ -51,19 +51,20 @@ async fn eight_clients_that_create_one_log_keep_all_their_equal_lines() {
 }
 
 #[tokio::test]
-async fn only_a_truncation_or_a_write_at_an_offset_replaces_the_file_of_another_client() {
-    for expected in ["theirs", "", "x"] {
+async fn only_a_truncation_replaces_the_file_of_another_client() {
+    for (change, expected) in [("none", "theirs"), ("truncate", ""), ("write", "theirs")] {
         let (store, uri) = fresh_store();
         let fs = standalone(&uri, small()).await;
         let log = open(&fs).await;
-        match expected {
-            "" => log.truncate(0).await.unwrap(),
-            "x" => log.write(0, "x".into()).await.unwrap(),
+        match change {
+            "truncate" => log.truncate(0).await.unwrap(),
+            "write" => log.write(0, "x".into()).await.unwrap(),
             _ => {}
         }
         store.put("log", "theirs");
-        log.close().await.unwrap();
-        assert_eq!(stored(&fs, "/log").await, expected);
+        let error = log.close().await.err().map(|it| it.kind());
+        assert_eq!(error, (change == "write").then_some(ErrorKind::Stale));
+        assert_eq!(store.get("log").unwrap(), expected);
     }
 }
 
@@ -313,44 +314,4 @@ async fn a_log_with_a_former_file_keeps_its_order_and_follows_a_rename_and_a_rem
     fs.unlink("/moved").await.unwrap();
     log.close().await.unwrap();
     assert!(store.get("log").is_none() && store.get("moved").is_none());
-}
-
-#[tokio::test]
-async fn under_a_lock_of_this_host_a_download_keeps_its_offsets_whoever_is_ahead() {
-    let (store, uri) = fresh_store();
-    let fs = standalone(&uri, small()).await;
-    let file = open(&fs).await;
-    file.note_host_locks(&[]);
-    for (theirs, ours, expected) in [
-        ("a", "ab", "ab"),
-        ("abcd", "c", "abcd"),
-        ("abcd", "de", "abcde"),
-    ] {
-        store.put("log", theirs);
-        append(&file, ours).await;
-        file.flush().await.unwrap();
-        assert_eq!(store.get("log").unwrap(), expected);
-    }
-    store.delete("log");
-    append(&file, "f").await;
-    assert_eq!(file.flush().await.unwrap_err().kind(), ErrorKind::Stale);
-    assert!(store.get("log").is_none());
-    let again = open(&fs).await;
-    append(&again, "a").await;
-    again.close().await.unwrap();
-    assert_eq!(store.get("log").unwrap(), "a");
-}
-
-#[tokio::test]
-async fn under_a_lock_of_this_host_a_common_log_gets_all_lines_and_can_be_rotated() {
-    let (store, uri) = fresh_store();
-    let fs = standalone(&uri, small()).await;
-    let log = open(&fs).await;
-    log.note_host_locks(&[]);
-    for (theirs, expected) in [("b", "ba"), ("baa", "baaa"), ("", "a")] {
-        store.put("log", theirs);
-        append(&log, "a").await;
-        log.flush().await.unwrap();
-        assert_eq!(store.get("log").unwrap(), expected);
-    }
 }

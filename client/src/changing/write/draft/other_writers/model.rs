@@ -21,9 +21,6 @@ const SEEDS: u64 = 400;
 /// Steps after which a run counts as stuck.
 const MAX_STEPS: usize = 100_000;
 
-/// The bytes of the file that is downloaded.
-const MODEL: [Byte; 6] = [1, 2, 3, 4, 5, 6];
-
 type Program = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A kind of job: the program of each host, and the check of the store at its end.
@@ -33,53 +30,40 @@ enum Workload {
     Log,
     /// All take the same files from a queue by renaming them.
     Queue,
-    /// Two fetch one file, each under a lock of its own host.
-    Download,
 }
 
-const WORKLOADS: [Workload; 3] = [Workload::Log, Workload::Queue, Workload::Download];
+const WORKLOADS: [Workload; 2] = [Workload::Log, Workload::Queue];
 
 impl Workload {
     fn start(self, cluster: &Rc<Cluster>) -> Vec<Program> {
         match self {
             Self::Queue => (0..4).for_each(|job| cluster.create(&format!("/job{job}"), vec![job])),
-            Self::Log | Self::Download => {}
+            Self::Log => {}
         }
-        let program = |id| -> Option<Program> {
+        let program = |id| -> Program {
             let host = Host::new(cluster, id);
-            Some(match (self, id) {
+            match (self, id) {
                 (Self::Log, 2) => Box::pin(rotate(host)),
                 (Self::Log, _) => Box::pin(write_log(host)),
                 (Self::Queue, _) => Box::pin(take_jobs(host)),
-                (Self::Download, 2) => return None,
-                (Self::Download, _) => Box::pin(download(host)),
-            })
+            }
         };
-        (0..3).filter_map(program).collect()
+        (0..3).map(program).collect()
     }
 
     /// Reports whether the host may die at any step. One that dies within a rename leaves two names.
     const fn may_die(self, host: usize) -> bool {
-        matches!(self, Self::Log | Self::Download) && host == 0
+        matches!(self, Self::Log) && host == 0
     }
+}
 
-    fn check_store(self, cluster: &Cluster) {
-        let files = cluster.files();
-        let acknowledged = cluster.acknowledged();
-        match self {
-            Self::Log | Self::Queue => {
-                let all: Vec<_> = files.values().flatten().collect();
-                let distinct: HashSet<_> = all.iter().copied().collect();
-                cluster.expect(all.len() == distinct.len(), "a byte is stored twice");
-                let is_whole = acknowledged.iter().all(|byte| distinct.contains(byte));
-                cluster.expect(is_whole, "an acknowledged byte is lost");
-            }
-            Self::Download => {
-                let is_right = files.get("/blob").is_none_or(|blob| *blob == MODEL);
-                cluster.expect(is_right, "the download has wrong bytes");
-            }
-        }
-    }
+fn check_store(cluster: &Cluster) {
+    let files = cluster.files();
+    let all: Vec<_> = files.values().flatten().collect();
+    let distinct: HashSet<_> = all.iter().copied().collect();
+    cluster.expect(all.len() == distinct.len(), "a byte is stored twice");
+    let is_whole = (cluster.acknowledged().iter()).all(|byte| distinct.contains(byte));
+    cluster.expect(is_whole, "an acknowledged byte is lost");
 }
 
 async fn write_log(host: Host) {
@@ -112,32 +96,13 @@ async fn take_jobs(host: Host) {
     }
 }
 
-/// Fetches what the unfinished file lacks, while the mount uploads it now and then.
-async fn download(host: Host) {
-    host.pause().await;
-    let mut file = ModelDraft::open(&host, "/incomplete");
-    if host.follows(Rule::HostLocks) {
-        file.others.on_host_lock();
-    }
-    for byte in MODEL.into_iter().skip(file.bytes().len()) {
-        file.append(byte);
-        host.pause().await;
-        if host.chance(0.3) {
-            let _ = file.flush().await;
-        }
-    }
-    if file.flush().await.is_ok() {
-        host.rename("/incomplete", "/blob").await;
-    }
-}
-
 /// Runs `workload` in the order of `seed`, and returns the first promise that was broken.
 fn run(workload: Workload, seed: u64, without: Option<Rule>) -> Option<&'static str> {
     let cluster = Cluster::new(seed, without);
     let mut running: Vec<_> = workload.start(&cluster).into_iter().enumerate().collect();
     for _ in 0..MAX_STEPS {
         if running.is_empty() {
-            workload.check_store(&cluster);
+            check_store(&cluster);
             return cluster.broken_promise();
         }
         let at = cluster.choose(running.len());
@@ -171,11 +136,6 @@ fn each_rule_is_needed() {
             Rule::UnansweredUploads,
             Workload::Log,
             "a byte is stored twice",
-        ),
-        (
-            Rule::HostLocks,
-            Workload::Download,
-            "the download has wrong bytes",
         ),
     ] {
         let is_broken = |seed| run(workload, seed, Some(rule)) == Some(promise);

@@ -30,7 +30,6 @@ pub(super) enum Rule {
     Turns,
     UnlinkNotes,
     UnansweredUploads,
-    HostLocks,
 }
 
 /// A version of a file.

@@ -2,14 +2,14 @@
 
 use std::time::Instant;
 
-use super::super::{AppendAction, Conflict, News, OtherWriters, Placement, SameLock};
+use super::super::{AppendAction, Conflict, OtherWriters, Placement};
 use super::cluster::{Byte, Host, Object, Rule};
 
 /// The error of a flush. The draft keeps its changes.
 pub(super) struct NotSent;
 
 pub(super) struct ModelDraft {
-    pub(super) others: OtherWriters,
+    others: OtherWriters,
     host: Host,
     path: &'static str,
     base: Option<Object>,
@@ -34,10 +34,6 @@ impl ModelDraft {
         draft
     }
 
-    pub(super) fn bytes(&self) -> &[Byte] {
-        &self.bytes
-    }
-
     pub(super) fn append(&mut self, byte: Byte) {
         self.others.on_write(Placement::End, !self.is_changed);
         self.is_changed = true;
@@ -49,11 +45,8 @@ impl ModelDraft {
         let host = self.host.clone();
         let _turn = host.take_turn(&[self.path]).await;
         let stored = host.stat(self.path);
-        let moves = self.others.only_appends();
-        let has_condition = self.others.needs_condition(moves, false, News::Incomplete);
-        let is_refused = has_condition && (stored != self.base || stored.is_none());
-        if self.is_changed && is_refused && !self.catch_up(stored)? {
-            return Ok(());
+        if self.is_changed && (stored != self.base || stored.is_none()) {
+            self.catch_up(stored)?;
         }
         if !self.is_changed {
             return Ok(());
@@ -75,19 +68,17 @@ impl ModelDraft {
         Ok(())
     }
 
-    /// Puts the changes behind `stored`. Returns `false` if they are not to be sent.
-    fn catch_up(&mut self, stored: Option<Object>) -> Result<bool, NotSent> {
+    /// Puts the changes behind `stored`.
+    fn catch_up(&mut self, stored: Option<Object>) -> Result<(), NotSent> {
         let base_len = self.base.as_ref().map_or(0, |base| base.bytes.len());
         let own = self.bytes.clone();
         let theirs = stored.as_ref().map_or(&[][..], |stored| &stored.bytes);
-        let compared = base_len..self.others.compared_end(own.len() as u64) as usize;
+        let compared = base_len..self.others.compared_end() as usize;
         let equal = compared.take_while(|at| theirs.get(*at) == Some(&own[*at]));
         let conflict = Conflict {
             base_len: base_len as u64,
-            len: own.len() as u64,
             stored_len: stored.as_ref().map(|_| theirs.len() as u64),
             equal_end: (base_len + equal.count()) as u64,
-            same_lock: SameLock::Meanwhile,
             was_unlinked: (self.host).was_unlinked(self.path, self.base.as_ref(), self.opened),
             was_rotated: (self.base.as_ref()).is_some_and(|base| self.host.was_renamed(base.id)),
         };
@@ -100,10 +91,9 @@ impl ModelDraft {
                     .iter()
                     .for_each(|byte| self.append(*byte));
             }
-            AppendAction::Stay => return Ok(false),
             AppendAction::Fail => return Err(NotSent),
         }
-        Ok(true)
+        Ok(())
     }
 
     fn set_base(&mut self, base: Option<Object>) {

@@ -1,0 +1,188 @@
+//! An upload replaces only what it has seen: two hosts write one file without locks or options.
+
+use std::fs;
+
+use millpond_s3_fixture::Quirk;
+use nix::sys::signal::Signal;
+
+use super::same_file::{two_hosts, two_hosts_with_flags, wait_for_unsent};
+use super::support::lake::Lake;
+use super::support::mount_fixture::{MountFixture, wait_for};
+use super::support::python::Python;
+use super::support::supervised::SupervisedMount;
+
+/// A length with several parts.
+const LONG: usize = 20 << 20;
+
+fn stored(lake: &Lake, key: &str) -> Vec<u8> {
+    let content = &lake.store.object("lake", key).unwrap().content;
+    content.read(0, content.len() as usize).to_vec()
+}
+
+#[test]
+fn hosts_that_write_different_ranges_keep_each_others_bytes() {
+    for ignores_conditions in [false, true] {
+        let Some((lake, mut near, mut far)) = two_hosts(&[]) else {
+            return;
+        };
+        if ignores_conditions {
+            lake.store.quirks().add(Quirk::BlindWrites);
+        }
+        let pwrite = "os.pwrite(fd, byte * half, at)";
+        // The halves share a page.
+        let map = "pages = mmap.mmap(fd, 0); pages[at:at + half] = byte * half";
+        for (name, len, exists, write) in [
+            ("short", 10, true, pwrite),
+            ("long", LONG, true, pwrite),
+            ("new", 10, false, pwrite),
+            ("mapped", 10_000, true, map),
+        ] {
+            if exists {
+                near.run(&format!("save('{name}', '.' * {len})"));
+            }
+            let half = len / 2;
+            for (host, byte, at) in [(&mut near, 'n', 0), (&mut far, 'f', half)] {
+                host.run(&format!("byte, half, at = b'{byte}', {half}, {at}"));
+                host.run(&format!(
+                    "fd = os.open('{name}', os.O_RDWR | os.O_CREAT); {write}"
+                ));
+            }
+            for host in [&mut far, &mut near] {
+                host.run("pages = None; os.close(fd)");
+            }
+            let expected = ["n", "f"].map(|byte| byte.repeat(half)).concat();
+            assert!(stored(&lake, name) == expected.as_bytes(), "{name}");
+            near.run(&format!("assert load('{name}') == 'n' * half + 'f' * half"));
+        }
+    }
+}
+
+#[test]
+fn a_host_can_write_its_range_after_another_has_stored_its_own() {
+    let Some((lake, mut near, mut far)) = two_hosts(&[]) else {
+        return;
+    };
+    for len in [10, LONG] {
+        far.run(&format!("save('f', '.' * {len})"));
+        near.run("fd = os.open('f', os.O_RDWR)");
+        far.run("fd = os.open('f', os.O_RDWR)");
+        for at in 0..4 {
+            let host = if at % 2 == 0 { &mut far } else { &mut near };
+            host.run(&format!("os.pwrite(fd, b'{at}', {at}); os.fsync(fd)"));
+        }
+        for host in [&mut far, &mut near] {
+            host.run("os.close(fd)");
+        }
+        assert!(stored(&lake, "f").starts_with(b"0123."), "{len}");
+    }
+}
+
+#[test]
+fn any_other_conflict_fails_and_keeps_the_data() {
+    let Some((lake, mut near, mut far)) = two_hosts(&[]) else {
+        return;
+    };
+    let write = "os.pwrite(fd, b'ab', 0)";
+    for (name, ours, theirs, kept, expected) in [
+        (
+            "overlap",
+            write,
+            "open(name, 'r+b', 0).write(b'.X')",
+            "ab..",
+            ".X..",
+        ),
+        ("saved", write, "save(name, 'newer')", "ab..", "newer"),
+        ("shorter", write, "os.truncate(name, 3)", "ab..", "..."),
+        (
+            "cut",
+            "os.pwrite(fd, b'c', 0); os.ftruncate(fd, 1)",
+            "open(name, 'r+b', 0).write(b'...X')",
+            "c",
+            "...X",
+        ),
+    ] {
+        near.run(&format!(
+            "save('{name}', '....'); fd = os.open('{name}', os.O_RDWR); {ours}"
+        ));
+        far.run(&format!("name = '{name}'; {theirs}"));
+        assert_eq!(near.ask("os.close(fd)"), "ESTALE", "{name}");
+        assert_eq!(stored(&lake, name), expected.as_bytes());
+        assert_eq!(near.ask(&format!("answer = load('{name}')")), expected);
+        wait_for_unsent(&lake, kept);
+    }
+    near.run(&format!(
+        "save('long', '.' * {LONG}); fd = os.open('long', os.O_RDWR); {write}"
+    ));
+    lake.store.put("lake", "long", "x".repeat(LONG));
+    assert_eq!(near.ask("os.close(fd)"), "ESTALE");
+    assert!(stored(&lake, "long").starts_with(b"xx"));
+}
+
+#[test]
+fn finished_saves_replace_each_other_unless_they_are_to_match() {
+    for (flags, answer, expected) in [(&[][..], "ok", "near"), (&["--if-match"], "ESTALE", "far")] {
+        let Some((lake, mut near, mut far)) = two_hosts_with_flags(&[], flags) else {
+            return;
+        };
+        // The file is new in the first round.
+        for _ in 0..2 {
+            near.run("file = open('config', 'wb', 0); file.write(b'near')");
+            far.run("save('config', 'far')");
+            assert_eq!(near.ask("file.close()"), answer);
+            assert_eq!(stored(&lake, "config"), expected.as_bytes());
+            far.run("save('config', 'between')");
+        }
+    }
+}
+
+#[test]
+fn the_new_file_of_a_killed_job_does_not_replace_a_finished_one() {
+    let Some((lake, mut near, mut far)) = two_hosts(&[]) else {
+        return;
+    };
+    near.run("file = open('results', 'wb', 0); file.write(b'half')");
+    near.run("lone = open('lone', 'wb', 0); lone.write(b'rows')");
+    far.run("save('results', 'finished')");
+    near.process.end(Signal::SIGKILL);
+    wait_for_unsent(&lake, "half");
+    assert_eq!(stored(&lake, "results"), b"finished");
+    assert_eq!(stored(&lake, "lone"), b"rows");
+}
+
+#[test]
+fn without_a_cluster_an_open_file_neither_replaces_nor_revives_another() {
+    for ignores_conditions in [false, true] {
+        let Some(fixture) = MountFixture::new() else {
+            return;
+        };
+        let lake = Lake::start(1, 0, &[]);
+        if ignores_conditions {
+            lake.store.quirks().add(Quirk::BlindWrites);
+        }
+        let staging = lake.path("near-staging");
+        let mut flags = lake.store_flags();
+        flags.push(format!("--staging-dir={}", staging.display()));
+        let flags: Vec<_> = flags.iter().map(String::as_str).collect();
+        let mount = SupervisedMount::start(&fixture, "s3://lake", &flags);
+        let mut job = Python::start(&mount.dir());
+        for (name, mode) in [("replaced", "wb"), ("removed", "wb"), ("log", "ab")] {
+            job.run(&format!("{name} = file = open('{name}', '{mode}', 0)"));
+            job.run(&format!(
+                "file.write(b'1'); os.fsync(file); file.write(b'{name}')"
+            ));
+            lake.store.delete("lake", name);
+        }
+        lake.store.put("lake", "replaced", "new");
+        for name in ["replaced", "removed"] {
+            assert_eq!(job.ask(&format!("{name}.close()")), "ESTALE", "{name}");
+            wait_for_unsent(&lake, &format!("1{name}"));
+        }
+        job.run("log.close()");
+        assert_eq!(stored(&lake, "replaced"), b"new");
+        assert!(lake.store.object("lake", "removed").is_none());
+        assert_eq!(stored(&lake, "log"), b"log");
+        wait_for("the new file", || {
+            fs::read(mount.dir().join("replaced")).is_ok_and(|it| it == b"new")
+        });
+    }
+}
