@@ -184,6 +184,11 @@ impl Attr {
         self.kind == FileKind::Directory
     }
 
+    /// Reports whether it is a directory whose rename may be unfinished.
+    pub(crate) fn is_flagged(&self) -> bool {
+        self.is_dir() && self.to_metadata().is_flagged()
+    }
+
     /// Reports whether this is a file with hard links. A change through another name gives it a new version, which the
     /// cached attributes of this name do not show.
     pub(crate) fn has_other_names(&self) -> bool {

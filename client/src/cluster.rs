@@ -6,6 +6,7 @@
 //! | `snapshot`, `namespace` | one view with its ring and stores; which mount holds a path |
 //! | `slow_opens` | the finding that readers mostly wait for a store to confirm files |
 //! | `target`, `caveats` | the store in which a path is changed; what programs cannot rely on there |
+//! | `same_directory` | the proof that this host has the same `file://` store as the nodes |
 //! | `peers`, `replicas` | the cache nodes; which owner of a block is asked first |
 //! | `pace`, `bypass` | how fast each source answers; when a slow node is bypassed |
 //! | `hedge_budget` | how much the store may be read in place of slow nodes |
@@ -24,6 +25,7 @@ pub(crate) mod namespace;
 pub(crate) mod pace;
 pub(crate) mod peers;
 pub(crate) mod replicas;
+mod same_directory;
 mod slow_opens;
 pub(crate) mod snapshot;
 pub(crate) mod target;
@@ -122,6 +124,11 @@ impl ClusterService {
     /// Has local directories take changes as an object store does.
     pub(crate) fn serve_objects(&self) {
         (self.ufs_context.serves_objects).store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Reports whether [`serve_objects`](Self::serve_objects) was called.
+    pub(crate) fn serves_objects(&self) -> bool {
+        (self.ufs_context.serves_objects).load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Reports whether `mount` has the option `write_back`.

@@ -170,6 +170,30 @@ pub enum ClientError {
         /// The limit.
         limit: u64,
     },
+    /// A rename is still copying files to the directory, or has ended before the last one.
+    #[error(
+        "{path} lacks files, because its rename is unfinished: wait for the host that renames it, \
+         mount again there, or remove {path}"
+    )]
+    UnfinishedRename {
+        /// The directory.
+        path: String,
+    },
+    /// New content would not reach the other names of a file in a local directory.
+    #[error(
+        "cannot write {path}: its other hard links would keep the old content; remove it first, or \
+         rename a new file over it"
+    )]
+    WouldSplitLinks {
+        /// The file.
+        path: String,
+    },
+    /// This host has another directory at the path of a cluster's store.
+    #[error("{uri} is another directory on this host than on the cache nodes: mount the share")]
+    OtherDirectory {
+        /// The store.
+        uri: String,
+    },
     /// The client was shut down.
     #[error("the client is shut down")]
     ShutDown,
@@ -224,6 +248,8 @@ impl ClientError {
             Self::NotADirectory { .. } => Some(Refusal::NotADirectory),
             // Programs that move files then copy and remove them instead.
             Self::TooManyToRename { .. } => Some(Refusal::OtherMount),
+            Self::UnfinishedRename { .. } => Some(Refusal::InUse),
+            Self::WouldSplitLinks { .. } => Some(Refusal::NotPermitted),
             Self::Ufs(source) => source.refusal(),
             _ => None,
         }
@@ -242,6 +268,9 @@ impl ClientError {
             | Self::TooManyToRename { .. } => ErrorKind::Invalid,
             Self::NoAttributes { .. } => ErrorKind::Unsupported,
             Self::Refused { refusal, .. } => refusal.kind(),
+            Self::WouldSplitLinks { .. } => Refusal::NotPermitted.kind(),
+            // Callers neither repeat these, nor take them for a missing file.
+            Self::UnfinishedRename { .. } | Self::OtherDirectory { .. } => ErrorKind::Internal,
             Self::NotFound { .. } => ErrorKind::NotFound,
             Self::Stale { .. } => ErrorKind::Stale,
             Self::WrongHash { .. } => ErrorKind::Corrupt,

@@ -27,7 +27,7 @@ pub struct Metadata {
     /// Type of the entry.
     pub kind: EntryKind,
     /// Length in bytes: of the content for a file, of the target's text for a link, 0 for other
-    /// types.
+    /// types, except for a [flagged](Self::is_flagged) directory.
     pub size: u64,
     /// Version of the content, for files only. [`Ufs::stat`](crate::Ufs::stat) always returns it. A
     /// listing returns `None` if the store does not list it, or if the file changed just now; the
@@ -77,6 +77,17 @@ impl Metadata {
             kind: EntryKind::Directory,
             ..Self::file(0, None, None)
         }
+    }
+
+    /// Records that this directory has a [flag](crate::name::flagged_directory).
+    // As a size, it passes the pages and messages of all releases.
+    pub const fn set_flagged(&mut self) {
+        self.size = 1;
+    }
+
+    /// Reports whether the entry is a directory with a [flag](crate::name::flagged_directory).
+    pub fn is_flagged(&self) -> bool {
+        self.is_directory() && self.size == 1
     }
 
     /// Reports whether the entry is a directory.

@@ -21,13 +21,37 @@ pub enum NameFault {
     TooLong,
     /// The name has a slash.
     Slash,
-    /// The name begins with [`UNFINISHED`].
+    /// The name begins with [`UNFINISHED`], or is a [flag](flagged_directory).
     Reserved,
 }
 
 /// Prefix of temporary names, under which files are written before they are renamed into place.
 /// Every store hides these names and refuses to create them for users.
 pub const UNFINISHED: &str = ".millpond-unfinished-";
+
+/// Name of the empty file that a rename keeps in each directory to which it is still copying. It
+/// sorts before other names, so a listing has it on its first page.
+pub const UNFINISHED_RENAME: &str = "!millpond-unfinished-rename";
+
+/// Returns the name of the directory whose *flag* is called `name`, if it is one.
+///
+/// A flag is an empty, hidden object. Its key begins with the directory's name, so the requests that
+/// find the directory find it too. It says that the directory may have an [`UNFINISHED_RENAME`].
+pub fn flagged_directory(name: &str) -> Option<&str> {
+    name.strip_suffix(UNFINISHED_RENAME)
+        .filter(|dir| !dir.is_empty())
+}
+
+/// Returns the key of the [flag](flagged_directory) of the directory at `key`.
+pub fn flag_of(key: &str) -> String {
+    [key, UNFINISHED_RENAME].concat()
+}
+
+/// Reports whether the last name of `path` is [`UNFINISHED_RENAME`].
+pub fn is_rename_mark(path: &str) -> bool {
+    path.strip_suffix(UNFINISHED_RENAME)
+        .is_some_and(|dir| dir.is_empty() || dir.ends_with('/'))
+}
 
 /// Name of the directory in which a local store keeps headers that are too long for their files.
 pub const LONG_HEADERS_DIR: &str = ".millpond-headers";
@@ -72,7 +96,7 @@ pub fn find_fault(name: &str) -> Option<NameFault> {
         Some(NameFault::Slash)
     } else if name.bytes().any(|byte| byte.is_ascii_control()) {
         Some(NameFault::Control)
-    } else if name.starts_with(UNFINISHED) {
+    } else if name.starts_with(UNFINISHED) || flagged_directory(name).is_some() {
         Some(NameFault::Reserved)
     } else {
         None
@@ -171,6 +195,8 @@ mod tests {
             ("a\nb", Some(NameFault::Control)),
             ("a\u{7f}", Some(NameFault::Control)),
             (".millpond-unfinished-x", Some(NameFault::Reserved)),
+            ("d!millpond-unfinished-rename", Some(NameFault::Reserved)),
+            (UNFINISHED_RENAME, None),
             ("...", None),
             (".hidden", None),
             ("a b%2F#?\\*~é☃", None),

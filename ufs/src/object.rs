@@ -502,9 +502,11 @@ impl ObjectTree {
         }
         let key = self.key(UfsOp::Stat, path)?;
         let below = format!("{key}/");
-        let (object, is_directory) = self.look_up(&key, &below).await?;
-        let metadata = match object {
-            _ if is_directory => Some(self.directory_metadata(&below).await?),
+        let found = self.find_key(&key, &below).await?;
+        let metadata = match found.object {
+            _ if found.is_directory => {
+                Some(self.directory_metadata(&below, found.is_flagged).await?)
+            }
             Some(object) => self.file_metadata(&key, object).await?,
             None => None,
         };

@@ -238,6 +238,21 @@ pub enum ObjectCall {
     /// Makes the moved parts the object: [`ObjectAnswer::Info`], without headers. After a failure
     /// they are still there.
     FinishJoin(Box<JoinEnd>),
+    /// Copies the object onto itself, which gives it the present time: [`ObjectAnswer::Info`],
+    /// without headers.
+    Touch,
+    /// Writes the [flag](crate::name::flagged_directory) of a directory, which need not exist yet.
+    PutFlag,
+    /// Removes that flag, if there is one.
+    RemoveFlag,
+    /// Lists the keys below a directory that have data and that listings hide, or the first
+    /// thousands of them: [`ObjectAnswer::Keys`].
+    ListHidden,
+    /// Leaves an empty, hidden file in a local directory, as an upload with this id does.
+    /// [`Ufs::abort_upload`] removes it.
+    PutProbe(String),
+    /// Is `NotFound` unless that file exists.
+    FindProbe(String),
 }
 
 /// The argument of [`ObjectCall::MovePart`].
@@ -297,11 +312,15 @@ impl ObjectCall {
             | Self::Tags(_)
             | Self::DescribeMarker
             | Self::Versioning
+            | Self::FindProbe(_)
             | Self::FormerVersion(_) => UfsOp::GetAttributes,
-            Self::SetTags(..) => UfsOp::SetAttributes,
-            Self::PutMarker(_) => UfsOp::CreateDir,
-            Self::ListVersions(_) | Self::ListKeys(_) | Self::CheckHidden => UfsOp::List,
+            Self::SetTags(..) | Self::Touch => UfsOp::SetAttributes,
+            Self::PutMarker(_) | Self::PutFlag | Self::PutProbe(_) => UfsOp::CreateDir,
+            Self::ListVersions(_) | Self::ListKeys(_) | Self::CheckHidden | Self::ListHidden => {
+                UfsOp::List
+            }
             Self::RemoveMarker
+            | Self::RemoveFlag
             | Self::RemoveVersion(_)
             | Self::RemoveHidden
             | Self::RemoveIf(_) => UfsOp::Remove,
@@ -375,9 +394,14 @@ pub async fn answer_for_plain_files<U: Ufs + ?Sized>(
         ObjectCall::DescribeMarker | ObjectCall::PutMarker(_) | ObjectCall::RemoveMarker => {
             "directory markers"
         }
-        ObjectCall::CopyHidden(_) | ObjectCall::RemoveHidden | ObjectCall::CheckHidden => {
-            "hidden keys"
-        }
+        ObjectCall::CopyHidden(_)
+        | ObjectCall::RemoveHidden
+        | ObjectCall::CheckHidden
+        | ObjectCall::ListHidden
+        | ObjectCall::PutFlag
+        | ObjectCall::RemoveFlag => "hidden keys",
+        ObjectCall::Touch => "copies of objects",
+        ObjectCall::PutProbe(_) | ObjectCall::FindProbe(_) => "probes",
         ObjectCall::ListKeys(_) => "listings of keys",
         ObjectCall::RemoveIf(_) => "conditional removals",
         ObjectCall::MovePart(_) | ObjectCall::FinishJoin(_) => "moves of parts",

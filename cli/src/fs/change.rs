@@ -1,11 +1,10 @@
 //! The `millpond fs mkdir`, `touch`, `write` and `append` commands.
 
 use std::io::Read;
-use std::time::SystemTime;
 
 use anyhow::Context;
 use bytes::Bytes;
-use millpond_client::{AttributeChange, Attributes, FileSystem, Writer};
+use millpond_client::{Attributes, FileSystem, Writer};
 use millpond_proto::ErrorKind;
 
 use super::glob;
@@ -86,13 +85,7 @@ pub(super) async fn touch(args: TouchArgs, cluster: &ClusterArgs) -> anyhow::Res
 /// and no part of a pattern, creates an empty file.
 async fn touch_one(fs: &FileSystem, path: &str, is_named: bool) -> anyhow::Result<()> {
     match fs.stat(path).await {
-        Ok(_) => {
-            let change = AttributeChange {
-                mtime: Some(SystemTime::now()),
-                ..AttributeChange::default()
-            };
-            fs.set_attributes(path, &change).await?;
-        }
+        Ok(_) => drop(fs.touch(path).await?),
         Err(error) if is_named && error.kind() == ErrorKind::NotFound => {
             fs.make_file(path, &Attributes::default()).await?;
         }

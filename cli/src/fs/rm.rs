@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use futures::StreamExt;
 use indicatif::ProgressBar;
-use millpond_client::{FileSystem, Removal};
+use millpond_client::{ClientError, FileSystem, Removal};
 use millpond_process::UsageError;
 use millpond_proto::{ErrorKind, Refusal};
 use parking_lot::Mutex;
@@ -150,7 +150,10 @@ impl<'a> RemovalProgress<'a> {
                 .remove_all(&dir, jobs, |removal| self.count(removal))
                 .await;
             match removed {
-                Err(error) if error.refusal() == Some(Refusal::InUse) => bail!(
+                Err(ClientError::Refused {
+                    refusal: Refusal::InUse,
+                    ..
+                }) => bail!(
                     "{dir} is an entry of the mount table: remove its contents with '{}/*', or the entry \
                      with `millpond mounts rm`",
                     dir.trim_end_matches('/')

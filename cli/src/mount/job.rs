@@ -13,6 +13,7 @@
 //! | `job_dir` | the mount's files; the order to end, and the result |
 //! | `namespace` | makes and enters the private namespace |
 //! | `command` | the user's command, and its signals |
+//! | `orphans` | programs that outlive the command, where there is no private namespace |
 //! | `terminal` | a command that stops itself while it has the terminal |
 //! | `witness` | tells whether the command has got a signal already |
 
@@ -21,6 +22,7 @@ mod job_dir;
 pub(super) mod keeper;
 mod meeting;
 mod namespace;
+mod orphans;
 mod terminal;
 pub(crate) mod witness;
 
@@ -36,6 +38,7 @@ use super::{MountArgs, MountSettings, mount_error};
 use command::UserCommand;
 pub(super) use job_dir::JobDir;
 use meeting::Rank;
+use orphans::Orphans;
 
 /// Mount for one command, without root
 ///
@@ -116,11 +119,17 @@ fn run_with_mount(
     // If it were ignored, the kernel would drop the status of each child.
     command::restore_default(libc::SIGCHLD);
     let work_dir = std::env::current_dir();
+    let mounts = || std::fs::read_link("/proc/self/ns/mnt").ok();
+    let of_host = mounts();
     let rank = match Rank::join(line, &args.dir)? {
         Ok(rank) => rank,
         Err(code) => return Ok(ExitStatus::from_raw(i32::from(code) << 8)),
     };
-    let ran = command.run(work_dir);
+    let orphans = (mounts() == of_host).then(Orphans::adopt).transpose()?;
+    let ran = command.run(work_dir, orphans.as_ref());
+    if let Some(orphans) = orphans {
+        orphans.end();
+    }
     match (ran, rank.leave()) {
         (Ok(status), Err(error)) if status.success() => Err(error),
         (ran, Err(error)) => {

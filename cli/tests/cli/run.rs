@@ -352,6 +352,25 @@ fn without_user_namespaces_fusermount_serves_one_job_at_a_directory() {
 }
 
 #[test]
+fn without_user_namespaces_no_late_program_writes_into_the_bare_directory() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    if lacks(&[Need::Tool("fusermount3")]) {
+        return;
+    }
+    let script = r#"
+        run bash -c '(await test ! -e /proc/$$; echo soon >m/soon) & exit 3'; echo status $?
+        echo 'echo $$ >late; await test -e gone; echo late >m/late' >late.sh
+        run bash -c '(setsid bash late.sh &); await test -s late' 2>&1 | grep -o 'sending SIGTERM to bash'
+        test -e /proc/$(cat late) && echo it is still running
+        touch gone; ls m"#;
+    let output = user.start(NO_NAMESPACES, script).output();
+    assert_eq!(output, "status 3\nsending SIGTERM to bash\n");
+    assert_eq!(user.stored("soon").unwrap(), "soon\n");
+}
+
+#[test]
 fn files_of_other_owners_keep_the_rights_that_they_give_to_others() {
     let Some(user) = OrdinaryUser::new() else {
         return;

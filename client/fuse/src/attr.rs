@@ -19,6 +19,7 @@ pub(crate) struct AttrDefaults {
     gid: u32,
     file_mode: u32,
     dir_mode: u32,
+    allow_other: bool,
     /// Time of files that have none: when the mount was made.
     epoch: SystemTime,
     pub(crate) directory_times: DirectoryTimes,
@@ -34,6 +35,7 @@ impl AttrDefaults {
             gid: options.gid,
             file_mode: options.file_mode & !options.umask & PERMISSIONS,
             dir_mode: options.dir_mode & !options.umask & PERMISSIONS,
+            allow_other: options.allow_other,
             epoch: now,
             directory_times: DirectoryTimes::new(),
             creators: Creators::new(options),
@@ -82,6 +84,17 @@ impl AttrDefaults {
             user.apply(&mut shown);
         }
         shown
+    }
+
+    /// Returns the permission bits by which users other than its owner read the file or directory
+    /// `attr`; `None` if the mount keeps these users out anyway.
+    pub(crate) fn other_readers(&self, attr: &Attr) -> Option<u32> {
+        let can_enter = attr.mode.is_some() || self.dir_mode & 0o011 != 0;
+        let bits = match attr.is_dir() {
+            true => attr.mode.unwrap_or(self.dir_mode) & 0o055,
+            false => attr.mode.unwrap_or(self.file_mode) & 0o044,
+        };
+        (self.allow_other && can_enter).then_some(bits)
     }
 
     /// Returns the attributes of an entry of the control directory.

@@ -48,6 +48,11 @@ impl DirectoryTimes {
         }
     }
 
+    /// Records that a program has given `ino` the time `at`, which its store does not keep.
+    pub(crate) fn note_unstored_time(&self, ino: u64, at: SystemTime) {
+        self.note(ino, at, true);
+    }
+
     fn note(&self, ino: u64, at: SystemTime, overrides_set_time: bool) {
         self.0.insert(
             ino,

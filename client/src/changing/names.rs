@@ -28,6 +28,7 @@ pub(crate) mod emptied;
 pub(crate) mod journal;
 pub(crate) mod link_by_copy;
 mod make;
+mod marks;
 mod move_tree;
 pub(crate) mod new_parents;
 mod objects;

@@ -93,7 +93,8 @@ impl ClusterService {
     ///
     /// # Errors
     /// Refused as `ReadOnly`, before anything is asked of a store, if this client, the mount or its store is read-only,
-    /// or the path lies above all mounts. The error by which the store could not be opened.
+    /// or the path lies above all mounts. The error by which the store could not be opened;
+    /// [`ClientError::OtherDirectory`].
     pub(crate) async fn writable_target(
         &self,
         action: &'static str,
@@ -111,7 +112,11 @@ impl ClusterService {
                 || StoreKind::of(target.ufs.uri()) != StoreKind::Memory
         };
         let is_writable = |target: &Target| target.abilities.write && is_shared(target);
-        target.filter(is_writable).ok_or_else(read_only)
+        let target = target.filter(is_writable).ok_or_else(read_only)?;
+        if self.peers.is_some() && target.abilities.local_files {
+            Box::pin(self.check_same_directory(&target)).await?;
+        }
+        Ok(target)
     }
 
     /// Returns the normalized `path` with the store that holds it, writable or not; `None` above all mounts.

@@ -96,7 +96,7 @@ impl CallCarrier for ThroughNodes {
 
 impl ClusterService {
     /// Returns the nodes to ask: only `by` if it is given, otherwise all in random order, unreachable ones last.
-    fn nodes_to_ask(&self, by: Option<u64>) -> Vec<PeerAddr> {
+    pub(super) fn nodes_to_ask(&self, by: Option<u64>) -> Vec<PeerAddr> {
         let snapshot = self.snapshot();
         if let Some(by) = by {
             return snapshot.peer(NodeId(by)).into_iter().collect();

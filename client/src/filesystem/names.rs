@@ -126,7 +126,7 @@ impl FileSystem {
         Box::pin(self.services.changing.unlink(path))
     }
 
-    /// Removes the empty directory `path`.
+    /// Removes the empty directory `path`, or one whose unfinished rename has ended.
     ///
     /// # Errors
     /// `NotFound`; refused as `NotEmpty`, `NotADirectory`, `ReadOnly`, or `InUse` for a mount and for directories above
@@ -202,7 +202,10 @@ impl FileSystem {
         from: &'a str,
         to: &'a str,
     ) -> BoxFuture<'a, Result<Attr, ClientError>> {
-        Box::pin(self.services.changing.copy(from, to))
+        Box::pin(async move {
+            self.services.changing.check_one_name(to).await?;
+            self.services.changing.copy(from, to).await
+        })
     }
 
     /// Changes attributes of `path`, and returns all that it has then. Of a link, its own are changed. Where the store
@@ -218,6 +221,24 @@ impl FileSystem {
         change: &'a AttributeChange,
     ) -> BoxFuture<'a, Result<Attr, ClientError>> {
         Box::pin(self.services.changing.set_attributes(path, change))
+    }
+
+    /// Gives `path` the present time, also in a store that keeps no attributes.
+    ///
+    /// # Errors
+    /// The errors of [`set_attributes`](Self::set_attributes); refused as `NotPermitted` for a
+    /// directory in such a store.
+    pub fn touch<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Attr, ClientError>> {
+        Box::pin(self.services.changing.touch(path))
+    }
+
+    /// Returns the paths of the objects with data below `dir` that no listing shows, or the first
+    /// thousands of them. Lists all keys there.
+    ///
+    /// # Errors
+    /// An error of a store.
+    pub async fn hidden_objects(&self, dir: &str) -> Result<Vec<String>, ClientError> {
+        Box::pin(self.services.changing.hidden_objects(dir)).await
     }
 
     /// Checks that `path` may be changed, as far as the mounts and their options tell. Asks no store.

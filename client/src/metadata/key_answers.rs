@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millpond_proto::PathChange;
-use millpond_proto::change::is_below;
-use millpond_ufs::name::find_fault;
+use millpond_proto::change::{is_below, parent};
+use millpond_proto::path::join;
+use millpond_ufs::name::{find_fault, is_rename_mark};
 use millpond_ufs::object_call::{
     KeyBatch, KeyQuery, KeyState, ObjectAnswer, ObjectCall, ObjectInfo, PAGED_TOKEN_LIFETIME,
     is_paged_token,
@@ -53,16 +54,27 @@ impl KeyAnswers {
 }
 
 impl MetadataService {
-    /// Returns a page of the keys below the directory `dir`.
+    /// Returns a page of the keys below the directory `dir`. If it shows that a rename is still
+    /// copying to a directory there, waits for that or fails.
     pub(crate) async fn list_keys(
-        &self,
+        self: &Arc<Self>,
         dir: &str,
         query: KeyQuery,
     ) -> Result<KeyBatch, ClientError> {
-        Ok(self
-            .answer((dir.to_owned(), Some(query)))
-            .await?
-            .try_into()?)
+        let question = (dir.to_owned(), Some(query));
+        let mut awaited = BTreeSet::new();
+        loop {
+            let batch = KeyBatch::try_from(self.answer(question.clone()).await?)?;
+            let Some((mark, _)) = batch.keys.iter().find(|(key, _)| is_rename_mark(key)) else {
+                return Ok(batch);
+            };
+            let path = parent(&join(dir, mark)).unwrap_or(dir).to_owned();
+            if !awaited.insert(path.clone()) {
+                return Err(ClientError::UnfinishedRename { path });
+            }
+            Box::pin(self.await_rename(&path)).await?;
+            self.cache.keys.0.invalidate(&question);
+        }
     }
 
     /// Describes the object at `path`, also if a directory has the same name.

@@ -131,7 +131,38 @@ pub(crate) const PAGES_AHEAD: usize = 10;
 
 /// Lists the directory at the normalized `path`, from the cache or the store. The entries are cached, so that opening a
 /// listed file asks the store nothing. `walk_began` is as in [`ListedDirectory`].
+///
+/// If a rename is still copying to the directory, it waits for that or fails.
 pub(crate) fn list(
+    service: Arc<MetadataService>,
+    path: String,
+    walk_began: Option<Instant>,
+) -> Pages {
+    let pages = list_with_marks(Arc::clone(&service), path.clone(), walk_began);
+    let state = (service, path, pages, true);
+    stream::try_unfold(
+        state,
+        |(service, path, mut pages, mut may_restart)| async move {
+            while let Some(page) = pages.try_next().await? {
+                if !service.suspects.note_entries(&path, page.entries()) {
+                    return Ok(Some((page, (service, path, pages, false))));
+                }
+                // Otherwise the next listing would join this one.
+                drop(pages);
+                Box::pin(service.await_rename(&path)).await?;
+                if !std::mem::take(&mut may_restart) {
+                    return Err(ClientError::UnfinishedRename { path });
+                }
+                pages = list_with_marks(Arc::clone(&service), path.clone(), None);
+            }
+            Ok(None)
+        },
+    )
+    .boxed()
+}
+
+/// Returns the pages of the directory at `path`, in which the mark of a rename is a file like others.
+fn list_with_marks(
     service: Arc<MetadataService>,
     path: String,
     walk_began: Option<Instant>,

@@ -73,10 +73,11 @@ impl MetadataService {
     /// Does the same as [`cached`](Self::cached), also for a directory that is not watched.
     pub(super) fn cached_state(&self, path: &str) -> Option<CachedAnswer> {
         let now = clock::now();
-        if !self.coherence.is_cache_usable() {
+        if !self.coherence.is_cache_usable() || self.suspects.above(path).is_some() {
             return None;
         }
         let believed = self.cache.get(path, &self.cluster.snapshot(), now)?;
+        self.suspects.note_state(path, &believed.known);
         match &believed.known {
             // This entry comes from a listing that does not tell the version, without which the file cannot be opened.
             PathState::Present(attr) if attr.is_file() && attr.version.is_none() => None,
@@ -98,7 +99,9 @@ impl MetadataService {
     pub(crate) fn cached_directory(&self, path: &str) -> Option<Arc<Directory>> {
         let listing = self.cached_listing(path)?;
         self.cache.set_requested(listing.id);
-        self.cache.directory(&listing)
+        let dir = self.cache.directory(&listing)?;
+        let is_marked = dir.has_mark_or_flag() && self.suspects.note_entries(path, dir.entries());
+        (!is_marked).then_some(dir)
     }
 
     /// Returns the attributes of the normalized `path`, as old as its mount allows.
@@ -154,6 +157,7 @@ impl MetadataService {
         self: &Arc<Self>,
         path: &str,
     ) -> Result<CachedAnswer, ClientError> {
+        self.check_renames_above(path).await?;
         if let Some(file) = self.file_without_lease(path) {
             return Ok(self.use_hit(path, file).await);
         }
@@ -179,6 +183,7 @@ impl MetadataService {
         asked: LookupContext,
     ) -> CachedAnswer {
         let left = remaining(asked.at, known.validity(asked.trust), clock::now());
+        self.suspects.note_state(path, &known);
         // An older absence comes from a node's listing, which has cost the store nothing.
         if matches!(known, PathState::Absent) && !left.is_zero() {
             self.note_absence(path);

@@ -8,7 +8,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use millpond_proto::PathChange;
 use millpond_proto::change::{is_below, parent};
-use millpond_ufs::name::find_fault;
+use millpond_ufs::name::{find_fault, flag_of};
 use millpond_ufs::{Metadata, UfsEntry};
 use serde::{Deserialize, Serialize};
 
@@ -320,7 +320,7 @@ impl FlatListing {
         let key = key.filter(|_| !is_changed).ok_or(FlatMiss::AskStore)?;
         // A directory hides the object of its name.
         if self.is_directory(key, loaded)? {
-            return Ok(NameState::Present(Metadata::directory()));
+            return self.directory_at(key, loaded).map(NameState::Present);
         }
         // A new file brings its directories along.
         if self.has_changes_below(path) {
@@ -376,9 +376,10 @@ impl FlatListing {
             let rest = &key[prefix.len()..];
             let (name, shown) = match rest.split_once('/') {
                 Some((name, _)) => {
+                    let dir = self.directory_at(&key[..prefix.len() + name.len()], loaded)?;
                     // The digit follows the slash, and so all keys of that directory.
                     scan.next = format!("{prefix}{name}0");
-                    (name, Some(Metadata::directory()))
+                    (name, Some(dir))
                 }
                 None => {
                     let is_hidden = self.is_directory(&key, loaded)?;
@@ -417,6 +418,21 @@ impl FlatListing {
         later
             .next()
             .is_some_and(|(path, _)| path.starts_with(&prefix))
+    }
+
+    /// Returns the attributes of the directory at `key`, with its flag if that is among the keys.
+    fn directory_at(
+        &self,
+        key: &str,
+        loaded: &[(PageId, NamesPage)],
+    ) -> Result<Metadata, FlatMiss> {
+        let (flag, mut metadata) = (flag_of(key), Metadata::directory());
+        match self.first_key(&flag, &flag, loaded) {
+            Ok(Some(found)) if found.name == flag => metadata.set_flagged(),
+            Ok(_) | Err(FlatMiss::Unlisted) => {}
+            Err(miss) => return Err(miss),
+        }
+        Ok(metadata)
     }
 
     fn is_directory(&self, key: &str, loaded: &[(PageId, NamesPage)]) -> Result<bool, FlatMiss> {

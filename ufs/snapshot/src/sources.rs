@@ -8,6 +8,8 @@ mod quotes;
 
 use std::path::PathBuf;
 
+use millpond_ufs::name::is_rename_mark;
+
 use crate::data_set::{DataSet, Progress};
 use crate::error::SnapshotError;
 use crate::row::{Row, hidden_name, is_own_name};
@@ -103,6 +105,13 @@ impl<'a> Collector<'a> {
     /// Adds the object that a bucket has at `row.path`. Of a key that mounts hide, only the
     /// directories are kept.
     async fn push_key(&mut self, mut row: Row) -> Result<(), SnapshotError> {
+        if is_rename_mark(&row.path) {
+            return Err(SnapshotError::Input(format!(
+                "{} shows that a directory is being renamed, and lacks files: try again when that \
+                 has ended, or remove the directory",
+                row.path
+            )));
+        }
         if let Some((at, name)) = hidden_name(&row.path) {
             self.hidden += u64::from(!is_own_name(name));
             row = Row::directory(row.path[..at].to_owned());

@@ -344,7 +344,9 @@ impl Ufs for EncodedUfs {
                     ObjectCall::Describe(Some(id)) => {
                         self.shown_version(path, id, info.metadata).await?
                     }
-                    ObjectCall::Describe(None) => self.shown_metadata(path, info.metadata).await?,
+                    ObjectCall::Describe(None) | ObjectCall::Touch => {
+                        self.shown_metadata(path, info.metadata).await?
+                    }
                     _ => info.metadata,
                 };
                 self.decode_digest(&mut info.headers);

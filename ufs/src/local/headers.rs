@@ -101,6 +101,12 @@ pub(super) async fn answer(
             let remove = move |root: &Root, path: &str| names::remove(root, path, Some(&version));
             ufs.run_checked(call.op(), path, remove).await?;
         }
+        ObjectCall::PutProbe(id) | ObjectCall::FindProbe(id) => {
+            let (op, id) = (call.op(), id.clone());
+            let probe =
+                move |root: &Root, path: &str| super::unfinished::probe(root, op, path, &id);
+            ufs.run_checked(op, path, probe).await?;
+        }
         ObjectCall::MovePart(part) => return joining::move_part(ufs, path, part).await,
         ObjectCall::FinishJoin(end) => return joining::finish(ufs, path, end).await,
         call => return answer_for_plain_files(ufs, path, call).await,

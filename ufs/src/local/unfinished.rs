@@ -360,6 +360,23 @@ pub(super) fn abort(root: &Root, path: &str, id: &str) -> Result<(), UfsError> {
     abort_at(&NameInDir::open_parent(root, UfsOp::Upload, path)?, id)
 }
 
+/// Creates an empty temporary file for the upload `id` to `path` if `op` is a change. Otherwise
+/// fails unless there is one.
+pub(super) fn probe(root: &Root, op: UfsOp, path: &str, id: &str) -> Result<(), UfsError> {
+    let place = NameInDir::open_parent(root, op, path)?;
+    if !is_id(id) {
+        return Err(place.fail(Errno::INVAL));
+    }
+    let flags = match op.changes() {
+        true => OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY,
+        false => OFlags::PATH | OFlags::NOFOLLOW,
+    };
+    let name = unfinished_name(place.name(), id);
+    rustix::fs::openat(place.dir(), name, flags | OFlags::CLOEXEC, Mode::empty())
+        .map(drop)
+        .map_err(|errno| place.fail(errno))
+}
+
 /// Removes the temporary file of this process's upload `id` to `place`.
 pub(super) fn abort_at(place: &NameInDir, id: &str) -> Result<(), UfsError> {
     remove(place, &unfinished_name(place.name(), id))

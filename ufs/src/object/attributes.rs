@@ -64,14 +64,21 @@ impl ObjectTree {
     }
 
     /// Returns the metadata of a directory, from the headers of its marker `below` if there is one.
-    pub(super) async fn directory_metadata(&self, below: &str) -> Result<Metadata, UfsError> {
-        if !self.attributes.are_read() {
-            return Ok(Metadata::directory());
+    pub(super) async fn directory_metadata(
+        &self,
+        below: &str,
+        is_flagged: bool,
+    ) -> Result<Metadata, UfsError> {
+        let mut metadata = Metadata::directory();
+        if self.attributes.are_read()
+            && let Some((_, extra)) = self.writer().describe(below).await?
+        {
+            metadata = posix::describe_directory(&extra);
         }
-        let marker = self.writer().describe(below).await?;
-        Ok(marker.map_or_else(Metadata::directory, |(_, extra)| {
-            posix::describe_directory(&extra)
-        }))
+        if is_flagged {
+            metadata.set_flagged();
+        }
+        Ok(metadata)
     }
 
     /// Returns the metadata of the file at `key`, which a listing showed as `object`. Returns
@@ -98,7 +105,11 @@ impl ObjectTree {
         let described = entries.into_iter().map(|entry| async move {
             let key = format!("{below}{}", entry.name);
             let metadata = if entry.metadata.is_directory() {
-                Some(self.directory_metadata(&format!("{key}/")).await?)
+                let is_flagged = entry.metadata.is_flagged();
+                Some(
+                    self.directory_metadata(&format!("{key}/"), is_flagged)
+                        .await?,
+                )
             } else {
                 let described = self.writer().describe(&key).await?;
                 described.map(|(object, extra)| posix::describe_file(object, &extra))
@@ -336,9 +347,39 @@ impl ObjectTree {
         }
         posix::apply_change(&mut extra, metadata.kind, change, SystemTime::now());
         self.check_metadata_size(op, key, &extra)?;
+        let changed = self.copy_onto_itself(object, &extra, &Condition::Any);
+        Ok(posix::describe_file(changed.await?, &extra))
+    }
+
+    /// Gives the file at `path` the present time of the store, and returns its new metadata.
+    pub(super) async fn touch(&self, path: &str) -> Result<Metadata, UfsError> {
+        let op = UfsOp::SetAttributes;
+        let key = self.writable_key(op, path).await?;
+        let mut tries = 0;
+        loop {
+            let described = self.writer().describe(&key).await?;
+            let (object, mut extra) = described.ok_or_else(|| self.not_found(op, path))?;
+            posix::forget_times(&mut extra);
+            // A long copy must not undo a save that ends meanwhile.
+            let unchanged = (object.version.clone()).map_or(Condition::Any, Condition::Version);
+            match self.copy_onto_itself(object, &extra, &unchanged).await {
+                Err(error) if error.kind() == ErrorKind::Stale && tries < MAX_RACES => tries += 1,
+                touched => return Ok(self.metadata_of(touched?, &extra)),
+            }
+        }
+    }
+
+    /// Replaces `object` by a copy with the headers `extra`, and remembers both versions.
+    async fn copy_onto_itself(
+        &self,
+        object: ObjectMeta,
+        extra: &ExtraHeaders,
+        condition: &Condition,
+    ) -> Result<ObjectMeta, UfsError> {
+        let key = &object.key;
         let changed = self
             .writer()
-            .copy(op, &object, key, Some(&extra), &Condition::Any)
+            .copy(UfsOp::SetAttributes, &object, key, Some(extra), condition)
             .await?;
         if let Some((old, new)) = object.version.zip(changed.version.clone()) {
             let mut copies = self.self_copies.lock();
@@ -349,7 +390,7 @@ impl ObjectTree {
                 new,
             });
         }
-        Ok(posix::describe_file(changed, &extra))
+        Ok(changed)
     }
 
     /// Returns the version from which a recent change of attributes has made `version` of `key`.

@@ -3,6 +3,7 @@
 //! ones, and is refused if any has data.
 
 use std::collections::{BTreeMap, HashSet};
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::Ordering;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -12,6 +13,7 @@ use super::{HeadResult, ObjectMeta, ObjectTree};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::{Metadata, UfsEntry};
 use crate::name::{UNFINISHED, find_fault};
+use crate::object_call::{KeyBatch, KeyState};
 use crate::write::Condition;
 
 /// Requests that one call has in flight.
@@ -19,6 +21,9 @@ const PARALLEL_REQUESTS: usize = 16;
 
 /// Most keys that an error names.
 const MAX_NAMED_KEYS: usize = 10;
+
+/// Most keys that [`ObjectTree::list_hidden`] returns.
+const MAX_LISTED_KEYS: usize = 10_000;
 
 /// Reports whether `key`, which begins with `below`, makes an entry in the listing of that directory.
 pub(super) fn is_listed(below: &str, key: &str) -> bool {
@@ -61,6 +66,51 @@ impl ObjectTree {
     pub(super) async fn check_hidden(&self, path: &str) -> Result<(), UfsError> {
         let key = self.key(UfsOp::List, path)?;
         self.refuse_data(path, &self.hidden_in_tree(&key).await?)
+    }
+
+    /// Returns the keys below the directory at `path` that have data and that no listing shows,
+    /// without Millpond's own.
+    // The tree may be huge, and its keys may come in any order. So only hashes of files are kept.
+    pub(super) async fn list_hidden(&self, path: &str) -> Result<KeyBatch, UfsError> {
+        let below = self.directory(path)?;
+        let hasher = RandomState::new();
+        let mut files = HashSet::new();
+        let mut directories = HashSet::<Box<str>>::new();
+        let mut hidden = Vec::new();
+        let mut token = None;
+        loop {
+            let page = self.backend.flat_page(&below, token).await?;
+            for object in &page.objects {
+                let key = object.key.strip_prefix(&below).unwrap_or_default();
+                for (end, _) in key.rmatch_indices('/') {
+                    if directories.contains(&key[..end]) {
+                        break;
+                    }
+                    directories.insert(key[..end].into());
+                }
+                if object.size == 0 || key.split('/').any(|name| name.starts_with(UNFINISHED)) {
+                    continue;
+                }
+                if key.split('/').all(|name| find_fault(name).is_none()) {
+                    files.insert(hasher.hash_one(key));
+                } else if hidden.len() < MAX_LISTED_KEYS {
+                    hidden.push(key.to_owned());
+                }
+            }
+            token = page.next;
+            if token.is_none() {
+                break;
+            }
+        }
+        let namesakes = (directories.into_iter())
+            .filter(|key| files.contains(&hasher.hash_one(&**key)))
+            .take(MAX_LISTED_KEYS);
+        hidden.extend(namesakes.map(String::from));
+        hidden.sort_unstable();
+        Ok(KeyBatch {
+            keys: Vec::from_iter(hidden.into_iter().map(|key| (key, KeyState::Undescribed))),
+            ..KeyBatch::default()
+        })
     }
 
     /// Refuses the removal of the directory at `path` if any of its `hidden` objects has data.

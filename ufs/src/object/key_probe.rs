@@ -1,6 +1,7 @@
 //! Evaluation of a short listing that shows what is at a key. The module is pure.
 
 use super::{ObjectMeta, RawPage};
+use crate::name::flag_of;
 
 /// Names that a look-up lists.
 // A listing of a few names costs a store as much as a listing of one.
@@ -13,6 +14,8 @@ pub(super) struct KeyProbe {
     pub(super) object: Option<ObjectMeta>,
     /// True if there are keys below this one; `None` if the listing ended before them.
     pub(super) is_directory: Option<bool>,
+    /// True if the listing has the flag of a directory at this key.
+    pub(super) is_flagged: bool,
 }
 
 impl KeyProbe {
@@ -28,8 +31,11 @@ impl KeyProbe {
             let reaches = page.next.is_none() || names.any(|name| name > below);
             reaches.then_some(false)
         };
+        let flag = flag_of(key);
+        let is_flagged = page.objects.iter().any(|object| object.key == flag);
         let mut objects = page.objects.into_iter();
         Self {
+            is_flagged,
             object: objects.find(|object| object.key == key),
             is_directory,
         }

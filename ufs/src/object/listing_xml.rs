@@ -166,7 +166,8 @@ pub(crate) fn filter_listing(body: Bytes, prefix: &str) -> (Bytes, ListedNames) 
     (kept.into(), listed)
 }
 
-/// Reports whether the client can represent the key, and a file or directory can have its name.
+/// Reports whether the client can represent the key, and it stands for a file, a directory or
+/// a flag.
 fn is_shown(key: &str, prefix: &str, is_prefix: bool) -> bool {
     if !key.starts_with(prefix) {
         return false;
@@ -179,7 +180,8 @@ fn is_shown(key: &str, prefix: &str, is_prefix: bool) -> bool {
         false => rest,
     };
     let is_marker = rest.is_empty() && !is_prefix && !prefix.is_empty();
-    is_marker || name::find_fault(name).is_none()
+    let is_flag = !is_prefix && name::flagged_directory(name).is_some();
+    is_marker || is_flag || name::find_fault(name).is_none()
 }
 
 #[cfg(test)]

@@ -7,18 +7,34 @@ use millpond_proto::ErrorKind;
 use super::{HeadResult, ObjectMeta, ObjectTree, RawPage};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::NamePage;
+use crate::name::is_rename_mark;
 use crate::object::key_probe::{KeyProbe, NAMES};
+
+/// The things that a look-up has found at a key.
+#[derive(Debug)]
+pub(super) struct FoundKey {
+    pub(super) object: Option<ObjectMeta>,
+    pub(super) is_directory: bool,
+    /// True if the requests have shown that a rename to that directory may be unfinished.
+    pub(super) is_flagged: bool,
+}
 
 impl ObjectTree {
     /// Returns the object at `key`, and `true` if there is a directory: a key begins with `below`,
     /// which is `key` with a slash.
-    // Most look-ups take one request, since a listing of the names that begin with the key shows
-    // both.
     pub(super) async fn look_up(
         &self,
         key: &str,
         below: &str,
     ) -> Result<(Option<ObjectMeta>, bool), UfsError> {
+        let found = self.find_key(key, below).await?;
+        Ok((found.object, found.is_directory))
+    }
+
+    /// Asks the store what is at `key`. `below` is `key` with a slash.
+    // Most look-ups take one request, since a listing of the names that begin with the key shows
+    // all of that.
+    pub(super) async fn find_key(&self, key: &str, below: &str) -> Result<FoundKey, UfsError> {
         if !self.needs_head.load(Ordering::Relaxed) {
             match self.first_names(key, NAMES).await {
                 // Without an order, the first names do not show that the key is absent.
@@ -33,20 +49,31 @@ impl ObjectTree {
                 Err(error)
                     if error.kind() == ErrorKind::Denied && !error.concerns_whole_store() =>
                 {
-                    return self.look_up_refused(key, below).await.ok_or(error);
+                    let found = self.look_up_refused(key, below).await;
+                    let (object, is_directory) = found.ok_or(error)?;
+                    return Ok(FoundKey {
+                        object,
+                        is_directory,
+                        is_flagged: false,
+                    });
                 }
                 Err(error) => return Err(error),
             }
         }
-        let (head, page) = futures::join!(self.backend.head(key), self.any_names(below, 1));
+        // These requests miss the flag. But in a sorted page, the mark of a rename follows the marker.
+        let most = if self.backend.prefers_head() { 1 } else { 2 };
+        let (head, page) = futures::join!(self.backend.head(key), self.any_names(below, most));
         // The error of the listing comes first: it has a document, while the response to a HEAD has
         // no body.
         let (page, head) = (page?, head?);
         self.needs_head.store(true, Ordering::Relaxed);
-        Ok(match head {
-            HeadResult::Object(object) => (Some(object), page.has_keys()),
-            HeadResult::Nothing => (None, page.has_keys()),
-            HeadResult::Directory => (None, true),
+        Ok(FoundKey {
+            is_directory: page.has_keys() || head == HeadResult::Directory,
+            is_flagged: page.objects.iter().any(|it| is_rename_mark(&it.key)),
+            object: match head {
+                HeadResult::Object(object) => Some(object),
+                HeadResult::Nothing | HeadResult::Directory => None,
+            },
         })
     }
 
@@ -70,7 +97,7 @@ impl ObjectTree {
         probe: KeyProbe,
         key: &str,
         below: &str,
-    ) -> Result<(Option<ObjectMeta>, bool), UfsError> {
+    ) -> Result<FoundKey, UfsError> {
         let is_directory = match probe.is_directory {
             Some(is_directory) => is_directory,
             None => self.first_names(below, 1).await?.has_keys(),
@@ -84,7 +111,11 @@ impl ObjectTree {
             }
             object => object,
         };
-        Ok((object, is_directory))
+        Ok(FoundKey {
+            object,
+            is_directory,
+            is_flagged: probe.is_flagged,
+        })
     }
 
     /// Returns the names in the directory at `dir` that begin with `start`, or the first `most` of

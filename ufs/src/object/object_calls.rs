@@ -10,6 +10,7 @@ use super::{ExtraHeaders, ObjectTree, tags_to_header};
 use crate::digest::{ContentDigest, DIGEST, is_split};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::EntryKind;
+use crate::name::flag_of;
 use crate::object::attributes::MOST_METADATA;
 use crate::object::nonce::NONCE;
 use crate::object::{ObjectMeta, posix};
@@ -87,6 +88,21 @@ impl ObjectTree {
                 return next.map(ObjectAnswer::Count);
             }
             ObjectCall::FinishJoin(end) => return self.finish_join(path, end).await,
+            ObjectCall::Touch => {
+                let info = ObjectInfo::plain(self.touch(path).await?);
+                return Ok(ObjectAnswer::Info(Box::new(info)));
+            }
+            ObjectCall::PutFlag => {
+                let (flag, extra) = (flag_of(&key()?), ExtraHeaders::default());
+                let writer = self.writer();
+                let put = writer.put_object(op, &flag, Bytes::new(), &extra, &Condition::Any);
+                put.await?;
+            }
+            ObjectCall::RemoveFlag => self.writer().delete(op, &flag_of(&key()?)).await?,
+            ObjectCall::ListHidden => return self.list_hidden(path).await.map(ObjectAnswer::Keys),
+            ObjectCall::PutProbe(_) | ObjectCall::FindProbe(_) => {
+                return Err(not_kept(op, self.object_uri(path), "probes"));
+            }
             ObjectCall::CheckHidden => self.check_hidden(path).await?,
             ObjectCall::PutMarker(headers) => self.put_marker_with(op, path, headers).await?,
             ObjectCall::RemoveMarker => self.writer().delete(op, &(key()? + "/")).await?,

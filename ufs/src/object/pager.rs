@@ -18,6 +18,8 @@ pub(crate) struct EntryPager {
     last_directory: Option<String>,
     /// All directories so far, if the store does not sort. Its files are held back to the last page.
     unsorted: Option<HashSet<String>>,
+    /// The names of the directories whose flags were listed. A flag sorts before its directory.
+    flagged: HashSet<String>,
     exists: bool,
 }
 
@@ -36,6 +38,7 @@ impl EntryPager {
             held: Vec::new(),
             last_directory: None,
             unsorted: (!is_sorted).then(HashSet::new),
+            flagged: HashSet::new(),
             exists: false,
         }
     }
@@ -78,7 +81,18 @@ impl EntryPager {
                     metadata: object.into(),
                 }),
                 None if is_reserved(&object.key, &self.prefix) => {}
-                None => hidden += 1,
+                None => {
+                    let name = object.key.strip_prefix(&self.prefix);
+                    match name.and_then(name::flagged_directory) {
+                        Some(dir) => _ = self.flagged.insert(dir.to_owned()),
+                        None => hidden += 1,
+                    }
+                }
+            }
+        }
+        for entry in &mut entries {
+            if entry.metadata.is_directory() && self.flagged.contains(&entry.name) {
+                entry.metadata.set_flagged();
             }
         }
 
@@ -206,6 +220,27 @@ mod tests {
     fn reserved_names_are_hidden_without_a_count() {
         let keys = ["d/.millpond-unfinished-trial-0", "d/ok"];
         assert_eq!(list("d/", &keys, 100), (vec!["ok".into()], 0));
+    }
+
+    #[test]
+    fn a_flag_shows_on_its_directory_across_pages() {
+        let keys = [
+            "a/x",
+            &name::flag_of("b"),
+            "b-c",
+            "b/x",
+            &name::flag_of("c"),
+        ];
+        let keys = keys.map(str::to_owned).into();
+        for size in 1..=5 {
+            let mut pager = EntryPager::new("", true);
+            let pages =
+                (0..5_usize.div_ceil(size)).map(|at| pager.add_page(raw("", &keys, size, at)));
+            let entries = pages.flat_map(|page| page.entries);
+            let shown = Vec::from_iter(entries.map(|it| (it.name, it.metadata.is_flagged())));
+            let expected = [("a", false), ("b-c", false), ("b", true)];
+            assert_eq!(shown, expected.map(|(name, flag)| (name.to_owned(), flag)));
+        }
     }
 
     proptest! {

@@ -130,6 +130,13 @@ pub(super) fn apply_change(
     };
 }
 
+/// Removes from `extra` what dates an earlier write, so that a copy has the time of the store.
+pub(super) fn forget_times(extra: &mut ExtraHeaders) {
+    for name in [NONCE, MTIME, ATIME, CTIME] {
+        extra.user.remove(name);
+    }
+}
+
 /// Reports whether `change` would only move the time of change of `present`, by less than a second.
 // Programs that make a file often give it the mode and the owner that it has.
 pub(super) fn is_needless(change: &AttributeChange, present: &Metadata, now: SystemTime) -> bool {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use millpond_client::{Attr, FileKind};
 use millpond_proto::path::join;
@@ -67,6 +67,44 @@ struct DirectoryPair {
 impl Transfer {
     /// Compares `pairs`, and sends everything that is to be done to `jobs`.
     pub(super) async fn scan(&self, pairs: Vec<TransferPair>, jobs: Sender<TransferJob>) {
+        let dirs = pairs.iter().filter(|pair| pair.from.attr.is_dir());
+        let sources = Vec::from_iter(dirs.map(|pair| pair.from.place.clone()));
+        let checks =
+            stream::iter(sources).for_each_concurrent(PARALLEL_DIRECTORIES, |source| async move {
+                self.stop
+                    .run_until_cancelled(self.report_hidden(&source))
+                    .await;
+            });
+        tokio::join!(checks, self.compare_all(pairs, jobs));
+    }
+
+    /// Reports a failure for each object with data below `source` that no listing shows.
+    async fn report_hidden(&self, source: &TreePath) {
+        let FileTree::Remote(fs) = &source.tree else {
+            return;
+        };
+        let dir = if source.path.is_empty() {
+            "/"
+        } else {
+            &source.path
+        };
+        let paths = match fs.hidden_objects(dir).await {
+            Ok(paths) => paths,
+            Err(error) => return self.report_failure(source, &error.into()),
+        };
+        let error = anyhow!(
+            "this object is not copied, because no file can have its key: a directory has the same \
+             name, or a part of it is no valid name. Rename it in its store, or --exclude it"
+        );
+        for path in paths {
+            let below = &path[dir.trim_end_matches('/').len() + 1..];
+            if self.settings.filter.accepts(below) {
+                self.report_failure(&source.at(path), &error);
+            }
+        }
+    }
+
+    async fn compare_all(&self, pairs: Vec<TransferPair>, jobs: Sender<TransferJob>) {
         let mut ahead = Vec::new();
         for pair in pairs {
             match pair.from.attr.is_dir() {

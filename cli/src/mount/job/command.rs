@@ -15,6 +15,7 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal, raise};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{AccessFlags, Pid, access, getpgid, getpgrp};
 
+use super::orphans::Orphans;
 use super::terminal;
 use super::witness::Witness;
 use crate::output::notice;
@@ -73,7 +74,11 @@ impl<'a> UserCommand<'a> {
     }
 
     /// Runs the command in `work_dir` to its end. Leaves the signals of this process blocked.
-    pub(super) fn run(&self, work_dir: io::Result<PathBuf>) -> anyhow::Result<ExitStatus> {
+    pub(super) fn run(
+        &self,
+        work_dir: io::Result<PathBuf>,
+        orphans: Option<&Orphans>,
+    ) -> anyhow::Result<ExitStatus> {
         // By its path, which may now lead into the mount.
         if let Err(error) = work_dir.and_then(std::env::set_current_dir) {
             notice(format!(
@@ -106,7 +111,11 @@ impl<'a> UserCommand<'a> {
                 {
                     terminal::stop_with(Pid::from_raw(child.id().cast_signed()));
                 }
-                libc::SIGCHLD => {}
+                libc::SIGCHLD => {
+                    if let Some(orphans) = orphans {
+                        orphans.collect(&[child.id(), witness.id()]);
+                    }
+                }
                 number => pass_on(number, &child, &mut witness),
             }
         }

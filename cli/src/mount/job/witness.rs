@@ -42,6 +42,11 @@ impl Witness {
         )
     }
 
+    /// Returns its process ID, or 0 if there is no witness.
+    pub(super) fn id(&self) -> u32 {
+        self.0.as_ref().map_or(0, Child::id)
+    }
+
     /// Reports whether the witness has got `signal` since the last question about it.
     pub(super) fn has_got(&mut self, signal: i32) -> bool {
         if signal == libc::SIGCONT {

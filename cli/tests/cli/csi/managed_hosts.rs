@@ -153,12 +153,14 @@ fn a_user_other_than_root_copies_files_with_their_attributes() {
     ));
     assert!(succeeds(
         1000,
-        "chmod 600 $m/e/b; touch -d 2020-01-01 $m/e; mv $m/e/b $m/c; chmod 600 $m/c"
+        "chmod 644 $m/e/b; touch -d 2020-01-01 $m/e; mv $m/e/b $m/c; chmod 644 $m/c"
     ));
+    assert!(succeeds(1000, "cp -p $m/a $m/d/b"));
+    assert!(!succeeds(1000, "chmod 600 $m/c"));
     assert_eq!(fs::metadata(pod.join("a")).unwrap().uid(), 0);
     assert!(succeeds(
         1001,
-        "echo new >$m/a; chmod 600 $m/a; echo more >>$m/c"
+        "echo new >$m/a; chmod 644 $m/a; echo more >>$m/c"
     ));
     assert_eq!(read(pod.join("c")), "from the storemore\n");
 
@@ -171,7 +173,7 @@ fn a_user_other_than_root_copies_files_with_their_attributes() {
             }
         });
         let has_replaced =
-            (1002..1012).all(|user| succeeds(user, "echo new >$m/a; chmod 600 $m/a"));
+            (1002..1012).all(|user| succeeds(user, "echo new >$m/a; chmod 644 $m/a"));
         is_done.store(true, Ordering::Relaxed);
         has_replaced
     });

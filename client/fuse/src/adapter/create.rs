@@ -30,6 +30,7 @@ pub(super) fn create(
     let timer = mount.metrics.start(FuseOp::Open);
     let (task, attempt) = (Arc::clone(mount), Attempt::opening(mount));
     let (pid, flags) = (caller::current(), how.0);
+    let mode = attributes.mode;
     let request = async move {
         let created = match dir {
             Stored::Object(dir) => {
@@ -43,6 +44,7 @@ pub(super) fn create(
         match created {
             Ok((entry, valid, mut opened)) => {
                 open::note_opener(&task, &mut opened, (flags, pid));
+                opened.writer_processes.created_mode = mode;
                 timer.finish(FuseOutcome::Miss);
                 let is_direct = open::choose_for_draft(&task, &opened, flags, None);
                 let fh = takeover::add_file(&task, opened, attempt.0, None);

@@ -15,6 +15,7 @@
 //! | `opendir` | `opendir` |
 //! | `read_unopened` | reads of files that the kernel opened by itself |
 //! | `same_file` | keeps the inode of a file that other hosts write, and frees the name of one that they unlink |
+//! | `unstored` | `chmod` and `utimens` in a store that keeps no attributes |
 //! | `version_switch` | lets open files follow what other clients append |
 //! | `xattr` | the sources of extended attributes |
 
@@ -30,6 +31,7 @@ mod open_readers;
 mod opendir;
 pub(super) mod read_unopened;
 mod same_file;
+mod unstored;
 mod version_switch;
 pub(super) mod xattr;
 
@@ -41,6 +43,7 @@ pub(super) use names::{make, remove, rename};
 pub(super) use open::{create, open_for_reading, open_for_writing};
 pub(super) use opendir::opendir;
 pub(super) use same_file::{attach_after_upload, successor};
+pub(super) use unstored::check_put_off_mode;
 pub(super) use version_switch::before_change::{lacks_appends, take_appends};
 pub(crate) use version_switch::resume_switch;
 pub(super) use version_switch::{check_compared, read_continued};

@@ -23,6 +23,8 @@ pub(super) struct SetattrRequest {
     pub(super) size: Option<u64>,
     /// True if the file loses its set-user-ID and set-group-ID bits.
     pub(super) clears_setid_bits: bool,
+    /// True if the caller has asked for the present time, and named none.
+    pub(super) is_touch: bool,
     /// Mode, owner and times to set.
     pub(super) attributes: AttributeChange,
 }

@@ -79,6 +79,11 @@ impl CallingUser {
         }
     }
 
+    /// Returns the thread that has sent the request.
+    pub(crate) const fn tid(self) -> u32 {
+        self.tid
+    }
+
     /// Returns the user's ID. The kernel reports none to a mount that can be ID-mapped; it is then known
     /// only for a thread that can be seen and has the IDs of this process's user namespace.
     pub(crate) fn uid(self) -> Option<u32> {

@@ -24,6 +24,10 @@ pub(crate) struct WriterProcesses {
     opener: u32,
     /// True if the handle was written, also by the kernel for a mapping.
     has_written: AtomicBool,
+    /// The mode that the opener has asked for, if it has made the file.
+    pub(crate) created_mode: Option<u32>,
+    /// True while the last `chmod` of a writer is one that the store cannot follow.
+    is_refusal_due: AtomicBool,
     /// The thread that wrote last.
     last_writer: AtomicU32,
     /// Threads that wrote, each with its process. A list, because few threads write to one file.
@@ -50,8 +54,8 @@ impl WriterProcesses {
         Self {
             opener: processes.first().copied().unwrap_or(0),
             has_written: AtomicBool::new(true),
-            last_writer: AtomicU32::new(0),
             writers: Mutex::new(writers.collect()),
+            ..Self::default()
         }
     }
 
@@ -98,6 +102,16 @@ impl WriterProcesses {
     /// Reports whether anything was written through the handle.
     pub(crate) fn has_written(&self) -> bool {
         self.has_written.load(Ordering::Relaxed)
+    }
+
+    /// Records whether the next `close` has to fail for a `chmod`.
+    pub(crate) fn put_off_refusal(&self, is_due: bool) {
+        self.is_refusal_due.store(is_due, Ordering::Relaxed);
+    }
+
+    /// Reports once that a `close` has to fail for a `chmod`.
+    pub(crate) fn take_refusal(&self) -> bool {
+        self.is_refusal_due.swap(false, Ordering::Relaxed)
     }
 
     /// Returns the circumstances in which a process of this handle was killed, whose file has `size`

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use crate::mount::support::{Rig, local};
+use crate::mount::support::{Rig, errno, local};
 
 fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap()
@@ -118,4 +118,25 @@ fn a_further_name_shows_what_is_being_written() {
     open.write_all(b"N").unwrap();
     drop(open);
     assert_eq!(text(rig.path("second")), "N".repeat(8193));
+}
+
+#[test]
+fn a_file_with_links_that_the_mount_has_not_made_is_not_written() {
+    let (store, uri) = local();
+    let stored = |name: &str| store.path().join(name);
+    fs::write(stored("f"), "old").unwrap();
+    fs::hard_link(stored("f"), stored("g")).unwrap();
+    let Some(rig) = Rig::writable(&uri) else {
+        return;
+    };
+    assert_eq!(errno(fs::write(rig.path("f"), "new")), libc::EPERM);
+    let cut = nix::unistd::truncate(&rig.path("f"), 1);
+    assert_eq!(cut, Err(nix::errno::Errno::EPERM));
+    fs::hard_link(rig.path("f"), rig.path("h")).unwrap();
+    assert_eq!(errno(fs::write(rig.path("h"), "new")), libc::EPERM);
+    assert_eq!([text(stored("f")), text(stored("g"))], ["old", "old"]);
+
+    fs::remove_file(rig.path("g")).unwrap();
+    fs::write(rig.path("f"), "new").unwrap();
+    assert_eq!(text(stored("h")), "new");
 }

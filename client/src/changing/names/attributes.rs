@@ -1,10 +1,11 @@
 //! Modes, owners, times and extended attributes.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use millpond_proto::wire::manage::{Rename, RenamedFile};
-use millpond_proto::{FileVersion, PathChange};
-use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
+use millpond_proto::{FileVersion, PathChange, Refusal};
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo};
 use millpond_ufs::{AttributeChange, Attributes, EntryKind, Metadata, UfsError};
 
 use crate::attr::Attr;
@@ -46,6 +47,32 @@ impl ChangeService {
         // A later flush would set the time again.
         self.flush_inode_at(path).await?;
         self.set_stored(&target, change).await
+    }
+
+    /// Gives `path` the present time, and returns its new attributes. In a store that keeps no
+    /// attributes, a file is copied onto itself.
+    pub(crate) async fn touch(self: &Arc<Self>, path: &str) -> Result<Attr, ClientError> {
+        let (path, action) = (namespace::normalize(path)?, "set the time of");
+        let target = self.cluster.writable_target(action, path).await?;
+        if target.abilities.attributes {
+            let change = AttributeChange {
+                mtime: Some(SystemTime::now()),
+                ..AttributeChange::default()
+            };
+            return self.set_attributes(path, &change).await;
+        }
+        if let Some(draft) = self.drafts.changed(path) {
+            draft.touch();
+            return Ok(draft.attr());
+        }
+        if self.stat(path).await?.is_dir() {
+            return Err(target.refusal(action, Refusal::NotPermitted));
+        }
+        let call = async {
+            let answer = target.ufs.object_call(&target.below, &ObjectCall::Touch);
+            Ok(ObjectInfo::try_from(answer.await?)?.metadata)
+        };
+        self.store_attributes(&target, call).await
     }
 
     /// Checks that `path` may be changed, as far as the mounts and their options tell.
@@ -131,8 +158,6 @@ impl ChangeService {
     ) -> Result<Attr, ClientError> {
         // An object store tells itself which version it has copied.
         let draft = (self.drafts.get(&target.path)).filter(|_| target.is_file_system());
-        let changes = [change_of(&target.path)];
-        let begun = self.metadata.coherence.seq();
         let seen = self.metadata.seen(&target.path);
         let call = async {
             let before = match draft {
@@ -149,6 +174,17 @@ impl ChangeService {
             }
             Ok(after)
         };
+        self.store_attributes(target, call).await
+    }
+
+    /// Runs `call`, which changes the attributes of `target` in its store and returns the new ones.
+    async fn store_attributes(
+        self: &Arc<Self>,
+        target: &Target,
+        call: impl Future<Output = Result<Metadata, UfsError>>,
+    ) -> Result<Attr, ClientError> {
+        let changes = [change_of(&target.path)];
+        let begun = self.metadata.coherence.seq();
         let metadata = Box::pin(self.change_beside_content(
             "changing the attributes of",
             target,

@@ -27,6 +27,14 @@ pub(super) fn claim_path(path: &str) -> String {
     format!("{dir}.millpond-rename-{hash}")
 }
 
+/// The directories whose claim is taken from a dead client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Takeover {
+    /// Those without a copy. The next mount of that client needs the claim to finish the others.
+    IfEmpty,
+    Always,
+}
+
 /// One rename's claim on its new name.
 pub(super) struct NameClaim<'a> {
     target: &'a Target,
@@ -50,11 +58,12 @@ impl<'a> NameClaim<'a> {
     /// Returns `false` if the store allows no such file.
     ///
     /// # Errors
-    /// Refused as `NotEmpty` if the other one takes until `deadline`, or has died after its first copy.
+    /// Refused as `NotEmpty` if the other one takes until `deadline`, or `takeover` forbids it.
     pub(super) async fn take(
         &self,
         lifetime: Duration,
         deadline: Instant,
+        takeover: Takeover,
     ) -> Result<bool, ClientError> {
         let mut retries = StoreRetries::until(deadline);
         let mut seen = None;
@@ -63,8 +72,9 @@ impl<'a> NameClaim<'a> {
             let condition = match seen.clone() {
                 None => Some(Condition::Absent),
                 Some(version) if seen_since.elapsed() >= lifetime => {
-                    // The next mount of the dead client needs the claim to finish what it has begun.
-                    check_replaceable(self.target).await?;
+                    if takeover == Takeover::IfEmpty {
+                        check_replaceable(self.target).await?;
+                    }
                     Some(Condition::Version(version))
                 }
                 Some(_) => None,

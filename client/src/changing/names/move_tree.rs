@@ -6,6 +6,7 @@
 //! new one is.
 //!
 //! - Of several renames to one name, the one with the [claim](super::claim) goes first.
+//! - The new directories have [marks](super::marks) until the last copy is made.
 //! - A failure before the first removal deletes the copies again, so that nothing has changed.
 //! - A failure after it leaves the rest of the old directory. No mount finishes a call that has returned.
 //! - Files that others add to the old directory meanwhile are moved too, if they are there when the copies are
@@ -16,9 +17,10 @@ use std::sync::Arc;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::path::join;
 use millpond_proto::wire::manage::{Rename, RenamedFile};
-use millpond_proto::{ErrorKind, FileVersion, MountId, Refusal};
+use millpond_proto::{ErrorKind, FileVersion, MountId, PathChange, Refusal};
 use millpond_ufs::move_file::{ignore_missing, may_have_happened, remove_surely};
-use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
+use millpond_ufs::name::is_rename_mark;
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders};
 use millpond_ufs::ufs::ignore_replaced;
 use millpond_ufs::{
     Attributes, Condition, EntryKind, Metadata, RenameMode, Ufs, UfsError, read_to_bytes,
@@ -26,16 +28,18 @@ use millpond_ufs::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::claim::NameClaim;
+use super::claim::{NameClaim, Takeover, claim_path};
 use super::journal::{JournaledRename, Stage};
+use super::marks::{Marks, has_members, is_marked};
 use super::progress::{Members, Obstacle, Step, last_file};
 use super::rename::renamed_file;
 use crate::changing::ChangeService;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
+use crate::metadata::change_of;
 
 /// Requests that one rename has in flight.
-const PARALLEL: usize = 32;
+pub(super) const PARALLEL: usize = 32;
 
 /// Most listings of the old directory. Each finds the files that were added since the last.
 const ROUNDS: usize = 4;
@@ -69,13 +73,20 @@ impl ChangeService {
                 limit,
             });
         };
+        if let Some(mark) = members.keys().find(|path| is_rename_mark(path)) {
+            let path = join(
+                &source.path,
+                mark.rsplit_once('/').map_or("", |(dir, _)| dir),
+            );
+            return Err(ClientError::UnfinishedRename { path });
+        }
         let id = rand::random();
         let claim = NameClaim::new(target, id);
         let mut note = self.journal.begin(source, target, id).await?;
         let lifetime = self.cluster.timeouts().pending();
         let began = Instant::now();
         let deadline = began + self.cluster.config.deadline.max(lifetime * 2);
-        let taken = Box::pin(claim.take(lifetime, deadline)).await;
+        let taken = Box::pin(claim.take(lifetime, deadline, Takeover::IfEmpty)).await;
         let has_claim = matches!(taken, Ok(true));
         let is_fresh = || began.elapsed() < lifetime / 2;
         // A client that has stood still may have been taken for dead.
@@ -126,6 +137,52 @@ impl ChangeService {
         moved
     }
 
+    /// Removes the directory `target` if this client has seen that its rename is unfinished, and
+    /// nobody goes on with that. The rename has removed no original then. Reports whether it did.
+    pub(super) async fn discard_unfinished(
+        self: &Arc<Self>,
+        target: &Target,
+    ) -> Result<bool, ClientError> {
+        let ufs = &*target.ufs;
+        if !self.metadata.suspects.contains(&target.path) || !is_marked(ufs, &target.below).await? {
+            return Ok(false);
+        }
+        // Only the top directory has a claim, which tells whether the rename is alive.
+        if let Some((parent, _)) = target.below.rsplit_once('/')
+            && is_marked(ufs, parent).await?
+        {
+            let path = target.path_of(parent);
+            return Err(ClientError::UnfinishedRename { path });
+        }
+        let claim = NameClaim::new(target, rand::random());
+        let lifetime = self.cluster.timeouts().pending();
+        let removing = async {
+            if !is_marked(ufs, &target.below).await? {
+                return Ok(false);
+            }
+            let moving = TreeMove::new(self, target, target);
+            let copies = moving.list_copies().await?.unwrap_or_default();
+            moving.remove_copies(&copies).await?;
+            moving.remove_new_dirs(&copies, true).await?;
+            Ok::<_, UfsError>(true)
+        };
+        let discarding = async {
+            let deadline = Instant::now() + self.cluster.config.deadline.max(lifetime * 2);
+            claim.take(lifetime, deadline, Takeover::Always).await?;
+            let removed = claim.keep_during(lifetime, Box::pin(removing)).await;
+            claim.release().await?;
+            Ok(removed?)
+        };
+        let tree = PathChange {
+            path: target.path.clone(),
+            recursive: true,
+        };
+        let changes = [tree, change_of(&claim_path(&target.path))];
+        let is_removed = self.make_long_change(&changes, discarding).await?;
+        self.metadata.suspects.remove(&target.path);
+        Ok(is_removed)
+    }
+
     /// Continues a rename whose turn may have ended, as the next mount would after a crash: what the
     /// old path has by now may be another run's.
     async fn resume_lapsed(
@@ -156,9 +213,10 @@ impl ChangeService {
 
 /// Fails unless there is an empty directory at `target`, or nothing. Returns `true` for nothing.
 pub(super) async fn check_replaceable(target: &Target) -> Result<bool, ClientError> {
-    match list_tree(&*target.ufs, &target.below, 0).await {
-        Ok(Some(_)) => Ok(false),
-        Ok(None) => Err(target.refusal("rename", Refusal::NotEmpty)),
+    match list_tree(&*target.ufs, &target.below, 1).await {
+        // A rename that has died before its first copy may have left its mark.
+        Ok(Some(members)) if members.keys().all(|path| is_rename_mark(path)) => Ok(false),
+        Ok(_) => Err(target.refusal("rename", Refusal::NotEmpty)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
         Err(error) => Err(error.into()),
     }
@@ -178,7 +236,8 @@ pub(super) async fn resume(
     let mut has_hidden = false;
     for _ in 0..ROUNDS {
         let Some(old) = moving.list_all(&source.below).await? else {
-            return Ok(None);
+            let lacks_files = note.progress().is_copying() && note.progress().knows_members();
+            return Ok(lacks_files.then_some(Obstacle::OldPathChanged));
         };
         if let Some(claim) = claim {
             if !claim.is_held().await? {
@@ -191,7 +250,7 @@ pub(super) async fn resume(
                 note.record(step).await?;
             }
         }
-        let new = moving.list_all(&target.below).await?;
+        let new = moving.list_copies().await?;
         let rest = match note.progress().rest(&old, new.as_ref()) {
             Ok(rest) => rest,
             Err(obstacle) => return Ok(Some(obstacle)),
@@ -202,6 +261,9 @@ pub(super) async fn resume(
         }
         // After the copies, both paths are examined again.
         if is_copied && rest.uncopied.is_empty() {
+            if note.progress().is_copying() {
+                moving.remove_marks(&old).await?;
+            }
             moving.remove_hidden(has_hidden).await?;
             if moving.remove_originals(&old, note).await? {
                 return Ok(None);
@@ -211,6 +273,7 @@ pub(super) async fn resume(
         if moving.keeps_attributes {
             moving.remove_empty_top().await?;
         }
+        moving.make_dirs(&old).await?;
         match moving.copy(&rest.uncopied, &mut Members::new(), note).await {
             // A copy that the dead client has asked for can still arrive.
             Err(error) if error.refusal() == Some(Refusal::Exists) => continue,
@@ -313,22 +376,27 @@ impl TreeMove {
             if replaced.is_some() {
                 self.remove_empty_top().await?;
             }
+            self.make_dirs(members).await?;
             self.copy(members, &mut copied, note).await?;
             Ok(self.copy_hidden().await?)
         };
         let outcome = copying.await;
         match (outcome, check_claim.await) {
             (Ok(has_hidden), Ok(())) => {
-                let finished = self.finish(copied, has_hidden, note).await;
+                let finished = self.finish(members.clone(), has_hidden, note).await;
                 finished.inspect_err(|_| self.warn_of_rest("the rest of the old directory"))
             }
             // The directory is another rename's now.
             (_, Err(lost)) if lost.refusal().is_some() => {
-                self.remove_copies(&copied, false).await;
+                if self.remove_copies(&copied).await.is_ok() {
+                    let _ = self.marks(members).remove_below().await;
+                    let _ = self.remove_dirs(&self.to, members).await;
+                }
                 Err(lost)
             }
             (Ok(_), Err(error)) | (Err(error), _) => {
-                if !self.undo(&copied, top_is_new, replaced).await {
+                let undone = self.undo(members, &copied, top_is_new, replaced).await;
+                if !matches!(undone, Ok(true)) {
                     self.warn_of_rest("copies at the new path");
                 }
                 Err(error)
@@ -351,6 +419,15 @@ impl TreeMove {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             listed => listed,
         }
+    }
+
+    /// Lists everything at the new path, without the marks.
+    async fn list_copies(&self) -> Result<Option<Members>, UfsError> {
+        let mut copies = self.list_all(&self.to).await?;
+        if let Some(copies) = &mut copies {
+            copies.retain(|path, _| !is_rename_mark(path));
+        }
+        Ok(copies)
     }
 
     /// Reports whether all `paths` have the same content in `new` as in `old`. Reads them in full,
@@ -403,9 +480,34 @@ impl TreeMove {
         Ok(true)
     }
 
-    /// Makes the new path what it was. Reports whether that has succeeded.
-    async fn undo(&self, copied: &Members, top_is_new: bool, replaced: Option<Attributes>) -> bool {
-        self.remove_copies(copied, top_is_new).await && self.restore_top(replaced).await.is_ok()
+    /// Makes the new path what it was before `members` were to move there, of which some were
+    /// `copied`. Reports whether that has succeeded.
+    async fn undo(
+        &self,
+        members: &Members,
+        copied: &Members,
+        top_is_new: bool,
+        replaced: Option<Attributes>,
+    ) -> Result<bool, UfsError> {
+        self.remove_copies(copied).await?;
+        // A copy without an answer may exist. The marks stay with it.
+        let rest = self.list_copies().await?.unwrap_or_default();
+        if (rest.iter()).any(|(path, it)| !it.is_directory() && members.contains_key(path)) {
+            return Ok(false);
+        }
+        self.remove_new_dirs(members, top_is_new).await?;
+        self.restore_top(replaced).await.map(|()| true)
+    }
+
+    fn marks(&self, members: &Members) -> Marks<'_> {
+        Marks::new(&*self.ufs, &self.to, members)
+    }
+
+    /// Shows the new directory as complete, since all `members` have copies.
+    async fn remove_marks(&self, members: &Members) -> Result<(), UfsError> {
+        let marks = self.marks(members);
+        marks.remove_below().await?;
+        marks.remove_top().await
     }
 
     /// Tells the nodes of the copies, so that blocks and readers find them when the originals go.
@@ -422,25 +524,30 @@ impl TreeMove {
         self.service.report_renames(self.mount, renames).await;
     }
 
-    /// Copies `members` to the new directory, and adds each copy that exists to `copied`, also if the call fails.
+    /// Makes the new directory and those among `members`, with their marks. May be repeated.
+    async fn make_dirs(&self, members: &Members) -> Result<(), UfsError> {
+        self.marks(members).put().await?;
+        self.put_marker("").await?;
+        // The paths are sorted, so parents come before their children.
+        for (path, _) in split(members).0 {
+            if !has_members(members, &path) {
+                self.make_dir(&path).await?;
+            } else if self.keeps_attributes {
+                self.put_marker(&path).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies the files among `members` to the new directory, and adds each copy that exists to
+    /// `copied`, also if the call fails.
     async fn copy(
         &self,
         members: &Members,
         copied: &mut Members,
         note: &mut JournaledRename,
     ) -> Result<(), ClientError> {
-        self.make_dir("").await?;
-        let (dirs, files) = split(members);
-        // The paths are sorted, so parents come before their children.
-        for (path, metadata) in dirs {
-            let below = format!("{path}/");
-            let next = members.range(below.clone()..).next();
-            let is_empty = next.is_none_or(|(next, _)| !next.starts_with(&below));
-            if is_empty || self.keeps_attributes {
-                self.make_dir(&path).await?;
-            }
-            copied.insert(path, metadata);
-        }
+        let (_, files) = split(members);
         let mut copies = stream::iter(files)
             .map(|(path, metadata)| async move {
                 let result = self.copy_one(&path, &metadata).await;
@@ -476,11 +583,15 @@ impl TreeMove {
 
     /// Removes the keys that listings hide from the old directory, if it `has_hidden` ones.
     async fn remove_hidden(&self, has_hidden: bool) -> Result<(), UfsError> {
-        if has_hidden {
-            let call = ObjectCall::RemoveHidden;
-            self.ufs.object_call(&self.from, &call).await?;
+        match has_hidden {
+            true => self.remove_hidden_at(&self.from).await,
+            false => Ok(()),
         }
-        Ok(())
+    }
+
+    async fn remove_hidden_at(&self, dir: &str) -> Result<(), UfsError> {
+        let call = ObjectCall::RemoveHidden;
+        self.ufs.object_call(dir, &call).await.map(drop)
     }
 
     /// Copies the file or link `path`, and returns the version of the copy. If the outcome of an attempt is unknown, a
@@ -531,18 +642,32 @@ impl TreeMove {
         }
     }
 
-    /// Creates the new directory for `path`, with the attributes of the old one if the store keeps any.
+    /// Returns the attributes of the old directory for `path`, if the store keeps any.
+    async fn old_attributes(&self, path: &str) -> Result<Option<Attributes>, UfsError> {
+        if !self.keeps_attributes {
+            return Ok(None);
+        }
+        let (old, seen) = (join(&self.from, path), Metadata::directory());
+        self.ufs.attributes_seen(&old, &seen).await.map(Some)
+    }
+
+    /// Creates the new directory for `path`, with the attributes of the old one.
     async fn make_dir(&self, path: &str) -> Result<(), UfsError> {
-        let attributes = match self.keeps_attributes {
-            true => {
-                let old = join(&self.from, path);
-                self.ufs
-                    .attributes_seen(&old, &Metadata::directory())
-                    .await?
-            }
-            false => Attributes::default(),
-        };
+        let attributes = self.old_attributes(path).await?.unwrap_or_default();
         self.create_dir(&join(&self.to, path), &attributes).await
+    }
+
+    /// Gives the new directory for `path`, which exists by its mark, a marker with the attributes of
+    /// the old one.
+    async fn put_marker(&self, path: &str) -> Result<(), UfsError> {
+        let new = join(&self.to, path);
+        match self.old_attributes(path).await? {
+            Some(old) => (self.ufs.set_attributes(&new, &old.to_change()).await).map(drop),
+            None => {
+                let call = ObjectCall::PutMarker(ObjectHeaders::default());
+                self.ufs.object_call(&new, &call).await.map(drop)
+            }
+        }
     }
 
     /// Creates the directory `new` with `attributes`, unless it exists.
@@ -571,31 +696,32 @@ impl TreeMove {
         self.create_dir(&self.to, &attributes).await
     }
 
-    /// Removes the copies, and with `top_is_new` also the new directory. Returns whether everything is gone.
-    async fn remove_copies(&self, copied: &Members, top_is_new: bool) -> bool {
+    /// Removes the copies of the files among `copied`.
+    async fn remove_copies(&self, copied: &Members) -> Result<(), UfsError> {
+        stream::iter(split(copied).1)
+            .map(|(path, _)| async move {
+                let at = join(&self.to, &path);
+                remove_surely(|| self.ufs.remove_member(&at)).await
+            })
+            .buffer_unordered(PARALLEL)
+            .try_collect()
+            .await
+    }
+
+    /// Removes the marks, the new directories for those among `members`, and with `top_is_new` also
+    /// the top one. They have no copies any more.
+    async fn remove_new_dirs(&self, members: &Members, top_is_new: bool) -> Result<(), UfsError> {
         if top_is_new {
             // What remains of them makes the removal of its directory fail.
-            let _ = self
-                .ufs
-                .object_call(&self.to, &ObjectCall::RemoveHidden)
-                .await;
+            let _ = self.remove_hidden_at(&self.to).await;
         }
-        // The copies need not have the versions of their originals.
-        let mut copies = copied.clone();
-        copies.values_mut().for_each(|copy| copy.version = None);
-        let removal = async {
-            self.remove_all_but_last(&self.to, &copies).await?;
-            self.remove_last(&self.to, &copies).await
-        };
-        if removal.await.is_err() {
-            return false;
-        }
-        if !top_is_new {
-            return true;
-        }
-        match self.ufs.remove_dir(&self.to).await {
-            Ok(()) => true,
-            Err(error) => error.kind() == ErrorKind::NotFound,
+        let marks = self.marks(members);
+        marks.remove_below().await?;
+        self.remove_dirs(&self.to, members).await?;
+        marks.remove_top().await?;
+        match top_is_new {
+            true => ignore_missing(self.ufs.remove_dir(&self.to).await),
+            false => Ok(()),
         }
     }
 
@@ -607,6 +733,7 @@ impl TreeMove {
         has_hidden: bool,
         note: &mut JournaledRename,
     ) -> Result<(), ClientError> {
+        self.remove_marks(&copied).await?;
         self.remove_hidden(has_hidden).await?;
         for _ in 0..ROUNDS {
             let Some(now) = self.list_all(&self.from).await? else {
@@ -690,8 +817,7 @@ impl TreeMove {
             .await
     }
 
-    /// Removes the last file of `members` below `dir` in the same way, and then the directories, the
-    /// deepest first.
+    /// Removes the last file of `members` below `dir` in the same way, and then the directories.
     async fn remove_last(&self, dir: &str, members: &Members) -> Result<(), UfsError> {
         // This removal leaves a marker, so that neither the directory nor its parent disappears before its turn.
         if let Some(path) = last_file(members) {
@@ -702,6 +828,11 @@ impl TreeMove {
             };
             ignore_replaced(remove_surely(remove).await)?;
         }
+        self.remove_dirs(dir, members).await
+    }
+
+    /// Removes the directories among `members` below `dir`, the deepest first.
+    async fn remove_dirs(&self, dir: &str, members: &Members) -> Result<(), UfsError> {
         for (path, _) in members.iter().rev().filter(|(_, it)| it.is_directory()) {
             ignore_missing(self.ufs.remove_dir(&join(dir, path)).await)?;
         }

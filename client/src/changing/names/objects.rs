@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use millpond_proto::{ErrorKind, PathChange, change};
-use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
+use millpond_ufs::object_call::{KeyBatch, ObjectAnswer, ObjectCall};
 use millpond_ufs::uri::is_on_own_disks;
 
 use super::entry_changes;
@@ -46,6 +46,34 @@ impl ChangeService {
             _ => {}
         }
         Ok(answer)
+    }
+
+    /// Returns the paths of the objects with data below `dir` that no listing shows.
+    pub(crate) async fn hidden_objects(&self, dir: &str) -> Result<Vec<String>, ClientError> {
+        let dir = namespace::normalize(dir)?;
+        let view = Arc::clone(self.cluster.snapshot().view());
+        let mut tops = vec![dir];
+        let mounts = view.mounts.iter().map(|mount| mount.path.as_str());
+        tops.extend(mounts.filter(|path| change::is_below(path, dir)));
+        let mut paths = Vec::new();
+        for top in tops {
+            let Some(target) = self.cluster.find_target(top).await? else {
+                continue;
+            };
+            let call = ObjectCall::ListHidden;
+            let keys = match target.ufs.object_call(&target.below, &call).await {
+                // A policy may allow only listings of directories, which report their own refusals.
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Denied) =>
+                {
+                    continue;
+                }
+                answer => KeyBatch::try_from(answer?)?.keys,
+            };
+            let top = top.trim_end_matches('/');
+            paths.extend(keys.into_iter().map(|(key, _)| format!("{top}/{key}")));
+        }
+        Ok(paths)
     }
 
     /// Removes the file `path`, and leaves no marker for its directory.

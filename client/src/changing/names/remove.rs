@@ -52,7 +52,7 @@ impl ChangeService {
         Ok(())
     }
 
-    /// Removes the empty directory `path`.
+    /// Removes the empty directory `path`, or one whose rename was given up.
     pub(crate) async fn rmdir(self: &Arc<Self>, path: &str) -> Result<(), ClientError> {
         let path = namespace::normalize(path)?;
         let target = self.existing_target("remove", path).await?;
@@ -69,7 +69,9 @@ impl ChangeService {
                 false => call.await,
             }
         };
-        self.make_removal(&target, Removed::Directory, call).await?;
+        if !Box::pin(self.discard_unfinished(&target)).await? {
+            self.make_removal(&target, Removed::Directory, call).await?;
+        }
         self.metadata.marked.remove(path);
         self.keep_empty_parent(&target, ticket).await;
         Ok(())

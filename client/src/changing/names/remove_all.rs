@@ -55,6 +55,8 @@ impl ChangeService {
         if self.has_draft_below(path) {
             return Err(ClientError::refused("remove", path, Refusal::NotEmpty));
         }
+        // This stops the rename first, which would otherwise go on and remove its originals.
+        Box::pin(self.discard_unfinished(&target)).await?;
         let removal = TreeRemoval {
             ufs: &*target.ufs,
             removes_hidden: hidden == HiddenData::Remove && !target.abilities.atomic_rename,

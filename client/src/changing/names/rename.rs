@@ -469,7 +469,13 @@ fn conflict(is_dir: bool, there: &Metadata, mode: RenameMode) -> Option<Refusal>
 /// Reports whether a rename that has failed with `error` has left both names as they were.
 fn has_changed_nothing(error: &ClientError) -> bool {
     match error.refusal() {
-        _ if matches!(error, ClientError::TooManyToRename { .. }) => true,
+        _ if matches!(
+            error,
+            ClientError::TooManyToRename { .. } | ClientError::UnfinishedRename { .. }
+        ) =>
+        {
+            true
+        }
         Some(refusal) => matches!(
             refusal,
             Refusal::Exists | Refusal::IsADirectory | Refusal::NotADirectory | Refusal::NotEmpty

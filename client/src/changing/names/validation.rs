@@ -8,6 +8,7 @@ use millpond_ufs::{Attributes, Metadata};
 use super::entry_changes;
 use crate::attr::Attr;
 use crate::changing::ChangeService;
+use crate::cluster::namespace;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::metadata::cache::PathState;
@@ -41,7 +42,10 @@ impl ChangeService {
     pub(crate) async fn parent_of(self: &Arc<Self>, path: &str) -> Result<Arc<Attr>, ClientError> {
         let parent = change::parent(path).unwrap_or("/");
         match self.metadata.find(parent).await?.known {
-            PathState::Present(attr) if attr.is_dir() => Ok(attr),
+            PathState::Present(attr) if attr.is_dir() => {
+                self.metadata.check_renames_above(path).await?;
+                Ok(attr)
+            }
             PathState::Present(_) => Err(ClientError::NotADirectory {
                 path: parent.to_owned(),
             }),
@@ -79,6 +83,24 @@ impl ChangeService {
             true => Err(ClientError::refused(action, path, Refusal::InUse)),
             false => Ok(target),
         }
+    }
+
+    /// Refuses new content for `path` if that is one of several names of a file in a local directory.
+    /// The content would go into a new file, which the other names do not get. A gateway's PUT means that.
+    pub(crate) async fn check_one_name(&self, path: &str) -> Result<(), ClientError> {
+        if let Some(target) = self
+            .cluster
+            .find_target(namespace::normalize(path)?)
+            .await?
+            && !self.cluster.serves_objects()
+            && target.ufs.inodes().is_none()
+            && target.abilities.hard_links
+            && let Ok(Some(found)) = Box::pin(target.stat(None)).await
+            && target.attr(found).has_other_names()
+        {
+            return Err(ClientError::WouldSplitLinks { path: target.path });
+        }
+        Ok(())
     }
 
     /// Makes all caches forget `target`, unless they show what the store was `found` to have there.

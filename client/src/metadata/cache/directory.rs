@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use millpond_proto::MetadataTrust;
+use millpond_ufs::name::UNFINISHED_RENAME;
 
 use super::weight_of_texts;
 use crate::attr::DirEntry;
@@ -19,6 +20,7 @@ pub struct Directory {
     by_name: Box<[usize]>,
     asked_at: Instant,
     trust: MetadataTrust,
+    has_mark_or_flag: bool,
 }
 
 impl Directory {
@@ -26,7 +28,9 @@ impl Directory {
     pub(super) fn new(entries: Vec<DirEntry>, asked_at: Instant, trust: MetadataTrust) -> Self {
         let mut by_name: Box<[usize]> = (0..entries.len()).collect();
         by_name.sort_unstable_by_key(|place| &entries[*place].name);
+        let is_of_rename = |it: &DirEntry| it.attr.is_flagged() || &*it.name == UNFINISHED_RENAME;
         Self {
+            has_mark_or_flag: entries.iter().any(is_of_rename),
             entries: entries.into(),
             by_name,
             asked_at,
@@ -37,6 +41,11 @@ impl Directory {
     /// Returns the entries in the order of the listing.
     pub fn entries(&self) -> &[DirEntry] {
         &self.entries
+    }
+
+    /// Reports whether any entry tells of an unfinished rename.
+    pub(crate) const fn has_mark_or_flag(&self) -> bool {
+        self.has_mark_or_flag
     }
 
     /// Returns the entry called `name`.

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use futures::StreamExt as _;
 use futures::stream;
 use millpond_proto::{FileVersion, MountId};
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, answer_for_plain_files};
 use millpond_ufs::ufs::{ByteStream, EntryStream};
 use millpond_ufs::{Abilities, Condition, Metadata, Ufs, UfsContext, UfsError, UfsOp};
 
@@ -123,6 +124,23 @@ impl Ufs for Cut {
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
         self.pass(self.inner.copy(from, to, condition)).await
+    }
+
+    async fn set_attributes(
+        &self,
+        path: &str,
+        change: &AttributeChange,
+    ) -> Result<Metadata, UfsError> {
+        self.pass(self.inner.set_attributes(path, change)).await
+    }
+
+    async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
+        match call {
+            ObjectCall::PutMarker(_) | ObjectCall::PutFlag | ObjectCall::RemoveFlag => {
+                self.pass(self.inner.object_call(path, call)).await
+            }
+            _ => answer_for_plain_files(self, path, call).await,
+        }
     }
 
     async fn remove(&self, path: &str) -> Result<(), UfsError> {
@@ -374,6 +392,104 @@ async fn interrupt_rename(options: BTreeMap<String, String>, before: Tree, after
         }
     }
     assert_eq!(succeeded, [true, true], "no rename was complete");
+}
+
+/// Returns the names in `dir`, or `None` if its rename is refused as unfinished. A missing one has none.
+async fn names_unless_unfinished(fs: &FileSystem, dir: &str) -> Option<Vec<String>> {
+    match fs.list(dir).try_concat().await {
+        Ok(entries) => Some(entries.iter().map(|it| it.name.to_string()).collect()),
+        Err(ClientError::NotFound { .. }) => Some(Vec::new()),
+        Err(ClientError::UnfinishedRename { .. }) => None,
+        Err(error) => panic!("{dir}: {error}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nobody_sees_a_part_of_a_directory_whose_rename_has_stopped_at_any_request() {
+    const FILES: [&str; 4] = ["a", "b", "s/c", "s/d"];
+    let mut refusals = 0;
+    for cut in 1.. {
+        let (store, uri) = fresh_store();
+        for file in FILES {
+            store.put(&format!("old/{file}"), "x");
+        }
+        let notes = tempfile::tempdir().unwrap();
+        let (is_renamed, _) = rename_until((&uri, &BTreeMap::new()), notes.path(), cut, true).await;
+        let new_reader = || {
+            let config = ClientConfig {
+                deadline: Duration::from_millis(400),
+                ..small()
+            };
+            standalone(&uri, config)
+        };
+        let list = async |(dir, all): (&str, &[&str])| {
+            let names = names_unless_unfinished(&new_reader().await, dir).await;
+            let is_gone = store
+                .keys()
+                .iter()
+                .all(|key| !key.starts_with(&dir[1..]) || key.starts_with("new!"));
+            assert!(
+                names.as_ref().is_none_or(|it| it == all || is_gone),
+                "cut at {cut}: {names:?}"
+            );
+            names.is_none()
+        };
+        // The kernel finds the directory before its files: by a look-up, or in a listing.
+        let look_up = async |lists_parent: bool| {
+            let reader = new_reader().await;
+            match lists_parent {
+                true => drop(listed_names(&reader, "/").await),
+                false => drop(reader.look_up("/new").await.unwrap()),
+            }
+            let mut found = 0;
+            for file in FILES {
+                let answer = reader.look_up(&format!("/new/{file}")).await;
+                found += usize::from(answer.is_ok_and(|it| it.attr.is_some()));
+            }
+            assert!([0, FILES.len()].contains(&found), "cut at {cut}: {found}");
+        };
+        let (is_refused, ..) = tokio::join!(
+            list(("/new", &["a", "b", "s"])),
+            list(("/new/s", &["c", "d"])),
+            look_up(false),
+            look_up(true),
+        );
+        if is_refused {
+            refusals += 1;
+            assert!(
+                FILES
+                    .iter()
+                    .all(|it| store.get(&format!("old/{it}")).is_some())
+            );
+        }
+        if is_renamed {
+            assert!(store.keys().iter().all(|key| !key.contains('!')));
+            break;
+        }
+    }
+    assert!(refusals > FILES.len(), "{refusals}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_waits_for_a_rename_that_goes_on() {
+    let server = millpond_s3_fixture::S3Fixture::start().await;
+    server.create_bucket("bucket");
+    let mark = "new/!millpond-unfinished-rename";
+    server.put("bucket", mark, "");
+    server.put("bucket", "new/a", "x");
+    let config = ClientConfig {
+        metadata_mode: MetadataMode::Immutable,
+        ..small()
+    };
+    let fs = standalone_with("s3://bucket", server.options(), config).await;
+    server.reset_counters();
+    let finish = async {
+        wait_for("the reader", || server.counters().requests > 2).await;
+        server.put("bucket", "new/b", "x");
+        server.delete("bucket", mark);
+    };
+    let (names, ()) = tokio::join!(listed_names(&fs, "/new"), finish);
+    assert_eq!(names, ["a", "b"]);
 }
 
 #[tokio::test]

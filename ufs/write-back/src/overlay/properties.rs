@@ -289,7 +289,7 @@ impl WriteBackUfs {
                     .await?;
                 return self.note_unknown(&[path]).await.map(|()| answer);
             }
-            ObjectCall::PutMarker(_) | ObjectCall::RemoveMarker => {
+            ObjectCall::PutMarker(_) | ObjectCall::RemoveMarker | ObjectCall::Touch => {
                 return self
                     .write_through(&[path], self.store.object_call(path, call))
                     .await;

@@ -9,6 +9,7 @@ use millpond_proto::ErrorKind;
 use tracing::Instrument;
 
 use super::lookup::look_up_path;
+use super::unstored::{self, Effect};
 use super::{hard_links, open, open_readers, same_file, take_appends, version_switch};
 use crate::adapter::getattr::{STORE_WAIT, open_attributes, send};
 use crate::adapter::resolve::ObjectIno;
@@ -206,6 +207,10 @@ pub(in crate::adapter) async fn set_attributes(
             .creators
             .note(ino.0, &draft.attr(), || user.uid());
     }
+    let effect = unstored::decide(mount, ino.0, draft.as_deref(), &wanted, user.tid()).await?;
+    if let (Effect::Touch, Some(draft)) = (effect, draft.as_ref().filter(|it| it.is_changed())) {
+        draft.touch();
+    }
     if wanted.clears_setid_bits && wanted.attributes.mode.is_none() {
         let mode = match &draft {
             Some(draft) => draft.mode(),
@@ -230,15 +235,22 @@ pub(in crate::adapter) async fn set_attributes(
             // The path has another file, which the kernel finds when it repeats the call.
             return Err(Errno::ESTALE);
         }
-        let attr = match mount.fs.set_attributes(&path, change).await {
+        let changing = match effect {
+            Effect::Touch => mount.fs.touch(&path),
+            Effect::Stored | Effect::DirectoryTime(_) => mount.fs.set_attributes(&path, change),
+        };
+        let attr = match changing.await {
             // Another host has just taken the name away.
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return in_draft().await.ok_or_else(|| gone(mount, ino.0));
             }
             set => set.map_err(failed)?,
         };
-        if attr.is_dir() && wanted.attributes.mtime.is_some() {
-            mount.attr_defaults.directory_times.note_set_time(ino.0);
+        let times = &mount.attr_defaults.directory_times;
+        if let Effect::DirectoryTime(time) = effect {
+            times.note_unstored_time(ino.0, time);
+        } else if attr.is_dir() && wanted.attributes.mtime.is_some() {
+            times.note_set_time(ino.0);
         }
         let fresh = mount.attr_defaults.file_attr(ino.0, &attr);
         mount.inodes.lock().update_open_attr(ino.0, &fresh);
@@ -318,6 +330,7 @@ async fn truncate(
         Some(writer) => writer,
         None => open::open_writer(mount, ino).await?,
     };
+    hard_links::check_names(mount, ino.0, writer.draft()).await?;
     mount.inodes.lock().join_draft(ino.0, writer.draft());
     let draft = Arc::clone(writer.draft());
     if size > 0 {
@@ -327,7 +340,7 @@ async fn truncate(
     writer.truncate(size).await.map_err(failed)?;
     if !writer.is_shared() {
         writer.close().await.map_err(failed)?;
-        hard_links::link_after_upload(mount, object, &draft).await;
+        (hard_links::link_after_upload(mount, object, &draft).await).map_err(failed)?;
     }
     Ok(draft)
 }

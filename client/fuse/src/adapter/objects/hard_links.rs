@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use fuser::Errno;
 use millpond_client::{ClientError, Draft, LookupAnswer};
 use tokio::sync::RwLockReadGuard;
 
 use super::open_readers;
 use crate::adapter::resolve::ObjectIno;
 use crate::adapter::target_entry::TargetEntry;
-use crate::mount_state::MountState;
+use crate::mount_state::{MountState, log_failure};
 
 /// Answers the look-up of `path`, a further name of `ino`, from the first name. Returns `None` if
 /// it is the first name, or if the two hold different files by now: it then leaves `ino`.
@@ -48,28 +49,52 @@ pub(super) async fn look_up_link(
     }
 }
 
+/// Refuses to write `draft`, the file of `ino`, if it has hard links that this mount does not know.
+/// These would keep the old content.
+pub(super) async fn check_names(mount: &MountState, ino: u64, draft: &Draft) -> Result<(), Errno> {
+    let has_unknown = || {
+        let known = mount.inodes.lock().hard_link_paths(ino).len();
+        draft.has_unknown_links(known.max(1))
+    };
+    if !has_unknown() {
+        return Ok(());
+    }
+    // The difference may come from a call of this mount that is under way.
+    let _turn = mount.names_turn.write().await;
+    let Some(path) = draft.path().filter(|_| has_unknown()) else {
+        return Ok(());
+    };
+    let error = ClientError::WouldSplitLinks { path };
+    tracing::warn!("{error}");
+    Err(log_failure("open", &error))
+}
+
 /// Makes the other names of `object` hard links to its new content again, if `draft` was uploaded.
 pub(in crate::adapter) async fn link_after_upload(
     mount: &MountState,
     object: ObjectIno,
     draft: &Draft,
-) {
-    if draft.has_outdated_links() {
-        let _turn = mount.names_turn.write().await;
-        renew_links(mount, object.get(), draft).await;
+) -> Result<(), ClientError> {
+    if !draft.has_outdated_links() {
+        return Ok(());
     }
+    let _turn = mount.names_turn.write().await;
+    renew_links(mount, object.get(), draft).await
 }
 
 /// Links the further names of `ino` to the file of `draft`, and takes those from `ino` that hold
 /// another file. The caller holds [`MountState::names_turn`] alone.
-async fn renew_links(mount: &MountState, ino: u64, draft: &Draft) {
+async fn renew_links(mount: &MountState, ino: u64, draft: &Draft) -> Result<(), ClientError> {
     let names = mount.inodes.lock().hard_link_paths(ino);
-    let lost = draft.renew_links(names.into_iter().skip(1).collect()).await;
+    let mut lost = Vec::new();
+    let others = names.into_iter().skip(1).collect();
+    let renewed = draft.renew_links(others, &mut lost).await;
     mount.fs.forget(&lost);
     let mut inodes = mount.inodes.lock();
     for path in lost {
         inodes.remove_link(ino, &path);
     }
+    renewed
 }
 
 /// Prepares the handles of a file for a call that removes or replaces its name `target`. They go on
@@ -87,7 +112,7 @@ pub(super) async fn prepare_loss(
             if names().first() == Some(&target.path) {
                 draft.flush().await?;
                 let _turn = mount.names_turn.write().await;
-                renew_links(mount, ino, &draft).await;
+                renew_links(mount, ino, &draft).await?;
                 if let Some(link) = names().get(1) {
                     draft.move_to_link(link).await?;
                     mount.inodes.lock().make_first_name(ino, link);

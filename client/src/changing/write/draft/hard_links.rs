@@ -2,10 +2,11 @@
 //!
 //! An upload replaces the file under one name, so that readers never see half of it. Its other names
 //! keep the old file until they are linked again. A name that holds any other file by then has been
-//! replaced by somebody else, and is left alone.
+//! replaced by somebody else, and is left alone. A file whose names are not all known cannot be
+//! opened for writing.
 
 use futures::future::BoxFuture;
-use millpond_proto::FileVersion;
+use millpond_proto::{ErrorKind, FileVersion};
 
 use crate::error::ClientError;
 
@@ -44,19 +45,36 @@ impl Draft {
             || base.is_some_and(|base| local_inode(&base.source().version) == Some(inode))
     }
 
-    /// Links those of the paths `others` to the uploaded file that hold a version which this draft
-    /// has replaced. Returns the paths that are no names of the file afterwards.
+    /// Reports whether the unchanged file has more names in a local directory than the `known` ones.
     #[doc(hidden)]
-    pub fn renew_links(&self, others: Vec<String>) -> BoxFuture<'_, Vec<String>> {
+    pub fn has_unknown_links(&self, known: usize) -> bool {
+        let attr = self.attr();
+        attr.version.as_ref().and_then(local_inode).is_some()
+            && attr.nlink.is_some_and(|names| names as usize > known)
+    }
+
+    /// Links those of the paths `others` to the uploaded file that hold a version which this draft
+    /// has replaced. Adds the paths to `lost` that are no names of the file afterwards.
+    ///
+    /// # Errors
+    /// The first error by which a name has kept the old content.
+    #[doc(hidden)]
+    pub fn renew_links<'a>(
+        &'a self,
+        others: Vec<String>,
+        lost: &'a mut Vec<String>,
+    ) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
             let replaced = self.state().replaced_inodes.clone();
-            let mut lost = Vec::new();
+            let mut outcome = Ok(());
             for other in others {
                 let Some(path) = self.path() else { break };
                 let linked = self.service.link_over(&path, &other, Some(&replaced)).await;
                 match linked {
                     Ok(true) => {}
                     Ok(false) => lost.push(other),
+                    // Somebody has removed one of the two names meanwhile.
+                    Err(error) if error.kind() == ErrorKind::NotFound => lost.push(other),
                     Err(error) => {
                         tracing::warn!(
                             path = other,
@@ -65,11 +83,12 @@ impl Draft {
                             "a hard link keeps the old content: it could not be linked to the uploaded file"
                         );
                         lost.push(other);
+                        outcome = outcome.and(Err(error));
                     }
                 }
             }
             (self.state().replaced_inodes).retain(|inode| !replaced.contains(inode));
-            lost
+            outcome
         })
     }
 
