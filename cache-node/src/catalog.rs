@@ -10,6 +10,7 @@ mod table;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -268,6 +269,10 @@ impl FileCatalog {
         max_bytes: u64,
         stop: &CancellationToken,
     ) -> io::Result<()> {
+        // It has the names of files, and releases up to 0.9.0 left its mode to the umask.
+        for name in [FILE, UNVERSIONED_FILE, EARLIER_FILE] {
+            let _ = millpond_disk::make_private(&dir.join(name));
+        }
         let add = |file, mut entry: CatalogEntry| {
             let mut table = self.table.write();
             // A reader may have come first. The saved rule counts, because the blocks have it.
@@ -323,7 +328,7 @@ impl FileCatalog {
         // Written to another file and renamed, so that a crash leaves either the old or the new content.
         let aside = dir.join("catalog.new");
         let write = || {
-            let mut out = io::BufWriter::new(File::create(&aside)?);
+            let mut out = io::BufWriter::new(millpond_disk::create_private(&aside)?);
             let mut encoded = Vec::new();
             for file in self.files() {
                 encoded.clear();
@@ -355,6 +360,7 @@ impl FileCatalog {
         let mut out = File::options()
             .append(true)
             .create(true)
+            .mode(0o600)
             .open(dir.join(FILE))?;
         let len = out.metadata()?.len();
         // A part of an entry would make all later ones unreadable.

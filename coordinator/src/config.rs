@@ -56,12 +56,6 @@ pub struct CoordinatorCommand {
     #[arg(long, value_name = "DURATION", env = "MILLPOND_FORGET_NODES_AFTER")]
     #[arg(value_parser = humantime::parse_duration)]
     pub(crate) forget_nodes_after: Option<Duration>,
-    /// Of this host's users, serve only your own and root without a token
-    ///
-    /// Use it on a host that you share with others. Without it, they can administer the cluster,
-    /// unless --listen names an address of the network. The --config file has no key for it.
-    #[arg(long, env = "MILLPOND_ONLY_OWN_USER")]
-    pub(crate) only_own_user: bool,
 }
 
 const MAX_PATIENCE: u8 = 8;
@@ -155,10 +149,16 @@ millpond_process::settings! {
     block_size: Option<Size> => Option<Size> = None,
     /// Let every process that can reach the port join the cluster without a token
     ///
-    /// Each such process gets a certificate. Without this flag, processes on other hosts need a
-    /// token or a certificate.
+    /// Each such process gets a certificate. Without this flag, processes of other hosts and
+    /// users need a token or a certificate.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     open_join: Option<bool> => bool = false,
+    /// Of this host's users, serve only your own and root without a token [default: true]
+    ///
+    /// With --only-own-user=false, every user of this host can administer the cluster and get the
+    /// keys of its stores.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    only_own_user: Option<bool> => bool = true,
     /// Interval of the nodes' heartbeats [default: 1s]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[serde(with = "humantime_serde")]
@@ -215,6 +215,8 @@ pub struct CoordinatorConfig {
     pub block_size: Option<BlockSize>,
     /// `true`: serve and certify every process that reaches the port.
     pub open_join: bool,
+    /// `false`: all users of this host need no token, and not only root and its own.
+    pub only_own_user: bool,
     /// Interval of the nodes' heartbeats.
     pub heartbeat_interval: Duration,
     /// Time without a heartbeat after which a node is declared dead.
@@ -313,6 +315,7 @@ impl CoordinatorSettings {
             admin,
             block_size: block_size.map_err(|e| ConfigError::invalid("block_size", e))?,
             open_join: self.open_join,
+            only_own_user: self.only_own_user,
             heartbeat_interval: self.heartbeat_interval,
             death_timeout: self.death_timeout,
             certificate_ttl: self.certificate_ttl,
@@ -412,7 +415,7 @@ mod tests {
         assert!(config.listen.ip().is_unspecified() && config.listen.port() == 7000);
         assert_eq!(config.admin.unwrap().to_string(), "127.0.0.1:7001");
         assert_eq!(config.block_size, None);
-        assert!(!config.open_join);
+        assert!(!config.open_join && config.only_own_user);
     }
 
     #[test]

@@ -34,7 +34,7 @@ use crate::config::{CoordinatorConfig, FirstStart};
 use crate::data_dir::{CoordinatorDataDir, DataDirError};
 use crate::engine::CommandRefused;
 use crate::engine::command::latest_format;
-use crate::group::{CoordinatorPeers, IncomingConnections, TrustedLocals, listen_on_loopback};
+use crate::group::{CoordinatorPeers, IncomingConnections, listen_on_loopback};
 use crate::liveness::NodeLiveness;
 use crate::measurements::Measurements;
 use crate::metrics::CoordinatorMetrics;
@@ -85,15 +85,6 @@ impl Coordinator {
         config: CoordinatorConfig,
         timeouts: Timeouts,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_with(config, timeouts, false)
-    }
-
-    /// Does the same as [`with_timeouts`](Self::with_timeouts), with the flag `--only-own-user`.
-    pub(crate) fn start_with(
-        config: CoordinatorConfig,
-        timeouts: Timeouts,
-        only_own_user: bool,
-    ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             // Before everything else, so that a second process with this directory changes nothing.
             let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
@@ -111,8 +102,6 @@ impl Coordinator {
             };
             let listener = listen_tcp(config.listen).map_err(failed)?;
             let addr = listener.local_addr().map_err(failed)?;
-            let locals = TrustedLocals::at(addr, only_own_user);
-            locals.warn_of_neighbours();
             if config.open_join && !addr.ip().is_loopback() {
                 tracing::warn!(
                     %addr,
@@ -167,10 +156,10 @@ impl Coordinator {
             // Messages of other coordinators are answered before there is a majority: otherwise there would never be
             // one.
             let stop = context.stop.clone();
-            let incoming = IncomingConnections::trusting(
+            let incoming = IncomingConnections::new(
                 listener,
                 loopback,
-                locals,
+                config.only_own_user,
                 &context.peers,
                 &tasks,
                 stop,
@@ -184,9 +173,7 @@ impl Coordinator {
                 Ok(cluster) => {
                     startup::warn_of_short_leases(&context);
                     tasks::start_cluster_tasks(&context, &tasks, config.death_timeout);
-                    if let Some(admin) = &admin {
-                        website.open(&context, locals, admin.addr().port());
-                    }
+                    website.open(&context, config.only_own_user);
                     readiness.set_ready();
                     tasks.spawn(tasks::report_fitness(
                         Arc::clone(&context),

@@ -20,6 +20,6 @@ mod peers;
 
 pub use admin::{GroupAdmin, GroupCallError};
 pub use listener::{Caller, IncomingConnections};
-pub(crate) use own_host::{TrustedLocals, listen_on_loopback};
+pub(crate) use own_host::{listen_on_loopback, needs_no_token};
 pub use peers::CoordinatorPeers;
 pub(crate) use peers::{ENTER_TIMEOUT, MAX_MESSAGE, call_within};

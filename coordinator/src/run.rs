@@ -24,7 +24,6 @@ pub fn run_with_args(args: CoordinatorArgs) -> BoxFuture<'static, anyhow::Result
         args,
         patience: None,
         forget_nodes_after: None,
-        only_own_user: false,
     })
 }
 
@@ -35,7 +34,7 @@ pub fn run_with_args(args: CoordinatorArgs) -> BoxFuture<'static, anyhow::Result
 pub fn run_command(command: CoordinatorCommand) -> BoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
         let (settings, later) = command.settings()?;
-        let (args, only_own_user) = (command.args, command.only_own_user);
+        let args = command.args;
         let config = settings.validate()?;
         if args.print_config {
             return print(&(to_toml(&later)? + &to_toml(&settings)?));
@@ -51,12 +50,12 @@ pub fn run_command(command: CoordinatorCommand) -> BoxFuture<'static, anyhow::Re
                 "coordinator {id} is the only member of its group: start it again, without --recover\n"
             ));
         }
-        if only_own_user && config.open_join {
+        if args.flags.only_own_user == Some(true) && config.open_join {
             let message = "--open-join serves everybody: leave it or --only-own-user out";
             return Err(UsageError::new(message).into());
         }
         let timeouts = Timeouts::with_patience(later.patience.unwrap_or(1));
-        let start = Coordinator::start_with(config, timeouts, only_own_user);
+        let start = Coordinator::with_timeouts(config, timeouts);
         serve(start, later.forget_nodes_after, shutdown::token()).await
     })
 }

@@ -31,7 +31,6 @@ use axum::routing::{get, post};
 
 use self::cluster::RingShares;
 use self::reply::ApiError;
-use crate::group::TrustedLocals;
 use crate::service::CoordinatorContext;
 
 /// Largest body of a request, in bytes.
@@ -49,19 +48,16 @@ pub(crate) struct Website {
 #[derive(Debug)]
 struct Opened {
     context: Weak<CoordinatorContext>,
-    /// The users who may look without a token.
-    locals: TrustedLocals,
-    /// The port of the admin endpoint.
-    port: u16,
+    /// False if all users of this host may look without a token.
+    only_own_user: bool,
 }
 
 impl Website {
     /// Lets the routes use the coordinator from now on.
-    pub(crate) fn open(&self, context: &Arc<CoordinatorContext>, locals: TrustedLocals, port: u16) {
+    pub(crate) fn open(&self, context: &Arc<CoordinatorContext>, only_own_user: bool) {
         self.opened.get_or_init(|| Opened {
             context: Arc::downgrade(context),
-            locals,
-            port,
+            only_own_user,
         });
     }
 

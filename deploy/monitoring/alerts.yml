@@ -101,7 +101,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot reach a store, and serves the last known versions of its files."
+          summary: "{{ $labels.instance }} cannot reach a store."
 
       - alert: MillpondNodeBypassed
         expr: millpond_client_bypassed_nodes > 0

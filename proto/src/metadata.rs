@@ -27,9 +27,6 @@ pub const TTL_OPTION: &str = "metadata_ttl";
 /// Mount option that sets how long expired attributes and listings serve while the store is down.
 pub const STALE_OPTION: &str = "stale_if_error";
 
-/// The value of [`STALE_OPTION`] for mounts that do not set it.
-pub const DEFAULT_STALE_IF_ERROR: Duration = Duration::from_secs(24 * 3600);
-
 /// The rule by which cached attributes, names and listings of a mount expire.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

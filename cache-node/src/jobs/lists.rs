@@ -29,9 +29,10 @@ pub struct ListStore {
 impl ListStore {
     /// Returns the store in the data directory `data_dir`.
     pub fn new(data_dir: &Path) -> Self {
-        Self {
-            dir: data_dir.join("job-lists"),
-        }
+        let dir = data_dir.join("job-lists");
+        // Releases up to 0.9.0 left its mode to the umask.
+        let _ = millpond_disk::make_private(&dir);
+        Self { dir }
     }
 
     /// Stores the piece of a list at `offset`. Returns true if the list is complete.
@@ -52,7 +53,7 @@ impl ListStore {
                 return present.set_modified(SystemTime::now()).map(|()| true);
             }
             let dir = whole.parent().unwrap_or(whole);
-            fs::create_dir_all(dir)?;
+            millpond_disk::make_private_dir(dir)?;
             check_room(dir)?;
             let part = whole.with_extension("part");
             let file = File::options()

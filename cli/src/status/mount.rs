@@ -145,12 +145,15 @@ fn lines(config: &Config) -> Vec<(&'static str, String)> {
 /// Describes a store that is down, and its effect on readers.
 fn describe_outage(outage: &StoreOutage) -> String {
     let time = |seconds| humantime::format_duration(Duration::from_secs(seconds));
-    format!(
-        "{}: unreachable for {}; cached files are served in their last known version, up to {} old (stale_if_error)",
-        outage.path,
-        time(outage.seconds),
-        time(outage.stale_if_error_seconds)
-    )
+    let effect = match outage.stale_if_error_seconds {
+        0 => "calls that need it fail".to_owned(),
+        seconds => format!(
+            "cached files are served in their last known version, up to {} old (stale_if_error)",
+            time(seconds)
+        ),
+    };
+    let length = time(outage.seconds);
+    format!("{}: unreachable for {length}; {effect}", outage.path)
 }
 
 /// Describes a written file that could not be uploaded.

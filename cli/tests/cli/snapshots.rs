@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use millpond_test_cluster::STOPS_WITHIN;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::support::lake::Lake;
+use super::support::lake::{Lake, NODES};
 use super::support::mount_fixture::{can_mount, wait_for};
 use super::support::process::isolated_millpond;
 
@@ -347,5 +348,44 @@ fn a_command_reads_a_snapshot_without_a_cluster_until_it_is_removed() {
     assert!(snapshot(&lake, "rm", &["v1"]).0);
     for command in [&list[..], &["fs", "ls", "/v1"]] {
         assert!(lake.refused(command).contains("has no snapshot v1"));
+    }
+}
+
+#[test]
+fn a_host_that_starts_during_an_outage_reads_cached_snapshots_and_data_sets() {
+    if !can_mount() {
+        return;
+    }
+    let mut lake = Lake::start(1, 2, &["cache_profile=dataset"]);
+    let files = add_snapshot(&lake, 20);
+    lake.run(&["load", "/data/train", "--wait"]);
+    // The snapshot shares these blocks, and is not loaded itself.
+    lake.mount_path("early", "/v1", isolated_millpond(), &[]);
+    assert!(lake.path("early/class-0/0").exists());
+    lake.store.faults().set_refuse_connections(true);
+    lake.mount_path("snapshot", "/v1", isolated_millpond(), &[]);
+    lake.mount_path("data-set", "/data/train", isolated_millpond(), &[]);
+    for host in ["early", "snapshot", "data-set"] {
+        let dir = lake.path(host);
+        for (path, content) in &files {
+            assert_eq!(fs::read_to_string(dir.join(path)).unwrap(), *content);
+        }
+        assert_eq!(fs::read_dir(dir.join("class-0")).unwrap().count(), 4);
+    }
+}
+
+#[test]
+fn a_pinned_snapshot_needs_no_store_after_its_nodes_have_restarted() {
+    let mut lake = Lake::start(1, 2, &[]);
+    let files = add_snapshot(&lake, 5);
+    lake.run(&["load", "/v1", "--pin", "--wait"]);
+    lake.store.faults().fail_all(500);
+    for name in &NODES[..2] {
+        let node = lake.process_mut(name);
+        node.stop_if_running(STOPS_WITHIN).unwrap();
+        lake.node(name, 0);
+    }
+    for (path, content) in &files {
+        assert_eq!(lake.read(&format!("/v1/{path}")), content.as_bytes());
     }
 }

@@ -41,7 +41,9 @@ async fn try_answer(served: &ServedFiles, request: &Parts) -> S3Result<HttpRespo
         );
         return Err(with_header(error, header::ALLOW, "GET, HEAD"));
     }
-    let scope = served.scope_by_token(&request.headers).await?;
+    let scope = served
+        .scope_by_token(&request.headers, &request.extensions)
+        .await?;
     let text = percent_decode_str(&request.uri.path()[PREFIX.len()..]).decode_utf8();
     let text = text.map_err(|_| invalid("The path is not UTF-8."))?;
     let path = scope.path(if text.is_empty() { "/" } else { &text }, PathUse::Read)?;

@@ -18,7 +18,7 @@ use s3s::dto::{ETag, ETagCondition, Range};
 use s3s::{S3Error, S3ErrorCode};
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Extensions, Request, Response, Status, Streaming};
 
 use crate::access::rights::PathUse;
 use crate::listing::{ListQuery, ListedItem};
@@ -72,16 +72,17 @@ pub(crate) async fn routes(served: Arc<ServedFiles>) -> Routes {
 struct ObjectService(Arc<ServedFiles>);
 
 impl ObjectService {
-    /// Returns the path `text`, if the call with `metadata` may make this use of it.
+    /// Returns the path `text`, if the call with `metadata` and `extensions` may make this use of it.
     async fn path(
         &self,
         metadata: &MetadataMap,
+        extensions: &Extensions,
         text: &str,
         wanted: PathUse,
     ) -> Result<String, Status> {
         let scope = self
             .0
-            .scope_by_token(metadata.as_ref())
+            .scope_by_token(metadata.as_ref(), extensions)
             .await
             .map_err(status)?;
         scope
@@ -105,7 +106,12 @@ impl ObjectService {
 impl Objects for ObjectService {
     async fn stat(&self, request: Request<pb::StatRequest>) -> Reply<Entry> {
         let path = self
-            .path(request.metadata(), &request.get_ref().path, PathUse::Read)
+            .path(
+                request.metadata(),
+                request.extensions(),
+                &request.get_ref().path,
+                PathUse::Read,
+            )
             .await?;
         if self.attr(&path).await?.is_dir() {
             return Ok(Response::new(entry(path, None)));
@@ -119,8 +125,10 @@ impl Objects for ObjectService {
     type GetStream = BoxStream<'static, Result<pb::GetResponse, Status>>;
 
     async fn get(&self, request: Request<pb::GetRequest>) -> Reply<Self::GetStream> {
-        let (metadata, _, get) = request.into_parts();
-        let path = self.path(&metadata, &get.path, PathUse::Read).await?;
+        let (metadata, extensions, get) = request.into_parts();
+        let path = self
+            .path(&metadata, &extensions, &get.path, PathUse::Read)
+            .await?;
         let mut read = ObjectRead::of(KeyPath::File(path.clone()));
         if !get.if_match.is_empty() {
             read.conditions.if_match = Some(ETagCondition::ETag(ETag::Strong(get.if_match)));
@@ -171,11 +179,13 @@ impl Objects for ObjectService {
     }
 
     async fn put(&self, request: Request<Streaming<pb::PutRequest>>) -> Reply<Entry> {
-        let (metadata, _, mut messages) = request.into_parts();
+        let (metadata, extensions, mut messages) = request.into_parts();
         let pb::PutRequest { target, data } = messages.message().await?.unwrap_or_default();
         let target =
             target.ok_or_else(|| Status::invalid_argument("the first message needs a target"))?;
-        let path = self.path(&metadata, &target.path, PathUse::Change).await?;
+        let path = self
+            .path(&metadata, &extensions, &target.path, PathUse::Change)
+            .await?;
         let _memory = self
             .0
             .memory
@@ -235,7 +245,12 @@ impl Objects for ObjectService {
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Reply<Self::ListStream> {
         let path = self
-            .path(request.metadata(), &request.get_ref().path, PathUse::List)
+            .path(
+                request.metadata(),
+                request.extensions(),
+                &request.get_ref().path,
+                PathUse::List,
+            )
             .await?;
         if !self.attr(&path).await?.is_dir() {
             return Err(client_status(ClientError::NotADirectory { path }));
@@ -267,11 +282,17 @@ impl Objects for ObjectService {
 
     async fn copy(&self, request: Request<pb::CopyRequest>) -> Reply<Entry> {
         let from = self
-            .path(request.metadata(), &request.get_ref().source, PathUse::Read)
+            .path(
+                request.metadata(),
+                request.extensions(),
+                &request.get_ref().source,
+                PathUse::Read,
+            )
             .await?;
         let to = self
             .path(
                 request.metadata(),
+                request.extensions(),
                 &request.get_ref().target,
                 PathUse::Change,
             )
@@ -298,7 +319,12 @@ impl Objects for ObjectService {
 
     async fn delete(&self, request: Request<pb::DeleteRequest>) -> Reply<pb::DeleteResponse> {
         let path = self
-            .path(request.metadata(), &request.get_ref().path, PathUse::Change)
+            .path(
+                request.metadata(),
+                request.extensions(),
+                &request.get_ref().path,
+                PathUse::Change,
+            )
             .await?;
         let fs = self.0.fs.clone();
         let removal = self.0.finish(async move {

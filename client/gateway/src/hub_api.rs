@@ -298,7 +298,7 @@ impl<'a> HubRequest<'a> {
     /// the sender has the rights to that mount, and false if the hub has to judge its token.
     fn find_mount(&self, revision: Option<&HubRevision>) -> S3Result<(Mount, bool)> {
         let (served, view) = (self.served, self.served.fs.view());
-        let scope = served.scope_of_key(self.key.as_deref(), &self.parts.headers);
+        let scope = served.scope_of_key(self.key.as_deref(), &self.parts.extensions);
         let below = revision.map(HubRevision::directory).unwrap_or_default();
         let dir = |mount: &Mount| join(mount.path.as_str(), &below);
         let is_hub = |mount: &&Mount| {

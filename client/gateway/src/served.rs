@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use hyper::HeaderMap;
+use hyper::http::Extensions;
 use millpond_client::FileSystem;
 use millpond_proto::change::is_below;
 use millpond_proto::path::join;
@@ -63,7 +64,7 @@ impl ServedFiles {
     pub(crate) fn scope<T>(&self, request: &S3Request<T>) -> RequestScope<'_> {
         let id = request.credentials.as_ref().map(|key| &*key.access_key);
         let login = request.extensions.get().map(|Login(id)| &**id);
-        self.scope_of_key(id.or(login), &request.headers)
+        self.scope_of_key(id.or(login), &request.extensions)
     }
 
     /// Fails with `NoSuchBucket` if `path` lies in a bucket that clients can create, and have not.
@@ -107,21 +108,29 @@ impl ServedFiles {
         Ok(Some(held))
     }
 
-    /// Returns the scope of a request with `headers` that has proved to hold the access key `id`, or has none.
-    pub(crate) fn scope_of_key(&self, id: Option<&str>, headers: &HeaderMap) -> RequestScope<'_> {
+    /// Returns the scope of a request with `extensions` that has proved to hold the access key `id`, or has none.
+    pub(crate) fn scope_of_key(
+        &self,
+        id: Option<&str>,
+        extensions: &Extensions,
+    ) -> RequestScope<'_> {
         RequestScope {
             served: self,
             rights: self
                 .admission
-                .rights(id, headers, |name| self.directory_of(name)),
+                .rights(id, extensions, |name| self.directory_of(name)),
             includes_public: true,
         }
     }
 
     /// Returns the scope of a request that shows its key in `headers`.
-    pub(crate) async fn scope_by_token(&self, headers: &HeaderMap) -> S3Result<RequestScope<'_>> {
+    pub(crate) async fn scope_by_token(
+        &self,
+        headers: &HeaderMap,
+        extensions: &Extensions,
+    ) -> S3Result<RequestScope<'_>> {
         let id = self.admission.key_in_token(headers).await?;
-        Ok(self.scope_of_key(id.as_deref(), headers))
+        Ok(self.scope_of_key(id.as_deref(), extensions))
     }
 
     /// Returns the directory of the bucket `name`.

@@ -64,7 +64,7 @@ pub struct GatewayOptions {
     /// The buckets.
     pub buckets: Buckets,
     /// The gateway's own keys, beside those of the cluster. If there are none of either, a gateway on the loopback
-    /// device serves all programs of its host.
+    /// device serves the programs of root and of its own user.
     pub keys: Option<AccessKeys>,
     /// The certificate of the server; `None` for plain HTTP.
     pub certificate: Option<CertificateFiles>,
@@ -222,9 +222,8 @@ impl GatewayServer {
         let admission = Admission {
             own: keys.clone(),
             cluster: Arc::clone(&cluster_keys),
-            is_loopback: addr.ip().is_loopback(),
         };
-        if !admission.is_loopback && !admission.has_keys() {
+        if !addr.ip().is_loopback() && !admission.has_keys() {
             tracing::warn!(
                 "requests need an access key, and there is none yet: name a file with --keys, or in a cluster run `millpond token create --role s3`"
             );
@@ -253,6 +252,7 @@ impl GatewayServer {
             router: Arc::new(
                 ApiRouter::new(Arc::new(served), web, registry, certificate.is_some()).await,
             ),
+            is_loopback: addr.ip().is_loopback(),
             certificate: certificate.clone(),
             connections: server.connections.clone(),
             stop: server.stop.clone(),

@@ -42,6 +42,12 @@ impl FileSystem {
         self.services.metadata.cached_object_info(path, attr)
     }
 
+    /// Reports whether cached files at `path` are to stay readable while their store is down: its
+    /// metadata does not expire, or its mount sets `stale_if_error`.
+    pub fn outlasts_outages(&self, path: &str) -> bool {
+        self.services.metadata.outlasts_outages(path)
+    }
+
     /// Prepares the first open of the object at `path` with one HEAD, in place of a LIST and a HEAD.
     /// This client then takes `path` for a file even if a directory has the same name.
     #[doc(hidden)]

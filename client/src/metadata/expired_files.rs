@@ -2,10 +2,9 @@
 //! that the store has given to another request.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use millpond_names::{NameState, is_same_state};
-use millpond_net::clock::Age as _;
 use millpond_proto::change::parent;
 use millpond_proto::store_kind::is_snapshot;
 use millpond_proto::{FileVersion, MetadataMode, StoreKind};
@@ -32,12 +31,6 @@ impl MetadataService {
             && StoreKind::of(store) != StoreKind::Hub
             && !is_snapshot(store);
         is_object.then_some(attr)
-    }
-
-    /// Returns the time since the store has last confirmed the state of the normalized `path`.
-    pub(crate) fn age_of_last_state(&self, path: &str) -> Option<Duration> {
-        let (_, at) = self.cache.last_known(path, &self.cluster.snapshot())?;
-        Some(at.age())
     }
 
     /// Returns the directory of the normalized `path`, if the last look-up of `path` has found

@@ -1,4 +1,5 @@
-//! Answers readers with the last known attributes and listings while their store is down.
+//! Answers readers with the last known attributes and listings while their store is down, if
+//! its mount sets `stale_if_error`.
 //!
 //! Caches keep expired answers until they need the room. Such an answer serves only if neither this
 //! client nor the nodes that own its directories have heard anything later of the path or of a
@@ -69,6 +70,14 @@ impl MetadataService {
         let Some((mount, grace)) = self.grace_of(path) else {
             return fresh.await;
         };
+        if grace.is_zero() {
+            // The outage is still reported, in the log, the status and the metrics.
+            return tokio::select! {
+                biased;
+                answer = &mut fresh => answer,
+                () = self.wait_for_outage(mount) => fresh.await,
+            };
+        }
         let deadline = tokio::time::Instant::now() + self.cluster.config.deadline;
         let ended = match self.down_since(mount) {
             Some(_) => None,
@@ -109,7 +118,7 @@ impl MetadataService {
 
     /// Refreshes `path` in the background if the owner of its directory knows another state than
     /// `found`, which the store has told this client directly. Otherwise that old
-    /// state could serve other clients during an outage.
+    /// state could serve other clients: in the mode `immutable`, or during an outage.
     pub(super) fn correct_owner(
         self: &Arc<Self>,
         snapshot: &Snapshot,
@@ -136,7 +145,7 @@ impl MetadataService {
                 below: below.to_owned(),
             };
             let peer = question.peers.into_iter().next()?;
-            (!snapshot.stale_if_error(mount.id).is_zero()).then_some((peer, LastKnown { at }))
+            Some((peer, LastKnown { at }))
         };
         let Some((peer, call)) = owner() else {
             return;
@@ -155,13 +164,21 @@ impl MetadataService {
         });
     }
 
-    /// Returns the mount of `path` and its `stale_if_error`; `None` if it allows no expired answers.
+    /// Returns the mount of `path` and its `stale_if_error`; `None` if it caches no answers.
     fn grace_of(&self, path: &str) -> Option<(MountId, Duration)> {
         let snapshot = self.cluster.snapshot();
         let mount = snapshot.view().mounts.resolve(path)?.0.id;
         let grace = snapshot.stale_if_error(mount);
         let mode = snapshot.trust(mount, self.cache.default_trust()).mode;
-        (mode != MetadataMode::Strict && !grace.is_zero()).then_some((mount, grace))
+        (mode != MetadataMode::Strict).then_some((mount, grace))
+    }
+
+    /// Reports whether the mount of `path` is to stay readable while its store is down.
+    pub(crate) fn outlasts_outages(&self, path: &str) -> bool {
+        self.trust_of(path).mode == MetadataMode::Immutable
+            || self
+                .grace_of(path)
+                .is_some_and(|(_, grace)| !grace.is_zero())
     }
 
     /// Returns the state of `path` if it has expired at most `grace` ago.

@@ -142,7 +142,7 @@ impl MetadataService {
             tracing::warn!(
                 store,
                 stale_if_error = ?snapshot.stale_if_error(mount),
-                "the store cannot be reached: cached files are served in their last known version"
+                "the store cannot be reached: calls that need it fail, unless stale_if_error allows an expired answer"
             );
             self.cluster.metrics.unreachable_stores.inc();
             verdict.send_replace(Some(since));

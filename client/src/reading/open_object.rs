@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use millpond_names::is_same_state;
 use millpond_net::clock;
@@ -13,9 +12,6 @@ use super::file::FileHandle;
 use super::read_as_look_up::Asker;
 use crate::attr::Attr;
 use crate::error::ClientError;
-
-/// Time after a look-up for which a range that names the version needs no other.
-const NAMED_VERSION_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The use that a request makes of an object.
 #[doc(hidden)]
@@ -105,12 +101,7 @@ impl ReadService {
                 ObjectUse::Part { etag, .. } => etag,
                 _ => None,
             };
-            // The caller goes on with a version that it has begun to read.
-            let is_recent = |age| age < NAMED_VERSION_LIFETIME;
             let is_named = wanted_etag.is_some() && wanted_etag == etag_of(&expired);
-            if is_named && self.metadata.age_of_last_state(path).is_some_and(is_recent) {
-                return found(Some(expired));
-            }
             let reads_all = bytes == (0..expired.size);
             if let Some(answer) = (self.look_up_by_read(path, Asker::Gateway { reads_all })).await {
                 return found(answer.known.attr_of(path).ok());

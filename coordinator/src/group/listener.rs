@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
 
-use super::own_host::TrustedLocals;
+use super::own_host::needs_no_token;
 use super::peers::CoordinatorPeers;
 
 /// First byte of a TLS handshake record (RFC 8446, 5.1). HTTP/2 begins with a different one.
@@ -74,20 +74,7 @@ impl IncomingConnections {
     pub fn new(
         listener: TcpListener,
         loopback: Option<TcpListener>,
-        peers: &Arc<CoordinatorPeers>,
-        tasks: &TaskTracker,
-        stop: CancellationToken,
-    ) -> Self {
-        let addr = listener.local_addr();
-        let locals = addr.map_or(TrustedLocals::OwnUser, |it| TrustedLocals::at(it, false));
-        Self::trusting(listener, loopback, locals, peers, tasks, stop)
-    }
-
-    /// Does the same as [`new`](Self::new), but `locals` are the users who need no token at either port.
-    pub(crate) fn trusting(
-        listener: TcpListener,
-        loopback: Option<TcpListener>,
-        locals: TrustedLocals,
+        only_own_user: bool,
         peers: &Arc<CoordinatorPeers>,
         tasks: &TaskTracker,
         stop: CancellationToken,
@@ -98,7 +85,7 @@ impl IncomingConnections {
         for listener in [listener].into_iter().chain(loopback) {
             let acceptor = ConnectionAcceptor {
                 listener,
-                locals,
+                only_own_user,
                 peers: Arc::clone(peers),
                 sender: sender.clone(),
                 unidentified: Arc::clone(&unidentified),
@@ -121,7 +108,7 @@ impl Stream for IncomingConnections {
 /// Accepts connections of one port, and identifies their callers.
 struct ConnectionAcceptor {
     listener: TcpListener,
-    locals: TrustedLocals,
+    only_own_user: bool,
     peers: Arc<CoordinatorPeers>,
     sender: mpsc::Sender<CallerConnection>,
     unidentified: Arc<Semaphore>,
@@ -148,9 +135,9 @@ impl ConnectionAcceptor {
                 return;
             };
             let (peers, sender) = (Arc::clone(&self.peers), self.sender.clone());
-            let locals = self.locals;
+            let only_own_user = self.only_own_user;
             self.tasks.spawn(async move {
-                let identified = identify_caller(stream, addr, locals, &peers);
+                let identified = identify_caller(stream, addr, only_own_user, &peers);
                 let identified = tokio::time::timeout(IDENTIFY_TIMEOUT, identified).await;
                 // Released before the connection is passed on: a busy server must not keep other callers from being
                 // identified.
@@ -170,7 +157,7 @@ impl ConnectionAcceptor {
 async fn identify_caller(
     stream: TcpStream,
     addr: SocketAddr,
-    locals: TrustedLocals,
+    only_own_user: bool,
     peers: &CoordinatorPeers,
 ) -> io::Result<CallerConnection> {
     // Calls are short messages, which must not wait for more data to fill a packet.
@@ -181,7 +168,7 @@ async fn identify_caller(
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if first != [TLS_HANDSHAKE] {
-        let is_own_host = locals.include(addr, stream.local_addr()?.port()).await;
+        let is_own_host = needs_no_token(addr, stream.local_addr()?, only_own_user).await;
         let caller = Caller {
             addr,
             uses_tls: false,

@@ -2,8 +2,8 @@
 //!
 //! | caller | permissions |
 //! |---|---|
-//! | in plain text, from this host | everything; where `--listen` leaves loopback out, only root and the coordinator's own user |
-//! | in plain text, from another host | see the status without secrets; everything with `--open-join` |
+//! | in plain text, from this host | root and the coordinator's own user: everything; with `--only-own-user=false`, all users |
+//! | in plain text, from another user or host | see the status without secrets; everything with `--open-join` |
 //! | over TLS, as `node-N` | act as `node-N`, get a client certificate for its gateway, watch the view, write back and ship, see the status |
 //! | over TLS, as `client` | renew its certificate, watch the view, lock files, write back, see the status |
 //! | over TLS, with a token | get the certificate that the token is for; operators: everything; viewers: see everything but credentials; teams: run jobs in their mounts |

@@ -1,21 +1,22 @@
 //! The sender of a request to the REST API, and its rights.
 //!
-//! Tokens give the rights that they give on the command line. Without one, a browser on the coordinator's host may look, and
+//! Tokens give the rights that they give on the command line. Without one, the coordinator's own user and root may look, and
 //! nobody may change anything: any web page can make a browser send a request.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use axum::extract::{ConnectInfo, FromRequestParts};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, header};
 use millpond_net::control::JoinToken;
+use millpond_process::admin::ConnectionEnds;
 use tonic::Request;
 use tonic::metadata::AsciiMetadataValue;
 
 use super::Website;
 use super::reply::{ApiError, ApiResult, json};
-use crate::group::Caller;
+use crate::group::{Caller, needs_no_token};
 use crate::service::ControlService;
 
 /// The sender of a request, with the service that answers it.
@@ -37,11 +38,10 @@ impl FromRequestParts<Website> for WebCaller {
         };
         let opened = website.opened.get().ok_or_else(starting)?;
         let context = opened.context.upgrade().ok_or_else(starting)?;
-        let addr = parts
-            .extensions
-            .get::<ConnectInfo<SocketAddr>>()
-            .ok_or_else(|| ApiError::internal("a request without a connection"))?
-            .0;
+        let ends = parts.extensions.get::<ConnectInfo<ConnectionEnds>>();
+        let (addr, local) = ends
+            .and_then(|ends| Some((ends.peer, ends.local?)))
+            .ok_or_else(|| ApiError::internal("a request without a connection"))?;
         let bearer = bearer(&parts.headers)?;
         // Where --listen leaves loopback out, everybody needs a token.
         let trusts_host = context.addr.ip().is_loopback() || context.addr.ip().is_unspecified();
@@ -51,7 +51,7 @@ impl FromRequestParts<Website> for WebCaller {
             uses_tls: bearer.is_some(),
             is_own_host: trusts_host
                 && is_meant_for_loopback(&parts.headers)
-                && opened.locals.include(addr, opened.port).await,
+                && needs_no_token(addr, local, opened.only_own_user).await,
             holder: None,
             authority: None,
         };

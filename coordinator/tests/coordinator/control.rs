@@ -57,6 +57,7 @@ pub(crate) fn config(dir: &TempDir) -> CoordinatorConfig {
         admin: None,
         block_size: None,
         open_join: false,
+        only_own_user: true,
         heartbeat_interval: Duration::from_millis(100),
         death_timeout: Duration::from_secs(3600),
         certificate_ttl: Duration::from_secs(3600),
@@ -458,7 +459,7 @@ async fn nodes_stay_active_when_the_coordinator_restarts() {
 pub(crate) fn with_token(cluster: &Cluster, token: &str) -> ControlClient {
     let access = ControlAccess {
         token: Some(token.parse().unwrap()),
-        identity: None,
+        ..ControlAccess::default()
     };
     let config = ControlConfig {
         patience: Duration::ZERO,

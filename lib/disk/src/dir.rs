@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::error::DiskError;
+use crate::file::make_private;
 use crate::lock::LockableFile;
 
 /// The purpose of a cache directory.
@@ -140,6 +141,23 @@ impl CacheDir {
         Ok(lock)
     }
 
+    /// Keeps other users out of the claimed directory, and creates its subdirectories for ids.
+    ///
+    /// # Errors
+    /// [`DiskError::Io`].
+    pub fn create_private_shards(&self) -> Result<(), DiskError> {
+        // It may belong to somebody else, as the root of a container's volume does. Others then see
+        // no more than the names of its entries.
+        let _ = make_private(&self.path);
+        let shards = (0..=u8::MAX).map(|first| self.shard(first));
+        for dir in shards.clone() {
+            fs::create_dir_all(&dir).map_err(|e| DiskError::io("create", &dir, e))?;
+        }
+        shards
+            .chain([self.path.join(LOCK), self.marker()])
+            .try_for_each(|path| keep_others_from(&path))
+    }
+
     /// Checks whether the directory is still the one that `lock` was taken on.
     ///
     /// # Errors
@@ -175,6 +193,9 @@ impl CacheDir {
     pub fn create_empty(&self, name: &str) -> Result<(), DiskError> {
         let dir = self.path.join(name);
         fs::create_dir_all(&dir).map_err(|e| DiskError::io("create", &dir, e))?;
+        if self.kind == DirKind::Files {
+            keep_others_from(&dir)?;
+        }
         for entry in fs::read_dir(&dir).map_err(|e| DiskError::io("list", &dir, e))? {
             let path = entry.map_err(|e| DiskError::io("list", &dir, e))?.path();
             fs::remove_file(&path).map_err(|e| DiskError::io("remove", &path, e))?;
@@ -308,6 +329,10 @@ impl CacheDir {
             .and_then(|()| fs::rename(&aside, &path))
             .map_err(|e| DiskError::io("write", &path, e))
     }
+}
+
+fn keep_others_from(path: &Path) -> Result<(), DiskError> {
+    make_private(path).map_err(|e| DiskError::io("keep other users from", path, e))
 }
 
 #[cfg(test)]

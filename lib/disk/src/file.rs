@@ -1,9 +1,11 @@
 //! Calls of the file system that several packages make in the same way.
 
-use std::fs::DirBuilder;
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
 use std::path::Path;
 
 use rustix::buffer::spare_capacity;
@@ -15,6 +17,27 @@ use rustix::io::{Errno, pread};
 /// If a directory cannot be created.
 pub fn make_private_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
+/// Creates or empties the file at `path` for writing. A new one is accessible to this user only.
+///
+/// # Errors
+/// As [`File::create`].
+pub fn create_private(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true);
+    options.mode(0o600).open(path)
+}
+
+/// Takes all permissions for the file or directory at `path` from other users than its owner.
+///
+/// # Errors
+/// If it is missing, or they have some and its mode cannot be changed.
+pub fn make_private(path: &Path) -> io::Result<()> {
+    match fs::metadata(path)?.mode() & 0o7777 {
+        mode if mode & !0o077 == mode => Ok(()),
+        mode => fs::set_permissions(path, Permissions::from_mode(mode & !0o077)),
+    }
 }
 
 /// Reads `len` bytes at `offset`, or fewer at the end of the file. Blocks the thread.

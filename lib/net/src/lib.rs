@@ -15,6 +15,7 @@
 //! | [`block_server`] | the server of those requests |
 //! | [`control`] | calls to the coordinators, and the cluster view |
 //! | [`cpu_shortage`] | longer waits for peers while this process is short of CPU time |
+//! | [`own_user`] | the users of this host whom a server trusts without a token or key |
 //! | [`metrics`] | counters of the block client and server |
 
 pub mod address;
@@ -31,6 +32,7 @@ mod file;
 mod lane;
 mod local;
 pub mod metrics;
+pub mod own_user;
 pub mod quic;
 #[doc(hidden)]
 pub mod roster;

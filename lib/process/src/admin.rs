@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
+use axum::extract::connect_info::Connected;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
+use axum::serve::IncomingStream;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::registry::Registry;
@@ -46,6 +48,24 @@ pub fn admin_address(text: &str, insecure_plaintext: bool) -> Result<Option<Sock
     ))
 }
 
+/// The addresses of a connection to the admin endpoint.
+#[derive(Debug, Clone, Copy)]
+pub struct ConnectionEnds {
+    /// That of the caller.
+    pub peer: SocketAddr,
+    /// The one that it has connected to; `None` if the connection has failed.
+    pub local: Option<SocketAddr>,
+}
+
+impl Connected<IncomingStream<'_, TcpListener>> for ConnectionEnds {
+    fn connect_info(stream: IncomingStream<'_, TcpListener>) -> Self {
+        Self {
+            peer: *stream.remote_addr(),
+            local: stream.io().local_addr().ok(),
+        }
+    }
+}
+
 /// The server of the admin endpoint. It runs until it is shut down or dropped.
 ///
 /// - `/metrics` returns the metrics in OpenMetrics or the older text format.
@@ -71,7 +91,7 @@ impl AdminServer {
         Self::start_with(addr, registry, ready, Router::new())
     }
 
-    /// Does the same as [`start`](Self::start), and serves `routes`, too. They can ask for the caller's address.
+    /// Does the same as [`start`](Self::start), and serves `routes`, too. They can ask for the [`ConnectionEnds`].
     ///
     /// # Errors
     /// [`ProcessError::Listen`] if the address cannot be used.
@@ -98,7 +118,7 @@ impl AdminServer {
                     listener,
                     router(registry, ready)
                         .merge(routes)
-                        .into_make_service_with_connect_info::<SocketAddr>(),
+                        .into_make_service_with_connect_info::<ConnectionEnds>(),
                 );
                 if let Err(error) = serve.with_graceful_shutdown(stopped).await {
                     tracing::error!(%error, "admin endpoint failed");

@@ -22,7 +22,7 @@ use crate::address::{Location, SnapshotName};
 use crate::error::SnapshotError;
 use crate::format::{Hash, Root, SnapshotWriter};
 use crate::object::{NodeCache, ObjectReader, RangeCache};
-use crate::reader::{Snapshot, find_object, unusable};
+use crate::reader::{FoundObject, Snapshot, find_object, unusable};
 use crate::sort::SortedRow;
 use crate::sources::{CollectedRows, ROWS_PER_TURN, RowSource};
 
@@ -319,6 +319,12 @@ impl DataSet {
             Err(error) => return Err(error),
         }
         self.place().remove_member(&name.object()).await
+    }
+
+    /// Returns the object of the snapshot `name`, as the store describes it.
+    pub(crate) async fn object_of(&self, name: &SnapshotName) -> Result<FoundObject, UfsError> {
+        let found = find_object(&self.snapshots, name.object()).await?;
+        found.ok_or_else(|| self.missing(name))
     }
 
     /// Opens the snapshot `name`.

@@ -9,6 +9,7 @@
 //! | `address` | the URIs and options that name a snapshot |
 //! | `row`, `format` | a file or directory as a line; the object with all lines and their index |
 //! | `object`, `reader` | ranges of that object, from caches or the store; look-ups and listings |
+//! | `pointer` | the version of that object, as a cached file for outages of the store |
 //! | `store` | [`open`]: a snapshot as a read-only store |
 //! | `old_versions` | the search for a replaced or deleted file in a bucket with versions |
 //! | `data_set` | [`DataSet`]: creates, lists and removes the snapshots of a prefix |
@@ -21,6 +22,7 @@ mod error;
 mod format;
 mod object;
 mod old_versions;
+mod pointer;
 mod reader;
 mod row;
 mod sort;

@@ -39,11 +39,26 @@ pub struct StoredObject {
     pub id: FileId,
 }
 
+impl StoredObject {
+    /// Returns the object at `path` in `store`.
+    pub(crate) fn in_store(store: &dyn Ufs, path: String, version: FileVersion, size: u64) -> Self {
+        Self {
+            id: store.file_id(&store.object_uri(&path), &version, size),
+            path,
+            version,
+            size,
+        }
+    }
+}
+
 /// The cache nodes, as one mount reads from them.
 #[async_trait]
 pub trait NodeCache: Debug + Send + Sync {
     /// Returns the bytes `range` of `object`, or `None` if they have to come from the store.
     async fn peek(&self, object: &StoredObject, range: Range<u64>) -> Option<Bytes>;
+
+    /// Returns all of a short `object`, which the nodes then keep; `None` if they do not send it soon.
+    async fn read_whole(&self, object: &StoredObject) -> Option<Bytes>;
 }
 
 /// The ranges that a process has last read of all its snapshots. Clones share them.

@@ -12,6 +12,7 @@ use millpond_ufs::{UfsError, UfsOp};
 use crate::address::SnapshotName;
 use crate::format::{Damage, Hash, Part, Root, part_with};
 use crate::object::{Access, ObjectReader, StoredObject};
+use crate::pointer;
 use crate::row::{Row, RowKey, key_of, path_in, quoted};
 
 /// Bytes at the end of the object that are read first. They have the root of 50 million files.
@@ -19,6 +20,9 @@ const TAIL_LEN: u64 = 64 << 10;
 
 /// Rows in their order, frame by frame. The stream ends after its first error.
 pub(crate) type RowStream = BoxStream<'static, Result<Vec<Row>, UfsError>>;
+
+/// The object of a snapshot, and its time.
+pub(crate) type FoundObject = (StoredObject, Option<SystemTime>);
 
 /// An open snapshot.
 #[derive(Debug)]
@@ -49,7 +53,7 @@ impl Snapshot {
         reader: ObjectReader,
         name: &SnapshotName,
     ) -> Result<Option<Self>, UfsError> {
-        let Some((object, created)) = find_object(&reader, name.object()).await? else {
+        let Some((object, created)) = pointer::find_in_store_or_nodes(&reader, name).await? else {
             return Ok(None);
         };
         let size = object.size;
@@ -71,6 +75,8 @@ impl Snapshot {
             let hint = "it was removed, and its name was given to another one";
             return Err(unusable(&uri, cause).with_hint(hint));
         }
+        // The nodes can learn the pointer only while the store answers.
+        pointer::read(&reader, name).await;
         Ok(Some(Self {
             reader,
             object,
@@ -78,6 +84,11 @@ impl Snapshot {
             root,
             created,
         }))
+    }
+
+    /// Returns its object.
+    pub(crate) fn object(&self) -> FoundObject {
+        (self.object.clone(), self.created)
     }
 
     /// Returns the row with exactly this `path`.
@@ -179,7 +190,7 @@ impl Scan {
 pub(crate) async fn find_object(
     reader: &ObjectReader,
     path: String,
-) -> Result<Option<(StoredObject, Option<SystemTime>)>, UfsError> {
+) -> Result<Option<FoundObject>, UfsError> {
     let store = &reader.store;
     let described = store.object_call(&path, &ObjectCall::Describe(None)).await;
     let Some(answer) = millpond_ufs::error::if_found(described)? else {
@@ -189,12 +200,7 @@ pub(crate) async fn find_object(
     let uri = store.object_uri(&path);
     let version = metadata.version;
     let version = version.ok_or_else(|| unusable(&uri, "the store gives it no ETag".into()))?;
-    let object = StoredObject {
-        id: store.file_id(&uri, &version, metadata.size),
-        size: metadata.size,
-        path,
-        version,
-    };
+    let object = StoredObject::in_store(&**store, path, version, metadata.size);
     Ok(Some((object, metadata.mtime)))
 }
 

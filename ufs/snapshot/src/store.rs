@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::store_kind::is_snapshot;
 use millpond_proto::{ErrorKind, FileVersion, MetadataOptions};
@@ -25,6 +26,7 @@ use crate::address::{Location, SnapshotName, expand_option};
 use crate::data_set::DataSet;
 use crate::format::Hash;
 use crate::object::{NodeCache, RangeCache};
+use crate::pointer;
 use crate::reader::Snapshot;
 use crate::row::Row;
 
@@ -48,6 +50,7 @@ pub async fn open(
     Ok(Arc::new(SnapshotUfs(Arc::new(SnapshotTree {
         uri: name.uri(data_set.uri()),
         object: name.object(),
+        pointer: pointer::path_of(&name.object()),
         id: name.id.map(OnceLock::from).unwrap_or_default(),
         files: FileReader::new(Arc::clone(&data_set.store)),
         opened: Mutex::default(),
@@ -93,6 +96,8 @@ struct SnapshotTree {
     name: SnapshotName,
     /// The path at which cache nodes read the snapshot's own object.
     object: String,
+    /// The path at which they read the [`pointer`](mod@pointer) to it.
+    pointer: String,
     id: OnceLock<Hash>,
     opened: Mutex<Arc<OnceCell<Arc<Snapshot>>>>,
     files: FileReader,
@@ -112,6 +117,15 @@ impl SnapshotTree {
             Ok(Arc::new(snapshot))
         };
         opened.get_or_try_init(open).await.map(Arc::clone)
+    }
+
+    /// Returns the bytes of the pointer. Does not open the snapshot, which would read the pointer.
+    async fn pointer_bytes(&self) -> Result<Bytes, UfsError> {
+        let opened = self.opened.lock().get().map(|it| it.object());
+        pointer::encode(match opened {
+            Some(object) => object,
+            None => self.data_set.object_of(&self.name).await?,
+        })
     }
 
     /// Has the next call search for the object anew if `error` says that it is lost or damaged. An
@@ -225,7 +239,7 @@ impl Ufs for SnapshotUfs {
     }
 
     fn object_uri(&self, path: &str) -> String {
-        match path == self.0.object {
+        match path == self.0.object || path == self.0.pointer {
             true => self.0.data_set.place().object_uri(path),
             false => self.0.data_set.store.object_uri(path),
         }
@@ -262,6 +276,22 @@ impl Ufs for SnapshotUfs {
         if path == tree.object {
             let place = tree.data_set.place();
             return place.read_chosen(path, version, choose).await;
+        }
+        if path == tree.pointer {
+            let bytes = tree.pointer_bytes().await?;
+            let part = |range: Range<u64>| {
+                let part = bytes.get(range.start as usize..range.end as usize);
+                let part = part.map(Bytes::copy_from_slice).ok_or_else(|| {
+                    tree.error(
+                        ErrorKind::Invalid,
+                        UfsOp::Read,
+                        path,
+                        "the range is beyond its end",
+                    )
+                });
+                (range, stream::iter([part]).boxed())
+            };
+            return Ok(choose().map(part));
         }
         let doubtful_size = tree.doubtful_size(path).await?;
         tree.files.read(path, version, doubtful_size, choose).await

@@ -14,7 +14,9 @@ use tokio::time::timeout;
 use super::HUB_URI;
 use super::client::{HubClient, HubRefusal, HubRequest, token_digest};
 use super::place::HubRevision;
-use super::remembered::{DEFAULT_TTL, MAX_ANSWERS, RENEWAL_TIMEOUT, Remembered};
+use super::remembered::{
+    DEFAULT_TTL, MAX_ANSWERS, RENEWAL_TIMEOUT, Remembered, keeps_commits_public,
+};
 use crate::context::UfsContext;
 use crate::environment::Environment;
 use crate::error::{UfsError, UfsOp};
@@ -88,6 +90,7 @@ pub struct HubAccess {
     public: Remembered<String, Option<HubRefusal>>,
     /// The commits that count as public without a verdict. That says nothing about other revisions.
     public_commits: Cache<HubRevision, ()>,
+    keeps_commits_public: bool,
 }
 
 impl HubAccess {
@@ -110,11 +113,12 @@ impl HubAccess {
                 .max_capacity(MAX_ANSWERS)
                 .time_to_live(DEFAULT_TTL)
                 .build(),
+            keeps_commits_public: keeps_commits_public(&options)?,
         })
     }
 
     /// Returns the hub's refusal to let the holder of `token` read the repository of `revision`,
-    /// or `None` if it may. The answer is up to a minute old, and older while the hub is down.
+    /// or `None` if it may. The answer is up to a minute old, or as `stale_if_error` allows.
     ///
     /// # Errors
     /// The hub does not tell, and has not told before.
@@ -152,7 +156,7 @@ impl HubAccess {
         };
         // The public verdict has to be known before a rate limit begins.
         let verdict = join(own, public.clone()).map(|(own, _)| own).boxed();
-        let is_unknown = || self.public.serves_outages() && !matches!(public.peek(), Some(Ok(_)));
+        let is_unknown = || self.keeps_commits_public && !matches!(public.peek(), Some(Ok(_)));
         let is_open = async { is_unknown() && was_public.await };
         let remember = || self.public_commits.insert(revision.clone(), ());
         unless_open(verdict, is_open, remember).await

@@ -1,4 +1,4 @@
-//! Answers of the hub that are used for a while, and for longer if it is down.
+//! Answers of the hub that are used for a while, and with `stale_if_error` for longer if it is down.
 
 use std::fmt;
 use std::hash::Hash;
@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use millpond_proto::metadata::DEFAULT_STALE_IF_ERROR;
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 use tokio::sync::Mutex;
@@ -70,7 +69,7 @@ where
         Ok(Self {
             answers: answers.eviction_policy(EvictionPolicy::lru()).build(),
             ttl: lifetime(options, "metadata_ttl", DEFAULT_TTL)?,
-            stale_if_error: lifetime(options, "stale_if_error", DEFAULT_STALE_IF_ERROR)?,
+            stale_if_error: lifetime(options, "stale_if_error", Duration::ZERO)?,
             is_outage,
             is_refusal: |_| false,
         })
@@ -88,11 +87,6 @@ where
         self.ttl = DEFAULT_TTL;
         self.stale_if_error = Duration::MAX;
         self
-    }
-
-    /// Reports whether any answer is used after its lifetime, while the hub is down.
-    pub(super) const fn serves_outages(&self) -> bool {
-        !self.stale_if_error.is_zero()
     }
 
     /// Returns the answer for `key`, if it has not expired and nobody is renewing it.
@@ -148,6 +142,12 @@ where
 /// Returns the time for which a mount with `options` remembers that the hub has refused a request.
 pub(super) fn refusal_lifetime(options: &OptionSet<'_>) -> Result<Duration, UfsError> {
     Ok(lifetime(options, "metadata_ttl", DEFAULT_TTL)?.min(REFUSAL_TTL))
+}
+
+/// Reports whether a commit that was public when it was cached counts as public in an outage. It does
+/// unless the `options` forbid all old answers, since a commit is pinned for just that case.
+pub(super) fn keeps_commits_public(options: &OptionSet<'_>) -> Result<bool, UfsError> {
+    Ok(!lifetime(options, "stale_if_error", Duration::MAX)?.is_zero())
 }
 
 /// Returns the time in the option `key`, which is zero with `metadata=strict`.

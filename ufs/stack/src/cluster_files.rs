@@ -22,6 +22,9 @@ const BLOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait for a range of a snapshot, which the store has too.
 const PEEK_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Bytes of a snapshot from which on a range is no small read. Listings read such ranges.
+const LONG_RANGE: u64 = 1 << 20;
+
 /// The cache nodes of a cluster, as its stores read from them.
 #[derive(Debug, Clone)]
 pub struct ClusterFiles {
@@ -130,12 +133,28 @@ impl CachedFiles for MountFiles {
 
 #[async_trait]
 impl NodeCache for MountFiles {
-    // A node fills a block after a few peeks, as for any small read.
+    async fn read_whole(&self, object: &StoredObject) -> Option<Bytes> {
+        let StoredObject {
+            path,
+            version,
+            size,
+            id,
+        } = object;
+        let read = CachedFiles::read(self, path, version, *id, *size, *id);
+        tokio::time::timeout(PEEK_TIMEOUT, read).await.ok()?.ok()
+    }
+
     async fn peek(&self, object: &StoredObject, range: Range<u64>) -> Option<Bytes> {
         let ClusterFiles { views, nodes, .. } = &self.cluster;
         let routing = views.borrow().clone()?;
         let block_len = routing.view.block_size.bytes();
         let deadline = Instant::now() + PEEK_TIMEOUT;
+        // A node fills a block after a few peeks, as for any small read. Long ranges and the end,
+        // which has the root, are kept at once: other hosts need them while the store is down.
+        let op = match range.end == object.size || range.end - range.start >= LONG_RANGE {
+            true => NodeOp::Read,
+            false => NodeOp::Peek,
+        };
         let mut content = Vec::with_capacity((range.end - range.start) as usize);
         for index in range.start / block_len..range.end.div_ceil(block_len) {
             let block = BlockId::new(object.id, index);
@@ -152,7 +171,7 @@ impl NodeCache for MountFiles {
                     path: object.path.clone(),
                     version: object.version.clone(),
                 }),
-                ..NodeRequest::new(NodeOp::Peek, routing.view.epoch, block)
+                ..NodeRequest::new(op, routing.view.epoch, block)
             };
             let peer = PeerAddr::from(routing.view.member(owner)?);
             let fetched = nodes.fetch(&peer, request, deadline).await.ok()?;

@@ -250,11 +250,12 @@ async fn no_request_is_sent_during_a_pause_that_the_hub_asks_for() {
 }
 
 #[tokio::test]
-async fn a_branch_keeps_its_commit_in_an_outage_unless_that_is_turned_off() {
-    for (stale_if_error, is_known) in [("1h", true), ("0", false)] {
+async fn a_branch_keeps_its_commit_in_an_outage_only_if_that_is_turned_on() {
+    for (stale_if_error, is_known) in [(Some("1h"), true), (Some("0"), false), (None, false)] {
         let hub = HubFixture::start().await;
         hub.commit("org/m", &FILES);
-        let options = [("metadata_ttl", "0"), ("stale_if_error", stale_if_error)];
+        let mut options = vec![("metadata_ttl", "0")];
+        options.extend(stale_if_error.map(|time| ("stale_if_error", time)));
         let ufs = mount(&hub, "hf://org/m", &options).await;
         ufs.stat("config").await.unwrap();
         hub.state().failure = Some(503);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::io::Write as _;
 use std::path::Path;
 use std::{fs, io};
 
@@ -105,6 +106,7 @@ impl LoadedTrees {
 
     /// Adds the trees in `file`, unless it is missing, damaged or of another version.
     pub(super) fn read(&self, file: &Path) {
+        let _ = millpond_disk::make_private(file);
         let Ok(bytes) = fs::read(file) else {
             return;
         };
@@ -137,7 +139,7 @@ impl SavedTrees {
     /// Replaces `file` in one step.
     fn write(&self, file: &Path) -> io::Result<()> {
         let unfinished = file.with_extension("new");
-        fs::write(&unfinished, serde_json::to_vec(self)?)?;
+        millpond_disk::create_private(&unfinished)?.write_all(&serde_json::to_vec(self)?)?;
         fs::rename(unfinished, file)
     }
 }

@@ -69,6 +69,12 @@ fn a_pinned_commit_needs_no_hub_after_restarts_and_a_join() {
     let description: Value =
         serde_json::from_slice(&tier.lake.read(&format!("{commit}:info"))).unwrap();
     assert_eq!(description["id"], "org/m");
+    if super::can_mount() {
+        let millpond = std::process::Command::new(super::MILLPOND);
+        tier.lake.mount_path("late", "/", millpond, &[]);
+        let read = std::fs::read(tier.lake.path(&format!("late{weights}")));
+        assert!(read.unwrap() == tier.weights);
+    }
 }
 
 #[test]

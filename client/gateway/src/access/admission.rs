@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
+use hyper::http::Extensions;
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
 use millpond_proto::MountPath;
@@ -33,23 +34,24 @@ pub(crate) struct Admission {
     /// The gateway's own keys.
     pub(crate) own: Option<AccessKeys>,
     pub(crate) cluster: Arc<ClusterKeys>,
-    /// True if only this host reaches the gateway.
-    pub(crate) is_loopback: bool,
 }
 
+/// Among the extensions of a request that needs no key while the gateway has none: only this host
+/// reaches the gateway, and the sender is a program of root or of the gateway's own user.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OwnProgram;
+
 impl Admission {
-    /// Returns the rights of a request with `headers` that has proved to hold the access key `id`, or has none.
+    /// Returns the rights of a request with `extensions` that has proved to hold the access key `id`, or has none.
     /// `directory` returns that of a bucket.
     pub(crate) fn rights(
         &self,
         id: Option<&str>,
-        headers: &HeaderMap,
+        extensions: &Extensions,
         directory: impl Fn(&str) -> Option<MountPath>,
     ) -> Rights {
         match id {
-            None if self.is_loopback && !self.has_keys() && is_of_local_program(headers) => {
-                Rights::ALL
-            }
+            None if !self.has_keys() && extensions.get::<OwnProgram>().is_some() => Rights::ALL,
             None => Rights::Anonymous,
             Some(id) => {
                 if let Some(limits) = self.own.as_ref().and_then(|keys| keys.limits(id)) {
@@ -174,7 +176,7 @@ fn token_in(value: &str) -> Option<String> {
 /// Reports whether a request with `headers`, which came through the loopback device, is not that of a web page.
 // Browsers send requests of any web page to local addresses, and also to names that lead there. They add `Origin` to
 // those that could change something, and the name is in `Host`.
-fn is_of_local_program(headers: &HeaderMap) -> bool {
+pub(crate) fn is_of_local_program(headers: &HeaderMap) -> bool {
     let Some(authority) =
         header_text(headers, HOST).and_then(|host| host.parse::<Authority>().ok())
     else {

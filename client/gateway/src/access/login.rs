@@ -5,7 +5,7 @@ use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{HeaderMap, Request, Uri};
 use s3s::S3Result;
 
-use super::admission::{Admission, unchecked_key};
+use super::admission::{Admission, OwnProgram, unchecked_key};
 use super::rights::denied;
 use crate::objects::headers::header_text;
 
@@ -46,8 +46,8 @@ pub(crate) async fn settle<B>(
     if !admission.has_keys()
         && let Some(id) = shown_key(request.headers(), request.uri())
     {
-        // On the loopback device, a request is served without its key too.
-        let needs_answer = !admission.is_loopback;
+        // The gateway's own user is served without a key too.
+        let needs_answer = request.extensions().get::<OwnProgram>().is_none();
         if !admission.cluster.check_first(id, needs_answer).await {
             return Err(unchecked_key());
         }

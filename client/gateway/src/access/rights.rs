@@ -66,7 +66,7 @@ impl Rights {
 }
 
 /// The answer to a request without a key.
-pub(crate) const NEEDS_KEY: &str = "This request needs an access key: one of the gateway's --keys, or one from `millpond token create --role s3`.";
+pub(crate) const NEEDS_KEY: &str = "This request needs an access key: one of the gateway's --keys, or one from `millpond token create --role s3`. A gateway without keys serves only root and its own user, on the loopback device.";
 
 /// Returns `AccessDenied` with `message`.
 pub(crate) fn denied(message: &'static str) -> S3Error {

@@ -65,6 +65,16 @@ pub(crate) fn verified_key<B>(
     let mut signature = [0; 32];
     hex::decode_to_slice(digits, &mut signature).ok()?;
 
+    // The library refuses such a request, as S3 does. The hash of the payload is signed below.
+    let is_unsigned = |name: &str| {
+        name.starts_with("x-amz-")
+            && name != "x-amz-content-sha256"
+            && !signed_headers.split(';').any(|signed| signed == name)
+    };
+    if request.headers().keys().any(|it| is_unsigned(it.as_str())) {
+        return None;
+    }
+
     let time = header("x-amz-date")?;
     let (day, region) = scope.strip_suffix("/s3/aws4_request")?.split_once('/')?;
     if region.contains('/')
@@ -113,26 +123,6 @@ pub(crate) fn verified_key<B>(
             .ok()
             .map(|()| id)
     })
-}
-
-/// Returns the `x-amz-` headers of `request` that a signature in its `Authorization` leaves out.
-/// Returns none for a presigned URL: with `x-amz-copy-source`, the holder of a URL for one upload
-/// could copy any object.
-pub(crate) fn unsigned_headers<B>(request: &Request<B>) -> Vec<String> {
-    let authorization = header_text(request.headers(), AUTHORIZATION).unwrap_or_default();
-    let Some((_, rest)) = authorization.split_once("SignedHeaders=") else {
-        return Vec::new();
-    };
-    let query = request.uri().query().unwrap_or_default();
-    if url::form_urlencoded::parse(query.as_bytes()).any(|(name, _)| name == "X-Amz-Signature") {
-        return Vec::new();
-    }
-    let is_signed = |name: &str| rest.split([';', ',']).any(|signed| signed == name);
-    let names = request.headers().keys().map(|name| name.as_str());
-    names
-        .filter(|name| name.starts_with("x-amz-") && !is_signed(name))
-        .map(str::to_owned)
-        .collect()
 }
 
 /// Parses a time like `20261121T083000Z`.

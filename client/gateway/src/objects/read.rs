@@ -27,8 +27,8 @@ use crate::server::memory::{SMALL_BODY, guarded};
 /// Attempts to open an object whose version is replaced meanwhile.
 const ATTEMPTS: usize = 8;
 
-/// Longest time that the first bytes of an object wait for its headers.
-// Cached data must stay readable while the store is down.
+/// Longest time that the first bytes of an object wait for its headers, in a mount that is to stay
+/// readable while its store is down.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request for an object or its description.
@@ -91,7 +91,8 @@ impl ObjectRead {
             // ETag and parts may be in the description. Other cold reads request it beside their bytes.
             let needs_info = !self.conditions.is_empty() || self.part.is_some();
             if let (true, None, Some(file)) = (needs_info, &found.info, &found.file) {
-                found.set_info(Box::pin(describe(fs, path, file)).await);
+                let info = Box::pin(describe(fs, path, file)).await;
+                found.set_info(info.map_err(read_error)?);
             }
             // A download in ranges goes on when write-back gives the object the store's ETag.
             if let (Some(dto::ETagCondition::ETag(wanted)), Some(file)) =
@@ -292,7 +293,7 @@ impl ObjectRead {
         // Programs pin the version of their first read. Its blocks are cached as those of the latest one.
         if let Ok(mut latest) = latest
             && let Some(file) = &latest.file
-            && let Some(info) = describe(fs, path, file).await
+            && let Ok(Some(info)) = describe(fs, path, file).await
             && describes(&info, file)
             && info.version_id.as_deref().unwrap_or("null") == id
         {
@@ -352,7 +353,7 @@ impl ObjectRead {
         found.body = if found.info.is_none() && may_describe {
             let (body, info) =
                 Box::pin(futures::future::join(body, describe(fs, path, file))).await;
-            found.set_info(info);
+            found.set_info(info?);
             body?
         } else {
             body.await?
@@ -411,15 +412,27 @@ impl FoundObject {
     }
 }
 
-/// Returns the description of the version that `file` reads, or of a later one; `None` if the store does not tell it.
-async fn describe(fs: &FileSystem, path: &str, file: &FileHandle) -> Option<Arc<ObjectInfo>> {
-    let described = tokio::time::timeout(HEADERS_TIMEOUT, fs.object_info(path, file.attr()))
-        .await
-        .ok()?;
-    let described = described.inspect_err(
-        |error| tracing::debug!(path, %error, "an object is sent without its headers"),
-    );
-    described.ok()
+/// Returns the description of the version that `file` reads, or of a later one; `None` if the store
+/// refuses it, or is down and the mount is to outlast that.
+async fn describe(
+    fs: &FileSystem,
+    path: &str,
+    file: &FileHandle,
+) -> Result<Option<Arc<ObjectInfo>>, ClientError> {
+    let may_go_without = fs.outlasts_outages(path);
+    let described = tokio::select! {
+        biased;
+        described = fs.object_info(path, file.attr()) => described,
+        () = tokio::time::sleep(HEADERS_TIMEOUT), if may_go_without => return Ok(None),
+    };
+    match described {
+        Ok(info) => Ok(Some(info)),
+        Err(error) if error.kind().is_transient() && !may_go_without => Err(error),
+        Err(error) => {
+            tracing::debug!(path, %error, "an object is sent without its headers");
+            Ok(None)
+        }
+    }
 }
 
 /// Reports whether `info` belongs to the version that `file` reads, and not to a later one.

@@ -73,7 +73,7 @@ pub(super) async fn prepare(served: &ServedFiles, request: &mut Request<Body>) -
     if signature.is_none() || !served.admission.has_keys() {
         let login = request.extensions().get().map(|Login(id)| &**id);
         served
-            .scope_of_key(login, request.headers())
+            .scope_of_key(login, request.extensions())
             .require_key()?;
         // A gateway without keys cannot verify it.
         if let Some(at) = signature {

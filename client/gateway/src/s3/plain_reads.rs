@@ -44,7 +44,7 @@ pub(crate) fn recognize<B>(
         false => None,
     };
     let mut read = served
-        .scope_of_key(id, headers)
+        .scope_of_key(id, request.extensions())
         .read(bucket, key, None)
         .ok()?;
     read.wants_body = request.method() == Method::GET;

@@ -18,7 +18,7 @@ use super::write_requests::is_short_put;
 use super::{corrections, forms};
 use crate::access::admission::{CLOCK_SKEW, MAX_VALIDITY, check_validity};
 use crate::access::login::Login;
-use crate::access::{signature, signature_v2};
+use crate::access::signature_v2;
 use crate::objects::headers::header_text;
 use crate::served::ServedFiles;
 use crate::server::request_body::RequestProgress;
@@ -51,14 +51,7 @@ impl S3Api {
         if let Some(id) = signer {
             request.extensions_mut().insert(Login(id));
         }
-        let unsigned = signature::unsigned_headers(&request);
-        if unsigned.is_empty() {
-            return call(&self.requests, request).await;
-        }
-        // Proxies and simple clients add such headers. The library accepts only those that it is told.
-        let mut config = config(CLOCK_SKEW);
-        config.unsigned_amz_header_allowlist = unsigned;
-        call(&service(&self.served, &self.web, config), request).await
+        call(&self.requests, request).await
     }
 
     /// Answers a POST form.
@@ -141,13 +134,12 @@ impl S3Access for FirstChecks {
             progress.operation.get_or_init(|| operation);
         }
         let login = request.extensions_mut().get().map(|Login(id)| id.clone());
-        let signer = request.credentials().map(|key| &*key.access_key);
+        let signer = request.credentials().map(|key| key.access_key.clone());
         if signer.is_some() {
             check_validity(request.uri().query().unwrap_or_default())?;
         }
-        let scope = self
-            .0
-            .scope_of_key(signer.or(login.as_deref()), request.headers());
+        let id = signer.or(login);
+        let scope = self.0.scope_of_key(id.as_deref(), request.extensions_mut());
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             scope.require_key()?;
         }

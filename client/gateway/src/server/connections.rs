@@ -8,6 +8,7 @@ use std::time::Duration;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use millpond_net::own_user::is_own_user;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -16,7 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use super::memory::MemoryPool;
 use super::paced_stream::PacedStream;
-use super::router::ApiRouter;
+use super::router::{ApiRouter, Sender};
 use super::tls::ServerCertificate;
 
 /// Longest time in which a connection may send nothing while it owes a request, a body or the handshake of TLS.
@@ -38,6 +39,8 @@ const CONNECTION_MEMORY: usize = 32 << 10;
 #[derive(Debug, Clone)]
 pub(super) struct ConnectionAcceptor {
     pub(super) router: Arc<ApiRouter>,
+    /// True if only this host reaches the gateway.
+    pub(super) is_loopback: bool,
     pub(super) certificate: Option<ServerCertificate>,
     /// Further connections wait in the kernel's queue while this is used up.
     pub(super) memory: Arc<MemoryPool>,
@@ -85,26 +88,29 @@ impl ConnectionAcceptor {
         // Otherwise a small response waits until the client has acknowledged the one before.
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT));
+        let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else {
+            return;
+        };
+        let sender = Sender {
+            is_private: self.certificate.is_some() || peer.ip().to_canonical().is_loopback(),
+            is_own_user: self.is_loopback && is_own_user(peer, local).await,
+        };
         let Some(certificate) = &self.certificate else {
-            let is_local = stream
-                .peer_addr()
-                .is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
-            return self.serve_requests(stream, is_local).await;
+            return self.serve_requests(stream, sender).await;
         };
         let handshake = certificate.acceptor().accept(stream);
         match tokio::time::timeout(IDLE_TIMEOUT, handshake).await {
-            Ok(Ok(stream)) => Box::pin(self.serve_requests(stream, true)).await,
+            Ok(Ok(stream)) => Box::pin(self.serve_requests(stream, sender)).await,
             Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
             Err(_) => tracing::debug!("a TLS handshake took too long"),
         }
     }
 
     /// Serves the requests that come through `stream`. After the stop, it ends with the request in progress.
-    /// `is_private` is true if nobody else can read the stream.
     async fn serve_requests(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        is_private: bool,
+        sender: Sender,
     ) {
         let mut server = auto::Builder::new(TokioExecutor::new());
         server
@@ -120,7 +126,7 @@ impl ConnectionAcceptor {
         let has_request = AtomicBool::new(false);
         let service = service_fn(|request| {
             has_request.store(true, Relaxed);
-            Arc::clone(&self.router).answer(request, is_private)
+            Arc::clone(&self.router).answer(request, sender)
         });
         // hyper's timers begin only when the first bytes have told the version of HTTP.
         let is_silent = async {

@@ -42,7 +42,7 @@ async fn metrics(
 ) -> S3Result<HttpResponse> {
     if signature::verified_key(request, |id| served.admission.known_secret(id)).is_none() {
         served
-            .scope_by_token(request.headers())
+            .scope_by_token(request.headers(), request.extensions())
             .await?
             .require_key()?;
     }

@@ -19,6 +19,7 @@ use super::metrics::RequestMetrics;
 use super::probes;
 use super::request_body::{RequestBody, RequestProgress};
 use super::web::WebOptions;
+use crate::access::admission::{OwnProgram, is_of_local_program};
 use crate::access::login;
 use crate::hub_api::{self, HubApi};
 use crate::objects::headers::{header_text, set_header};
@@ -38,6 +39,15 @@ pub(crate) struct ApiRouter {
     has_tls: bool,
     metrics: RequestMetrics,
     registry: SharedRegistry,
+}
+
+/// The other end of a connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sender {
+    /// True if nobody else can read the connection: it has TLS, or is on the loopback device.
+    pub(crate) is_private: bool,
+    /// True for root and the gateway's own user, if only this host reaches the gateway.
+    pub(crate) is_own_user: bool,
 }
 
 /// The way that a request has taken.
@@ -67,18 +77,24 @@ impl ApiRouter {
         }
     }
 
-    /// Answers `request`. `is_private` is true if it came over TLS or the loopback device.
+    /// Answers `request`.
     // The span has neither query nor headers, which carry signatures.
     #[tracing::instrument(name = "request", level = "debug", skip_all, fields(method = %request.method(), path = request.uri().path()))]
     pub(crate) async fn answer(
         self: Arc<Self>,
         mut request: Request<Incoming>,
-        is_private: bool,
+        sender: Sender,
     ) -> Result<HttpResponse, Infallible> {
         let started = Instant::now();
         // HTTP/2 has the host in the URI.
         if let Some(Ok(host)) = request.uri().authority().map(|host| host.as_str().parse()) {
             request.headers_mut().entry(HOST).or_insert(host);
+        }
+        if sender.is_own_user
+            && !self.served.admission.has_keys()
+            && is_of_local_program(request.headers())
+        {
+            request.extensions_mut().insert(OwnProgram);
         }
         let is_head = request.method() == Method::HEAD;
         let is_last = corrections::spoils_connection(&request);
@@ -89,7 +105,7 @@ impl ApiRouter {
         };
         let stray = (hub_api::may_be_of_hub(&request) && !self.is_for(hub_api::PREFIX, &request))
             .then(|| Box::new(head_of(&request)));
-        let answered = self.dispatch(request, is_private, &mut route).await;
+        let answered = self.dispatch(request, sender.is_private, &mut route).await;
         let mut response = answered.unwrap_or_else(corrections::error_response);
         if let Some(stray) = stray.filter(|_| response.status().is_client_error()) {
             let origin = self.origin(stray.headers());

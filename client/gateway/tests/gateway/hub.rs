@@ -142,7 +142,12 @@ async fn a_token_is_not_lent_to_everybody() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cached_public_files_and_absent_directories_are_known_during_a_rate_limit() {
-    let tier = Tier::start(&[("hub_rights", "true"), ("metadata_ttl", "1ms")]).await;
+    let tier = Tier::start(&[
+        ("stale_if_error", "1h"),
+        ("hub_rights", "true"),
+        ("metadata_ttl", "1ms"),
+    ])
+    .await;
     for (failure, token) in [
         (None, HubFixture::OTHER_TOKEN),
         (Some(429), ""),
@@ -248,7 +253,8 @@ async fn without_hub_rights_only_an_access_key_is_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cached_files_go_only_to_those_whom_the_hub_allows_also_while_it_is_down() {
     let token = ("bearer_token", HubFixture::TOKEN);
-    let tier = Tier::start(&[token, ("hub_rights", "true"), ("metadata_ttl", "1ms")]).await;
+    let (expiring, stale) = (("metadata_ttl", "1ms"), ("stale_if_error", "1h"));
+    let tier = Tier::start(&[token, ("hub_rights", "true"), expiring, stale]).await;
     for failure in [None, Some(503)] {
         tier.hub.state().failure = failure;
         for (name, token, status, code) in [

@@ -37,18 +37,27 @@ async fn what_follows_the_file_of_a_form_is_ignored() {
 }
 
 #[tokio::test]
-async fn a_signature_in_a_header_need_not_cover_all_headers() {
+async fn a_signature_must_cover_the_headers_of_s3_and_no_others() {
     let cluster = Cluster::start().await;
-    cluster.store.put("lake", "k", "content");
+    cluster.store.put("lake", "private", "secret");
+    cluster.store.put("lake", "k", "");
     let client = cluster.client();
-    // The first is a plain read, and the library parses the others.
-    for (method, query) in [("GET", ""), ("GET", "x-id=Other"), ("PUT", "")] {
-        let signed = client.sign(method, "/lake/k", query);
-        let mut headers = vec![("x-amz-cf-id", "of a proxy")];
-        headers.extend(signed.iter().map(|(name, value)| (*name, value.as_str())));
-        let reply = client.send(method, "/lake/k", query, &headers, b"").await;
-        assert_eq!(reply.status, 200, "{method} {query}: {}", reply.text());
+    for (added, status) in [
+        (("x-forwarded-for", "192.0.2.1"), 200),
+        (("x-amz-copy-source", "/lake/private"), 403),
+        (("x-amz-checksum-mode", "ENABLED"), 403),
+        (("x-amz-meta-a", "b"), 403),
+    ] {
+        // The first is a plain read, and the library parses the others.
+        for (method, query) in [("GET", ""), ("GET", "x-id=Other"), ("PUT", "")] {
+            let signed = client.sign(method, "/lake/k", query);
+            let mut headers = vec![added];
+            headers.extend(signed.iter().map(|(name, value)| (*name, value.as_str())));
+            let reply = client.send(method, "/lake/k", query, &headers, b"").await;
+            assert_eq!(reply.status, status, "{method} {query} {added:?}");
+        }
     }
+    assert_eq!(cluster.get("/lake/k", "", &[]).await.text(), "");
     cluster.end().await;
 }
 

@@ -241,3 +241,20 @@ async fn an_object_that_was_replaced_since_its_listing_has_its_metadata() {
     );
     cluster.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_mount_that_is_to_outlast_outages_sends_an_object_without_its_headers() {
+    for (options, lacks_headers) in [(&[][..], false), (&[("stale_if_error", "1h")], true)] {
+        let cluster = Cluster::start_with_options(None, options).await;
+        cluster.store.put("lake", "k", "content");
+        let file = cluster.fs.open("/lake/k").await.unwrap();
+        file.read(0, 7).await.unwrap();
+        let latency = std::time::Duration::from_secs(5);
+        cluster.store.faults().set_latency(latency);
+        let reply = cluster.get("/lake/k", "", &[]).await;
+        assert_eq!(reply.text(), "content");
+        assert_eq!(reply.header("x-amz-missing-meta").is_some(), lacks_headers);
+        cluster.store.faults().clear();
+        cluster.end().await;
+    }
+}

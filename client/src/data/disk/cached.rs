@@ -4,7 +4,7 @@ use std::fs::{File, FileTimes, OpenOptions};
 use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Instant, SystemTime};
@@ -104,7 +104,7 @@ impl CachedFile {
         let create = |path| {
             let mut options = OpenOptions::new();
             options.read(true).write(true).create(true).truncate(true);
-            options.open(path)
+            options.mode(0o600).open(path)
         };
         let data = create(layout.data(id))?;
         data.set_len(size)?;

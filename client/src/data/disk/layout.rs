@@ -44,9 +44,7 @@ impl CacheDirLayout {
         // A directory in another format is refused and not emptied: by its marker it may as well belong to a cache
         // node.
         let lock = self.dir.claim(cluster)?;
-        for dir in (0..=u8::MAX).map(|first| self.dir.shard(first)) {
-            fs::create_dir_all(&dir).map_err(|e| DiskError::io("create", &dir, e))?;
-        }
+        self.dir.create_private_shards()?;
         self.dir.create_empty(TRASH)?;
         Ok(lock)
     }

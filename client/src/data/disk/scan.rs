@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use millpond_disk::DiskError;
+use millpond_disk::{DiskError, make_private};
 use millpond_proto::FileId;
 
 use super::layout::{CacheDirLayout, DATA, MAP};
@@ -43,10 +43,19 @@ fn scan_shard(layout: &CacheDirLayout, path: &Path) -> io::Result<Vec<FoundFile>
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         let path = entry.path();
-        match kind_of(layout, &path) {
-            Some((id, DATA)) => pairs.entry(id).or_default().data = Some(entry.metadata()?),
-            Some((id, _)) => pairs.entry(id).or_default().map = Some(entry.metadata()?),
-            None => tracing::warn!(path = %path.display(), "not a cached file, left alone"),
+        let Some((id, kind)) = kind_of(layout, &path) else {
+            tracing::warn!(path = %path.display(), "not a cached file, left alone");
+            continue;
+        };
+        let metadata = entry.metadata()?;
+        // Releases up to 0.9.0 left the mode to the umask.
+        if metadata.is_file() && metadata.mode() & 0o077 != 0 {
+            make_private(&path)?;
+        }
+        let pair = pairs.entry(id).or_default();
+        match kind {
+            DATA => pair.data = Some(metadata),
+            _ => pair.map = Some(metadata),
         }
     }
     let mut found = Vec::with_capacity(pairs.len());

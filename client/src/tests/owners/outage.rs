@@ -22,20 +22,55 @@ async fn read(fs: &FileSystem, path: &str) -> bytes::Bytes {
 
 const DOWN: Trouble = Trouble::Refusing(ErrorKind::Unavailable);
 
-/// Returns a store with the file `/d/f`, and a lone client with `config` that has listed and read it.
-async fn warm_client(config: ClientConfig) -> (SimulatedStore, FileSystem) {
+const STALE: (&str, &str) = ("stale_if_error", "1h");
+
+/// Returns a store with the file `/d/f`, and a lone client that has listed and read it.
+async fn warm_client(
+    options: &[(&str, &str)],
+    config: ClientConfig,
+) -> (SimulatedStore, FileSystem) {
     let store = SimulatedStore::alone();
     store.put("d/f", "old");
-    let fs = standalone(&store.uri, config).await;
+    let options = options
+        .iter()
+        .map(|&(key, value)| (key.into(), value.into()));
+    let fs = standalone_with(&store.uri, options.collect(), config).await;
     listed_names(&fs, "/d").await;
     read(&fs, "/d/f").await;
     (store, fs)
 }
 
 #[tokio::test(start_paused = true)]
+async fn by_default_an_outage_is_reported_and_gives_no_expired_answer() {
+    for trouble in [DOWN, Trouble::Silent] {
+        let (store, fs) = warm_client(&[], impatient()).await;
+        store.put("d/f", "new");
+        store.set_trouble(Some(trouble));
+        for _ in 0..3 {
+            assert!(fs.open("/d/f").await.unwrap_err().kind().is_transient());
+        }
+        assert_eq!(fs.stats().store_outages[0].stale_if_error_seconds, 0);
+        assert_eq!(fs.services.cluster.metrics.stale_answers.get(), 0);
+        store.set_trouble(None);
+        assert_eq!(read(&fs, "/d/f").await, "new");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_data_set_needs_no_option_for_an_outage() {
+    for option in [("cache_profile", "dataset"), ("metadata", "immutable")] {
+        let (store, fs) = warm_client(&[option], impatient()).await;
+        store.set_trouble(Some(DOWN));
+        tokio::time::sleep(Duration::from_secs(600)).await;
+        assert_eq!(read(&fs, "/d/f").await, "old");
+        assert_eq!(listed_names(&fs, "/d").await, ["f"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn cached_files_are_served_until_the_store_is_back() {
     for trouble in [DOWN, Trouble::Silent] {
-        let (store, fs) = warm_client(impatient()).await;
+        let (store, fs) = warm_client(&[STALE], impatient()).await;
         store.set_trouble(Some(trouble));
         store.put("d/f", "new");
         assert_eq!(read(&fs, "/d/f").await, "old");
@@ -74,6 +109,7 @@ async fn strict_mounts_throttling_refusals_and_answers_beyond_the_limit_are_excl
         server.put("bucket", "d/f", "old");
         let mut options = server.options();
         options.insert("max_retries".to_owned(), "0".to_owned());
+        options.insert(STALE.0.to_owned(), STALE.1.to_owned());
         options.insert(option.0.to_owned(), option.1.to_owned());
         let fs = standalone_with("s3://bucket", options, impatient()).await;
         read(&fs, "/d/f").await;
@@ -86,7 +122,7 @@ async fn strict_mounts_throttling_refusals_and_answers_beyond_the_limit_are_excl
 
 #[tokio::test(start_paused = true)]
 async fn one_call_that_hangs_is_no_outage() {
-    let (store, fs) = warm_client(impatient()).await;
+    let (store, fs) = warm_client(&[STALE], impatient()).await;
     store.set_trouble(Some(Trouble::IgnoresOne));
     let _ = fs.stat("/d/f").await;
     assert_eq!(fs.services.cluster.metrics.stale_answers.get(), 0);
@@ -94,7 +130,7 @@ async fn one_call_that_hangs_is_no_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_client_gets_the_last_known_state_from_the_nodes() {
-    let cluster = TestCluster::start(2, &[]).await;
+    let cluster = TestCluster::start(2, &[STALE]).await;
     for key in ["loaded", "d/listed", "e/listed", "changed"] {
         cluster.store.put(key, "old");
     }
@@ -122,7 +158,7 @@ async fn trouble_that_ends_before_the_deadline_gives_the_present_version() {
         deadline: Duration::from_secs(60),
         ..impatient()
     };
-    let (store, fs) = warm_client(patient).await;
+    let (store, fs) = warm_client(&[STALE], patient).await;
     store.put("d/f", "newer");
     store.set_trouble(Some(Trouble::Silent));
     let recovery = async {
@@ -135,7 +171,7 @@ async fn trouble_that_ends_before_the_deadline_gives_the_present_version() {
 
 #[tokio::test(start_paused = true)]
 async fn no_host_gets_what_another_has_found_replaced_deleted_or_forbidden() {
-    let cluster = TestCluster::start(3, &[("metadata_ttl", "1ms")]).await;
+    let cluster = TestCluster::start(3, &[("metadata_ttl", "1ms"), STALE]).await;
     let keys = [
         "d/same",
         "d/replaced",

@@ -210,30 +210,23 @@ async fn look_ups_of_files_that_nobody_reads_fetch_at_most_what_was_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_range_of_a_named_version_needs_no_head_for_a_while_unless_a_change_is_known() {
+async fn a_range_of_a_named_version_is_as_fresh_as_any_read() {
     let store = SimulatedStore::alone();
     store.put("f", "old");
     let fs = standalone(&store.uri, small()).await;
     let Some(millpond_proto::FileVersion::ETag(etag)) = fs.stat("/f").await.unwrap().version else {
         panic!("the store has no ETags");
     };
-    let open = async |etag| {
-        sleep(EXPIRY).await;
-        store.forget_requests();
-        let usage = ObjectUse::Part {
-            certain: None,
-            etag: Some(etag),
-        };
-        let opened = fs.open_object("/f", usage).await;
-        (opened.is_ok(), store.requests().is_empty())
+    let usage = ObjectUse::Part {
+        certain: Some((0, 2)),
+        etag: Some(etag.trim_matches('"')),
     };
-    assert_eq!(open(etag.trim_matches('"')).await, (true, true));
-    assert_eq!(open("another").await, (true, false));
-    sleep(Duration::from_secs(30)).await;
-    assert_eq!(open(etag.trim_matches('"')).await, (true, false));
-    assert_eq!(open(etag.trim_matches('"')).await, (true, true));
-    fs.unlink("/f").await.unwrap();
-    assert_eq!(open(etag.trim_matches('"')).await, (false, false));
+    store.put("f", "newer");
+    sleep(EXPIRY).await;
+    assert_eq!(fs.open_object("/f", usage).await.unwrap().attr().size, 5);
+    store.delete("f");
+    sleep(EXPIRY).await;
+    assert!(fs.open_object("/f", usage).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -285,7 +278,7 @@ async fn a_new_file_costs_no_second_look_up_unless_a_change_is_known() {
             other.close().await.unwrap();
         }
         store.forget_requests();
-        let file = fs.create_looked_up(path, Default::default(), false).await;
+        let file = fs.create_looked_up(path, Default::default()).await;
         assert_eq!(file.unwrap().size(), if is_taken { 3 } else { 0 });
         assert!(
             is_taken || store.requests().is_empty(),

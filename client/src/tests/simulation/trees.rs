@@ -17,6 +17,7 @@ use crate::{FileSystem, FindPurpose, WalkStep};
 
 const TREE: &str = "/data/set";
 const SAMPLES: usize = 600;
+const STALE: (&str, &str) = ("stale_if_error", "1h");
 
 /// Most requests for listing the tree again: the misses that earn it, and its ranges.
 const RELISTING: usize = 24;
@@ -36,7 +37,11 @@ fn start(options: &[(&str, &str)]) -> SimulatedCluster {
 }
 
 fn start_loaded() -> SimulatedCluster {
-    let mut cluster = start(&[]);
+    start_loaded_with(&[])
+}
+
+fn start_loaded_with(options: &[(&str, &str)]) -> SimulatedCluster {
+    let mut cluster = start(options);
     assert_eq!(load(&mut cluster, vec![TREE.to_owned()]), 2 * SAMPLES);
     take_requests(&cluster);
     cluster
@@ -342,7 +347,7 @@ fn an_owner_takes_no_old_state_from_the_holder_during_a_refresh() {
 
 #[test]
 fn names_of_a_flat_listing_serve_during_an_outage() {
-    let mut cluster = start(&[("metadata", "ttl"), ("stale_if_error", "1h")]);
+    let mut cluster = start(&[("metadata", "ttl"), STALE]);
     load(&mut cluster, vec![TREE.to_owned()]);
     cluster.run_ms(2000);
     cluster.store.set_trouble(Some(Trouble::Silent));
@@ -381,7 +386,7 @@ fn a_node_that_stood_still_forgets_only_what_has_changed_meanwhile() {
 
 #[test]
 fn after_all_nodes_stood_still_names_serve_only_during_an_outage() {
-    let mut cluster = start_loaded();
+    let mut cluster = start_loaded_with(&[STALE]);
     epoch(&mut cluster, 98..99);
     miss_a_removal(&mut cluster, &[1, 2, 3]);
     assert_eq!(look_up(&mut cluster, image(99)), None);
@@ -398,7 +403,7 @@ fn after_all_nodes_stood_still_names_serve_only_during_an_outage() {
 #[test]
 fn a_removed_file_does_not_return_if_the_only_node_that_knew_is_gone() {
     for (witness, restarts) in [(1, true), (2, false), (3, true), (3, false)] {
-        let mut cluster = start_loaded();
+        let mut cluster = start_loaded_with(&[STALE]);
         epoch(&mut cluster, 99..100);
         let absent = Vec::from_iter((1..=3).filter(|node| *node != witness));
         for node in &absent {

@@ -222,7 +222,8 @@ fn a_directory_that_the_cluster_has_removed_is_not_presumed() {
 
 #[test]
 fn the_names_of_a_walk_serve_other_hosts_during_an_outage() {
-    for options in [&[DEFAULT_MODE][..], &[DEFAULT_MODE, PAGED]] {
+    let stale = ("stale_if_error", "1h");
+    for options in [&[DEFAULT_MODE, stale][..], &[DEFAULT_MODE, stale, PAGED]] {
         let mut cluster = start(options);
         for _ in 0..2 {
             walk(&mut cluster, 1, in_order(0..SAMPLES));

@@ -25,13 +25,16 @@ use crate::tls::{self, PeerRole, TlsIdentity};
 ///
 /// - With a token every connection uses TLS: first with the token, then with the certificate that the token brought.
 /// - Without a token, connections to other hosts use TLS once there is a certificate. Connections in plain text are
-///   accepted on the coordinator's own host, and elsewhere only with `--open-join`.
+///   accepted from the coordinator's own user and root, and from others only with `--open-join`.
 #[derive(Debug, Clone, Default)]
 pub struct ControlAccess {
     /// The join token, if the process has one.
     pub token: Option<JoinToken>,
     /// The certificate, once the process has one.
     pub identity: Option<TlsIdentity>,
+    /// True if the process was given a token, which may have been removed since. It then shows its
+    /// certificate on the coordinator's own host too, where its user may need one.
+    pub was_given_token: bool,
 }
 
 impl ControlAccess {
@@ -55,7 +58,11 @@ impl ControlAccess {
         let named = token.as_ref().map(|token| token.fingerprint);
         let identity =
             saved.filter(|it| named.is_none() || named == tls::fingerprint(&it.ca_pem).ok());
-        Ok(Self { token, identity })
+        Ok(Self {
+            token,
+            identity,
+            was_given_token: token_file.is_some(),
+        })
     }
 }
 
@@ -109,7 +116,7 @@ impl ControlAccess {
         let (tls, bearer) = match (&self.token, &self.identity) {
             // On the coordinator's own host TLS would protect nothing: those who can read the traffic there can read
             // its files as well.
-            (None, _) if is_loopback(host) => {
+            (None, _) if is_loopback(host) && !self.was_given_token => {
                 return Ok((endpoint.connect_lazy(), TokenInterceptor(None)));
             }
             (None, None) => return Ok((plain_channel(&endpoint, addr), TokenInterceptor(None))),

@@ -192,8 +192,8 @@ impl ControlClient {
             return Ok(());
         }
         let next = ControlAccess {
-            token: access.token.clone(),
             identity: Some(identity.clone()),
+            ..access.clone()
         };
         let stubs = Stubs::new(self.shared.addresses.all(), &self.shared.config, &next)?;
         *access = next;

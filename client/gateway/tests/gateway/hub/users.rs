@@ -123,6 +123,25 @@ async fn a_rate_limit_reaches_the_client_with_its_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn by_default_no_branch_and_no_permission_outlasts_its_lifetime_in_an_outage() {
+    let token = ("bearer_token", HubFixture::TOKEN);
+    let tier = Tier::start(&[token, ("hub_rights", "true"), ("metadata_ttl", "0")]).await;
+    let urls = [
+        format!("org/m/resolve/{:040x}/config", 0),
+        format!("org/gated/resolve/{:040x}/config", 1),
+        "org/m/resolve/main/config".to_owned(),
+    ];
+    for (failure, statuses) in [(None, [200; 3]), (Some(503), [200, 503, 503])] {
+        tier.hub.state().failure = failure;
+        for (url, status) in urls.iter().zip(statuses) {
+            let reply = tier.get(url, HubFixture::TOKEN).await;
+            assert_eq!(reply.status, status, "{url}");
+        }
+    }
+    tier.cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_gateway_serves_only_public_commits_while_the_hub_is_down() {
     let token = ("bearer_token", HubFixture::TOKEN);
     let mut tier = Tier::start(&[token, ("hub_rights", "true")]).await;
