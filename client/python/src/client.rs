@@ -6,7 +6,7 @@ mod removal;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use millpond_client::{Attributes, RenameMode};
+use millpond_client::{AttributeChange, Attributes, RenameMode};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
@@ -190,6 +190,25 @@ impl Client {
     fn remove_directory(&self, py: Python<'_>, url: String) -> PyResult<Call> {
         self.at(py, url, GiveUp::Finish, async |at| {
             at.client.rmdir(&at.path).await.at(&at.url)
+        })
+    }
+
+    /// Gives a file the present time.
+    fn touch(&self, py: Python<'_>, url: String) -> PyResult<Call> {
+        self.at(py, url, GiveUp::Finish, async |at| {
+            at.client.touch(&at.path).await.map(drop).at(&at.url)
+        })
+    }
+
+    /// Sets the permissions of a file or directory, if its store keeps any.
+    fn set_mode(&self, py: Python<'_>, url: String, mode: u32) -> PyResult<Call> {
+        self.at(py, url, GiveUp::Finish, async move |at| {
+            let change = AttributeChange {
+                mode: Some(mode),
+                ..AttributeChange::default()
+            };
+            let changed = at.client.set_attributes(&at.path, &change).await;
+            changed.map(drop).at(&at.url)
         })
     }
 

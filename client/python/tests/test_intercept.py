@@ -60,6 +60,28 @@ def test_the_standard_library_does_the_same_with_a_url(url: str, tmp_path: Path)
     assert run_python("-m", "millpond", script, url) == run_python(script, local)
 
 
+def test_touch_sets_the_time(url: str, tmp_path: Path) -> None:
+    millpond.write(f"{url}/file", b"text")
+    source = """
+        import os, pathlib, sys, time
+        path = pathlib.Path(sys.argv[1])
+        for touch in (pathlib.Path.touch, os.utime):
+            before = path.stat().st_mtime
+            time.sleep(1.1)
+            touch(path)
+            print(path.stat().st_mtime > before, path.read_text())
+    """
+    assert run_python("-m", "millpond", write_script(tmp_path, source), f"{url}/file") == "True text\n" * 2
+
+
+def test_chmod_hides_a_file(local_mount: tuple[str, Path], tmp_path: Path) -> None:
+    url, directory = local_mount
+    millpond.write(f"{url}/secret", b"text")
+    script = write_script(tmp_path, "import os, sys; os.chmod(sys.argv[1], 0o600)")
+    run_python("-m", "millpond", script, f"{url}/secret")
+    assert (directory / "secret").stat().st_mode & 0o777 == 0o600
+
+
 def test_modules_that_were_imported_before_take_urls_too(url: str, tmp_path: Path) -> None:
     millpond.write(f"{url}/a/file", b"text")
     source = """

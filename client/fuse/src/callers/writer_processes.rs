@@ -26,6 +26,8 @@ pub(crate) struct WriterProcesses {
     has_written: AtomicBool,
     /// The mode that the opener has asked for, if it has made the file.
     pub(crate) created_mode: Option<u32>,
+    /// True if the file was truncated while it was empty, which counts as no write.
+    pub(crate) was_emptied: AtomicBool,
     /// True while the last `chmod` of a writer is one that the store cannot follow.
     is_refusal_due: AtomicBool,
     /// The thread that wrote last.

@@ -170,6 +170,7 @@ fn programs_copy_files_with_their_attributes_to_a_bucket_for_all_users() {
         "tar cf - -C $s/.. s | tar xf -",
         "cp -a $s copied",
         "cp -p $s/f $s/d/empty .",
+        "install -m 755 $s/f installed; install -p -m 644 $s/f $s/d/empty copied",
         "rsync -a $s/ synced/; rsync -a --size-only $s/ synced/",
         "python3 -c \"import shutil; shutil.copytree('$s', 'tree', dirs_exist_ok=True)\"",
         "git init -q --template= repo; cd repo; cp $s/f .; git add f; git config a.b c",

@@ -4,6 +4,7 @@
 //! do not: the present time is stored, and a mode that should hide a file is refused.
 
 use std::sync::Once;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use fuser::Errno;
@@ -11,6 +12,7 @@ use millpond_client::{ClientError, Draft};
 use millpond_proto::Refusal;
 
 use crate::adapter::setattr::SetattrRequest;
+use crate::callers::caller::program_name;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 
@@ -38,6 +40,14 @@ pub(super) async fn decide(
 ) -> Result<Effect, Errno> {
     let failed = |error| log_failure("setattr", &error);
     let change = &wanted.attributes;
+    let files = &mount.open.files;
+    let is_writer = |open: &FuseFile| open.ino == ino && open.writer.is_some();
+    // `O_TRUNC` comes without its handle.
+    if wanted.size == Some(0) && draft.is_some_and(|draft| !draft.is_changed()) {
+        for open in files.all().iter().filter(|it| is_writer(it)) {
+            (open.writer_processes.was_emptied).store(true, Ordering::Relaxed);
+        }
+    }
     let path = mount.inodes.lock().current_path(ino);
     // A truncation names the present time too, and its upload sets that.
     let is_wanted = wanted.size.is_none() && (change.mode.is_some() || change.mtime.is_some());
@@ -56,17 +66,17 @@ pub(super) async fn decide(
             None => return Ok(Effect::Stored),
         },
     };
-    let is_writer = |open: &FuseFile| open.ino == ino && open.writer.is_some();
     if let Some(mode) = change.mode
         && let Some(readers) = mount.attr_defaults.other_readers(&attr)
     {
         let hides = readers & !mode != 0;
-        let is_excused = |open: &FuseFile| {
-            is_writer(open)
-                && (open.writer_processes).includes(tid, &mount.callers.process_ids)
-                && note_own_mode(open, mode, hides)
+        let is_own = |open: &FuseFile| {
+            is_writer(open) && (open.writer_processes).includes(tid, &mount.callers.process_ids)
         };
-        if !(draft.is_some() && mount.open.files.any(is_excused)) && hides {
+        let is_excused = |open: &FuseFile| is_own(open) && note_own_mode(open, mode, hides);
+        // GNU `install` gives 0600 to what it has written. It sets the real mode after the `close`.
+        let installs = || program_name(tid).starts_with(b"install\n") && files.any(is_own);
+        if !(draft.is_some() && files.any(is_excused)) && hides && !installs() {
             return Err(log_failure("setattr", &refuse_mode(path)));
         }
     }
@@ -78,6 +88,14 @@ pub(super) async fn decide(
     }
     let has_it = attr.mtime.is_some_and(|stored| is_near(stored, time));
     let is_later = attr.mtime.is_none_or(|stored| stored < time);
+    let is_maker = |open: &FuseFile| {
+        let writers = &open.writer_processes;
+        is_writer(open) && writers.created_mode.is_some() && !writers.has_written()
+    };
+    // `touch` stores a new file just before it sets the time.
+    if has_it && unsent.is_none() && files.any(is_maker) {
+        return Ok(Effect::Stored);
+    }
     // Many languages can ask for the present time only by naming it.
     if wanted.is_touch || (!has_it && is_later && is_near(time, SystemTime::now())) {
         return Ok(Effect::Touch);
@@ -85,9 +103,9 @@ pub(super) async fn decide(
     // A file that was opened for writing, but neither made nor written, is no copy.
     let has_content = |open: &FuseFile| {
         let writers = &open.writer_processes;
-        is_writer(open) && (writers.has_written() || writers.created_mode.is_some())
+        let is_new = writers.created_mode.is_some() || writers.was_emptied.load(Ordering::Relaxed);
+        is_writer(open) && (is_new || writers.has_written())
     };
-    let files = &mount.open.files;
     if !has_it
         && draft.is_some()
         && unsent.is_none()

@@ -129,9 +129,20 @@ def _rename(src: AnyPath, dst: AnyPath, **_: object) -> None:
     _names.rename(src, dst)
 
 
-def _keep_attributes(path: AnyPath, *_: object, **__: object) -> None:
-    """Succeeds for a file that exists, and changes nothing. Programs that copy files expect that."""
-    _names.stat(path)
+def _chmod(path: AnyPath, mode: int, **_: object) -> None:
+    """Sets only a mode that hides the file. Others mostly come from `os.stat`, which makes them up."""
+    if mode & 0o044 == 0o044:
+        _names.stat(path)
+    else:
+        client_for(None).set_mode(_url(path), mode & 0o7777).wait()
+
+
+def _utime(path: AnyPath, times: object = None, *, ns: object = None, **_: object) -> None:
+    """Sets only the present time. Programs that copy files name others, and expect no error."""
+    if times is None and ns is None:
+        client_for(None).touch(_url(path)).wait()
+    else:
+        _names.stat(path)
 
 
 def _no_attributes(path: AnyPath, **_: object) -> list[str]:
@@ -146,6 +157,8 @@ def _touch(touch: Callable[..., None]) -> Callable[..., None]:
             touch(self, mode, exist_ok)
         elif not exist_ok or not _names.exists(self):
             _file.open(self, "xb").close()
+        else:
+            _utime(self)
 
     return touch_any
 
@@ -168,8 +181,8 @@ _REPLACEMENTS: list[tuple[Callable[..., Any], Callable[..., Any], dict[int, str]
     (os.rmdir, _rmdir, _PATH),
     (os.rename, _rename, _TWO_PATHS),
     (os.replace, _rename, _TWO_PATHS),
-    (os.chmod, _keep_attributes, _PATH),
-    (os.utime, _keep_attributes, _PATH),
+    (os.chmod, _chmod, _PATH),
+    (os.utime, _utime, _PATH),
     (os.listxattr, _no_attributes, _PATH),
     (shutil.rmtree, _rmtree, _PATH),
 ]
