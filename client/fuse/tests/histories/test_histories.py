@@ -1,5 +1,6 @@
 """The histories that CI runs: fixed seeds, and those of faults that were found."""
 
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -11,9 +12,15 @@ from steps import History
 from trials import Bench, Trial
 
 REGRESSIONS = {path.stem: History.parse(path.read_text()) for path in Path(__file__).parent.glob("regressions/*")}
-# For each kind of cluster, how many histories of each mix are run.
-ROUNDS = {"shared": 2, "default": 2, "write-back": 1, "volume": 1}
-HASTY_SEEDS = {"shared": (0,)}
+# The seeds for each kind of cluster. Consecutive ones go through all mixes.
+SEEDS: dict[str, Sequence[int]] = {
+    "default": range(2 * len(MIXES)),
+    "shared": range(len(MIXES)),
+    "multipart": [seed for seed, mix in enumerate(MIXES) if mix.name == "ranks"],
+    "write-back": range(len(MIXES)),
+    "volume": range(len(MIXES)),
+}
+HASTY_SEEDS = {"default": (0,)}
 SHRINK_SECONDS = 60
 
 
@@ -26,7 +33,7 @@ def check(bench: Bench, trials: dict[str, Trial]) -> None:
         pytest.fail(report(shortest, titles[failed[0].directory]) + others, pytrace=False)
 
 
-def run(bench: Bench, setup: str, is_hasty: bool, seeds: range | tuple[int, ...]) -> None:
+def run(bench: Bench, setup: str, is_hasty: bool, seeds: Sequence[int]) -> None:
     trials = {}
     for name, history in sorted(REGRESSIONS.items()):
         if (history.setup, history.is_hasty) == (setup, is_hasty):
@@ -36,9 +43,9 @@ def run(bench: Bench, setup: str, is_hasty: bool, seeds: range | tuple[int, ...]
     check(bench, trials)
 
 
-@pytest.mark.parametrize("setup", ROUNDS)
+@pytest.mark.parametrize("setup", SEEDS)
 def test_patient_cluster(bench: Bench, setup: str) -> None:
-    run(bench, setup, is_hasty=False, seeds=range(ROUNDS[setup] * len(MIXES)))
+    run(bench, setup, is_hasty=False, seeds=SEEDS[setup])
 
 
 @pytest.mark.parametrize("setup", HASTY_SEEDS)
@@ -48,4 +55,4 @@ def test_pauses_and_kills(bench: Bench, setup: str) -> None:
 
 def test_each_regression_is_run() -> None:
     for history in REGRESSIONS.values():
-        assert history.setup in (HASTY_SEEDS if history.is_hasty else ROUNDS)
+        assert history.setup in (HASTY_SEEDS if history.is_hasty else SEEDS)

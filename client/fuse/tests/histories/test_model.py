@@ -18,11 +18,59 @@ APPEND_BOTH = "A1 open f a wronly,creat,append; B1 open f a wronly,creat,append;
 
 # A set-up, steps that succeed, and a right and a wrong answer to the last of them.
 CASES = {
-    "the last close wins": (
+    "different ranges are merged": (
         "default",
         f"{OPEN_BOTH}; A1 write f 0 Y; B1 write f 1 Z; A1 close f; B1 close f; store look",
+        Answer(text="a=YZ"),
         Answer(text="a=XZ"),
-        Answer(text="a=YX"),
+    ),
+    "different ranges are no conflict": (
+        "default",
+        f"{OPEN_BOTH}; A1 write f 0 Y; A1 close f; B1 write f 1 Z",
+        Answer(size=1),
+        Answer("ESTALE"),
+    ),
+    "a descriptor shows the merged bytes": (
+        "default",
+        f"{OPEN_BOTH}; A1 write f 0 Y; B1 write f 2 Z; A1 close f; B1 fsync f; B1 read f 0 99",
+        Answer(text="YXZ"),
+        Answer(text="XXZ"),
+    ),
+    "overlapping ranges fail": (
+        "default",
+        f"{OPEN_BOTH}; A1 write f 0 Y; B1 write f 0 Z; A1 close f; B1 close f",
+        Answer("ESTALE"),
+        Answer(),
+    ),
+    "equal bytes are no overlap": (
+        "default",
+        f"{OPEN_BOTH}; A1 write f 0 YY; B1 write f 0 Y; A1 close f; B1 close f",
+        Answer(),
+        Answer("ESTALE"),
+    ),
+    "a cut does not replace what it has not seen": (
+        "default",
+        f"{OPEN_BOTH}; A1 write f 0 Y; B1 ftruncate f 1; A1 close f; B1 close f",
+        Answer("ESTALE"),
+        Answer(),
+    ),
+    "the last whole save wins": (
+        "default",
+        f"B1 open f a wronly,creat,trunc; B1 write f 0 Y; {SAVE}; B1 close f",
+        Answer(),
+        Answer("ESTALE"),
+    ),
+    "only the first upload of a save replaces": (
+        "default",
+        f"B1 open f a wronly,creat,trunc; B1 write f 0 Y; B1 fsync f; B1 write f 0 Z; {SAVE}; B1 close f",
+        Answer("ESTALE"),
+        Answer(),
+    ),
+    "an exclusive file has one maker": (
+        "default",
+        "A1 open f a wronly,creat,excl; B1 open f a wronly,creat,excl",
+        Answer("EEXIST"),
+        Answer(),
     ),
     "a removed file is not uploaded": (
         "default",
@@ -48,10 +96,9 @@ CASES = {
         Answer(kind="file", size=1, mode="644"),
         Answer(kind="file", size=2, mode="644"),
     ),
-    "a lock has one holder": ("shared", f"{OPEN_BOTH}; A1 flock f ex; B1 flock f sh", Answer("EAGAIN"), Answer()),
-    "local locks do not meet": ("default", f"{OPEN_BOTH}; A1 flock f ex; B1 flock f ex", Answer(), Answer("EAGAIN")),
+    "a lock has one holder": ("default", f"{OPEN_BOTH}; A1 flock f ex; B1 flock f sh", Answer("EAGAIN"), Answer()),
     "locked ranges are merged": (
-        "shared",
+        "default",
         f"{LOCK_RANGES}; A1 write f 0 Y; B1 write f 1 Z; A1 close f; B1 close f; store look",
         Answer(text="a=YZ"),
         Answer(text="a=XZ"),

@@ -86,7 +86,7 @@ class Bench:
         return self.testbed
 
     def generate(self, setup: str, is_hasty: bool, seed: int) -> Trial:
-        schedule = Schedule(seed)
+        schedule = Schedule(SETUPS[setup], seed)
         trial = self.run(History(setup, is_hasty, schedule.unit, ()), schedule.run)
         # What follows a wrong answer is of no interest.
         wrong = trial.verdict.wrong
@@ -110,6 +110,8 @@ class Bench:
             play(player)
             player.finish()
             tree, difference = compare_at_rest(player)
+            if testbed.setup.has_large_files:
+                testbed.empty_store(player.directory)
         except Hang:
             hanging = [call.step for call in player.calls if call.ended is None]
             difference = Difference(f"{hanging[0].verb} hangs", "\n".join(f"`{step}` hangs" for step in hanging))

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from generator.programs import Program, Steps
-from steps import ALL, LINK_TARGETS
+from steps import ALL, HOSTS, LINK_TARGETS
 
 Job = Callable[[Program], Steps[None]]
 
@@ -195,6 +195,30 @@ def use_under_lock(program: Program) -> Steps[None]:
     yield from program.lock(family, fd, "un", offset, length)
     if not was_locked:
         program.locked.discard(fd)
+
+
+def write_range(program: Program, offset: int) -> Steps[None]:
+    """Writes a letter of a common file, without a lock."""
+    flags = program.random.choice(("rdwr,creat", "rdwr,creat", "wronly,creat"))
+    fd = yield from program.reuse_or_open(program.file(), flags)
+    if not fd:
+        return
+    answer = yield from program.call("write", fd=fd, offset=offset, text=program.letter())
+    if not answer.error and program.chance(0.5):
+        answer = yield from program.call("fsync", fd=fd)
+    if "rdwr" in flags and program.chance(0.4):
+        yield from program.call("read", fd=fd, length=ALL)
+    if answer.error or program.chance(0.4):
+        yield from program.close(fd)
+
+
+def write_own_range(program: Program) -> Steps[None]:
+    """Writes where no other host does, as the ranks of a job do."""
+    yield from write_range(program, HOSTS.index(program.actor[0]))
+
+
+def write_any_range(program: Program) -> Steps[None]:
+    yield from write_range(program, program.random.randrange(len(HOSTS)))
 
 
 def try_lock(program: Program) -> Steps[None]:

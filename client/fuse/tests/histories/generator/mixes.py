@@ -48,4 +48,11 @@ MIXES = (
     Mix("logs", {jobs.log: 6, jobs.log_under_lock: 3, jobs.truncate: 2, jobs.rename: 1, jobs.unlink: 1, jobs.load: 2}),
     Mix("downloads", {jobs.download: 8, jobs.look: 1}, files=(("a",),), bucket_rate=0, trap_rate=0.4),
     Mix("claims", {jobs.claim: 8, jobs.look: 1}, files=(("a",),), bucket_rate=0, trap_rate=0.5),
+    Mix("ranks", {jobs.write_own_range: 10, jobs.load: 1, jobs.look: 1}, files=(("a",),), bucket_rate=0, trap_rate=0.3),
+    Mix(
+        "overlaps",
+        {jobs.write_any_range: 10, jobs.use_descriptor: 3, jobs.save: 1, jobs.truncate: 1, jobs.log: 1, jobs.load: 1},
+        files=(("a",),),
+        trap_rate=0.2,
+    ),
 )

@@ -9,12 +9,11 @@ from generator import jobs
 from generator.mixes import MIXES
 from generator.programs import Program, Steps, Vocabulary
 from rig.player import Player
+from setups import Setup
 from steps import Call, Step
 
 TEXTS = (("XX",), ("XX", "YY"), ("XX", "YY"), ("X", "XY", "YY", "XYZ"))
 FAMILIES = (("flock",), ("fcntl",), ("fcntl",), ("flock", "fcntl"))
-# Bytes for each letter. With the larger ones, a file has several pages.
-UNITS = (1, 1, 3000, 40_000)
 TRAPS = ("hold", "hold", "hold", "hold,fail", "fail")
 # The calls that can reach the store, and the most requests that each is expected to make.
 REQUESTS = {"open": 2, "close": 2, "fsync": 2, "rename": 5, "flock": 1, "fcntl": 1, "stat": 2, "read": 1}
@@ -50,11 +49,11 @@ class Process:
 
 
 class Schedule:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, setup: Setup, seed: int) -> None:
         self.random = random.Random(seed)
         # Consecutive seeds go through all mixes.
         self.mix = MIXES[seed % len(MIXES)]
-        self.unit = self.random.choice(UNITS)
+        self.unit = self.random.choice(setup.units)
         choose = self.random.choice
         self.words = Vocabulary(choose(self.mix.files), self.mix.directories, choose(TEXTS), choose(FAMILIES))
         # The chance that the same process makes the next call too.
@@ -177,6 +176,9 @@ class Schedule:
         if process.is_about_to_publish and self.random.random() < 0.75:
             flags.append("change")
             nth = self.random.randint(1, 3) if verb == "rename" else 1
+            if self.player.testbed.setup.has_large_files:
+                # An upload has a beginning, its parts and an end.
+                nth = self.random.randint(nth, 4)
         return Step("store", "trap", nth=nth, flags=",".join(flags))
 
     def change_bucket(self) -> None:

@@ -28,13 +28,18 @@ class Allowance(Enum):
     FILE_IN_DOUBT = SEMANTICS, "are uploaded if the store still has the version that was opened or last uploaded"
     NAME_HAD_ANOTHER_FILE = SEMANTICS, "it is stored unless its host has found another file under the name by then"
     NOTHING_TO_KEEP = SEMANTICS, "A new file without bytes has nothing to keep, and is dropped in place of that failure"
-    WHOLE_FILE_OR_RANGES = SEMANTICS, "the last `close` wins, with its whole file"
+    UPLOAD_HAS_CONDITION = SEMANTICS, "An upload replaces only the version that its host has seen"
+    SAVE_REPLACES = SEMANTICS, "its program now closes, syncs or renames it for the first time"
+    RANGES_ARE_MERGED = SEMANTICS, "the written ranges are laid over the other version"
+    OVERLAP_IS_NOT_SEEN = SEMANTICS, "An overlap is found by comparing with the old bytes"
+    WRITER_MOVES_ON = SEMANTICS, "So does one that the host [writes in place]"
+    VERSION_IS_ETAG = SEMANTICS, "its ETag, or else its version id"
     EXTENSION_CUTS_NOTHING = CALLS, "A truncation that has made the file longer on its host cuts off nothing"
-    TRUNCATION_REPLACES = SEMANTICS, "its next upload replaces the file"
     EMPTYING_COMES_LATER = SEMANTICS, "An `open` or `truncate` that empties the file then counts as the later call"
     RENAME_HIDES_APPEND = PROBLEMS, "you keep the version from before that append"
     LOCK_COVERS_ONE_INODE = PROBLEMS, "the lock does not cover the first descriptor"
     NEW_FILE_IS_NOT_STORED = SEMANTICS, "Other hosts cannot see a new file before its first upload"
+    TIME_IS_REFUSED = CALLS, "has neither made nor written the file"
     PREFIX_DISAPPEARS = GATEWAY, "a prefix disappears with its last object"
 
     # The moment of an upload.
@@ -43,7 +48,7 @@ class Allowance(Enum):
     RENAME_UPLOADS = SEMANTICS, "It never drops data for which `close`, `fsync` or `rename` has succeeded"
     LOCK_UPLOADS = CALLS, "Before the lock passes on, the store gets everything that was written to the locked file"
     APPENDS_UNDER_LOCK = CALLS, "is stored before the lock ends or changes"
-    APPENDER_UPLOADS = SEMANTICS, "is also uploaded when a program on its mount opens it to append"
+    APPENDER_UPLOADS = SEMANTICS, "is also uploaded when a program on its mount opens the file to append"
     LOG_UPLOADS = SEMANTICS, "is uploaded every `--log-interval` while it changes"
     MAPPING_ENDS = SEMANTICS, "is uploaded when the mapping ends"
     ATTRIBUTES_ARE_STAGED = SEMANTICS, "New attributes of a file with staged data are stored with that data"
@@ -53,9 +58,6 @@ class Allowance(Enum):
 
     # Appends.
     APPENDS_FOLLOW_PATH = SEMANTICS, "Each upload puts the host's new bytes at the end of the file that the path has"
-    SAME_DOWNLOAD = SEMANTICS, "bytes that the store already has at the same offset are not sent again"
-    LOCKS_ARE_UNKNOWN = SEMANTICS, "A mount that cannot tell which locks the other writer holds"
-    DOWNLOAD_WAS_RENAMED = SEMANTICS, "has renamed the file meanwhile, the other gets `ESTALE` or `ENOENT`"
     EQUAL_BYTES_KEPT_ONCE = SEMANTICS, "another host has put exactly the same bytes at the same place"
     PLACE_IS_UNKNOWN = SEMANTICS, "If a host cannot tell where its bytes belong"
 
@@ -73,7 +75,7 @@ class Allowance(Enum):
     VOLUME_SESSION_ENDS = VOLUME_RULES, "counts as dead, and the blocks of its unfinished writes are deleted"
 
     # After these, the model stops comparing. Hosts must still agree with the store at rest.
-    RENAME_IS_NOT_ATOMIC = CALLS, "Others see both directories incomplete meanwhile"
+    RENAME_IS_NOT_ATOMIC = CALLS, "it copies all objects and then deletes the old ones"
     RMDIR_IS_NOT_ATOMIC = CALLS, "If another host adds an entry while `rmdir` runs, both calls can succeed"
     DIRECTORY_HIDES_FILE = CALLS, "only the directory `a`. It hides the object `a`"
     CHANGED_OUTSIDE = SEMANTICS, "By default, you see it after a time to live (TTL) of one second"

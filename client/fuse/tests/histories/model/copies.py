@@ -22,7 +22,10 @@ class Copy:
     shorter_bases: tuple[str, ...] = ()
     # The names that it had earlier.
     old_names: tuple[str, ...] = ()
-    is_exclusive: bool = False
+    # Whether a program has truncated it to nothing since its last upload, also if it had no bytes.
+    is_emptied: bool = False
+    # Whether a merge or a takeover may have cost the host its own copy of `base`.
+    may_lack_old_bytes: bool = False
     # Whether the store has it only as the empty file that `O_EXCL` has made at `open`.
     is_just_made: bool = False
     is_removed_here: bool = False
@@ -34,21 +37,16 @@ class Copy:
     # Whether another host has given it a mode or time.
     has_foreign_attributes: bool = False
     has_appender: bool = False
-    # Whether it was ever granted a lock that holds between hosts.
+    # Whether it was ever granted a lock.
     was_locked: bool = False
-    # Whether it has seen any call for such a lock, if only one that failed.
+    # Whether it has seen any call for a lock, if only one that failed.
     has_tried_lock: bool = False
     has_lost_lock: bool = False
     # Whether `changes` has some that were made before the loss of a lock.
     has_unprotected_changes: bool = False
     # Whether the mount has given up the file after an error.
     is_abandoned: bool = False
-    # The local locks under which this host appends, and those under which others have appended.
-    append_locks: frozenset[str] = frozenset()
-    rival_locks: frozenset[str] = frozenset()
-    # Whether the store had other bytes than this host at one offset, which ends a common download.
-    has_diverged: bool = False
-    # The processes that have unsent appends from a time when they held a lock between hosts.
+    # The processes that have unsent appends from a time when they held a lock.
     locked_appenders: frozenset[str] = frozenset()
     # The number of appends that are uploaded in the background, before the lock on `late_lock` ends.
     late_appends: int = 0
@@ -85,8 +83,34 @@ class Copy:
         return self.base is not None and not is_emptied
 
     @property
-    def is_common_download(self) -> bool:
-        return bool(self.append_locks & self.rival_locks)
+    def written(self) -> set[int]:
+        """The offsets of the letters that this host has written since `base`."""
+        offsets: set[int] = set()
+        data = self.base or ""
+        for change in self.changes:
+            start = len(data) if change.kind == "append" else change.offset
+            data = change.apply(data)
+            offsets = {it for it in offsets.union(range(start, start + len(change.text))) if it < len(data)}
+        return offsets
+
+    @property
+    def is_cut(self) -> bool:
+        return any(change.kind == "resize" and change.offset < len(self.base or "") for change in self.changes)
+
+    def overlaps(self, stored: Node) -> list[int]:
+        """Returns the written offsets that `stored` has changed too, and to other letters."""
+        old = (self.base or "").ljust(len(stored.data), ".")
+        common = (offset for offset in self.written if offset < len(stored.data))
+        return [offset for offset in common if stored.data[offset] not in (old[offset], self.node.data[offset])]
+
+    def lay_over(self, stored: Node) -> None:
+        """Moves to the version `stored`. What was written keeps its offsets, and the longer file gives the length."""
+        ranges = [Change("write", offset, self.node.data[offset]) for offset in sorted(self.written)]
+        if self.changes and len(self.node.data) >= len(stored.data):
+            ranges.append(Change("resize", len(self.node.data)))
+        self.may_lack_old_bytes |= bool(self.changes)
+        self.changes = ranges
+        self.rebase(stored)
 
     def add(self, change: Change) -> None:
         self.changes.append(change)
@@ -95,6 +119,7 @@ class Copy:
         self.node.time = 0 if change.text and change.kind != "map-write" else None
 
     def rebase(self, stored: Node) -> None:
+        self.is_emptied &= self.base is None or not self.needs_base
         self.base = stored.data
         self.node.data = apply_all(self.changes, stored.data)
         self.node.mode = stored.mode
@@ -104,7 +129,7 @@ class Copy:
     def mark_stored(self) -> None:
         self.base = self.node.data
         self.changes = []
-        self.is_exclusive = self.is_just_made = False
+        self.is_just_made = self.is_emptied = self.may_lack_old_bytes = False
         self.late_appends = 0
         self.late_lock = None
         self.locked_appenders = frozenset()

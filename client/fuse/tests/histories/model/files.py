@@ -15,10 +15,6 @@ class Node:
     time: int | None = 0
     # Tells apart the files of a volume.
     number: int = 0
-    # The local locks under which the last upload has appended to the file.
-    append_locks: frozenset[str] = frozenset()
-    # The host that has made that upload.
-    appender: str = ""
 
 
 def new_directory() -> Node:
@@ -32,7 +28,7 @@ class Change:
     kind: Literal["write", "map-write", "append", "resize"]
     offset: int = 0
     text: str = ""
-    # Whether the writer had an exclusive lock on these bytes that holds between hosts.
+    # Whether the writer had an exclusive lock on these bytes.
     is_locked: bool = False
 
     def apply(self, data: str) -> str:

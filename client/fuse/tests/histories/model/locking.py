@@ -25,11 +25,11 @@ class LockRules(Rules[File], ABC):
 
     @abstractmethod
     def before_lock_changes(self, descriptor: Descriptor[File], passes_on: bool) -> None:
-        """Stores what the next holder must see. This is only for locks between hosts."""
+        """Stores what the next holder must see."""
 
     @abstractmethod
     def after_grant(self, descriptor: Descriptor[File]) -> None:
-        """Shows what earlier holders have written. This is only for locks between hosts."""
+        """Shows what earlier holders have written."""
 
     @abstractmethod
     def after_loss(self, descriptor: Descriptor[File]) -> None: ...
@@ -45,7 +45,6 @@ class LockRules(Rules[File], ABC):
             bits=bits,
             is_exclusive=self.step.has("ex"),
             is_certain=len(keys) == 1,
-            path=descriptor.opening.path,
         )
 
     def call_lock(self, descriptor: Descriptor[File]) -> Answer:
@@ -75,29 +74,27 @@ class LockRules(Rules[File], ABC):
             locks.ending.append(request)
             locks.doubt(request)
             raise Refusal("EINTR")
-        if self.setup.locks_between_hosts:
-            is_downgrade = not request.is_exclusive and any(lock.is_exclusive for lock in locks.own(request))
-            self.before_lock_changes(descriptor, passes_on=is_downgrade)
+        is_downgrade = not request.is_exclusive and any(lock.is_exclusive for lock in locks.own(request))
+        self.before_lock_changes(descriptor, passes_on=is_downgrade)
         if self.is_excluded(request):
             # Linux converts a `flock` by ending it first.
             if request.family == "flock":
                 locks.doubt(request)
             raise Refusal("EAGAIN")
         locks.grant(request)
-        if self.setup.locks_between_hosts:
-            self.after_grant(descriptor)
+        self.after_grant(descriptor)
 
     def unlock(self, descriptor: Descriptor[File], request: Lock, is_late: bool) -> None:
         own = self.world.locks.own(request)
         passes_on = any(lock.is_certain and lock.is_exclusive and lock.inode == request.inode for lock in own)
         self.world.locks.release(request, is_late)
-        if self.setup.locks_between_hosts and (own or self.step.verb != "close"):
+        if own or self.step.verb != "close":
             self.before_lock_changes(descriptor, passes_on)
 
     def unlock_at_close(self, descriptor: Descriptor[File]) -> None:
         # Linux tells a mount of the end of a `flock` only after `close` has returned.
         try:
-            self.unlock(descriptor, self.request(descriptor, "flock", WHOLE_FILE), self.setup.locks_between_hosts)
+            self.unlock(descriptor, self.request(descriptor, "flock", WHOLE_FILE), is_late=True)
         finally:
             self.unlock(descriptor, self.request(descriptor, "fcntl", WHOLE_FILE), self.situation.is_concurrent)
 
@@ -111,16 +108,16 @@ class LockRules(Rules[File], ABC):
         return any(lock.excludes(request) for lock in locks.ending) and self.choices.may(Allowance.LOCK_ENDS_LATE)
 
     def holds_lock(self, descriptor: Descriptor[File], bits: int, exclusively: bool) -> bool:
-        """Tells whether the calling process has locked these letters against other hosts."""
+        """Tells whether the calling process has locked these letters."""
         covered = 0
         for lock in self.world.locks.of_process(self.step.actor):
             if lock.is_certain and lock.inode == descriptor.inode and (lock.is_exclusive or not exclusively):
                 covered |= lock.bits
-        return self.setup.locks_between_hosts and bits & ~covered == 0
+        return bits & ~covered == 0
 
     @property
     def leases_can_end(self) -> bool:
-        return self.situation.is_hasty and self.setup.locks_between_hosts
+        return self.situation.is_hasty
 
     def may_lose_locks(self, host: str) -> None:
         """A short lease can end at any time, since a busy machine pauses processes too."""

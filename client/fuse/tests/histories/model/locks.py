@@ -24,8 +24,6 @@ class Lock:
     is_exclusive: bool
     # An uncertain lock may or may not exclude others.
     is_certain: bool
-    # The path with which the descriptor was opened.
-    path: str
 
     @property
     def owner(self) -> str:

@@ -3,7 +3,7 @@
 from functools import cached_property
 
 from model.allowances import Allowance
-from model.choices import Undecided
+from model.choices import Refusal, Undecided
 from model.copies import Copy
 from model.files import Change, Node, is_within, moved, parent_of
 from model.names import NameRules
@@ -78,7 +78,7 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         """Lets the running truncation `step` take the content that the store has now."""
         stored = self.world.names.get(step.path)
         has_begun = step in self.world.truncated_contents
-        if stored and stored.kind == "file" and not has_begun and self.choices.may(Allowance.TRUNCATION_REPLACES):
+        if stored and stored.kind == "file" and not has_begun and self.choices.may(Allowance.UPLOAD_HAS_CONDITION):
             self.world.truncated_contents[step] = stored.data
 
     def change_missing_file(self, path: str) -> None:
@@ -92,7 +92,12 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         self.may_upload_overtaken_logs(path)
         copy = self.copy_to_change(path) or self.outdated_writer(path)
         if copy is None:
-            content = self.world.truncated_contents.get(self.step, self.world.names.get(path, node).data)
+            content = self.world.names.get(path, node).data
+            found = self.world.truncated_contents.get(self.step, content)
+            if found != content and self.step.length > 0:
+                if self.step.length < len(found) or len(content) < len(found):
+                    raise Refusal("ESTALE")
+                change = Change("resize", max(self.step.length, len(content)))
             self.store(path, Node("file", change.apply(content), node.mode, time=None), None)
             return
         if not copy.is_current:
@@ -111,20 +116,29 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         return None
 
     def stage(self, copy: Copy, change: Change) -> None:
+        copy.is_emptied |= change.kind == "resize" and change.offset == 0
         # A truncation that keeps the length need not count as a write.
         is_idle = change.kind == "resize" and change.offset == len(copy.node.data)
-        if is_idle and self.choices.may(Allowance.WHOLE_FILE_OR_RANGES):
+        if is_idle and self.choices.may(Allowance.RANGES_ARE_MERGED):
             copy.node.time = None
             return
         copy.add(change)
         # Neither need one that only takes back the host's writes to an empty file.
-        if not (is_idle or copy.base or copy.node.data) and self.choices.may(Allowance.WHOLE_FILE_OR_RANGES):
+        if not (is_idle or copy.base or copy.node.data) and self.choices.may(Allowance.RANGES_ARE_MERGED):
             copy.changes = []
 
     def set_attribute(self, path: str, node: Node) -> None:
         draft = self.draft_at(path)
         if draft and not draft.is_current and self.setup.keeps_attributes:
             self.choices.may_fail(Allowance.OLD_VERSION_IS_GONE, "ESTALE")
+        has_writer = any(copy.path == path and self.is_written(copy) for copy in self.own_copies())
+        if (
+            self.step.verb == "utime"
+            and has_writer
+            and not self.setup.keeps_attributes
+            and not (draft and draft.written)
+        ):
+            self.choices.may_fail(Allowance.TIME_IS_REFUSED, "EPERM")
         self.apply_attribute(node, is_certain=True)
         if draft is None or not self.choices.may(Allowance.ATTRIBUTES_ARE_STAGED):
             self.store_attribute(path, draft)
@@ -215,12 +229,12 @@ class ObjectNameRules(UploadRules, NameRules[Copy]):
         if copy.place != path:
             copy.is_in_doubt = True
             return False
-        may_have_seen = copy.is_in_doubt and copy.is_outdated and not copy.is_exclusive
+        may_have_seen = copy.is_in_doubt and copy.is_outdated
         if may_have_seen and self.choices.may(Allowance.NAME_HAD_ANOTHER_FILE):
             # The host has seen the file that goes now, and its changes have had no place since.
             copy.is_moved_elsewhere, copy.is_in_doubt = True, False
             return False
-        if is_rename or copy.is_exclusive:
+        if is_rename:
             return False
         if self.step.verb == "rename":
             # The calling host may only have replaced a new file of its own, which nobody hears of.

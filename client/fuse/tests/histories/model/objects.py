@@ -29,14 +29,13 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
     def settle_exclusive_creation(self, path: str) -> None:
         for copy in self.own_copies():
             has_header = copy.is_just_made and any(change.kind != "append" for change in copy.changes)
-            if has_header and copy.place == path and (copy.has_mapped_writes or not copy.is_current):
-                with suppress(Refusal):
-                    self.may_upload(copy, Allowance.APPENDER_UPLOADS)
+            if not has_header or copy.place != path:
                 continue
-            is_due = copy.place == path and (copy.is_exclusive or has_header)
-            if is_due and (copy.is_current or self.choices.may(Allowance.APPENDER_UPLOADS)):
-                with suppress(Refusal):
+            with suppress(Refusal):
+                if copy.is_current and not copy.has_mapped_writes:
                     self.upload(copy)
+                else:
+                    self.may_upload(copy, Allowance.APPENDER_UPLOADS)
 
     def open_file(self, path: str) -> Answer:
         node = self.find_to_open()
@@ -45,30 +44,37 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         if copy is None:
             shown = replace(node) if node else Node("file")
             copy = Copy(self.situation.number, self.host, path, path, shown, base=node.data if node else None)
-            copy.is_exclusive = self.step.has("excl")
-            copy.rival_locks = shown.append_locks
         copy.shorter_bases = ()
         self.add_descriptor(copy).keeps_inode = copy.is_current
         copy.is_in_doubt |= self.situation.meets_rename
         copy.has_appender |= self.step.has("append")
         if self.step.has("trunc"):
             self.stage(copy, Change("resize", 0))
-        if copy.is_exclusive and self.setup.locks_between_hosts:
+        if self.step.has("excl"):
             self.upload(copy)
             copy.is_just_made = True
-        self.note_append_locks(copy)
         return Answer(inode=inode)
-
-    def note_append_locks(self, copy: Copy) -> None:
-        if copy.has_appender and not self.setup.locks_between_hosts:
-            held = self.world.locks.of_process(self.step.actor)
-            copy.append_locks |= {lock.path for lock in held if lock.is_exclusive}
 
     def before_use(self, descriptor: Descriptor[Copy]) -> None:
         descriptor.file.shorter_bases = ()
         self.may_be_unaware(descriptor.file)
         self.may_take_for_append(descriptor.file)
         self.may_follow(descriptor.file)
+
+    def outlives_base(self, copy: Copy) -> bool:
+        """Lets a file that is open for writing move to the stored version. Tells whether it can, and so never fails."""
+        stored = self.world.names.get(copy.path)
+        is_behind = copy.is_outdated and copy.is_in_place and copy.needs_base and not copy.has_unprotected_changes
+        is_log = copy.only_appends
+        if stored is None or not is_behind or is_log or copy.has_mapped_writes or not self.is_written(copy):
+            return False
+        if not self.can_merge(copy, stored):
+            return False
+        if self.choices.may(Allowance.WRITER_MOVES_ON):
+            copy.lay_over(stored)
+            # A later open need not share it.
+            copy.is_outdated = True
+        return not copy.is_in_doubt and not self.world.may_be_untold
 
     def may_lack_base(self, copy: Copy) -> None:
         """Lets a call fail that needs a version which the store no longer has."""
@@ -92,7 +98,7 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
 
     def read(self, descriptor: Descriptor[Copy], offset: int, length: int) -> str:
         copy = descriptor.file
-        if not self.is_protected(descriptor, offset, length):
+        if not self.is_protected(descriptor, offset, length) and not self.outlives_base(copy):
             self.may_lack_base(copy)
         if copy.is_abandoned:
             return self.situation.seen.text or ""
@@ -122,12 +128,12 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         if change.kind == "map-write" and copy.place is None:
             # The kernel reads the page first.
             self.may_lack_base(copy)
-        if self.may_refuse(copy, change) and self.choices.may(Allowance.OLD_VERSION_IS_GONE):
+        is_safe = change.kind != "append" and self.outlives_base(copy)
+        if not is_safe and self.may_refuse(copy, change) and self.choices.may(Allowance.OLD_VERSION_IS_GONE):
             self.fail(copy, "ESTALE", "ENOENT", *(["EIO"] if copy.is_abandoned else []))
         if copy.has_foreign_attributes and not copy.is_dirty and self.choices.may(Allowance.WRITER_KEEPS_ATTRIBUTES):
             copy.node.mode = None
         self.stage(copy, change)
-        self.note_append_locks(copy)
         if change.kind == "append" and any(lock.is_exclusive for lock in self.world.locks.of_process(self.step.actor)):
             copy.locked_appenders |= {self.step.actor}
 
@@ -170,8 +176,6 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
                 self.may_upload(copy, Allowance.ANY_FSYNC_UPLOADS)
 
     def lock_keys(self, descriptor: Descriptor[Copy]) -> tuple[str, ...]:
-        if not self.setup.locks_between_hosts:
-            return (f"{self.host}{descriptor.inode}",)
         copy = descriptor.file
         if copy.is_in_place and not copy.old_names:
             return (copy.path,)
@@ -207,6 +211,8 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             if copy.late_appends and self.choices.may(Allowance.APPENDS_UNDER_LOCK):
                 counts = range(copy.late_appends, len(copy.changes) + 1)
                 self.upload_first_appends(copy, self.choices.pick(Allowance.APPENDS_UNDER_LOCK, counts))
+        for copy in self.world.files():
+            copy.may_lack_old_bytes |= self.step.verb == "kill" and self.step.target == copy.host
         for step in self.situation.beside:
             self.begin_early(step)
 
@@ -220,7 +226,7 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
                         self.may_upload(copy, Allowance.RENAME_UPLOADS)
             elif step.verb == "truncate":
                 self.may_begin_truncation(step)
-            elif descriptor and step.verb in ("flock", "fcntl") and self.setup.locks_between_hosts:
+            elif descriptor and step.verb in ("flock", "fcntl"):
                 descriptor.file.has_tried_lock = True
                 self.may_upload(descriptor.file, Allowance.LOCK_UPLOADS)
 
@@ -255,10 +261,6 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
             return
         if copy.has_unprotected_changes and stored.data != copy.base:
             copy.is_abandoned = True
-            return
-        # A file that was written without a lock still wins as a whole.
-        is_unlocked = any(not change.is_locked and change.kind != "append" for change in copy.changes)
-        if is_unlocked and self.choices.may(Allowance.WHOLE_FILE_OR_RANGES):
             return
         has_unsent_twin = copy.is_outdated and any(twin.is_dirty for twin in self.twins(copy))
         if has_unsent_twin and self.choices.may(Allowance.OLD_VERSION_IS_ANOTHER_CLIENT):

@@ -10,23 +10,22 @@ from model.copies import Copy
 from model.files import Change, Node, ancestors_of, apply_all, new_directory
 from model.versions import VersionRules
 
-# The most bytes of an upload under a lock on the file itself that never count as a download.
-MAX_LINE = 4096
+# The calls with which a program asks for an upload.
+SAVING = ("close", "fsync", "rename", "truncate")
 
 
 class UploadRules(VersionRules):
     def upload(self, copy: Copy) -> None:
         if copy.is_abandoned:
-            self.choices.may_fail(Allowance.AFTER_A_FAILURE, "ESTALE", "EIO", "EEXIST", "ENOENT")
+            self.choices.may_fail(Allowance.AFTER_A_FAILURE, "ESTALE", "EIO", "ENOENT")
             return
         # Only a changed file excuses the loss of what was written before the lock was lost.
         may_refuse = copy.has_lost_lock and not (copy.is_current and copy.is_dirty)
         if may_refuse and self.choices.may(Allowance.LOST_LOCK_STOPS_WRITES):
             self.fail(copy, "ESTALE", "EIO")
         if not copy.is_dirty or copy.is_removed_here:
+            copy.is_emptied = False
             return
-        if copy.is_exclusive and copy.path in self.world.names:
-            self.fail(copy, "EEXIST", *(["ESTALE"] if copy.is_moved_elsewhere else []))
         if copy.only_appends and (copy.changes or self.choices.may(Allowance.APPENDS_FOLLOW_PATH)):
             self.upload_appends(copy)
             return
@@ -63,7 +62,7 @@ class UploadRules(VersionRules):
             copy.add(change)
 
     def fail(self, copy: Copy, *errors: str) -> NoReturn:
-        copy.is_abandoned = "EEXIST" in errors or self.choices.may(Allowance.AFTER_A_FAILURE)
+        copy.is_abandoned = self.choices.may(Allowance.AFTER_A_FAILURE)
         raise Refusal(self.choices.pick(Allowance.AFTER_A_FAILURE, errors))
 
     def upload_file(self, copy: Copy, path: str) -> None:
@@ -74,22 +73,46 @@ class UploadRules(VersionRules):
             # A file that was only created leaves that of another host as it is.
             copy.mark_stored()
             return
-        if stored and copy.is_outdated and self.merges(copy):
-            self.may_keep_longer_end(copy, stored)
-            copy.rebase(stored)
+        if copy.is_outdated:
+            self.resolve_conflict(copy, stored)
         self.store(path, copy.node, copy)
         copy.mark_stored()
         copy.is_outdated = False
 
-    def merges(self, copy: Copy) -> bool:
-        """Tells whether the changes of an outdated copy are applied to the stored file, or replace it."""
+    def resolve_conflict(self, copy: Copy, stored: Node | None) -> None:
+        """Makes an outdated copy what its upload stores, or fails."""
+        if self.merges_under_lock(copy):
+            if stored:
+                self.may_keep_longer_end(copy, stored)
+                copy.rebase(stored)
+        elif copy.is_emptied and (self.step.verb in SAVING or self.choices.may(Allowance.SAVE_REPLACES)):
+            return
+        elif stored and self.can_merge(copy, stored):
+            copy.lay_over(stored)
+        elif not self.may_have_base_again(copy, stored):
+            self.strand(copy)
+            self.fail(copy, "ESTALE")
+
+    def may_have_base_again(self, copy: Copy, stored: Node | None) -> bool:
+        """An upload of the same bytes need not make another version."""
+        return (stored.data if stored else None) == copy.base and self.choices.may(Allowance.VERSION_IS_ETAG)
+
+    def strand(self, copy: Copy) -> None:
+        """Leaves the changes of `copy` without a place, as after another host's rename."""
+        copy.place = None
+        copy.is_moved_elsewhere = True
+        copy.is_in_doubt = False
+        self.renumber(copy)
+
+    def merges_under_lock(self, copy: Copy) -> bool:
+        """Tells whether the changes of an outdated copy are applied to the stored file, whatever that has."""
         if not copy.has_tried_lock:
             return False
         if copy.has_mapped_writes:
             raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
         if all(change.is_locked and change.kind != "resize" for change in copy.changes):
             return True
-        return self.choices.may(Allowance.WHOLE_FILE_OR_RANGES)
+        return self.choices.may(Allowance.FOLLOWS_LOCKED_FILE)
 
     def may_keep_longer_end(self, copy: Copy, stored: Node) -> None:
         """Lets a merge drop the truncations that have only extended the copy, to less than the stored size."""
@@ -109,10 +132,9 @@ class UploadRules(VersionRules):
             # The request without an answer may have taken effect.
             raise Undecided(Allowance.PLACE_IS_UNKNOWN)
         old = stored.data if stored else ""
-        data = apply_all(copy.changes, old) if copy.is_current else self.place_appends(copy, old)
+        data = apply_all(copy.changes, old)
         if stored is None or data != old:
-            appended = replace(copy.node, data=data, append_locks=copy.append_locks, appender=copy.host)
-            self.store(copy.path, appended, copy, is_append=True)
+            self.store(copy.path, replace(copy.node, data=data), copy, is_append=True)
         if not copy.is_in_place or data != copy.node.data:
             self.outdate(copy)
         copy.mark_stored()
@@ -123,41 +145,6 @@ class UploadRules(VersionRules):
             # A later open need not share it.
             copy.is_outdated = True
 
-    def place_appends(self, copy: Copy, old: str) -> str:
-        """Returns the file with the appends of a copy that another host has overtaken."""
-        if not copy.is_common_download and not self.may_not_know_locks(copy):
-            return apply_all(copy.changes, old)
-        own = copy.node.data
-        has_shrunk = len(old) < len(copy.base or "")
-        if old.startswith(own) or (own.startswith(old) and not has_shrunk):
-            is_certain = copy.place == copy.path and self.must_be_download(copy)
-            if is_certain or self.choices.may(Allowance.SAME_DOWNLOAD):
-                return max(old, own, key=len)
-        if copy.place != copy.path or has_shrunk or copy.path not in self.world.names:
-            # Its tail alone would be a wrong file.
-            is_tail = copy.is_moved_elsewhere and bool(copy.base) and self.must_be_download(copy)
-            if is_tail or self.choices.may(Allowance.DOWNLOAD_WAS_RENAMED):
-                self.fail(copy, "ESTALE", "ENOENT")
-        copy.has_diverged = True
-        return apply_all(copy.changes, old)
-
-    def may_not_know_locks(self, copy: Copy) -> bool:
-        """With short timeouts, a busy machine is enough to make a host miss the notes of another."""
-        appended = sum(len(change.text) for change in copy.changes) * self.situation.unit
-        if not copy.append_locks or (copy.append_locks == {copy.path} and appended <= MAX_LINE):
-            return False
-        is_possible = self.world.may_be_untold or self.situation.is_hasty
-        return is_possible and self.choices.may(Allowance.LOCKS_ARE_UNKNOWN)
-
-    def must_be_download(self, copy: Copy) -> bool:
-        """Tells whether all conditions of a common download hold for certain."""
-        stored = self.world.names.get(copy.place or "")
-        held = {lock.path for lock in self.world.locks.of_process(self.step.actor) if lock.is_exclusive}
-        theirs = stored.append_locks if stored and stored.appender != copy.host else frozenset()
-        common = copy.append_locks & held & theirs
-        is_plain = len(self.world.descriptors_of(copy)) == 1 and not self.world.may_be_untold
-        return is_plain and not copy.has_diverged and bool(common - {copy.path})
-
     def store(self, path: str, node: Node, writer: Copy | None, is_append: bool = False) -> None:
         """Saves `node` at `path`, in place of the file that is there."""
         names = self.world.names
@@ -166,15 +153,13 @@ class UploadRules(VersionRules):
         if (old and old.kind != node.kind) or any(parent.kind != "dir" for parent in parents):
             raise Undecided(Allowance.DIRECTORY_HIDES_FILE)
         self.before_version_goes(path, writer)
-        names[path] = replace(node, append_locks=node.append_locks if is_append else frozenset())
+        names[path] = replace(node)
         if old and old.mode != node.mode:
             names[path].mode = node.mode = None
 
         for copy in self.copies_at(path):
             if copy is writer:
                 continue
-            if writer and copy.host != writer.host:
-                copy.rival_locks |= names[path].append_locks
             is_told = is_append and old is not None and not self.world.may_be_untold
             follows = is_told and copy.is_current and not copy.is_dirty and not copy.has_appender
             if follows and writer and writer.host == copy.host and not writer.is_in_place:

@@ -5,6 +5,7 @@ from model.choices import Undecided
 from model.copies import Copy
 from model.files import Node
 from model.rules import Rules
+from setups import MAX_SMALL_FILE
 
 
 class VersionRules(Rules[Copy]):
@@ -44,13 +45,26 @@ class VersionRules(Rules[Copy]):
             return copy
         if copy.has_tried_lock:
             allowance = Allowance.FOLLOWS_LOCKED_FILE
-        elif copy.only_appends and not (copy.is_common_download and self.step.verb in ("append", "fsync", "close")):
+        elif copy.only_appends:
             allowance = Allowance.OWN_LINES_MOVE
-        elif has_grown and copy.seems_unchanged and not copy.is_common_download:
+        elif has_grown and copy.seems_unchanged:
             allowance = Allowance.FOLLOWS_GROWTH
         else:
             return copy
         return self.follow(copy, stored) if self.choices.may(allowance) else copy
+
+    def can_merge(self, copy: Copy, stored: Node | None) -> bool:
+        """Tells whether what was written without a lock can be laid over the version `stored`."""
+        base = copy.base or ""
+        if stored is None or copy.is_emptied or copy.is_cut or len(stored.data) < len(base):
+            return False
+        if copy.has_mapped_writes:
+            raise Undecided(Allowance.MAPPINGS_WRITE_PAGES)
+        overlaps = copy.overlaps(stored)
+        if not overlaps:
+            return True
+        may_be_blind = copy.may_lack_old_bytes or len(base) * self.situation.unit > MAX_SMALL_FILE
+        return may_be_blind and max(overlaps) < len(base) and self.choices.may(Allowance.OVERLAP_IS_NOT_SEEN)
 
     def is_behind(self, copy: Copy) -> bool:
         """Tells whether the store or another copy of the same host has more of the file."""
@@ -75,7 +89,7 @@ class VersionRules(Rules[Copy]):
             copy.has_appender |= twin.has_appender
             copy.was_locked |= twin.was_locked
             copy.has_tried_lock |= twin.has_tried_lock
-            copy.append_locks |= twin.append_locks
+            copy.is_emptied |= twin.is_emptied
             for descriptor in self.world.descriptors_of(twin):
                 descriptor.file = copy
         copy.rebase(stored)

@@ -28,7 +28,7 @@ class Bucket:
         self.name = name
         self.access_key = access_key
         self.secret_key = secret_key
-        self.contents: dict[str, bytes] = {}
+        self.texts: dict[tuple[str, int], str] = {}
 
     def request(self, method: str, key: str, body: bytes = b"", query: str = "") -> Response:
         path = quote(f"/{self.name}/{key}")
@@ -76,18 +76,16 @@ class Bucket:
                 bits = int(headers.get("x-amz-meta-mode", 0o644 if kind == "file" else 0o755))
                 kind = "link" if stat.S_ISLNK(bits) else kind
                 mode = f"{stat.S_IMODE(bits):o}"
-            content = self.content(prefix + name, etag)
-            is_target = content.decode(errors="replace") in LINK_TARGETS
-            entries[path] = describe_entry(
-                path, kind, content.decode() if is_target else to_letters(content, unit), mode
-            )
+            entries[path] = describe_entry(path, kind, self.text(prefix + name, etag, unit), mode)
         return " ".join(sorted(entries.values()))
 
-    def content(self, key: str, etag: str) -> bytes:
-        """An ETag is a hash, so each content is fetched only once."""
-        if etag not in self.contents:
+    def text(self, key: str, etag: str, unit: int) -> str:
+        """Returns an object's letters, or a link's target. An ETag is a hash, so each content is fetched only once."""
+        if (etag, unit) not in self.texts:
             found = self.request("GET", key)
+            target = next((name for name in LINK_TARGETS if found.body == name.encode()), None)
+            text = target or to_letters(found.body, unit)
             if found.headers["ETag"] != etag:
-                return found.body
-            self.contents[etag] = found.body
-        return self.contents[etag]
+                return text
+            self.texts[etag, unit] = text
+        return self.texts[etag, unit]

@@ -141,5 +141,10 @@ class Testbed:
         """Waits until the store has all changes of write-back."""
         self.cluster.millpond("write-back", "flush", f"/{NAME}")
 
+    def empty_store(self, directory: str) -> None:
+        prefix = f"{NAME}/{directory}/"
+        for name in self.store.etags(prefix):
+            self.store.request("DELETE", prefix + name)
+
     def survey_store(self, directory: str, unit: int, with_modes: bool) -> str:
         return self.store.survey(f"{NAME}/{directory}/", unit, with_modes)
