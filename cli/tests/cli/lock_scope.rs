@@ -179,6 +179,8 @@ fn files_are_passed_through_until_their_locks_expect_writers() {
     write(1);
     let path = lake.path("disk/data/f");
     fs::read(&path).unwrap();
+    // As HDF5 locks.
+    File::open(&path).unwrap().try_lock_shared().unwrap();
     let mut passed = None;
     wait_for("passthrough, where the kernel allows it", || {
         let before = passed_opens();
@@ -187,12 +189,8 @@ fn files_are_passed_through_until_their_locks_expect_writers() {
         passed.is_some() || config(&lake.path("disk")).passthrough == "off"
     });
     if let Some(passed) = passed {
-        // As HDF5 locks.
         passed.try_lock_shared().unwrap();
         passed.unlock().unwrap();
-        let before = passed_opens();
-        File::open(&path).unwrap();
-        assert_ne!(passed_opens(), before);
         write(2);
         let refused = passed.lock_shared().unwrap_err();
         assert_eq!(refused.raw_os_error(), Some(libc::ESTALE));

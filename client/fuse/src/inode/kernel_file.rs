@@ -326,6 +326,8 @@ impl KernelFile<'_> {
     fn note_answer(&mut self, version: Option<FileId>) {
         if std::mem::replace(&mut self.attributes.version, version) != version {
             self.suspect_if_closed();
+            // The kernel cuts its pages at a smaller size, and their version may come back.
+            self.pages.are_confirmed &= self.is_open() || version == self.pages.version;
         }
     }
 

@@ -69,8 +69,9 @@ impl ChangeService {
             .make_entry(Turn::Exclusive, "making", &target, call)
             .await?;
         let is_object = !target.is_file_system() && !self.cluster.writes_back(target.mount);
-        let has_only_attributes = target.abilities.attributes && attributes.headers.is_none();
-        if is_object && has_only_attributes && self.metadata.hears_others() {
+        // Another host's `chmod` must not go unnoticed.
+        let hears_of_changes = !target.abilities.attributes || self.metadata.hears_others();
+        if is_object && attributes.headers.is_none() && hears_of_changes {
             self.placeholders.insert(path, metadata.clone(), attributes);
         }
         let attr = target.attr(metadata);

@@ -350,14 +350,15 @@ impl Draft {
             let replaces = state.base.is_some();
             (state.attributes.clone(), state.change.clone(), replaces)
         };
+        let placeholders = &self.service.placeholders;
+        let made = seen.and_then(|seen| placeholders.attributes(&target.path, seen));
+        if let Some(made) = made.filter(|_| replaces) {
+            attributes = made;
+            replaces = false;
+        }
         // A patch leaves the attributes as they are.
         if target.abilities.attributes && self.inode().is_none() {
-            let placeholders = &self.service.placeholders;
-            let made = seen.and_then(|seen| placeholders.attributes(&target.path, seen));
-            if let Some(made) = made.filter(|_| replaces) {
-                attributes = made;
-                replaces = false;
-            } else if replaces {
+            if replaces {
                 attributes = match target.attributes(seen).await {
                     Ok(kept) => kept,
                     // The file was removed meanwhile. The condition of the upload decides.

@@ -33,8 +33,11 @@ use super::{ClusterLocks, LockError, PathLocks, error_for};
 /// The time for which a delegation lasts, and so the usual longest wait of an exclusive lock for it.
 const TERM: Duration = Duration::from_millis(250);
 
-/// The number of shared locks within one [`TERM`] after which a client asks for delegations.
+/// The number of shared locks in a row after which a client asks for delegations.
 const BURST: u32 = 4;
+
+/// The pause that ends such a row. It is far longer than the commits of a lock.
+const BURST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The number of groups in a cluster mount. All clients must agree on it.
 // With more, a reader of many directories needs more delegations. With fewer, more readers go
@@ -82,7 +85,7 @@ pub(super) struct Delegations {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The time of one of the latest shared locks, and the number of those since then.
+    /// The time of the latest shared lock, and the number of those in a row up to it.
     burst: Option<(Instant, u32)>,
     terms: HashMap<Group, Arc<Term>>,
     announcements: HashMap<Group, Weak<Announcement>>,
@@ -105,9 +108,9 @@ impl State {
     /// Counts a shared lock, and reports whether many have come just before it.
     fn is_burst(&mut self) -> bool {
         let now = Instant::now();
-        let recent = self.burst.filter(|(since, _)| now < *since + TERM);
-        let (since, count) = recent.unwrap_or((now, 0));
-        self.burst = Some((since, count + 1));
+        let recent = self.burst.filter(|(last, _)| now < *last + BURST_PAUSE);
+        let count = recent.map_or(0, |(_, count)| count);
+        self.burst = Some((now, count.saturating_add(1)));
         count >= BURST
     }
 }
@@ -213,9 +216,11 @@ impl Term {
     }
 
     /// Waits for the end of the term, and hands the locks that are still held to the coordinators.
-    async fn run(self: Arc<Self>, delegations: Arc<Delegations>, group: Group) {
+    async fn run(self: Arc<Self>, cluster: ClusterLocks, group: Group) {
+        // The callers that wait for the same answer report a failure.
+        let _ = self.delegation(&cluster, &group).await;
         self.early_end.run_until_cancelled(sleep(TERM)).await;
-        delegations.state.lock().terms.remove(&group);
+        cluster.delegations.state.lock().terms.remove(&group);
         let files = self.files.lock().take().unwrap_or_default();
         let mut files: Vec<_> = files.iter().filter_map(Weak::upgrade).collect();
         files.sort_by_key(Arc::as_ptr);
@@ -287,8 +292,7 @@ impl ClusterLocks {
         })?;
         state.terms.insert(group.clone(), Arc::clone(&term));
         drop(state);
-        let delegations = Arc::clone(&self.delegations);
-        (self.tasks).start(Arc::clone(&term).run(delegations, group.clone()));
+        (self.tasks).start(Arc::clone(&term).run(self.clone(), group.clone()));
         Some(term)
     }
 

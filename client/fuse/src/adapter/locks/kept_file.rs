@@ -169,7 +169,10 @@ impl<'a> KeptFile<'a> {
                 wanted.kind = None;
                 return self.release(wanted).await.and(Err(errno));
             }
-            files::report(self.mount, self.ino, Event::AttributesChanged);
+            // The reader of an object has a draft by now if there is a later version.
+            if self.keeper.path().is_none() || self.open.draft().is_some() {
+                files::report(self.mount, self.ino, Event::AttributesChanged);
+            }
             self.limit_draft(&lease);
         }
         // The lease may have ended since the keeper answered, if this process was suspended.

@@ -167,8 +167,8 @@ impl Draft {
                         self.note_name_taken();
                         return Err(error);
                     }
-                    (Err(error), Action::Send) if self.is_last_attempt(event, &error) => {
-                        // The next open may come before the release, and must find the store's version.
+                    (Err(error), Action::Send) if self.has_lost_its_place(event, &error) => {
+                        // Later opens must find the store's version.
                         self.strand();
                         return Err(error);
                     }
@@ -198,13 +198,11 @@ impl Draft {
         Ok(())
     }
 
-    /// Reports whether `event` is the close of the only handle, and `error` says that another version has
-    /// taken the place of the changes.
-    fn is_last_attempt(&self, event: Event, error: &ClientError) -> bool {
-        matches!(event, Event::Close)
-            && error.kind() == ErrorKind::Stale
-            && !self.can_be_merged(error)
-            && self.life().handles() == 1
+    /// Reports whether `error` says that another version has taken the place of the changes for
+    /// good. After an `event` of a program that is still at work, a first save may yet replace that.
+    fn has_lost_its_place(&self, event: Event, error: &ClientError) -> bool {
+        let may_be_finished = event == Event::LogIsDue && self.is_first_save();
+        error.kind() == ErrorKind::Stale && !self.can_be_merged(error) && !may_be_finished
     }
 
     /// Commits `edit` together with the changes, if they may be sent. The caller has locked the draft.
