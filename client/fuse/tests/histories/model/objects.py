@@ -98,8 +98,11 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
 
     def read(self, descriptor: Descriptor[Copy], offset: int, length: int) -> str:
         copy = descriptor.file
-        if not self.is_protected(descriptor, offset, length) and not self.outlives_base(copy):
-            self.may_lack_base(copy)
+        if not self.is_protected(descriptor, offset, length):
+            # Without unsent changes, a writer may fare as a reader does.
+            is_safe = self.outlives_base(copy) and bool(copy.changes)
+            if not is_safe:
+                self.may_lack_base(copy)
         if copy.is_abandoned:
             return self.situation.seen.text or ""
         return copy.node.data[offset : offset + length]
