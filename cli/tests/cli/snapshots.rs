@@ -220,10 +220,13 @@ fn a_free_leaves_the_files_that_a_snapshot_or_its_live_mount_pins() {
         assert!(!output.status.success(), "{printed}");
         assert!(printed.contains(&format!("unpin {pinned} ")), "{printed}");
         assert_eq!(lake.cached(pinned)["cached_bytes"], before);
+        // The live mount also shows the snapshot's own object, which the nodes keep.
+        let cached = |n| lake.cached(&format!("{freed}/class-{n}"))["cached_bytes"].as_u64();
+        let cached_files = || (0..5).map(cached).sum::<Option<u64>>();
         // The file that only one of them has is gone.
-        assert_eq!(lake.cached(freed)["cached_bytes"], 36);
+        assert_eq!(cached_files(), Some(36));
         lake.run(&["free", freed, "--force"]);
-        assert_eq!(lake.cached(freed)["cached_bytes"], 0);
+        assert_eq!(cached_files(), Some(0));
     }
 }
 

@@ -52,7 +52,7 @@ async fn opens_are_called_slow_only_if_cached_files_mostly_wait_for_the_store() 
 
 #[test]
 fn a_new_key_costs_all_gateways_one_head_and_hides_no_directory_from_mounts() {
-    let mut cluster = SimulatedCluster::start(11);
+    let mut cluster = SimulatedCluster::start_with(11, &[("stale_if_error", "1h")], &small());
     for key in ["set/both", "set/both/f", "other/plain"] {
         cluster.store.put(key, "x");
     }
@@ -81,7 +81,8 @@ fn a_new_key_costs_all_gateways_one_head_and_hides_no_directory_from_mounts() {
 
 #[test]
 fn an_expired_key_costs_a_gateway_one_more_head_and_a_removed_one_does_not_return() {
-    let mut cluster = SimulatedCluster::start_with(11, &[("metadata", "ttl")], &small());
+    let options = [("metadata", "ttl"), ("stale_if_error", "1h")];
+    let mut cluster = SimulatedCluster::start_with(11, &options, &small());
     let path = "/data/set/key";
     for content in ["x", "longer"] {
         cluster.store.put("set/key", content);

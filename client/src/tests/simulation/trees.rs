@@ -429,7 +429,7 @@ fn a_removed_file_does_not_return_if_the_only_node_that_knew_is_gone() {
 
 #[test]
 fn nodes_that_wake_some_seconds_apart_keep_their_names() {
-    let mut cluster = start_loaded();
+    let mut cluster = start_loaded_with(&[STALE]);
     for node in 1..=3 {
         cluster.host(node).state = HostState::Frozen;
     }
