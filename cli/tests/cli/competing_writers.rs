@@ -78,6 +78,26 @@ fn a_host_can_write_its_range_after_another_has_stored_its_own() {
 }
 
 #[test]
+fn hosts_take_turns_to_fill_and_flush_a_long_mapping() {
+    let Some((lake, mut near, mut far)) = two_hosts(&[]) else {
+        return;
+    };
+    const ROW: usize = LONG / 4;
+    near.run(&format!("save('f', '.' * {LONG})"));
+    for row in 0..4 {
+        let host = if row % 2 == 0 { &mut near } else { &mut far };
+        if row < 2 {
+            host.run("fd = os.open('f', os.O_RDWR); pages = mmap.mmap(fd, 0)");
+        }
+        let at = row * ROW;
+        host.run(&format!("pages[{at}:{at} + 2] = b'r{row}'; pages.flush()"));
+    }
+    let stored = stored(&lake, "f");
+    let starts = Vec::from_iter(stored.chunks(ROW).map(|row| &row[..3]));
+    assert_eq!(starts, [b"r0.", b"r1.", b"r2.", b"r3."]);
+}
+
+#[test]
 fn any_other_conflict_fails_and_keeps_the_data() {
     let Some((lake, mut near, mut far)) = two_hosts(&[]) else {
         return;

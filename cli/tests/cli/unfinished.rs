@@ -268,7 +268,7 @@ fn a_mount_says_once_that_it_cannot_see_how_programs_end() {
     let counts = ["new", "d/07", "d/08"].map(warnings);
     nix::mount::umount2(&fixture.dir(), MntFlags::MNT_DETACH).unwrap();
     mount.wait().unwrap();
-    assert_eq!(counts, [0, 1, 1]);
+    assert_eq!(counts, [1, 1, 1]);
 }
 
 /// The ways to write a log: a command, and the name of its file.

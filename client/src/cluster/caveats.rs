@@ -6,6 +6,7 @@ use std::time::Duration;
 use millpond_ufs::Ufs;
 
 use crate::cluster::ClusterService;
+use crate::cluster::target::Target;
 
 /// Longest time for which a client that ends waits for the tests of its stores.
 const LAST_TRIALS: Duration = Duration::from_secs(5);
@@ -40,10 +41,12 @@ impl ClusterService {
         caveats.collect()
     }
 
-    /// Tests in the background whether `ufs` honours conditional writes. The store remembers the answer.
-    pub(crate) fn find_conditions_of(&self, ufs: &Arc<dyn Ufs>) {
-        let ufs = Arc::clone(ufs);
-        self.start_trial(async move { find_conditions(&*ufs).await });
+    /// Waits until the store of `target` is tested, before a write that relies on its condition.
+    /// Some stores ignore conditions without an error. Write-back checks them itself.
+    pub(crate) async fn test_conditions(&self, target: &Target) {
+        if !self.writes_back(target.mount) {
+            find_conditions(&*target.ufs).await;
+        }
     }
 
     fn start_trial(&self, trial: impl Future<Output = ()> + Send + 'static) {

@@ -84,8 +84,19 @@ struct Draft {
     is_listed: bool,
     bytes: Vec<u8>,
     is_changed: bool,
+    /// The version that it has seen in the store.
+    base: Option<Version>,
+    /// True if it was emptied since then, so that it replaces any version.
+    is_emptied: bool,
     /// True if a change has failed, after which its programs give up.
     has_failed: bool,
+}
+
+/// A stored file, with a number that changes whenever its version may have.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Version {
+    number: u64,
+    bytes: Vec<u8>,
 }
 
 /// A client, and the expected state of its open files.
@@ -160,6 +171,8 @@ impl Client {
 struct Model {
     store: Store,
     files: BTreeMap<&'static str, Vec<u8>>,
+    /// The [`Version::number`] of each of them.
+    numbers: BTreeMap<&'static str, u64>,
     seed: u64,
 }
 
@@ -182,11 +195,53 @@ impl Model {
         pattern(self.seed, u64::from(len))
     }
 
+    fn version(&self, path: &str) -> Option<Version> {
+        Some(Version {
+            bytes: self.files.get(path)?.clone(),
+            number: self.numbers[path],
+        })
+    }
+
+    fn renew_version(&mut self, path: &'static str) {
+        self.seed += 1;
+        self.numbers.insert(path, self.seed);
+    }
+
+    fn put(&mut self, path: &'static str, bytes: Vec<u8>) {
+        self.files.insert(path, bytes);
+        self.renew_version(path);
+    }
+
+    /// Reports whether the upload of `draft` may meet a version that it must not replace.
+    fn may_conflict(&self, draft: &Draft) -> bool {
+        !draft.is_emptied && draft.path.is_some_and(|it| self.version(it) != draft.base)
+    }
+
     /// Records that the draft was closed or synced, so that the store has it.
     fn mark_sent(&mut self, draft: &mut Draft) {
         if let Some(path) = draft.path.filter(|_| draft.is_changed) {
-            self.files.insert(path, draft.bytes.clone());
-            draft.is_changed = false;
+            let has_seen = self.files.get(path) == draft.base.as_ref().map(|it| &it.bytes);
+            assert!(draft.is_emptied || has_seen, "unseen bytes were replaced");
+            self.put(path, draft.bytes.clone());
+            (draft.base, draft.is_changed, draft.is_emptied) = (self.version(path), false, false);
+        }
+    }
+
+    /// Syncs the file in `slot`. After a conflict, its programs give it up.
+    async fn sync(&mut self, client: &mut Client, slot: usize) {
+        let Some((writer, number)) = &client.slots[slot] else {
+            return;
+        };
+        let draft = &mut client.drafts[*number];
+        // A write of equal bytes is a change too.
+        draft.is_changed |= writer.is_changed() && writer.version().is_none();
+        match writer.flush().await {
+            Ok(()) => self.mark_sent(draft),
+            Err(error) => {
+                assert!(is_gone(&error) && self.may_conflict(draft), "{error}");
+                writer.draft().discard();
+                (draft.path, draft.has_failed) = (None, true);
+            }
         }
     }
 
@@ -204,14 +259,17 @@ impl Model {
                     is_listed: true,
                     bytes: there.cloned().unwrap_or_default(),
                     is_changed: there.is_none(),
+                    base: self.version(path),
+                    is_emptied: false,
                     has_failed: false,
                 };
-                let writer = writer.unwrap();
-                // In this model the last close wins, as after `O_TRUNC`.
+                client.add_handle(slot, path, writer.unwrap(), draft);
+                let (writer, number) = client.slots[slot].as_ref().unwrap();
+                // A new file is made as with `O_TRUNC`.
                 if writer.size() == 0 && writer.below().is_none() {
                     writer.truncate(0).await.unwrap();
+                    client.drafts[*number].is_emptied = true;
                 }
-                client.add_handle(slot, path, writer, draft);
             }
             Step::Write(slot, at, len) => {
                 let data = self.data(len);
@@ -242,6 +300,7 @@ impl Model {
                     return;
                 };
                 let cut = writer.truncate(u64::from(size)).await;
+                client.drafts[*number].is_emptied |= size == 0;
                 change(&mut client.drafts[*number], cut, |bytes| {
                     bytes.resize(size as usize, 0);
                 });
@@ -272,13 +331,7 @@ impl Model {
                     Err(error) => assert!(may_fail && is_gone(&error), "{error}"),
                 }
             }
-            Step::Sync(slot) => {
-                let Some((writer, number)) = &client.slots[slot] else {
-                    return;
-                };
-                writer.flush().await.unwrap();
-                self.mark_sent(&mut client.drafts[*number]);
-            }
+            Step::Sync(slot) => self.sync(client, slot).await,
             Step::Close(slot) => self.close(client, slot).await,
             Step::Hold(path) => match client.fs.open(PATHS[path]).await {
                 Ok(file) => client.held = Some((file, self.files[PATHS[path]].clone())),
@@ -312,11 +365,12 @@ impl Model {
                 let made = client.fs.set_attributes(path, &change).await;
                 let is_drafted = client.listed(path).is_some_and(|draft| draft.is_changed);
                 assert_eq!(made.is_ok(), is_drafted || self.files.contains_key(path));
+                self.renew_version(path);
             }
             Step::Put(path, len) => {
                 let data = self.data(len);
                 (self.store.put)(PATHS[path], &data);
-                self.files.insert(PATHS[path], data);
+                self.put(PATHS[path], data);
             }
             Step::Delete(path) => {
                 if self.files.remove(PATHS[path]).is_some() {
@@ -331,9 +385,9 @@ impl Model {
     }
 
     async fn close(&mut self, client: &mut Client, slot: usize) {
-        if let Some((writer, number)) = client.slots[slot].take() {
+        self.sync(client, slot).await;
+        if let Some((writer, _)) = client.slots[slot].take() {
             writer.close().await.unwrap();
-            self.mark_sent(&mut client.drafts[number]);
         }
     }
 
@@ -353,11 +407,14 @@ impl Model {
             is_listed: true,
             bytes: there.cloned().unwrap_or_default(),
             is_changed: false,
+            base: self.version(path),
+            is_emptied: false,
             has_failed: false,
         };
         client.add_handle(slot, path, writer, draft);
         let number = client.slots[slot].as_ref().unwrap().1;
         let draft = &mut client.drafts[number];
+        draft.is_emptied |= cut;
         if cut && !draft.bytes.is_empty() {
             draft.bytes.clear();
             draft.is_changed = true;
@@ -365,6 +422,17 @@ impl Model {
     }
 
     async fn rename(&mut self, client: &mut Client, from: &'static str, to: &'static str) {
+        // A conflict would fail the rename. One upload can cause that of the next.
+        let has_several = client.all_at(from).count() > 1;
+        for slot in 0..SLOTS {
+            let draft = client.slots[slot]
+                .as_ref()
+                .map(|(_, it)| &client.drafts[*it]);
+            let is_at_risk = |it: &Draft| self.may_conflict(it) || (has_several && !it.is_emptied);
+            if draft.is_some_and(|it| it.path == Some(from) && is_at_risk(it)) {
+                self.sync(client, slot).await;
+            }
+        }
         let renamed = client.fs.rename(from, to, RenameMode::Replace).await;
         if from != to {
             client.all_at(from).for_each(|draft| self.mark_sent(draft));
@@ -374,10 +442,16 @@ impl Model {
             return assert_eq!(renamed.is_ok(), is_there, "{renamed:?}");
         }
         assert_eq!(renamed.is_ok(), is_there, "{renamed:?}");
+        let before = self.version(from);
         if let Some(bytes) = self.files.remove(from) {
-            self.files.insert(to, bytes);
+            self.put(to, bytes);
             client.all_at(to).for_each(|replaced| replaced.path = None);
-            client.all_at(from).for_each(|moved| moved.path = Some(to));
+            for moved in client.all_at(from) {
+                moved.path = Some(to);
+                if moved.base == before {
+                    moved.base = self.version(to);
+                }
+            }
         }
     }
 
@@ -567,6 +641,7 @@ fn compare_steps_with_model(
         let mut model = Model {
             store: store(),
             files: BTreeMap::new(),
+            numbers: BTreeMap::new(),
             seed: 0,
         };
         (model.store.put)("/d/keep", b"a directory stays");

@@ -248,9 +248,12 @@ fn of_two_writers_the_last_one_to_close_has_the_file_whole() {
             let open = |fs: &FileSystem| {
                 let (fs, path) = (fs.clone(), path.clone());
                 async move {
-                    fs.create(&path, Attributes::default(), false)
+                    let writer = fs
+                        .create(&path, Attributes::default(), false)
                         .await
-                        .unwrap()
+                        .unwrap();
+                    writer.truncate(0).await.unwrap();
+                    writer
                 }
             };
             let writers = [open(&clients[0]).await, open(&clients[1]).await];

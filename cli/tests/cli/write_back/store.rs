@@ -129,16 +129,17 @@ fn a_save_replaces_the_write_of_another_program_only_after_its_writer_has_seen_t
     pond.block_shipping();
     let mut log = File::create(pond.at("log")).unwrap();
     let mut append = |line: &str| {
-        log.write_all(line.as_bytes()).unwrap();
-        log.sync_all().unwrap();
+        log.write_all(line.as_bytes())?;
+        log.sync_all()
     };
-    append("first");
+    append("first").unwrap();
     pond.store.put("lake", "log", "theirs");
     pond.flush();
-    append("second");
+    let refused = append("later").unwrap_err();
+    assert_eq!(refused.raw_os_error(), Some(libc::ESTALE));
     pond.flush();
     assert_eq!(pond.bucket()["log"], b"theirs");
-    assert_eq!(pond.log()["conflicts"], 2);
+    assert_eq!(pond.log()["conflicts"], 1);
     drop(log);
 
     let is_theirs = || fs::read(pond.at("log")).is_ok_and(|it| it == b"theirs");

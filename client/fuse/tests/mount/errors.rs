@@ -114,14 +114,23 @@ fn table() -> Vec<Row> {
             "409 or 412, to a new file of `O_EXCL`",
             ("EEXIST", libc::EEXIST),
             vec![
-                case(|s3, dir| write(s3, dir, |s3| drop(s3.put("data", "new", "another")))),
-                written(409, ""),
+                case(|s3, dir| {
+                    // The kernel's look-up finds the name free in the cache.
+                    assert!(!dir.join("new").exists());
+                    s3.put("data", "new", "another");
+                    File::create_new(dir.join("new")).map(drop)
+                }),
+                case(|s3, dir| {
+                    s3.faults().fail_next_of(S3Op::Write, u64::MAX, 409);
+                    File::create_new(dir.join("new")).map(drop)
+                }),
             ],
         ),
         row(
-            "409 or 412, to a file that another client replaced: with `--if-match`, or while it is read",
+            "409 or 412, to a file that another client has written, or replaced while it is read",
             ("ESTALE", libc::ESTALE),
             vec![
+                case(|s3, dir| write(s3, dir, |s3| drop(s3.put("data", "new", "another")))),
                 case(|s3, dir| {
                     let mut file = File::options().append(true).open(dir.join("file"))?;
                     file.write_all(b"more")?;

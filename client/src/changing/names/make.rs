@@ -60,6 +60,7 @@ impl ChangeService {
         let (target, parent) = self.new_target("make", path).await?;
         self.check_no_draft("make", path)?;
         let attributes = inherit(&parent, attributes, false);
+        self.cluster.test_conditions(&target).await;
         let begun = self.metadata.coherence.seq();
         let none = bytes::Bytes::new();
         let call = target

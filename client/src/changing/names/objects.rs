@@ -62,10 +62,18 @@ impl ChangeService {
             };
             let call = ObjectCall::ListHidden;
             let keys = match target.ufs.object_call(&target.below, &call).await {
-                // A policy may allow only listings of directories, which report their own refusals.
+                // A policy may allow only listings of directories, and those of a data set outlast
+                // an outage. They report their own failures.
                 Err(error)
-                    if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Denied) =>
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::Unsupported
+                            | ErrorKind::Denied
+                            | ErrorKind::Unavailable
+                            | ErrorKind::Timeout
+                    ) =>
                 {
+                    tracing::info!(path = top, %error, "cannot look for objects that no listing shows");
                     continue;
                 }
                 answer => KeyBatch::try_from(answer?)?.keys,

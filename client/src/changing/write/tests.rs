@@ -360,7 +360,7 @@ async fn writes_beyond_the_staging_space_are_refused_and_the_file_replaces_no_ot
 }
 
 #[tokio::test]
-async fn the_last_of_two_writers_wins_unless_if_match_is_set() {
+async fn the_last_of_two_saves_wins_unless_if_match_is_set() {
     for if_match in [false, true] {
         let (store, uri) = fresh_store();
         store.put("f", "first");
@@ -374,7 +374,8 @@ async fn the_last_of_two_writers_wins_unless_if_match_is_set() {
         ];
         let [a, b] = [open(&clients[0]).await, open(&clients[1]).await];
         a.write(0, Bytes::from_static(b"A")).await.unwrap();
-        b.write(4, Bytes::from_static(b"B")).await.unwrap();
+        b.truncate(0).await.unwrap();
+        b.write(0, Bytes::from_static(b"B")).await.unwrap();
         a.close().await.unwrap();
         assert_eq!(store.get("f").unwrap(), "Airst");
         let second = b.close().await;
@@ -383,7 +384,7 @@ async fn the_last_of_two_writers_wins_unless_if_match_is_set() {
             assert_eq!(store.get("f").unwrap(), "Airst");
         } else {
             second.unwrap();
-            assert_eq!(store.get("f").unwrap(), "firsB", "the versions were mixed");
+            assert_eq!(store.get("f").unwrap(), "B", "the versions were mixed");
         }
     }
 }

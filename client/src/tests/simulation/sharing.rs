@@ -51,6 +51,7 @@ async fn open(fs: &FileSystem, path: &str) -> Writer {
 
 async fn save(fs: &FileSystem, path: &str, text: &'static str) {
     let file = open(fs, path).await;
+    file.truncate(0).await.unwrap();
     file.write(0, text.into()).await.unwrap();
     file.close().await.unwrap();
 }

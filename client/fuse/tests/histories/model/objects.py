@@ -53,6 +53,7 @@ class ObjectRules(ObjectNameRules, CallRules[Copy]):
         if self.step.has("excl"):
             self.upload(copy)
             copy.is_just_made = True
+            self.may_upload_overtaken_logs(path)
         return Answer(inode=inode)
 
     def before_use(self, descriptor: Descriptor[Copy]) -> None:

@@ -140,7 +140,7 @@ impl Draft {
             return Ok(CaughtUp::ToSend);
         }
         // A single writer does not pay for this test. After a failure the next upload repeats it.
-        let _ = target.ufs.find_conditions().await;
+        self.service.cluster.test_conditions(target).await;
         self.catch_up(target).await
     }
 

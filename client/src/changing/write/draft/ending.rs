@@ -198,11 +198,17 @@ impl Draft {
         Ok(())
     }
 
-    /// Reports whether `error` says that another version has taken the place of the changes for
-    /// good. After an `event` of a program that is still at work, a first save may yet replace that.
+    /// Reports whether `error`, which `event` has met, says that another version has taken the place
+    /// of the changes for good.
     fn has_lost_its_place(&self, event: Event, error: &ClientError) -> bool {
-        let may_be_finished = event == Event::LogIsDue && self.is_first_save();
-        error.kind() == ErrorKind::Stale && !self.can_be_merged(error) && !may_be_finished
+        let tries_again = match event {
+            // Once it is finished, it may replace that version.
+            Event::LogIsDue => self.is_first_save(),
+            // Its beginning exists only in the upload, and so cannot be kept.
+            Event::Sync => self.state().content.has_released(),
+            _ => false,
+        };
+        error.kind() == ErrorKind::Stale && !self.can_be_merged(error) && !tries_again
     }
 
     /// Commits `edit` together with the changes, if they may be sent. The caller has locked the draft.

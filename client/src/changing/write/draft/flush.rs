@@ -374,10 +374,10 @@ impl Draft {
             let plan = self
                 .state()
                 .plan_flush(&abilities, condition, edit.as_ref());
-            // Until the store is known to check conditions, each costs a request. Its trial costs several.
-            let is_alone = only_appends && merges == 0 && !self.state().others.has_stored();
+            // A lone host that only makes a file spares the store its trial.
+            let is_alone = only_appends && plan.base.is_none() && merges == 0;
             if plan.condition != Condition::Any && self.inode().is_none() && !is_alone {
-                self.service.cluster.find_conditions_of(&target.ufs);
+                self.service.cluster.test_conditions(target).await;
             }
             let adds_doubt = only_appends && self.state().others.on_upload(plan.size);
             let bytes = DraftBytes(self);

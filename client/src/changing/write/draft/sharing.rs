@@ -195,9 +195,15 @@ impl Draft {
             Some(refusal) => refusal == Refusal::Exists,
             None => error.kind() == ErrorKind::Stale,
         };
-        let has_own_place = state.only_appends() || self.is_edited_in_place(&state);
+        let is_changed = state.content.is_changed();
+        // Between two uploads it may have to read pages for its next ranges. A program that has
+        // never written keeps its version.
+        let writes_on =
+            state.others.has_stored() && state.life.handles() > 0 && !state.life.is_log();
+        let has_own_place = (is_changed && state.only_appends())
+            || ((is_changed || writes_on) && self.is_edited_in_place(&state));
         is_from_other
-            && (state.others.is_locked() || (has_own_place && state.content.is_changed()))
+            && (state.others.is_locked() || has_own_place)
             && !state.exclusive
             && !state.content.has_released()
     }

@@ -141,9 +141,10 @@ async fn appends_of_a_single_writer_take_no_more_requests_than_other_writes() {
     let mut counts = Vec::new();
     for (appends, has_conditions) in [(false, true), (true, true), (true, false)] {
         let (s3, fs) = bucket().await;
-        if !has_conditions {
-            lose_conditions(&s3, &fs).await;
-        }
+        s3.faults().set_ignore_preconditions(!has_conditions);
+        let cluster = &fs.services.cluster;
+        let target = cluster.writable_target("write", "/log").await.unwrap();
+        cluster.test_conditions(&target).await;
         let log = open(&fs).await;
         s3.faults().fail_at(u64::MAX, 0, FailurePoint::Before, 500);
         for _ in 0..3 {
@@ -155,7 +156,8 @@ async fn appends_of_a_single_writer_take_no_more_requests_than_other_writes() {
         }
         counts.push(s3.faults().request_count());
     }
-    assert_eq!(counts, [counts[0]; 3]);
+    // A store without conditions is asked before each upload.
+    assert_eq!(counts, [counts[0], counts[0], counts[0] + 3]);
 }
 
 #[tokio::test]

@@ -68,13 +68,15 @@ async fn a_plain_file_goes_straight_to_its_name() {
     let server = start_google().await;
     let fs = client(&server, false).await;
     let writer = open(&fs, false).await;
+    writer.truncate(0).await.unwrap();
     fill(&writer).await;
     writer.flush().await.unwrap();
-    // A changed file has no early upload.
+    assert_eq!(hidden_objects(&server), 0);
+    // A change in place has the condition of its base.
     writer.write(0, "x".into()).await.unwrap();
     writer.close().await.unwrap();
     assert_eq!(stored_size(&server), SIZE);
-    assert_eq!(hidden_objects(&server), 0);
+    assert_eq!(hidden_objects(&server), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
