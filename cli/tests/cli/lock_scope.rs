@@ -1,4 +1,4 @@
-//! Who keeps which locks, on mounts without flags.
+//! The keepers of file locks, on mounts with default settings and with `--locks`.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};

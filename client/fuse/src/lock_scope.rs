@@ -1,4 +1,4 @@
-//! Decides who keeps the locks of a file, and what that costs an open file.
+//! Chooses the keeper of the locks of a file, and says what that costs an open file.
 //!
 //! A granted lock must exclude everybody who may write the file. The kernel sends all lock requests
 //! of a mount or none, and is told which when the mount is made.

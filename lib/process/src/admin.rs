@@ -51,9 +51,9 @@ pub fn admin_address(text: &str, insecure_plaintext: bool) -> Result<Option<Sock
 /// The addresses of a connection to the admin endpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct ConnectionEnds {
-    /// That of the caller.
+    /// The caller's address.
     pub peer: SocketAddr,
-    /// The one that it has connected to; `None` if the connection has failed.
+    /// The address that it has connected to; `None` if the connection has failed.
     pub local: Option<SocketAddr>,
 }
 

@@ -30,7 +30,8 @@ pub(super) fn claim_path(path: &str) -> String {
 /// The directories whose claim is taken from a dead client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Takeover {
-    /// Those without a copy. The next mount of that client needs the claim to finish the others.
+    /// Takes only a claim whose rename has copied nothing. The next mount of its client needs any
+    /// other claim to finish the rename.
     IfEmpty,
     Always,
 }

@@ -44,7 +44,7 @@ const MAX_PAUSE_FACTOR: u32 = 2;
 // with all bytes.
 const MAX_UPLOADS: u32 = 4;
 
-/// Whether a program stands behind the content that is sent.
+/// The state of a file at its upload: finished by its program, or not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Maturity {
     /// A living program has closed, synced or renamed the file.

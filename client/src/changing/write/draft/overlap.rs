@@ -112,7 +112,7 @@ impl Draft {
     }
 }
 
-/// What is still known of the base version of a draft.
+/// The bytes of a draft's base version that are still kept or cached.
 struct OldBytes<'a> {
     draft: &'a Draft,
     len: u64,
