@@ -207,12 +207,12 @@ def test_gateways_show_every_key_in_order(server: Server, tree: str) -> None:
     assert found == sorted({key.split("/")[0] + "/" for key in stored})
 
 
-@pytest.mark.parametrize(("server", "tree"), [("minio", "samples"), ("proxied", "classes")], indirect=["server"])
-def test_guessed_ranges_lose_nothing_where_they_meet(cluster: GatewayCluster, server: Server, tree: str) -> None:
-    name = server.add(tree, "guess", cache_profile="dataset", list_from_any_key="true")
+# MinIO cannot have this option: it also ends a listing that continues at a real key, as one does after a pause.
+def test_guessed_ranges_lose_nothing_where_they_meet(cluster: GatewayCluster, proxied: Server) -> None:
+    name = proxied.add("classes", "guess", cache_profile="dataset", list_from_any_key="true")
     for _ in range(2):
         cluster.millpond("load", f"/{name}", "--metadata-only", "--wait")
-    assert count_files(cluster, name) == len(server.paged(tree))
+    assert count_files(cluster, name) == len(proxied.paged("classes"))
 
 
 def test_a_listing_that_the_server_ends_early_is_completed(cluster: GatewayCluster, minio: Server) -> None:
