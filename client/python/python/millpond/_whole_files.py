@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, TypeVar
 
 from millpond import _native
-from millpond._buffers import as_buffer
+from millpond._buffers import as_buffer, as_content
 from millpond._file_lists import read_local, select_files
 from millpond._options import Options, client_for
 from millpond._progress import progress_bar
@@ -111,7 +111,7 @@ def write(path: AnyPath, data: AnyBuffer, *, options: Options | None = None) -> 
     >>> millpond.listdir(f"{url}/runs")
     ['7']
     """
-    url, content = as_url(path), data if type(data) is bytes else memoryview(as_buffer(data)).tobytes()
+    url, content = as_url(path), data if type(data) is bytes else memoryview(as_content(data)).tobytes()
     if url is None:
         os.makedirs(os.path.dirname(local_path(path)) or ".", exist_ok=True)
         with open(local_path(path), "wb") as file:

@@ -64,10 +64,10 @@ def _adapt_torchvision(image: Any) -> None:
         import torch
 
         data = bytearray(_whole_files.read(path))
-        return torch.frombuffer(data, dtype=torch.uint8) if data else torch.empty(0, dtype=torch.uint8)
+        return torch.frombuffer(data, dtype=torch.uint8) if data else torch.empty(0, dtype=torch.uint8, device="cpu")
 
     def write_file(filename: AnyPath, data: Any) -> None:
-        _whole_files.write(filename, data.contiguous())
+        _whole_files.write(filename, data)
 
     replace_everywhere(
         {

@@ -1,5 +1,6 @@
 """A DataLoader that can be resumed in the middle of an epoch."""
 
+import contextlib
 import itertools
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -94,7 +95,9 @@ class DataLoader(torch.utils.data.DataLoader[Any]):
         self._choices = source._choices = source._choices + 1
         source._begin_at(start)
         self._delivered, self._batches, self._is_complete = start, 0, False
-        return start, super().__iter__()
+        # PyTorch draws the seed of the workers on the default device. On `meta` it would have no value.
+        with torch.device("cpu") if torch.empty(()).is_meta else contextlib.nullcontext():
+            return start, super().__iter__()
 
     def _count(self, start: Progress, batches: Iterator[Any]) -> Iterator[Any]:
         source = self._source

@@ -95,16 +95,16 @@ class Order:
 
     def end(self, progress: Progress) -> int:
         """Returns the position at which the last stage ends."""
-        samples = len(self._rest(torch.arange(len(self.dataset)), progress)) if progress.stages[:-1] else None
+        samples = len(self._rest(_range(len(self.dataset)), progress)) if progress.stages[:-1] else None
         return self.share(progress.stages[-1][0], samples)
 
     def indexes(self, progress: Progress, rank: int) -> torch.Tensor:
         """Returns the samples of a rank in the last stage. For files, a first stage is as in `DistributedSampler`."""
         generator, groups = torch.Generator().manual_seed(self.seed + progress.epoch), self.dataset._groups()
         if not self.shuffle:
-            order = torch.arange(len(self.dataset))
+            order = _range(len(self.dataset))
         elif groups is None:
-            order = torch.randperm(len(self.dataset), generator=generator)
+            order = _shuffled(len(self.dataset), generator)
         else:
             order = self._mix_groups(groups, generator)
         order = self._rest(order, progress)
@@ -113,7 +113,7 @@ class Order:
     def _places(self, samples: int, ranks: int) -> torch.Tensor:
         """Returns a row for each rank with its places in an order. Places behind the end are padding."""
         share = self.share(ranks, samples)
-        places = torch.arange(share * ranks)
+        places = _range(share * ranks)
         # With groups, a rank gets a run of the order, so that it needs only its own groups.
         return places.view(share, ranks).T if self.dataset._groups() is None else places.view(ranks, share)
 
@@ -121,19 +121,19 @@ class Order:
         """Returns `order` without the samples of the stages before the last one."""
         for ranks, position in progress.stages[:-1]:
             taken = self._places(len(order), ranks)[:, :position]
-            is_left = torch.ones(len(order), dtype=torch.bool)
+            is_left = torch.ones(len(order), dtype=torch.bool, device="cpu")
             is_left[taken[taken < len(order)]] = False
             order = order[is_left]
         return order
 
     def _mix_groups(self, groups: Groups, generator: torch.Generator) -> torch.Tensor:
         """Shuffles the groups, and then the samples of each few of them."""
-        bounds, windows = [*groups.firsts, len(self.dataset)], [torch.arange(0)]
-        shuffled = torch.randperm(len(groups.firsts), generator=generator).tolist()
+        bounds, windows = [*groups.firsts, len(self.dataset)], [_range(0)]
+        shuffled = _shuffled(len(groups.firsts), generator).tolist()
         for first in range(0, len(shuffled), groups.at_once):
             mixed = shuffled[first : first + groups.at_once]
-            positions = torch.cat([torch.arange(bounds[group], bounds[group + 1]) for group in mixed])
-            windows.append(positions[torch.randperm(len(positions), generator=generator)])
+            positions = torch.cat([torch.arange(bounds[group], bounds[group + 1], device="cpu") for group in mixed])
+            windows.append(positions[_shuffled(len(positions), generator)])
         return torch.cat(windows) if groups.samples is None else groups.samples[torch.cat(windows)]
 
     def state(self, progress: Progress, caller: Caller) -> dict[str, Any]:
@@ -171,6 +171,15 @@ class Order:
         listing, content = self.dataset._digests()
         groups = self.dataset._groups() if self.shuffle else None
         return f"{listing}/{groups.at_once}" if groups else listing, content
+
+
+def _range(count: int) -> torch.Tensor:
+    # An order is on the CPU, whichever default device the program has set.
+    return torch.arange(count, device="cpu")
+
+
+def _shuffled(count: int, generator: torch.Generator) -> torch.Tensor:
+    return torch.randperm(count, generator=generator, device="cpu")
 
 
 def _check_rank(rank: int, ranks: int) -> int:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 import torch
 
 from millpond import _native
-from millpond._buffers import as_buffer
+from millpond._buffers import as_buffer, plain_dtype
 from millpond._options import Options
 from millpond._progress import progress_bar
 from millpond._urls import AnyPath, as_url, local_path
@@ -84,7 +84,9 @@ def load_tensors(
             advance(sum(tensor.nbytes for tensor in mapped.values()))
         to_read = [each for each in stored if each.name not in tensors]
         for each in to_read:
-            tensors[each.name] = torch.empty(each.shape, dtype=each.dtype, device=target, pin_memory=is_pinned)
+            # With deterministic algorithms, PyTorch fills new tensors.
+            plain = torch.empty(each.shape, dtype=plain_dtype(each.dtype), device=target, pin_memory=is_pinned)
+            tensors[each.name] = plain.view(each.dtype)
         _fill(file, _chunks(to_read, tensors, data_start), _Staging(target), advance)
     return {each.name: tensors[each.name] for each in stored}
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import torch
 
-from millpond._buffers import as_buffer
+from millpond._buffers import as_content
 from millpond._options import Options
 from millpond._progress import progress_bar
 from millpond._urls import AnyPath
@@ -51,4 +51,4 @@ def save_safetensors(
     with replacing(path, options) as file, progress_bar(progress, "Saving", size, "B") as advance:
         file.write(len(header).to_bytes(LENGTH_BYTES, "little") + header)
         for _, tensor in ordered:
-            advance(file.write(as_buffer(tensor.detach().resolve_conj().resolve_neg().cpu().contiguous())))
+            advance(file.write(as_content(tensor)))

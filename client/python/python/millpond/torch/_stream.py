@@ -52,7 +52,7 @@ class IterableDataset(Epochs, torch.utils.data.IterableDataset[Any]):
         super().__init__(Order(self.dataset, bool(shuffle), seed, rank, num_replicas, drop_last))
         self._distance = parse_distance(ahead)
         # The start of the next pass for workers. Shared, so that persistent workers see changes.
-        self._shared, self._owner = torch.empty(0), 0
+        self._shared, self._owner = torch.empty(0, device="cpu"), 0
         # What the process that started this worker knew at that time, and the passes since then.
         self._parent, self._passes = Caller(), 0
         # The start of the pass in a state that was loaded into a worker, and the count of that worker.
@@ -84,7 +84,7 @@ class IterableDataset(Epochs, torch.utils.data.IterableDataset[Any]):
             self._begin_pass(caller)
         order = self._order.indexes(self._pass, rank)
         # The turns of all workers are counted from the same start.
-        counts = torch.arange(self._count, max(len(order) - self._pass.position, self._count))
+        counts = torch.arange(self._count, max(len(order) - self._pass.position, self._count), device="cpu")
         counts = counts[counts // (caller.batch_size or self.batch_size) % workers == number]
         order = order[self._pass.position + counts]
         return self._samples(order, counts, LoadAhead(self.dataset, order, self._distance // workers, ranks * workers))
@@ -149,11 +149,11 @@ class IterableDataset(Epochs, torch.utils.data.IterableDataset[Any]):
     def _publish(self) -> None:
         if self._owner != os.getpid():
             # Ranks that were forked or spawned from one process must not share the memory.
-            self._shared = torch.zeros(1 + _MAX_STAGES, 3, dtype=torch.int64).share_memory_()
+            self._shared = torch.zeros(1 + _MAX_STAGES, 3, dtype=torch.int64, device="cpu").share_memory_()
             self._owner = os.getpid()
         start = self._start
         rows = [(self._choices > 0, start.epoch, len(start.stages)), *((*stage, 0) for stage in start.stages)]
-        self._shared[: len(rows)] = torch.tensor(rows)
+        self._shared[: len(rows)] = torch.tensor(rows, device="cpu")
 
     def _prepare_workers(self) -> None:
         """Records what a new worker cannot find out. It may have neither the process group nor the call stack."""

@@ -18,7 +18,7 @@ class _Subset(Dataset):
     def __init__(self, whole: Dataset, indexes: Sequence[int]) -> None:
         self.transform, self._files, self._origin = None, whole._files, whole._origin
         self._whole = whole
-        self._indexes = torch.as_tensor(indexes, dtype=torch.int64) % max(len(whole), 1)
+        self._indexes = _as_tensor(indexes) % max(len(whole), 1)
 
     def __len__(self) -> int:
         return len(self._indexes)
@@ -34,12 +34,16 @@ class _Subset(Dataset):
         if groups is None:
             return None
         in_whole, samples = self._indexes.sort(stable=True)
-        firsts = torch.searchsorted(in_whole, torch.tensor(groups.firsts, dtype=torch.int64))
+        firsts = torch.searchsorted(in_whole, _as_tensor(groups.firsts))
         return Groups(firsts.tolist(), groups.at_once, samples)
 
     def _digests(self) -> tuple[str, str]:
         listing, content = self._whole._digests()
         return hashlib.sha256(listing.encode() + self._indexes.numpy().tobytes()).hexdigest(), content
+
+
+def _as_tensor(indexes: Sequence[int]) -> torch.Tensor:
+    return torch.as_tensor(indexes, dtype=torch.int64, device="cpu")
 
 
 def as_dataset(dataset: AnyDataset) -> Dataset:
@@ -54,5 +58,5 @@ def as_dataset(dataset: AnyDataset) -> Dataset:
     inner: Any = dataset.dataset
     whole = as_dataset(inner)
     if isinstance(whole, _Subset):
-        return _Subset(whole._whole, whole._indexes[torch.as_tensor(dataset.indices, dtype=torch.int64)].tolist())
+        return _Subset(whole._whole, whole._indexes[_as_tensor(dataset.indices)].tolist())
     return _Subset(whole, dataset.indices)
