@@ -299,6 +299,10 @@ async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::R
         admin: admin.as_ref().map(AdminServer::addr),
         supervisor,
     };
+    let is_writing_job = args.job_dir.is_some() && !setup.mount.read_only;
+    if is_writing_job && args.supervised_again && takeover.is_none() {
+        fs.note_unknown_losses("the mount's process has ended, and no other could take it over");
+    }
     let mounted = match takeover {
         // After a failure the client is not shut down: its drafts belong to the next process.
         Some(takeover) => Ok(Some(mount.take_over(takeover).await?)),
@@ -314,17 +318,13 @@ async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::R
     // After the unmount, during which programs still close files.
     match &args.job_dir {
         Some(job_dir) => job::JobDir::at(job_dir).finish(&fs).await?,
-        None => {
-            // The log and `millpond status` have told of earlier failures.
-            fs.take_not_stored();
-            fs.shutdown_after_uploads(stop).await;
-        }
+        None => fs.shutdown_after_uploads(stop).await,
     }
     if let Some(admin) = admin {
         admin.shutdown().await;
     }
     if let Some(waiting) = waiting {
-        waiting.finish(&fs.take_not_stored());
+        waiting.finish(&fs.not_stored());
     }
     result
 }

@@ -40,6 +40,7 @@ mod cli {
     mod locked_appends;
     mod locks;
     mod look_ups;
+    mod lost_writes;
     mod mapped;
     mod memory;
     mod mounted;

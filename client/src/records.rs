@@ -60,6 +60,8 @@ pub enum RecordKind {
     DraftLife = 8,
     /// The locks of a file. Releases up to 0.4.0 ignore it.
     KeptLocks = 9,
+    /// A file that lacks accepted bytes in its store. Releases up to 0.9.0 ignore it.
+    LostWrite = 10,
 }
 
 /// Changes of records that take effect together, when this is dropped. Other threads wait until then.

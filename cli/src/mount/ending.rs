@@ -88,14 +88,12 @@ pub(super) fn let_closes_arrive(dir: &Path) {
 
 /// Fails with a message that names the files, if there are any that are `not_stored`.
 pub(super) fn check_stored(not_stored: &[Unsent]) -> anyhow::Result<()> {
-    let describe = |Unsent {
-                        path, why, kept, ..
-                    }: &Unsent| match kept.as_os_str().is_empty() {
-        true => format!("\n  {path} ({why}): what was written is lost"),
-        false => format!(
-            "\n  {path} ({why}): what was written is in {}",
-            kept.display()
-        ),
+    let describe = |file: &Unsent| {
+        let bytes = match file.kept.as_os_str().is_empty() {
+            true => "lost".to_owned(),
+            false => format!("in {}", file.kept.display()),
+        };
+        format!("\n  {file}: what was written is {bytes}")
     };
     let lines: String = not_stored.iter().map(describe).collect();
     ensure!(

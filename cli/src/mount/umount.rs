@@ -10,8 +10,8 @@ use super::ending::{EndWaiter, let_closes_arrive};
 /// Unmount a directory that millpond mounted
 ///
 /// If the mount is in use, the command tries again for two seconds. After the unmount, it waits for
-/// the mount's last uploads, and fails if one of them does. For a formatted volume, it also waits
-/// for the last backup of the volume's database. With --lazy or --force it does not wait.
+/// the mount's last uploads, and fails if a written file is not stored. For a formatted volume, it
+/// also waits for the last backup of the volume's database. With --lazy or --force it does not wait.
 ///
 /// The command also cleans up a mount whose process has died ("transport endpoint is not
 /// connected").

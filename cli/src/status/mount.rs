@@ -104,6 +104,8 @@ fn lines(config: &Config) -> Vec<(&'static str, String)> {
     } else {
         "not taken: the mount was made without CAP_SYS_ADMIN"
     };
+    let not_stored = config.not_stored.iter();
+    let not_stored = not_stored.map(|file| ("not stored", file.to_string()));
     let unsent = config
         .unsent
         .iter()
@@ -139,7 +141,11 @@ fn lines(config: &Config) -> Vec<(&'static str, String)> {
         ("version", config.version.clone()),
     ];
     let lines = lines.into_iter().chain(transports).chain(rest);
-    lines.chain(caveats).chain(unsent).collect()
+    lines
+        .chain(caveats)
+        .chain(not_stored)
+        .chain(unsent)
+        .collect()
 }
 
 /// Describes a store that is down, and its effect on readers.
@@ -158,19 +164,11 @@ fn describe_outage(outage: &StoreOutage) -> String {
 
 /// Describes a written file that could not be uploaded.
 fn describe_unsent(file: &Unsent) -> String {
-    let path = match &*file.path {
-        "" => "a file whose name is not known",
-        path => path,
-    };
     let missing = match file.missing.len() {
         0 => "",
         _ => ", not all of it",
     };
-    format!(
-        "{path} ({}): kept as {}{missing}",
-        file.why,
-        file.kept.display()
-    )
+    format!("{file}: kept as {}{missing}", file.kept.display())
 }
 
 /// Returns the number of cache nodes, and names those that are bypassed.

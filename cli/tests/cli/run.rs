@@ -256,7 +256,7 @@ fn a_job_succeeds_if_it_makes_up_for_a_killed_writer_or_clears_its_temporary_fil
         ("echo whole >m/a", 0),
         ("echo whole >m/b; mv m/b m/a", 0),
         ("rm m/a", 0),
-        ("mv m/a m/b; echo whole >m/a", 0),
+        ("mv m/a m/b; echo whole >m/a", 1),
         ("python3 sparse.py", 0),
         ("echo more >>m/a", 1),
         ("echo whole >m/b", 1),

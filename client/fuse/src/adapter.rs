@@ -651,8 +651,11 @@ impl Filesystem for Adapter {
             return read_only::refuse(&mount, reply);
         }
         if mount.is_lost(fh) || mount.open.locks.is_lost(ino.0, fh.0) {
-            if let Some(draft) = mount.open.files.get(fh.0).and_then(|open| open.draft()) {
+            if let Some(open) = mount.open.files.get(fh.0)
+                && let Some(draft) = open.draft()
+            {
                 draft.note_lost_lock();
+                write::note_refusal(&open, write_flags);
             }
             let bytes = (offset, data.len() as u32);
             return write::refuse(&mount, ino.0, bytes, write_flags, Errno::EIO, reply);

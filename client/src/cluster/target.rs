@@ -67,6 +67,12 @@ impl Target {
         }
     }
 
+    /// Reports whether the file has hard links, under which it lives on without this name.
+    pub(crate) async fn has_other_names(&self) -> bool {
+        self.abilities.hard_links
+            && matches!(Box::pin(self.stat(None)).await, Ok(Some(file)) if file.nlink > Some(1))
+    }
+
     /// Returns all attributes that the store keeps for this path. The caller may have just `seen` it.
     pub(crate) async fn attributes(&self, seen: Option<&Metadata>) -> Result<Attributes, UfsError> {
         match seen {

@@ -20,8 +20,8 @@ impl FileSystem {
         }
     }
 
-    /// Continues the drafts that an earlier process has saved in the records. Drafts whose bytes are gone are logged
-    /// and left out. Must be called before [`finish_writes`](Self::finish_writes), which would put their files aside.
+    /// Continues the drafts that an earlier process has saved in the records. Drafts whose bytes are gone count as
+    /// [not stored](Self::not_stored). Must be called before [`finish_writes`](Self::finish_writes), which would put their files aside.
     ///
     /// # Errors
     /// If the records cannot be read, or a store cannot be opened. Nothing has changed then.

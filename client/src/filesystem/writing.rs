@@ -220,18 +220,17 @@ impl FileSystem {
         self.services.changing.unsent()
     }
 
-    /// Returns the files that this client could not store since the last call, at most the latest
-    /// 100. [`Unsent::kept`] may be the staging directory, and is empty if the bytes are lost.
+    /// Returns the files of which this client, or an earlier process of its mount, has accepted bytes
+    /// that their stores lack. Leaves out those that were removed or wholly written anew since.
+    /// [`Unsent::kept`] may be the staging directory, and is empty if there is no copy.
     #[doc(hidden)]
-    pub fn take_not_stored(&self) -> Vec<Unsent> {
-        self.services.changing.staging.not_stored.take()
+    pub fn not_stored(&self) -> Vec<Unsent> {
+        self.services.changing.staging.lost.list()
     }
 
-    /// Returns the same without forgetting it, together with the [unsent](Self::unsent) files of
-    /// earlier processes.
+    /// Records that files of unknown names may be [not stored](Self::not_stored).
     #[doc(hidden)]
-    pub fn all_not_stored(&self) -> Vec<Unsent> {
-        let not_stored = &self.services.changing.staging.not_stored;
-        not_stored.joined_with(self.unsent())
+    pub fn note_unknown_losses(&self, why: &str) {
+        self.services.changing.staging.lost.add_unknown(why);
     }
 }

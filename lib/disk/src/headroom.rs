@@ -11,6 +11,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use self::reserve::{Reserve, Sample};
 use crate::dir::DirKind;
 
@@ -28,6 +30,12 @@ const LONG_PAUSE: Duration = Duration::from_secs(1);
 
 /// Longest time that a writer waits for caches to shrink.
 const ROOM_TIMEOUT: Duration = Duration::from_millis(2500);
+
+/// Time after a refused write for which a disk counts as full, unless it is seen to have room.
+const FULL_FOR: Duration = Duration::from_secs(30);
+
+/// Free bytes from which on a full disk has room again. A refused write has left fewer.
+const LEAST_ROOM: u64 = 1 << 20;
 
 /// The magic numbers of btrfs and ZFS, which free removed files only with their next commit.
 const FREE_AT_COMMIT: [u32; 2] = [0x9123_683e, 0x2fc1_2fc1];
@@ -157,9 +165,75 @@ pub fn wait_for_room<T>(mut write: impl FnMut() -> io::Result<T>) -> io::Result<
     }
 }
 
+/// Lets the writes to one directory [wait for room](wait_for_room), but only once for each time
+/// that its disk fills. After a wait in vain, the caches have nothing left to give.
+#[derive(Debug)]
+pub struct RoomWaiter {
+    dir: PathBuf,
+    /// The time of the last refused write, while the disk stays full.
+    refused_at: Mutex<Option<Instant>>,
+}
+
+impl RoomWaiter {
+    /// Returns the waiter for `dir`, which need not exist yet.
+    pub const fn new(dir: PathBuf) -> Self {
+        Self {
+            dir,
+            refused_at: Mutex::new(None),
+        }
+    }
+
+    /// Runs `write`. Blocks the thread.
+    ///
+    /// # Errors
+    /// The last error of `write`.
+    pub fn write<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let was_full = (self.refused_at.lock()).is_some_and(|at| at.elapsed() < FULL_FOR);
+        let written = match was_full {
+            true => write(),
+            false => wait_for_room(write),
+        };
+        match &written {
+            Err(error) if is_full(error) => *self.refused_at.lock() = Some(Instant::now()),
+            // Success alone proves nothing: a few bytes fit into a block that a file already has.
+            Ok(_) if was_full && self.has_room() => *self.refused_at.lock() = None,
+            _ => {}
+        }
+        written
+    }
+
+    fn has_room(&self) -> bool {
+        rustix::fs::statvfs(&self.dir)
+            .is_ok_and(|space| space.f_bavail.saturating_mul(space.f_frsize) >= LEAST_ROOM)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writes_fail_at_once_until_the_disk_has_had_room() {
+        let root = tempfile::tempdir().unwrap();
+        // A missing directory shows no room.
+        let dir = root.path().join("staging");
+        let waiter = RoomWaiter::new(dir.clone());
+        let attempts = |refusals: u32| {
+            let mut count = 0;
+            let _ = waiter.write(|| {
+                count += 1;
+                match count <= refusals {
+                    true => Err(io::ErrorKind::StorageFull.into()),
+                    false => Ok(()),
+                }
+            });
+            count
+        };
+        assert!(attempts(u32::MAX) > 1);
+        assert_eq!([attempts(1), attempts(0), attempts(1)], [1; 3]);
+        std::fs::create_dir(dir).unwrap();
+        assert_eq!([attempts(0), attempts(1)], [1, 2]);
+    }
 
     #[test]
     fn a_write_is_repeated_only_while_the_disk_is_full() {

@@ -32,6 +32,6 @@ pub use dir::{CacheDir, ClaimState, DirKind, DirLock};
 pub use direct::DirectWrites;
 pub use error::DiskError;
 pub use file::{create_private, make_private, make_private_dir, read_up_to};
-pub use headroom::{CacheLimit, Room, is_full, wait_for_room};
+pub use headroom::{CacheLimit, Room, RoomWaiter, is_full, wait_for_room};
 pub use health::Health;
 pub use lock::LockableFile;

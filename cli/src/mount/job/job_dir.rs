@@ -4,12 +4,12 @@
 //! connect to a socket that is named after the directory, and leave their result in a file there.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use millpond_client::{FileSystem, Unsent};
+use millpond_client::FileSystem;
 use millpond_disk::make_private_dir;
 use rustix::net::SocketAddrUnix;
 use tokio_util::sync::CancellationToken;
@@ -20,8 +20,14 @@ use crate::mount::ending::check_stored;
 use crate::mount::link::{self, Link};
 use crate::mount::work_dirs;
 
-/// The file that lists what was not stored. It is blank unless the mount has ended in order.
-const RESULT: &str = "result.json";
+/// The file with [`ALL_STORED`], or with a message that names the files that were not stored. It
+/// is blank unless the mount has ended in order.
+const RESULT: &str = "result";
+
+/// The length of that file. It is written at the start, because the job may fill the disk.
+const RESULT_LEN: usize = 4096;
+
+const ALL_STORED: &str = "all files are stored";
 
 /// The directory with the state and the staged files of a job's mount.
 #[derive(Debug)]
@@ -33,8 +39,8 @@ impl JobDir {
         let parent = parent.map_or_else(std::env::temp_dir, Path::to_owned);
         let dir = parent.join(format!("millpond-run-{:016x}", rand::random::<u64>()));
         let dir = std::path::absolute(dir)?;
-        // With the file for the result, which must fit also when the job has filled the disk.
-        let made = make_private_dir(&dir).and_then(|()| fs::write(dir.join(RESULT), [b' '; 4096]));
+        let made =
+            make_private_dir(&dir).and_then(|()| fs::write(dir.join(RESULT), [b' '; RESULT_LEN]));
         made.with_context(|| {
             let parent = parent.display();
             format!("cannot write in {parent}; name a local disk with TMPDIR or --staging-dir")
@@ -77,25 +83,28 @@ impl JobDir {
     /// Ends the client `fs` after all its uploads, and records the files that it has not stored.
     pub(in crate::mount) async fn finish(&self, fs: &FileSystem) -> io::Result<()> {
         fs.shutdown_after_uploads(CancellationToken::new()).await;
-        let files = fs.all_not_stored();
+        let text = match check_stored(&fs.not_stored()) {
+            Ok(()) => ALL_STORED.to_owned(),
+            Err(error) => error.to_string(),
+        };
         // The job may have emptied its directory for temporary files.
         make_private_dir(&self.0)?;
         let mut options = fs::File::options();
-        let result =
+        let mut result =
             (options.write(true).create(true).truncate(false)).open(self.0.join(RESULT))?;
-        Ok(serde_json::to_writer(result, &files)?)
+        result.write_all(&text.as_bytes()[..text.floor_char_boundary(RESULT_LEN)])
     }
 
     /// Fails unless the mount has ended in order, and has stored all files.
     pub(super) fn check_result(&self) -> anyhow::Result<()> {
-        let result = fs::read(self.0.join(RESULT)).unwrap_or_default();
-        let files: Vec<Unsent> = serde_json::from_slice(&result).ok().with_context(|| {
-            let dir = self.0.display();
-            format!(
-                "the mount has failed, so files may not be stored; what it had staged is in {dir}"
-            )
-        })?;
-        check_stored(&files)?;
+        let result = fs::read_to_string(self.0.join(RESULT)).unwrap_or_default();
+        let result = result.trim_end();
+        ensure!(
+            !result.is_empty(),
+            "the mount has failed, so files may not be stored; what it had staged is in {}",
+            self.0.display()
+        );
+        ensure!(result == ALL_STORED, "{result}");
         let renames = fs::read_dir(self.0.join(work_dirs::RENAMES));
         ensure!(
             renames.into_iter().flatten().next().is_none(),

@@ -127,16 +127,19 @@ async fn detach_if_nameless(mount: &Arc<MountState>, ino: u64, draft: &Draft) ->
 }
 
 /// Drops the handle. What was written after the last `close`, through a mapping, is uploaded in the
-/// background; if that fails, only the log tells.
+/// background; if that fails, the file counts as not stored.
 pub(super) fn release(mount: &Arc<MountState>, fh: FileHandle, reply: ReplyEmpty) {
     let timer = mount.metrics.start(FuseOp::Release);
-    let orphan = mount.open.files.get(fh.0).and_then(|open| {
-        let writer = open.writer.as_ref().filter(|writer| writer.is_orphaned())?;
+    let unfinished = mount.open.files.get(fh.0).and_then(|open| {
+        let writer = open
+            .writer
+            .as_ref()
+            .filter(|writer| writer.is_unfinished())?;
         Some((open.ino, Arc::clone(writer.draft())))
     });
     remove_handle(mount, fh.0);
     // If no other handle can finish it, the kernel has to show the store's version again.
-    if let Some((ino, draft)) = orphan {
+    if let Some((ino, draft)) = unfinished {
         let task = Arc::clone(mount);
         mount.spawn(async move {
             draft.settle().await;

@@ -128,6 +128,7 @@ pub(super) fn write(
             Some(Err(error)) => {
                 timer.finish(FuseOutcome::Error);
                 let errno = log_failure("write", &error);
+                note_refusal(&open, write_flags);
                 refuse(
                     &task,
                     open.ino,
@@ -142,6 +143,16 @@ pub(super) fn write(
         caller::answer_when_done(tid, work, answer).await;
     };
     mount.spawn_to_end(request.instrument(tracing::debug_span!("write", offset, bytes = written)));
+}
+
+/// Records the failure of a write through `open`, if it is one of a mapping. The kernel tells its
+/// program of that only at `msync`.
+pub(super) fn note_refusal(open: &FuseFile, flags: WriteFlags) {
+    if let Some(writer) = &open.writer
+        && flags.contains(WriteFlags::FUSE_WRITE_CACHE)
+    {
+        writer.note_refused_page();
+    }
 }
 
 /// Fails the write of `bytes`, an offset and a length, to `ino`. First takes them out of the kernel's

@@ -91,6 +91,8 @@ pub struct Config {
     pub takes_hints: bool,
     /// Files written through mounts with this staging directory that are not in their stores.
     pub unsent: Vec<Unsent>,
+    /// Files of which this mount has accepted bytes that their stores lack, with a copy or without.
+    pub not_stored: Vec<Unsent>,
     /// Guarantees that a store does not give, each with the path of its mount.
     pub caveats: Vec<(String, String)>,
     /// True if other users may use the mount.
@@ -209,6 +211,7 @@ impl Config {
             threads: shown.threads,
             takes_hints: mount.control.pipes.is_open(),
             unsent: mount.fs.unsent(),
+            not_stored: mount.fs.not_stored(),
             caveats: mount.fs.caveats(),
             allow_other: shown.allow_other,
             uid: shown.uid,

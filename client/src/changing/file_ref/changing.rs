@@ -117,8 +117,10 @@ impl FileRef {
                 true => old.target.ufs.remove_dir(&old.address),
                 false => old.target.ufs.remove(&old.address),
             };
+            self.service.trace_before_removal(&old.target).await;
             self.commit("removing", &[&old, &dir], &entry_changes(&old.target), call)
                 .await?;
+            self.service.staging.lost.note_removal(&old.target.path);
             self.announce_if_moved(&dir, seq).await;
             Ok(())
         })
@@ -140,11 +142,19 @@ impl FileRef {
             let recursive = is_dir || mode == RenameMode::Exchange;
             let changes = rename_changes(&old.target, &new.target, recursive);
             let call = old.target.ufs.rename(&old.address, &new.address, mode);
+            (self.service)
+                .trace_before_rename(&old.target, &new.target, mode)
+                .await;
             self.commit("renaming", &[&new, &dir, &new_dir], &changes, call)
                 .await?;
             self.service
                 .drafts
                 .move_last_paths(&old.target.path, &new.target.path, mode);
+            let lost = &self.service.staging.lost;
+            if mode != RenameMode::Exchange {
+                lost.note_removal(&new.target.path);
+            }
+            lost.note_rename(&old.target.path, &new.target.path, mode);
             self.announce_if_moved(&dir, seq).await;
             to.announce_if_moved(&new_dir, seq).await;
             Ok(())

@@ -107,7 +107,7 @@ impl ChangeService {
             .await;
     }
 
-    /// Gives the drafts at and below `from` their new paths, and unlocks them.
+    /// Gives the drafts and lost files at and below `from` their new paths, and unlocks the drafts.
     pub(super) async fn move_drafts(
         self: &Arc<Self>,
         from: &str,
@@ -122,8 +122,12 @@ impl ChangeService {
                 self.drafts.rename(from, to);
                 self.drafts.rename(NOWHERE, from);
             }
-            RenameMode::Replace | RenameMode::NoReplace => self.drafts.rename(from, to),
+            RenameMode::Replace | RenameMode::NoReplace => {
+                self.drafts.rename(from, to);
+                self.staging.lost.note_removal(to);
+            }
         }
+        self.staging.lost.note_rename(from, to, mode);
         for drafts in held {
             drafts.rebase_and_unlock().await;
         }

@@ -136,6 +136,7 @@ impl ChangeService {
         let begun = self.metadata.coherence.seq();
         let changes = entry_changes(target);
         let copied = target.attr(self.make_long_change(&changes, copy).await?);
+        (self.staging.lost).note_link_by_copy(&source.path, &target.path);
         self.metadata
             .cache_written(&target.path, Arc::new(copied.clone()), begun);
         Ok(copied)

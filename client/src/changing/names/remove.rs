@@ -45,9 +45,19 @@ impl ChangeService {
             Ok(())
         };
         let call = remove_checked(removal, || target.ufs.stat(&target.below));
-        self.remove_with_draft(path, self.make_removal(&target, Removed::File, call))
-            .await?;
-        self.staging.not_stored.supersede(path);
+        self.trace_before_removal(&target).await;
+        let removed = self
+            .remove_with_draft(path, self.make_removal(&target, Removed::File, call))
+            .await;
+        // The store may never have had the file.
+        if removed
+            .as_ref()
+            .err()
+            .is_none_or(|error| error.kind() == ErrorKind::NotFound)
+        {
+            self.staging.lost.note_removal(path);
+        }
+        removed?;
         self.keep_empty_parent(&target, ticket).await;
         Ok(())
     }
@@ -69,9 +79,11 @@ impl ChangeService {
                 false => call.await,
             }
         };
+        self.trace_lost(&target).await;
         if !Box::pin(self.discard_unfinished(&target)).await? {
             self.make_removal(&target, Removed::Directory, call).await?;
         }
+        self.staging.lost.note_removal(path);
         self.metadata.marked.remove(path);
         self.keep_empty_parent(&target, ticket).await;
         Ok(())
@@ -93,7 +105,7 @@ impl ChangeService {
         if kind == Removed::File {
             changes.push(note.to_change());
         }
-        let success = match kind == Removed::File && has_other_names(target).await {
+        let success = match kind == Removed::File && target.has_other_names().await {
             true => UnlinkOutcome::Renamed,
             false => UnlinkOutcome::Removed,
         };
@@ -172,12 +184,6 @@ impl ChangeService {
             ),
         }
     }
-}
-
-/// Reports whether the file at `target` has hard links, under which it lives on without that name.
-pub(super) async fn has_other_names(target: &Target) -> bool {
-    target.abilities.hard_links
-        && matches!(Box::pin(target.stat(None)).await, Ok(Some(file)) if file.nlink > Some(1))
 }
 
 /// Runs `remove`. If its outcome is unknown, it counts as successful if `stat` finds the entry gone.

@@ -11,7 +11,6 @@ use millpond_ufs::move_file::{FileMove, may_have_happened};
 use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode, UfsError};
 
 use super::claim::claim_path;
-use super::remove::has_other_names;
 use super::validation::check_name;
 use crate::attr::Attr;
 use crate::changing::ChangeService;
@@ -75,6 +74,7 @@ impl ChangeService {
             }
         }
         let held = self.lock_for_rename(from, to, mode).await?;
+        self.trace_before_rename(&source, &target, mode).await;
         let is_logged = self.cluster.writes_back(source.mount);
         if is_logged {
             // Shipping gives a file another version, which only its old path can trace back.
@@ -87,9 +87,6 @@ impl ChangeService {
             true => self.rename_at_once(&source, &target, mode).await,
             false => self.rename_by_copy(&source, &target, mode).await,
         }?;
-        if mode != RenameMode::Exchange {
-            self.staging.not_stored.follow_rename(from, to);
-        }
         self.move_drafts(from, to, mode, held).await;
         Box::pin(self.move_written(from, to)).await;
         Ok(())
@@ -112,6 +109,8 @@ impl ChangeService {
             self.drafts.mark_removed(to);
         }
         self.drafts.move_paths(from, to);
+        // The entries at `to` stay: the earlier process may have moved them there.
+        (self.staging.lost).note_rename(from, to, RenameMode::Replace);
         self.lock_drafts(to).await?.rebase_and_unlock().await;
         self.keep_empty_parent(&source, None).await;
         Ok(())
@@ -394,7 +393,7 @@ impl ChangeService {
                 .map(UnlinkNote::to_change),
         );
         let lives_on =
-            mode == RenameMode::Exchange || (new_name.is_some() && has_other_names(target).await);
+            mode == RenameMode::Exchange || (new_name.is_some() && target.has_other_names().await);
         let report = |moved: &Result<Option<Attr>, ClientError>| {
             let (of_old, of_new) = match moved {
                 Ok(_) if lives_on => (UnlinkOutcome::Renamed, UnlinkOutcome::Renamed),

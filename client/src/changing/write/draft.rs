@@ -3,6 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `life`, `ending` | decides whether the draft is sent: pure; does what was decided |
+//! | `losses` | tells the record of lost writes what becomes of the draft |
 //! | `log_timer` | sends logs while they are open |
 //! | `flush`, `cache_fill` | makes it a version of its file; puts that into the cache |
 //! | `early_parts`, `changed_parts` | sends parts while it is written; changes of parts that were sent |
@@ -35,6 +36,7 @@ mod inode;
 pub(super) mod life;
 mod local_write;
 mod log_timer;
+mod losses;
 mod noting;
 mod other_writers;
 mod overlap;
@@ -92,7 +94,7 @@ pub struct Draft {
     /// Locked by the caller that changes or flushes the file.
     change_lock: Arc<tokio::sync::Mutex<()>>,
     state: SavingLock,
-    /// Identifies the draft in the shared records, once it is saved there.
+    /// Identifies the draft in the shared records and among the lost writes, once it is there.
     number: OnceLock<u64>,
     /// Wakes callers when a part in flight has ended.
     ended: Notify,
@@ -136,6 +138,8 @@ struct DraftState {
     modified: SystemTime,
     /// The time of the last change that a copy among the unsent files has.
     rescued: Option<SystemTime>,
+    /// The time of the last change that was recorded as lost.
+    lost: Option<SystemTime>,
     /// True if the file must not exist when it is sent.
     exclusive: bool,
     /// True if the store has the file only as the empty one that its exclusive creation has made.
@@ -216,6 +220,8 @@ impl Draft {
         };
         let state = draft.state.get_mut();
         state.others = OtherWriters::new(true);
+        // Another mount has accepted these bytes.
+        state.lost = Some(state.modified);
         state.content = note.content.clone();
         if state.patches() {
             // The note counts holes as written, and sending a long one would take as long as data.
@@ -256,6 +262,7 @@ impl Draft {
                 identity: Identity::named_now(None),
                 is_overtaken: false,
                 rescued: None,
+                lost: None,
                 content,
                 stamp,
                 shared_stamp: stamp,

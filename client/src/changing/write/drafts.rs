@@ -215,7 +215,7 @@ impl Drafts {
             if !draft.is_recoverable() {
                 return rescue::keep_unsent(&draft, &late).await;
             }
-            draft.note_not_stored(&path, &late.to_string(), None);
+            draft.note_not_stored(&late.to_string(), None);
             tracing::error!(
                 path,
                 error = &late as &dyn std::error::Error,

@@ -2,9 +2,11 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | `lost` | the record of the files that lack accepted bytes in their stores |
 //! | `note` | the note beside a staging file |
 //! | `rescue`, `unsent` | keeps files that could not be sent; their directory |
 
+pub(super) mod lost;
 pub(super) mod note;
 pub(super) mod rescue;
 pub(super) mod unsent;
@@ -131,7 +133,15 @@ impl ChangeService {
             NoteLine::Begun(begun) => Some(begun.path.clone()),
             _ => None,
         });
-        match self.finish_write(AbandonedNote { note, lines }).await {
+        let name = note.name().to_owned();
+        let outcome = self.finish_write(AbandonedNote { note, lines }).await;
+        let lost = &self.staging.lost;
+        match &outcome {
+            Ok(RecoveryOutcome::Sent) => lost.note_recovered(&name, None),
+            Ok(RecoveryOutcome::Kept(unsent)) => lost.note_recovered(&name, Some(&unsent.kept)),
+            _ => {}
+        }
+        match outcome {
             Ok(RecoveryOutcome::Sent) => tracing::info!(
                 path,
                 "sent a file that was being closed when an earlier mount ended"

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use millpond_disk::DirectWrites;
-use millpond_disk::{is_full, make_private_dir, wait_for_room};
+use millpond_disk::{RoomWaiter, is_full, make_private_dir};
 use millpond_proto::budget::ByteBudget;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
@@ -29,8 +29,9 @@ use crate::data::budget::WriteBudget;
 use crate::data::memory::{LocalMemory, TierReservation};
 use crate::records::SharedRecords;
 
+use super::recovery::lost::LostWrites;
 use super::recovery::note;
-use super::recovery::unsent::{NotStored, UnsentDir};
+use super::recovery::unsent::UnsentDir;
 use part_buffers::PartBuffers;
 
 /// Bytes per second that the page cache takes. A program waits for each write, so slower direct ones do not pay.
@@ -58,7 +59,8 @@ pub(crate) struct Staging {
     reserve: u8,
     /// Disk space of files that could not be sent. It counts as staged.
     unsent: AtomicU64,
-    pub(crate) not_stored: NotStored,
+    pub(crate) lost: LostWrites,
+    room: RoomWaiter,
     freeing: Mutex<()>,
     /// Memory for all short drafts.
     memory: ByteBudget,
@@ -99,6 +101,7 @@ impl Staging {
         tier: &Arc<LocalMemory>,
     ) -> Arc<Self> {
         let sending_kib = u32::try_from(memory.sending >> 10).unwrap_or(u32::MAX);
+        let room = RoomWaiter::new(dir.clone().unwrap_or_else(std::env::temp_dir));
         Arc::new(Self {
             notes: dir.map(NoteDirectory::new),
             records: OnceLock::new(),
@@ -106,7 +109,8 @@ impl Staging {
             disk: ByteBudget::new(limit),
             reserve,
             unsent: AtomicU64::new(0),
-            not_stored: NotStored::default(),
+            lost: LostWrites::default(),
+            room,
             freeing: Mutex::new(()),
             memory: ByteBudget::new(memory.drafts),
             memory_files: ByteBudget::new(
@@ -155,9 +159,11 @@ impl Staging {
         self.records.get()
     }
 
-    /// Sets the records in which drafts are saved, unless there are some.
+    /// Sets the records in which drafts and lost writes are saved, unless there are some.
     pub(crate) fn set_records(&self, records: &Arc<SharedRecords>) {
-        let _ = self.records.set(Arc::clone(records));
+        if self.records.set(Arc::clone(records)).is_ok() {
+            self.lost.save_in(records);
+        }
     }
 
     /// Returns the id of the present boot.
@@ -198,7 +204,7 @@ impl Staging {
     /// Runs `write`. While it finds the disk full, first waits for caches to shrink, and then
     /// [frees unsent files](Self::free_unsent). Blocks the thread.
     pub(crate) fn with_disk_room<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        let mut written = wait_for_room(&write);
+        let mut written = self.room.write(&write);
         while written.as_ref().is_err_and(is_full) && self.free_unsent() {
             written = write();
         }

@@ -230,6 +230,9 @@ impl Draft {
             if self.is_changed() && size < self.size() {
                 self.resize(size).await?;
             }
+            if size == 0 {
+                self.state().note(Event::Emptied);
+            }
             return self.send_edit(Edit::Resize(size)).await;
         }
         let appends = self.appends_before(Placement::Fixed);

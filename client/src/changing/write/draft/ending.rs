@@ -1,6 +1,5 @@
 //! Does what the [life](super::life) of a draft decides.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +35,12 @@ impl DraftState {
     pub(super) fn note(&mut self, event: Event) {
         let action = self.raise(event);
         debug_assert_eq!(action, Action::Nothing, "{event:?}");
+    }
+
+    /// Reports whether there are bytes to lose. A file that was only created or cut has none.
+    fn has_written_bytes(&self) -> bool {
+        let has_bytes = matches!(self.staged, Staged::File(_)) || self.content.has_written();
+        has_bytes && self.difference() != Change::None
     }
 
     /// Returns how the draft differs from the base version.
@@ -84,9 +89,10 @@ impl Draft {
         self.state().life.is_log()
     }
 
-    /// Reports whether a writer of this replacement was killed, and no other has gone on since.
-    pub fn is_orphaned(&self) -> bool {
-        self.state().life.is_orphaned()
+    /// Reports whether the draft is given up with its last handle: a writer of this replacement was
+    /// killed and no other has gone on since, or a page of a mapping was refused.
+    pub fn is_unfinished(&self) -> bool {
+        self.state().life.is_unfinished()
     }
 
     /// Waits for what follows the drop of the last handle. Does nothing while there is a handle.
@@ -157,7 +163,10 @@ impl Draft {
             // A shutdown that meets a failing upload would keep the file a second time.
             Action::SendOrKeep if self.is_rescued() => {}
             Action::Send | Action::SendOrKeep => {
-                match (self.send_changes(maturity, None).await, action) {
+                let rewrite = self.plan_rewrite(None);
+                let sent = self.send_changes(maturity, None).await;
+                self.note_sent(&sent, rewrite).await;
+                match (sent, action) {
                     // The program learns of it now, and must be able to open the file anew.
                     (Err(error), Action::Send)
                         if self.state().others.is_stuck()
@@ -179,8 +188,8 @@ impl Draft {
             }
             Action::Refuse(flaw) => return Err(self.flaw_error(flaw)),
             Action::Discard(flaw) => {
-                if let Some((flaw, path)) = flaw.zip(self.path()) {
-                    (self.service.staging.not_stored).add(&path, &flaw.to_string(), None);
+                if let Some(flaw) = flaw {
+                    self.note_lost(&flaw.to_string());
                 }
                 let error = flaw.map(|flaw| self.flaw_error(flaw));
                 self.discard();
@@ -215,7 +224,12 @@ impl Draft {
     pub(super) async fn send_edit(&self, edit: Edit) -> Result<(), ClientError> {
         let action = self.state().raise(Event::Sync);
         match action {
-            Action::Send => self.send_changes(Maturity::Finished, Some(edit)).await,
+            Action::Send => {
+                let rewrite = self.plan_rewrite(Some(&edit));
+                let sent = self.send_changes(Maturity::Finished, Some(edit)).await;
+                self.note_sent(&sent, rewrite).await;
+                sent
+            }
             Action::Refuse(flaw) => Err(self.flaw_error(flaw)),
             _ => Err(self.stale()),
         }
@@ -226,7 +240,15 @@ impl Draft {
     pub(crate) fn note_name_taken(&self) {
         let action = self.state().raise(Event::NameTaken);
         if let Action::Discard(_) = action {
+            self.note_lost_bytes(&Flaw::NameTaken.to_string());
             self.discard();
+        }
+    }
+
+    /// Records the changes as lost, if they include bytes.
+    fn note_lost_bytes(&self, why: &str) {
+        if self.state().has_written_bytes() {
+            self.note_lost(why);
         }
     }
 
@@ -254,19 +276,6 @@ impl Draft {
         state.rescued == Some(state.modified)
     }
 
-    /// Records that the store lacks the changes. They are in the file `copy`, or in the staging
-    /// directory, or lost.
-    pub(crate) fn note_not_stored(&self, path: &str, why: &str, copy: Option<&Path>) {
-        if copy.is_some() {
-            let mut state = self.state();
-            state.rescued = Some(state.modified);
-        }
-        let staging = &self.service.staging;
-        let notes = staging.notes().filter(|_| self.is_recoverable());
-        let kept = copy.or_else(|| Some(notes?.dir()));
-        staging.not_stored.add(path, why, kept);
-    }
-
     /// Ends the early upload for good. Returns the path, if there are written bytes that must be kept.
     async fn stop_sending(&self) -> Option<String> {
         let path = self.path().filter(|_| self.is_changed())?;
@@ -275,13 +284,12 @@ impl Draft {
         if let UploadState::Running(upload) = upload {
             let _ = timeout(ABORT_TIME, upload.abort()).await;
         }
-        let state = self.state();
-        // A file that was only created or cut has no bytes to lose.
-        (matches!(state.staged, Staged::File(_)) || state.content.has_written()).then_some(path)
+        self.state().has_written_bytes().then_some(path)
     }
 
     /// Takes the name of a draft whose writer was killed, and moves its bytes to the unsent files.
     async fn keep_for_user(&self) {
+        self.note_lost_bytes(WRITER_KILLED);
         if let Some(path) = self.path() {
             self.service.drafts.forget(&path, self);
         }
@@ -300,7 +308,7 @@ impl Draft {
         };
         self.state().path = None;
         let copy = kept.as_ref().ok().and_then(Option::as_ref);
-        self.note_not_stored(&path, WRITER_KILLED, copy.map(|it| &*it.kept));
+        self.note_not_stored(WRITER_KILLED, copy.map(|it| &*it.kept));
         const KILLED: &str = "a program was killed while it wrote this file, so its store keeps the version that it has";
         match kept {
             Ok(Some(unsent)) => tracing::warn!(path, kept = %unsent.kept.display(), "{KILLED}"),
@@ -325,7 +333,7 @@ impl Draft {
         if self.state().raise(Event::Staged) != Action::Report {
             return;
         }
-        self.note_not_stored(&path, NOT_CLOSED, None);
+        self.note_not_stored(NOT_CLOSED, None);
         match staged {
             Ok(_) if self.is_recoverable() => tracing::warn!(
                 path,

@@ -113,14 +113,6 @@ impl DraftState {
         })
     }
 
-    /// Reports whether a program has emptied the file or written all its bytes, and not as a log.
-    fn is_wholly_new(&self) -> bool {
-        let content = &self.content;
-        let was_emptied = self.base.as_ref().is_some_and(|it| it.attr().size > 0);
-        let has_no_gap = content.size() > 0 && content.prefix() == content.size();
-        content.base() == 0 && (was_emptied || has_no_gap) && !self.only_appends()
-    }
-
     /// Reports whether the file was emptied since its base version, and is being saved anew.
     pub(super) fn is_first_save(&self) -> bool {
         self.others.is_emptied() && !self.only_appends() && !self.patches()
@@ -263,7 +255,6 @@ impl Draft {
         if let Some(note) = self.state().append_note() {
             changes.insert(0, note.to_change(&target.path));
         }
-        let is_wholly_new = self.state().is_wholly_new();
         let seen = metadata.seen(&target.path);
         let mut is_dated = true;
         let sending = async {
@@ -303,9 +294,6 @@ impl Draft {
             self.service.drafts.insert(&target.path, &shared);
         }
         if let Some(attr) = sent? {
-            if is_wholly_new {
-                self.service.staging.not_stored.supersede(&target.path);
-            }
             self.service.note_written(&target, &attr);
             if is_dated {
                 metadata.cache_written(&target.path, attr, begun);

@@ -2,7 +2,7 @@
 //!
 //! A draft is sent as a local disk would keep it, with one exception: a file that is known to be
 //! unfinished does not replace a stored one. That is so for a [`Change::Replacement`] whose writer
-//! was killed, or has had a write fail.
+//! was killed, or has had a write fail, and for any file that lacks a page of a mapping.
 
 use std::fmt;
 
@@ -62,6 +62,8 @@ pub(crate) enum Flaw {
     KilledWriter,
     /// It had to be new, and another client has created the file.
     NameTaken,
+    /// A page of a mapping could not be written. Its program cannot know that.
+    RefusedPage,
 }
 
 /// The difference between a draft and the store's version.
@@ -198,6 +200,7 @@ impl Life {
             }
             (_, Event::Settle) if self.handles > 0 => (self.stage, Action::Nothing),
             (_, Event::Emptied) => (Stage::Sound, Action::Nothing),
+            (_, Event::Failed(flaw @ Flaw::RefusedPage)) => (Stage::Flawed(flaw), Action::Nothing),
             (Stage::Flawed(flaw), _) => self.on_flawed(flaw, event, change),
             _ => self.on_whole(event, change),
         };
@@ -212,15 +215,17 @@ impl Life {
             Event::Killed(death) => death.has_written || !self.outlives(death),
             _ => false,
         };
+        // The kernel has a refused page, and takes it for written, even if the draft has no change.
+        let differs = change != Change::None || flaw == Flaw::RefusedPage;
         match event {
             Event::Wrote if flaw == Flaw::FailedResize => (Stage::Sound, Action::Nothing),
-            Event::Failed(Flaw::FailedWrite) | Event::LockLost => {
+            Event::Failed(Flaw::FailedWrite) | Event::LockLost if flaw != Flaw::RefusedPage => {
                 (Stage::Flawed(Flaw::FailedWrite), Action::Nothing)
             }
             Event::Sync => (self.stage, Action::Refuse(flaw)),
-            Event::Close if change == Change::None => (Stage::Sound, Action::Refuse(flaw)),
-            // The bytes are not kept. Their program knows of the failure, whose usual cause is a full disk.
-            _ if is_end && change != Change::None => give_up(flaw),
+            Event::Close if !differs => (Stage::Sound, Action::Refuse(flaw)),
+            // The bytes are not kept. They have gaps, and the usual cause is a full disk.
+            _ if is_end && differs => give_up(flaw),
             Event::ShutDown => (self.stage, Action::LeaveInStaging),
             Event::Staged => (self.stage, Action::Report),
             _ => (self.stage, Action::Nothing),
@@ -286,6 +291,7 @@ impl Life {
         self.purpose = Purpose::Shared;
         match (self.stage, change) {
             (Stage::Removed | Stage::GivenUp(_), _) => Action::Free,
+            (Stage::Flawed(Flaw::RefusedPage), _) => Action::Settle,
             (_, Change::None) => {
                 self.stage = Stage::Sound;
                 Action::Free
@@ -307,8 +313,12 @@ impl Life {
         self.purpose == Purpose::Private
     }
 
-    pub(crate) fn is_orphaned(&self) -> bool {
-        self.stage == Stage::Orphaned
+    /// Reports whether the draft is given up with its last handle, although no `close` has failed.
+    pub(crate) const fn is_unfinished(&self) -> bool {
+        matches!(
+            self.stage,
+            Stage::Orphaned | Stage::Flawed(Flaw::RefusedPage)
+        )
     }
 
     pub(crate) const fn is_left_open(&self) -> bool {
@@ -380,6 +390,7 @@ impl fmt::Display for Flaw {
             Self::FailedWrite => "a write to it has failed",
             Self::FailedResize => "a change of its size has failed",
             Self::KilledWriter => WRITER_KILLED,
+            Self::RefusedPage => "a page of its mapping could not be written",
             Self::NameTaken => "another client has created or renamed it meanwhile",
         })
     }

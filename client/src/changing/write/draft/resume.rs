@@ -12,6 +12,7 @@ use crate::changing::ChangeService;
 use crate::changing::names::entry_changes;
 use crate::changing::write::content::ContentMap;
 use crate::changing::write::recovery::abort_uploads;
+use crate::changing::write::recovery::lost::LostFile;
 use crate::changing::write::recovery::note::{self, NoteLine};
 use crate::changing::write::staging::StagedBytes;
 use crate::changing::write::staging::buffer::Buffer;
@@ -44,7 +45,7 @@ pub struct ResumedDraft {
 type Content = (Staged, ContentMap);
 
 impl ChangeService {
-    /// Continues the drafts in the records. Those that cannot be continued are logged and left out.
+    /// Continues the drafts in the records. Those that cannot be continued are recorded as lost.
     pub(crate) async fn resume_drafts(self: &Arc<Self>) -> Result<Vec<ResumedDraft>, ClientError> {
         let Some(records) = self.staging.records() else {
             return Ok(Vec::new());
@@ -62,9 +63,7 @@ impl ChangeService {
             .map(|(id, (number, life))| (number, (id, life)))
             .collect();
         // Of several drafts with one path, the last gets it: one with changes, or else the newest.
-        let is_changed =
-            |saved: &SavedDraft<'_>| saved.content.as_ref().is_none_or(|it| it.is_changed());
-        all.sort_by_key(|(_, saved)| (is_changed(saved), saved.number));
+        all.sort_by_key(|(_, saved)| (saved.is_changed(), saved.number));
 
         // Everything that can fail comes first. A draft that was built would be sent when an error drops it.
         let mut found = Vec::with_capacity(all.len());
@@ -87,20 +86,70 @@ impl ChangeService {
             let (life_id, life) = lives.get(&saved.number).copied().unzip();
             let record = DraftRecord::adopt(records, (id, life_id), &saved);
             let life = Life::resume(life.unwrap_or_default(), saved.has_name);
-            match self.resume_draft(&saved, (record, life), target, base) {
-                Ok(draft) => resumed.push(ResumedDraft {
-                    number: saved.number,
-                    writer: Writer::of(draft),
-                    was_open: saved.is_open,
-                }),
-                Err(error) => tracing::error!(
-                    path = &*saved.path,
-                    %error,
-                    "cannot continue a file that was being written: programs that have it open get EIO"
-                ),
-            }
+            let (target, content) =
+                match self.resume_content(&saved, records, target, base.as_ref()) {
+                    Ok(found) => found,
+                    Err(error) => {
+                        self.note_not_resumed(&saved, base.as_ref(), &error);
+                        continue;
+                    }
+                };
+            let draft = self.resume_draft(&saved, (record, life), &target, base, content);
+            resumed.push(ResumedDraft {
+                number: saved.number,
+                writer: Writer::of(draft),
+                was_open: saved.is_open,
+            });
         }
         Ok(resumed)
+    }
+
+    /// Records that the draft `saved` over the version `base` cannot be continued because of `error`.
+    fn note_not_resumed(
+        &self,
+        saved: &SavedDraft<'_>,
+        base: Option<&FileHandle>,
+        error: &io::Error,
+    ) {
+        tracing::error!(
+            path = &*saved.path,
+            %error,
+            "cannot continue a file that was being written: programs that have it open get EIO"
+        );
+        // An open file may have a mapping, whose pages are refused from now on.
+        if saved.has_name && (saved.is_changed() || saved.is_open) {
+            let file = LostFile {
+                path: (*saved.path).to_owned(),
+                inode: base.and_then(|base| base.attr().inode_id()),
+                version: base.map(FileHandle::file_id),
+                size: saved.content.as_ref().map_or(u64::MAX, |it| it.size()),
+                why: format!("the mount's process has ended, and {error}"),
+                note: saved.note.as_deref().map(str::to_owned),
+                named_at: saved.sharing.named_at,
+                ..LostFile::default()
+            };
+            self.staging.lost.add(saved.number, file);
+        }
+    }
+
+    /// Finds the bytes of the draft `saved`, and returns them with its `target`.
+    fn resume_content(
+        &self,
+        saved: &SavedDraft<'_>,
+        records: &SharedRecords,
+        target: Option<Target>,
+        base: Option<&FileHandle>,
+    ) -> io::Result<(Target, Content)> {
+        let target = target.filter(|_| base.is_some() == saved.base.is_some());
+        let target = target.ok_or_else(|| io::Error::other("no mount holds its path any more"))?;
+        let content = match saved.bytes {
+            Some(bytes) => self.resume_memory(saved, records, bytes)?,
+            None => self.resume_file(saved, &target, base)?,
+        };
+        if let (Some(base), Some(note)) = (base, &saved.retained_note) {
+            retained::resume(&self.staging, base, note)?;
+        }
+        Ok((target, content))
     }
 
     /// Builds the draft `saved` of the file `target`, over the version `base`.
@@ -108,21 +157,13 @@ impl ChangeService {
         self: &Arc<Self>,
         saved: &SavedDraft<'_>,
         (record, life): (DraftRecord, Life),
-        target: Option<Target>,
+        target: &Target,
         base: Option<FileHandle>,
-    ) -> io::Result<Arc<Draft>> {
-        let target = target.filter(|_| base.is_some() == saved.base.is_some());
-        let target = target.ok_or_else(|| io::Error::other("no mount holds its path any more"))?;
-        let (staged, content) = match saved.bytes {
-            Some(bytes) => self.resume_memory(saved, &record.records, bytes)?,
-            None => self.resume_file(saved, &target, base.as_ref())?,
-        };
-        if let (Some(base), Some(note)) = (&base, &saved.retained_note) {
-            retained::resume(&self.staging, base, note)?;
-        }
+        (staged, content): Content,
+    ) -> Arc<Draft> {
         let mut draft = match base {
-            Some(base) => Draft::with_base(self, &target, base),
-            None => Draft::new_file(self, &target, Default::default(), false),
+            Some(base) => Draft::with_base(self, target, base),
+            None => Draft::new_file(self, target, Default::default(), false),
         };
         let _ = draft.number.set(saved.number);
         let state = draft.state.get_mut();
@@ -148,13 +189,7 @@ impl ChangeService {
             state.others.on_emptied();
         }
         state.former = saved.sharing.former_size.map(|size| {
-            Draft::nameless(
-                self,
-                &target,
-                ContentMap::of_base(size),
-                state.shown.clone(),
-            )
-            .shared()
+            Draft::nameless(self, target, ContentMap::of_base(size), state.shown.clone()).shared()
         });
         if saved.may_be_stored {
             state.progress = SendProgress::Uncertain;
@@ -174,7 +209,7 @@ impl ChangeService {
             true => self.drafts.insert(&saved.path, &draft),
             false => draft.disown_staging_file(),
         }
-        Ok(draft)
+        draft
     }
 
     /// Returns the content of a short draft, whose `len` staged bytes are in the record `id`.

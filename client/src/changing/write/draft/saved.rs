@@ -64,6 +64,13 @@ pub(super) struct SavedDraft<'a> {
     pub(super) sharing: SavedSharing,
 }
 
+impl SavedDraft<'_> {
+    /// Reports whether the content differs from the base version.
+    pub(super) fn is_changed(&self) -> bool {
+        self.content.as_ref().is_none_or(|it| it.is_changed())
+    }
+}
+
 /// The state of a draft that other clients may write too.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct SavedSharing {

@@ -28,7 +28,7 @@ pub(crate) async fn keep_unsent(draft: &Draft, error: &ClientError) {
         None => Ok(None),
     };
     let copy = kept.as_ref().ok().and_then(Option::as_deref);
-    draft.note_not_stored(&path, &error_chain(error), copy);
+    draft.note_not_stored(&error_chain(error), copy);
     let error = error as &dyn std::error::Error;
     match kept {
         Ok(Some(kept)) => {

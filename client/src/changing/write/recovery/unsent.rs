@@ -1,13 +1,12 @@
 //! Files that were written and never reached their stores. They are kept in the staging directory.
 
-use std::collections::VecDeque;
+use std::fmt;
 use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use millpond_disk::make_private_dir;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::changing::ChangeService;
@@ -35,81 +34,14 @@ pub struct Unsent {
     pub missing: Vec<Range<u64>>,
 }
 
-/// The latest files that this client could not store, whether or not their bytes are kept.
-#[derive(Debug, Default)]
-pub(crate) struct NotStored(Mutex<VecDeque<Failure>>);
-
-#[derive(Debug)]
-struct Failure {
-    file: Unsent,
-    /// The path to which it was written, before any rename.
-    first_path: String,
-    /// True if a program has replaced or removed the file since, and so does not miss it.
-    is_superseded: bool,
-}
-
-impl Failure {
-    fn is_about(&self, path: &str) -> bool {
-        self.file.path == path || self.first_path == path
-    }
-}
-
-/// Most files that [`NotStored`] remembers.
-const MAX_NOT_STORED: usize = 100;
-
-impl NotStored {
-    /// Remembers the file `path`. `kept` is the file or directory with its bytes, if they exist.
-    pub(crate) fn add(&self, path: &str, why: &str, kept: Option<&Path>) {
-        let mut failures = self.0.lock();
-        if failures.len() == MAX_NOT_STORED {
-            // One that is missed stays as long as possible.
-            let oldest = failures.iter().position(|it| it.is_superseded);
-            failures.remove(oldest.unwrap_or(0));
-        }
-        let file = Unsent {
-            path: path.to_owned(),
-            kept: kept.map(Path::to_owned).unwrap_or_default(),
-            why: why.to_owned(),
-            missing: Vec::new(),
+/// Shows the path and the reason.
+impl fmt::Display for Unsent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = match &*self.path {
+            "" => "a file whose name is not known",
+            path => path,
         };
-        failures.push_back(Failure {
-            file,
-            first_path: path.to_owned(),
-            is_superseded: false,
-        });
-    }
-
-    /// Records that the store has taken the removal of `path`, or a wholly new file there.
-    pub(crate) fn supersede(&self, path: &str) {
-        for failure in self.0.lock().iter_mut() {
-            failure.is_superseded |= failure.is_about(path);
-        }
-    }
-
-    /// Records that the file at `from` has replaced that at `to`. It still lacks what it lacked.
-    pub(crate) fn follow_rename(&self, from: &str, to: &str) {
-        for failure in self.0.lock().iter_mut() {
-            match failure.file.path == from {
-                true => to.clone_into(&mut failure.file.path),
-                false => failure.is_superseded |= failure.is_about(to),
-            }
-        }
-    }
-
-    /// Returns the files that are still missed, and forgets all.
-    pub(crate) fn take(&self) -> Vec<Unsent> {
-        let failures = std::mem::take(&mut *self.0.lock()).into_iter();
-        let missed = failures.filter(|it| !it.is_superseded);
-        missed.map(|it| it.file).collect()
-    }
-
-    /// Returns the files that are still missed, together with those of `kept` that are not known.
-    pub(crate) fn joined_with(&self, mut kept: Vec<Unsent>) -> Vec<Unsent> {
-        let failures = self.0.lock();
-        kept.retain(|file| !failures.iter().any(|it| it.file.kept == file.kept));
-        let missed = failures.iter().filter(|it| !it.is_superseded);
-        kept.extend(missed.map(|it| it.file.clone()));
-        kept
+        write!(f, "{path} ({})", self.why)
     }
 }
 

@@ -341,6 +341,35 @@ fn an_addition_is_held_back_only_by_a_lost_lock_or_a_gap_in_a_private_file() {
 }
 
 #[test]
+fn a_file_with_a_refused_page_is_sent_only_after_it_was_emptied() {
+    let flaw = Flaw::RefusedPage;
+    for purpose in [Purpose::Shared, Purpose::Log] {
+        for change in [Change::None, Change::Addition, Change::Replacement] {
+            let mut life = Life::new(purpose);
+            for event in [
+                Event::Opened,
+                Event::Failed(flaw),
+                Event::Failed(Flaw::FailedWrite),
+                Event::Wrote,
+                Event::LogIsDue,
+            ] {
+                assert_eq!(life.on(event, change), Action::Nothing, "{event:?}");
+            }
+            let last = |events: &[Event]| {
+                let mut life = life;
+                events.iter().fold(None, |_, it| Some(life.on(*it, change)))
+            };
+            let given_up = Some(Action::Discard(Some(flaw)));
+            assert_eq!(last(&[Event::Sync]), Some(Action::Refuse(flaw)));
+            assert_eq!(last(&[Event::Close]), given_up);
+            assert_eq!(last(&[Event::Released]), Some(Action::Settle));
+            assert_eq!(last(&[Event::Released, Event::Settle]), given_up);
+            assert_eq!(last(&[Event::Emptied, Event::Close]), Some(Action::Send));
+        }
+    }
+}
+
+#[test]
 fn the_saved_format_is_unchanged() {
     let lives = [
         (SavedLife(Purpose::Log, Stage::Orphaned), &[2, 1][..]),
@@ -351,6 +380,10 @@ fn the_saved_format_is_unchanged() {
         (
             SavedLife(Purpose::Shared, Stage::Flawed(Flaw::FailedResize)),
             &[0, 2, 1],
+        ),
+        (
+            SavedLife(Purpose::Shared, Stage::Flawed(Flaw::RefusedPage)),
+            &[0, 2, 4],
         ),
     ];
     for (life, bytes) in lives {
