@@ -60,8 +60,13 @@ fn a_mount_works_again_after_it_ran_out_of_descriptors() {
     let files = (0..150).map(|n| write(&fixture, &format!("{n}")));
     let open: Vec<File> = files.map_while(Result::ok).collect();
     assert!((10..100).contains(&open.len()), "{} are open", open.len());
+    let count = open.len();
     drop(open);
     assert_eq!(fs::read(fixture.dir().join("d/07")).unwrap(), [7; 10_000]);
+    // Some uploads have failed, and `umount` would name their files.
+    for n in 0..=count {
+        fs::write(fixture.dir().join(n.to_string()), "again").unwrap();
+    }
     drop(write(&fixture, "after").unwrap());
     let stored = fs::metadata(fixture.store().join("after")).unwrap();
     assert_eq!(stored.len(), (3 << 20) + 3);

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use millpond_s3_fixture::{Need, S3Op, lacks};
 
-use super::same_file::{two_hosts, wait_for_unsent};
+use super::run::WRITE_MAPPED;
+use super::same_file::{two_hosts, two_hosts_with_flags, wait_for_unsent};
 use super::support::mount_fixture::{millpond, succeeds};
 use super::support::ordinary_user::OrdinaryUser;
 
@@ -25,6 +26,9 @@ export -f ask has_kept lose kill_writer process is_replaced crash exchange
 
 /// Gives the user a small disk for temporary files.
 const SMALL_DISK: &str = "mount -t tmpfs -o size=2m,uid=$ID none $TMPDIR";
+
+/// Makes a local directory for the user, and names it as a store.
+const DIRECTORY: (&str, &str) = ("install -d -o $ID $HOME/store", "file://$HOME/store");
 
 fn new_user() -> Option<OrdinaryUser> {
     OrdinaryUser::new().filter(|_| !lacks(&[Need::Tool("python3")]))
@@ -107,8 +111,7 @@ fn a_lost_write_follows_exchanges_and_hard_links() {
     ];
     for (afterwards, in_directory, in_volume) in cases {
         let job = |loss| format!("rm -f m/*; echo 1 | tee m/a >m/b; {loss} m/a; {afterwards}");
-        let directory = ("install -d -o $ID $HOME/store", "file://$HOME/store");
-        check(&user, directory, &job("kill_writer"), in_directory);
+        check(&user, DIRECTORY, &job("kill_writer"), in_directory);
         check(&user, ("", "volume+s3://lake/v"), &job("lose"), in_volume);
     }
 }
@@ -130,6 +133,38 @@ mapping.close()
     assert!(!user.stored("a").unwrap().contains('x'));
     check(&user, full, "python3 fill.py; echo 2 >m/a", &[]);
     assert_eq!(user.stored("a").unwrap(), "2\n");
+}
+
+#[test]
+fn all_names_of_a_file_get_what_a_mapping_writes_after_the_last_close() {
+    let Some(user) = new_user() else { return };
+    user.shell(WRITE_MAPPED);
+    let job = "echo old >m/mapped; ln m/mapped m/link; python3 mapped.py";
+    check(&user, DIRECTORY, job, &[]);
+    assert!(fs::read(user.path("store/link")).unwrap() == [b'x'; 2_000_000]);
+}
+
+#[test]
+fn a_copy_that_does_not_fit_leaves_room_for_the_next_attempt() {
+    let Some(user) = new_user() else { return };
+    let job = "ask refuse; printf %1200000s 1 >m/a; await grep -q \"next mount\" log; ask accept; \
+               head -c 500K /dev/zero >tmp/other && echo 2 >m/a";
+    let script = format!("run bash -c '{job}' 2>log; echo status $?");
+    assert_eq!(shell(&user, SMALL_DISK, &script), "status 0\n");
+}
+
+#[test]
+fn a_save_may_be_repeated_after_a_conflict() {
+    let Some((lake, mut near, mut far)) = two_hosts_with_flags(&[], &["--if-match"]) else {
+        return;
+    };
+    near.run("save('a', 'old'); file = open('a', 'w'); file.write('lost')");
+    far.run("save('a', 'theirs')");
+    assert_eq!(near.ask("file.close()"), "ESTALE");
+    near.run("save('a', 'ours')");
+    wait_for_unsent(&lake, "lost");
+    let status = succeeds(&millpond(&["status"], &lake.path("near")));
+    assert!(!status.contains("not stored"), "{status}");
 }
 
 #[test]

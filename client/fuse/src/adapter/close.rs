@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle};
-use millpond_client::{ClientError, Draft};
+use millpond_client::{ClientError, Draft, Writer};
 
 use super::changes::run_change;
 use super::objects;
@@ -130,20 +130,26 @@ async fn detach_if_nameless(mount: &Arc<MountState>, ino: u64, draft: &Draft) ->
 /// background; if that fails, the file counts as not stored.
 pub(super) fn release(mount: &Arc<MountState>, fh: FileHandle, reply: ReplyEmpty) {
     let timer = mount.metrics.start(FuseOp::Release);
-    let unfinished = mount.open.files.get(fh.0).and_then(|open| {
-        let writer = open
-            .writer
-            .as_ref()
-            .filter(|writer| writer.is_unfinished())?;
+    // If no other handle can finish a draft, the kernel has to show the store's version again. After
+    // an upload, the other names of the file have to be linked to it.
+    let concerns_inode = |writer: &&Writer| {
+        writer.is_unfinished() || (writer.is_changed() && writer.attr().nlink > Some(1))
+    };
+    let unsettled = mount.open.files.get(fh.0).and_then(|open| {
+        let writer = open.writer.as_ref().filter(concerns_inode)?;
         Some((open.ino, Arc::clone(writer.draft())))
     });
     remove_handle(mount, fh.0);
-    // If no other handle can finish it, the kernel has to show the store's version again.
-    if let Some((ino, draft)) = unfinished {
+    if let Some((ino, draft)) = unsettled {
         let task = Arc::clone(mount);
-        mount.spawn(async move {
+        mount.spawn_to_end(async move {
             draft.settle().await;
-            detach_if_nameless(&task, ino, &draft).await;
+            if !detach_if_nameless(&task, ino, &draft).await
+                && let Stored::Object(object) = resolve::stored(&task, ino)
+            {
+                // A failure is logged, and the file counts as not stored.
+                let _ = objects::link_after_upload(&task, object, &draft).await;
+            }
         });
     }
     timer.finish(FuseOutcome::Hit);

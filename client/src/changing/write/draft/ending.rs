@@ -164,6 +164,7 @@ impl Draft {
             Action::SendOrKeep if self.is_rescued() => {}
             Action::Send | Action::SendOrKeep => {
                 let rewrite = self.plan_rewrite(None);
+                let is_linked = self.state().shown.has_other_names();
                 let sent = self.send_changes(maturity, None).await;
                 self.note_sent(&sent, rewrite).await;
                 match (sent, action) {
@@ -182,7 +183,13 @@ impl Draft {
                         return Err(error);
                     }
                     (sent, Action::Send) => return sent,
-                    (Ok(()), _) => self.release_staged(),
+                    (Ok(()), _) => {
+                        // No call waits for the links, so the mount may end first.
+                        if is_linked && self.has_outdated_links() {
+                            self.note_links(false);
+                        }
+                        self.release_staged();
+                    }
                     (Err(error), _) => rescue::keep_unsent(self, &error).await,
                 }
             }

@@ -88,6 +88,7 @@ impl Draft {
                 }
             }
             (self.state().replaced_inodes).retain(|inode| !replaced.contains(inode));
+            self.note_links(outcome.is_ok());
             outcome
         })
     }

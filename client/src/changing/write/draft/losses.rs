@@ -100,6 +100,23 @@ impl Draft {
         }
     }
 
+    /// Records whether the other names of a local file have the content that was uploaded.
+    pub(super) fn note_links(&self, are_current: bool) {
+        let lost = &self.service.staging.lost;
+        // These names have an entry of their own, which no later upload of the draft ends.
+        let number = !*self.number.get_or_init(rand::random);
+        let file = self
+            .state()
+            .lost_file("its other names keep the old content");
+        match file.filter(|_| !are_current) {
+            Some(file) => {
+                let place = Place::Elsewhere;
+                lost.add(number, LostFile { place, ..file });
+            }
+            None => lost.end(number),
+        }
+    }
+
     /// Returns the effect on lost files that an upload of the changes and of `edit` will have.
     pub(super) fn plan_rewrite(&self, edit: Option<&Edit>) -> Option<Rewrite> {
         if self.service.staging.lost.is_empty() {

@@ -95,6 +95,10 @@ impl ChangeService {
                     }
                 };
             let draft = self.resume_draft(&saved, (record, life), &target, base, content);
+            // The earlier process has died while it was giving the draft up.
+            if let Some(flaw) = life.given_up() {
+                draft.note_lost(&flaw.to_string());
+            }
             resumed.push(ResumedDraft {
                 number: saved.number,
                 writer: Writer::of(draft),

@@ -1,9 +1,10 @@
 //! Keeps files that could not be sent.
 
+use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use millpond_proto::ErrorKind;
@@ -74,7 +75,23 @@ async fn copy_to(
         Ok((create_private(&kept)?, kept))
     });
     let (copy, kept) = making.await?;
-    let copy = Arc::new(copy);
+    let filled = fill_copy(draft, dir, Arc::new(copy), &kept, path, error).await;
+    if filled.is_err() {
+        // A part without a description is of no use, and would keep the disk full.
+        let _ = std::fs::remove_file(&kept);
+    }
+    filled.map(|()| kept)
+}
+
+/// Writes the file into `copy`, which is open at `kept`, and then its description.
+async fn fill_copy(
+    draft: &Draft,
+    dir: &UnsentDir,
+    copy: Arc<File>,
+    kept: &Path,
+    path: &str,
+    error: &ClientError,
+) -> Result<(), ClientError> {
     let (size, plan) = (draft.size(), draft.stretches());
     let missing = copy_stretches(draft, plan, |range, data| {
         let copy = Arc::clone(&copy);
@@ -83,7 +100,7 @@ async fn copy_to(
     .await?;
     let unsent = Unsent {
         path: path.to_owned(),
-        kept: kept.clone(),
+        kept: kept.to_owned(),
         why: error_chain(error),
         missing,
     };
@@ -98,8 +115,7 @@ async fn copy_to(
             staging.count_unsent();
             Ok(())
         })
-        .await?;
-    Ok(kept)
+        .await
 }
 
 /// Moves the staging file `file`, which no program has open, to the directory of unsent files. Before that, bytes
