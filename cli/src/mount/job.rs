@@ -9,8 +9,10 @@
 //! | module | holds |
 //! |---|---|
 //! | `meeting` | finds or starts the keeper; the messages between it and the ranks |
+//! | `marks` | tells which ranks belong together |
 //! | `keeper` | counts the ranks, and starts and ends the mount |
 //! | `job_dir` | the mount's files; the order to end, and the result |
+//! | `log` | passes the mount's log to a rank |
 //! | `namespace` | makes and enters the private namespace |
 //! | `command` | the user's command, and its signals |
 //! | `orphans` | programs that outlive the command, where there is no private namespace |
@@ -20,6 +22,8 @@
 mod command;
 mod job_dir;
 pub(super) mod keeper;
+mod log;
+mod marks;
 mod meeting;
 mod namespace;
 mod orphans;
@@ -58,7 +62,16 @@ use orphans::Orphans;
 pub(crate) struct RunArgs {
     #[command(flatten)]
     mount: MountArgs,
+    /// Mount without a private namespace, so that the command keeps all your groups
+    ///
+    /// This needs fusermount3 or root. All your processes on the host then see the mount, so give
+    /// each job its own DIR.
+    #[arg(long)]
+    no_namespace: bool,
 }
+
+/// The only flag of `run` that `mount` lacks.
+const NO_NAMESPACE: &str = "--no-namespace";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -84,7 +97,7 @@ pub(crate) fn split_line(mut line: Vec<OsString>) -> (Vec<OsString>, Vec<OsStrin
 
 /// Runs `millpond run`, whose `line` ends before `command`. The process must have one thread.
 pub(crate) fn run(args: &RunArgs, line: &[OsString], command: &[OsString]) -> ExitCode {
-    match run_with_mount(&args.mount, line, command) {
+    match run_with_mount(args, line, command) {
         Ok(status) => command::end_like(status),
         Err(error) => {
             report(&error);
@@ -96,10 +109,11 @@ pub(crate) fn run(args: &RunArgs, line: &[OsString], command: &[OsString]) -> Ex
 
 /// Returns the status with which this process is to end.
 fn run_with_mount(
-    args: &MountArgs,
+    run_args: &RunArgs,
     line: &[OsString],
     command: &[OsString],
 ) -> anyhow::Result<ExitStatus> {
+    let args = &run_args.mount;
     args.check_order()?;
     args.check_config_is_file()?;
     let settings = MountSettings::load(args)?;
@@ -115,7 +129,10 @@ fn run_with_mount(
     // A missing directory is reported by the first rank, with all else that is wrong with it.
     let dir = mountinfo::locate(&args.dir).unwrap_or_else(|_| args.dir.clone());
     let command = UserCommand::find(command, &dir)?;
-    preflight::check_device().map_err(mount_error)?;
+    match run_args.no_namespace {
+        true => preflight::check_right().map_err(mount_error)?,
+        false => preflight::check_device().map_err(mount_error)?,
+    }
     // If it were ignored, the kernel would drop the status of each child.
     command::restore_default(libc::SIGCHLD);
     let work_dir = std::env::current_dir();

@@ -154,6 +154,142 @@ fn other_jobs_and_other_stores_get_their_own_mounts() {
 }
 
 #[test]
+fn the_mount_keeps_no_descriptor_of_a_rank_that_has_ended_and_logs_to_the_next() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    let script = user.start(
+        "",
+        r#"
+        export SLURM_JOB_ID=1 SLURM_STEP_ID=0 FLAGS="--config /dev/fd/5"
+        echo '[mount]' >config; exec 5<config
+        (run bash -c 'touch first; await test -e second' 2>&1 7>&1 | cat; touch closed) &
+        await test -e first
+        run bash -c 'touch second; await test -e go; echo 1 >m/refused' 2>log
+        wait"#,
+    );
+    wait_for("the first rank's pipe to close", || {
+        user.path("closed").exists()
+    });
+    user.store.faults().fail_next_of(S3Op::Write, 1000, 403);
+    std::fs::write(user.path("go"), "").unwrap();
+    assert_eq!(script.output(), "");
+    let log = std::fs::read_to_string(user.path("log")).unwrap();
+    assert!(log.contains("ERROR"), "{log}");
+}
+
+#[test]
+fn ranks_meet_by_their_launcher_and_all_share_a_user_namespace() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    if lacks(&[Need::Tool("python3")]) {
+        return;
+    }
+    user.shell(
+        r#"
+        mkdir n
+        cat >launcher <<'END'
+import os, socket, subprocess, sys
+pairs = [socket.socketpair() for _ in range(2)]
+def start(its):
+    variable = {"PMI_FD": str(its)} if sys.argv[1] == "PMI_FD" else {sys.argv[1]: str(os.getpid())}
+    return subprocess.Popen(["bash", "-c", sys.argv[2]], pass_fds=[its], env=os.environ | variable)
+for rank in [start(its.fileno()) for _, its in pairs]:
+    rank.wait()
+END
+        echo 'readlink /proc/self/ns/{user,mnt} >>spaces; await awk "END { exit NR != 8 }" spaces' >rank"#,
+    );
+    let wrapped = "millpond run s3://lake m -- bash rank; true";
+    let nested = "exec millpond run s3://lake m -- millpond run s3://lake n -- bash rank";
+    // Two jobs of two ranks each.
+    for (variable, rank, mounts) in [
+        ("PMI_FD", wrapped, 2),
+        ("PMI_PORT", wrapped, 2),
+        ("PMIX_NAMESPACE", wrapped, 2),
+        ("UNKNOWN", wrapped, 4),
+        ("UNKNOWN", nested, 2),
+    ] {
+        let output = user.shell(&format!(
+            r#"
+            rm -f spaces
+            for job in 1 2; do python3 launcher {variable} '{rank}' & done; wait
+            for kind in user mnt; do sort -u spaces | grep -c $kind; done; ls tmp"#
+        ));
+        assert_eq!(output, format!("1\n{mounts}\n"), "{variable}: {rank}");
+    }
+}
+
+#[test]
+fn a_user_namespace_outlasts_its_maker_and_is_not_shared_between_steps() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    let output = user.shell(
+        r#"
+        job() { run bash -c "readlink /proc/self/ns/user >$1; await test -e end-$1; echo $1 >m/$1"; }
+        job a & maker=$!; await test -s a
+        job b & await test -s b
+        touch end-a; wait $maker
+        touch end-c end-d; (job c); SLURM_JOB_ID=1 SLURM_STEP_ID=0 job d
+        touch end-b; wait; cmp a b; cmp b c; cmp -s c d && echo shared"#,
+    );
+    assert_eq!(output, "");
+    assert_eq!(user.stored("b").unwrap(), "b\n");
+}
+
+#[test]
+fn without_the_namespace_the_command_has_all_groups_and_nested_mounts_outlast_their_first_rank() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    if lacks(&[Need::Tool("fusermount3")]) {
+        return;
+    }
+    let output = user.shell(
+        r#"
+        mkdir n; export FLAGS=--no-namespace PMI_PORT=host:1
+        rank() { run millpond run s3://lake n --no-namespace -- bash -c "$1"; }
+        rank 'touch first; await test -e second' & first=$!
+        await test -e first
+        rank 'touch second; await test -e go; chgrp $OTHER_GROUP go; echo saved >n/out' &
+        wait $first; touch go; wait; stat -c %g go; ls m n tmp"#,
+    );
+    assert_eq!(output, "4243\nm:\n\nn:\n\ntmp:\n");
+    assert_eq!(user.stored("out").unwrap(), "saved\n");
+}
+
+#[test]
+fn ctrl_c_ends_the_wait_for_uploads_unless_sigint_is_ignored() {
+    let Some(user) = OrdinaryUser::new() else {
+        return;
+    };
+    if lacks(&[Need::Tool("python3"), Need::Tool("script")]) {
+        return;
+    }
+    for (action, status) in [("default", 1), ("ignore", 0)] {
+        let script = user.start(
+            "",
+            &format!(
+                r#"{WRITE_MAPPED}
+                printf '%s\n' 'open("written", "w")' 'while not os.path.exists("held"): libc.usleep(10000)' >>mapped.py
+                {{ await grep -q 'waiting for' log; printf '\003'; await grep -qF ^C typed; touch pressed; await test -s status; }} |
+                    script -qfc 'trap : INT; env --{action}-signal=INT millpond run s3://lake m -- python3 mapped.py 2>log; echo $? >status' typed >/dev/null
+                cat status; rm written held pressed log typed status"#
+            ),
+        );
+        wait_for("the write", || user.path("written").exists());
+        let hold = user.store.faults().hold(Some(S3Op::Write));
+        std::fs::write(user.path("held"), "").unwrap();
+        if status == 0 {
+            wait_for("Ctrl-C", || user.path("pressed").exists());
+            hold.release();
+        }
+        assert_eq!(script.output(), format!("{status}\n"), "{action}");
+    }
+}
+
+#[test]
 fn each_signal_reaches_the_command_once_and_the_mount_stays() {
     let Some(user) = OrdinaryUser::new() else {
         return;

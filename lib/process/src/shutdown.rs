@@ -53,7 +53,7 @@ impl Signals {
         Self {
             interrupt: listen(SignalKind::interrupt()).ok(),
             terminate: listen(SignalKind::terminate()).ok(),
-            hangup: (!hangup_is_ignored())
+            hangup: (!is_ignored(SignalKind::hangup()))
                 .then(|| listen(SignalKind::hangup()).ok())
                 .flatten(),
         }
@@ -94,10 +94,10 @@ impl Signals {
     }
 }
 
-/// Reports whether this process was started to survive its terminal, as with nohup(1).
-fn hangup_is_ignored() -> bool {
+/// Reports whether this process was started to ignore `signal`, as SIGHUP is with nohup(1).
+pub fn is_ignored(signal: SignalKind) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    ignores(&status, SignalKind::hangup())
+    ignores(&status, signal)
 }
 
 /// Reports whether `SigIgn` in the text of `/proc/PID/status` contains this signal.

@@ -8,12 +8,13 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, ExitStatus};
 
-use millpond_process::UsageError;
+use millpond_process::{UsageError, shutdown};
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, raise};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{AccessFlags, Pid, access, getpgid, getpgrp};
+use tokio::signal::unix::SignalKind;
 
 use super::orphans::Orphans;
 use super::terminal;
@@ -166,11 +167,14 @@ fn pass_on(signal: i32, child: &Child, witness: &mut Witness) {
 }
 
 /// Reports whether Ctrl-C was pressed since the last call. SIGINT must be blocked.
+///
+/// A script's `run &` ignores SIGINT, and so is not meant. A blocked signal arrives all the same.
 pub(super) fn take_ctrl_c() -> bool {
     let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
     let received = SignalFd::with_flags(&Signal::SIGINT.into(), flags);
     let signal = received.and_then(|received| received.read_signal());
     matches!(signal, Ok(Some(signal)) if signal.ssi_code == libc::SI_KERNEL)
+        && !shutdown::is_ignored(SignalKind::interrupt())
 }
 
 /// Ends this process in the way in which the command has ended. A shell script goes on after a

@@ -16,7 +16,8 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::UnixListener;
 use tokio::process::{Child, Command};
 
-use super::meeting::{self, KeeperSays, Leaving};
+use super::log::JobLog;
+use super::meeting::{self, Joining, KeeperSays, Leaving};
 use super::{JobDir, namespace};
 use crate::mount::ending::let_closes_arrive;
 use crate::mount::link::{self, Link};
@@ -30,7 +31,8 @@ pub(in crate::mount) async fn run(dir: &Path, staging_dir: Option<&Path>) -> any
     let listener = link::into_listener(io::stdin().as_fd().try_clone_to_owned()?)?;
     // The first rank has connected already.
     let first = Link::accept(&listener).await?;
-    let mut mount = match JobMount::start(dir, staging_dir) {
+    let log = JobLog::start()?;
+    let mut mount = match JobMount::start(dir, staging_dir, &log) {
         Ok(mount) => mount,
         Err(error) => {
             report(&error);
@@ -38,8 +40,9 @@ pub(in crate::mount) async fn run(dir: &Path, staging_dir: Option<&Path>) -> any
             return Ok(first.send(&refusal, &[]).await?);
         }
     };
-    let last = serve_ranks(&listener, first, &mut mount).await;
+    let last = serve_ranks(&listener, first, &mut mount, &log).await;
     let problem = mount.end().await.err();
+    log.flush();
     let answer = KeeperSays::Left(
         problem
             .as_ref()
@@ -55,10 +58,17 @@ pub(in crate::mount) async fn run(dir: &Path, staging_dir: Option<&Path>) -> any
 const MAX_MESSAGE: usize = 4000;
 
 /// Tells the ranks of the mount, and returns when all have left. Returns the last one, if it waits.
-async fn serve_ranks(listener: &UnixListener, first: Link, mount: &mut JobMount) -> Option<Link> {
+async fn serve_ranks(
+    listener: &UnixListener,
+    first: Link,
+    mount: &mut JobMount,
+    log: &JobLog,
+) -> Option<Link> {
     let (outcome, started) = tokio::sync::watch::channel(None);
     let namespace = namespace::descriptors();
     let serve = async |rank: Link| {
+        let (Joining, mut stderr) = rank.receive().await?;
+        let _log = log.add(stderr.pop()?);
         let mut started = started.clone();
         let failure: Option<u8> = tokio::select! {
             outcome = started.wait_for(Option::is_some) => outcome.ok()?.flatten(),
@@ -84,6 +94,7 @@ async fn serve_ranks(listener: &UnixListener, first: Link, mount: &mut JobMount)
                 }
             }
             failure = &mut start, if outcome.borrow().is_none() => {
+                log.flush();
                 outcome.send_replace(Some(failure.err()));
             }
             left = ranks.next() => match left.flatten() {
@@ -109,7 +120,7 @@ struct JobMount {
 }
 
 impl JobMount {
-    fn start(dir: &Path, staging_dir: Option<&Path>) -> anyhow::Result<Self> {
+    fn start(dir: &Path, staging_dir: Option<&Path>, log: &JobLog) -> anyhow::Result<Self> {
         let dir = dir.canonicalize()?;
         let is_private =
             mountinfo::mount_at(&dir)?.is_some_and(|it| it.source == preflight::PLACEHOLDER);
@@ -121,6 +132,7 @@ impl JobMount {
         command
             .args(["--supervise", "--job-dir"])
             .arg(job_dir.path());
+        command.stderr(log.input()?);
         let supervisor = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
         Ok(Self {
             supervisor: supervisor.context("cannot start the mount")?,

@@ -2,21 +2,19 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io;
-use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt as _;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use md5::{Digest as _, Md5};
 use millpond_fuse::dead;
 use rustix::net::SocketAddrUnix;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
-use super::{command, namespace};
+use super::{NO_NAMESPACE, command, marks, namespace};
 use crate::mount::check_mount_point;
 use crate::mount::link::{self, Link};
 use crate::output::notice;
@@ -31,6 +29,10 @@ pub(super) enum KeeperSays {
     /// The rank may end. For the last one, this has what went wrong with the mount.
     Left(Option<String>),
 }
+
+/// The first message of a rank. Its stderr comes with it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Joining;
 
 /// The message of a rank whose command has ended.
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,11 +49,13 @@ impl Rank {
     /// Waits for the mount of the command `line` at `dir`, and enters its namespace. The inner
     /// error is the exit code of a mount that has failed, and has printed why.
     pub(super) fn join(line: &[OsString], dir: &Path) -> anyhow::Result<Result<Self, u8>> {
+        let address = address("job", marks::of_mount(line))?;
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().build()?;
         let keeper = runtime.block_on(async {
             loop {
-                let (keeper, is_first) = reach_keeper(line, dir).await?;
+                let (keeper, is_first) = reach_keeper(&address, line, dir).await?;
+                let _ = keeper.send(&Joining, &[io::stderr().as_fd()]).await;
                 match (keeper.receive().await, is_first) {
                     (Some((KeeperSays::Mounted, namespace)), _) => {
                         namespace::enter(&namespace)
@@ -108,16 +112,20 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects to the keeper. Starts it if there is none, and reports whether that was so.
-async fn reach_keeper(line: &[OsString], dir: &Path) -> anyhow::Result<(Link, bool)> {
-    let (address, began) = (address("job", job_marks(line))?, Instant::now());
+async fn reach_keeper(
+    address: &SocketAddrUnix,
+    line: &[OsString],
+    dir: &Path,
+) -> anyhow::Result<(Link, bool)> {
+    let began = Instant::now();
     loop {
-        let listener = match link::bind(&address) {
+        let listener = match link::bind(address) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => None,
             bound => Some(bound.context("cannot make a socket for the ranks of this host")?),
         };
-        match (Link::connect(&address), listener) {
+        match (Link::connect(address), listener) {
             (Ok(keeper), Some(listener)) => {
-                start_keeper(line, dir, &listener)?;
+                start_keeper(line, dir, &listener).await?;
                 return Ok((keeper, true));
             }
             (Ok(keeper), None) => {
@@ -137,52 +145,41 @@ async fn reach_keeper(line: &[OsString], dir: &Path) -> anyhow::Result<(Link, bo
 }
 
 /// Starts the keeper, which gets `listener` as its stdin.
-fn start_keeper(line: &[OsString], dir: &Path, listener: &OwnedFd) -> anyhow::Result<()> {
+async fn start_keeper(line: &[OsString], dir: &Path, listener: &OwnedFd) -> anyhow::Result<()> {
     // A dead mount could not be removed from within the namespace.
     let dir = check_mount_point(dir)?;
     dead::clear(&dir)?;
     let mut words = line[1..].to_vec();
+    let is_private = !words.iter().any(|word| word == NO_NAMESPACE);
+    words.retain(|word| word != NO_NAMESPACE);
     if let Some(command) = words.iter_mut().find(|word| *word == "run") {
         *command = "mount".into();
     }
     let program = std::env::current_exe().context("cannot find the millpond program itself")?;
-    namespace::spawn_in_new(&dir, || {
+    let keeper = || {
         let mut keeper = Command::new(&program);
         keeper.args(&words).arg(super::keeper::FLAG);
-        keeper.stdin(listener.try_clone()?).stdout(Stdio::null());
+        keeper.stdin(listener.try_clone()?);
         Ok(keeper)
-    })
+    };
+    if !is_private {
+        return namespace::spawn_in_this(keeper);
+    }
+    let _turn = wait_for_turn().await?;
+    namespace::spawn_in_new(&dir, keeper)
 }
 
-/// Beginnings of the names of the variables that can change which store a mount shows, or how.
-const MOUNT_VARIABLES: [&str; 5] = ["MILLPOND_", "AWS_", "AZURE_", "GOOGLE_", "HF_"];
-
-/// Returns what the ranks of one job have in common, if they ask for the same mount.
-///
-/// Different jobs must not share one: a batch system kills the keeper with the job that started it.
-#[allow(clippy::disallowed_methods, reason = "these variables are no settings")]
-fn job_marks(line: &[OsString]) -> Vec<OsString> {
-    let mut marks = match ["SLURM_JOB_ID", "SLURM_STEP_ID"].map(std::env::var_os) {
-        // The tasks of a step may be scripts, which then are the parents.
-        [Some(job), Some(step)] => vec![job, step],
-        _ => {
-            let group = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-            vec![nix::unistd::getppid().to_string().into(), group.into()]
+/// Keeps other ranks from making a user namespace at the same time, until the result is closed.
+/// Goes on without that after a while, because any user can take the address.
+async fn wait_for_turn() -> io::Result<Option<OwnedFd>> {
+    let address = address("user-namespace", marks::of_user_namespace())?;
+    let began = Instant::now();
+    loop {
+        match link::bind(&address) {
+            Err(_) if began.elapsed() < LISTEN_TIMEOUT => sleep(CHECK_INTERVAL).await,
+            bound => return Ok(bound.ok()),
         }
-    };
-    marks.push(rustix::process::geteuid().as_raw().to_string().into());
-    let places = ["ns/mnt", "ns/pid", "root", "cwd"];
-    let place = |name| std::fs::read_link(Path::new("/proc/self").join(name)).unwrap_or_default();
-    marks.extend(places.map(|name| place(name).into_os_string()));
-    marks.extend_from_slice(&line[1..]);
-    let counts = |name: &OsStr| {
-        let begins = |start: &&str| name.as_bytes().starts_with(start.as_bytes());
-        MOUNT_VARIABLES.iter().any(begins)
-    };
-    let mut variables = Vec::from_iter(std::env::vars_os().filter(|(name, _)| counts(name)));
-    variables.sort_unstable();
-    marks.extend(variables.into_iter().flat_map(<[OsString; 2]>::from));
-    marks
+    }
 }
 
 /// Returns the address of a socket for this `purpose` and these `marks`. It leaves no file behind.
@@ -190,11 +187,6 @@ pub(super) fn address(
     purpose: &str,
     marks: impl IntoIterator<Item: AsRef<OsStr>>,
 ) -> io::Result<SocketAddrUnix> {
-    let mut digest = Md5::new();
-    for mark in marks {
-        digest.update(mark.as_ref().as_bytes());
-        digest.update([0]);
-    }
-    let name = format!("millpond/{purpose}/{}", hex::encode(digest.finalize()));
+    let name = marks::name(purpose, marks);
     Ok(SocketAddrUnix::new_abstract_name(name.as_bytes())?)
 }

@@ -1,9 +1,13 @@
 //! The private namespace of a job's mount. Other jobs do not see the mount, and it ends with the
 //! job's last process, however that dies.
+//!
+//! Each mount has a mount namespace of its own, but the keepers of a job share their user namespace.
+//! Linux refuses `process_vm_readv`, which MPI uses for long messages, between two of those.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{OwnedFd, RawFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -15,9 +19,12 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, CpuSet, sched_setaffinity, setns, unshare};
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{Pid, getegid, geteuid};
+use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::thread::{
     CapabilitySet, capabilities, configure_capability_in_ambient_set, set_capabilities,
 };
+
+use super::marks;
 
 /// The links to a process's namespaces, in the order in which they are entered.
 const NAMESPACES: [&str; 2] = ["/proc/self/ns/user", "/proc/self/ns/mnt"];
@@ -28,24 +35,8 @@ pub(super) fn spawn_in_new(
     dir: &Path,
     keeper: impl Fn() -> io::Result<Command>,
 ) -> anyhow::Result<()> {
-    let spawn = |is_private: bool| {
-        let (mut keeper, dir) = (keeper()?, dir.to_owned());
-        let prepare = move || {
-            detach_from_rank()?;
-            match is_private {
-                true => make_private(&dir),
-                false => Ok(()),
-            }
-        };
-        #[allow(unsafe_code, reason = "a new process cannot be prepared otherwise")]
-        // SAFETY: the parent has one thread, so its child may allocate and use files.
-        unsafe {
-            keeper.pre_exec(prepare)
-        };
-        keeper.spawn().map(drop)
-    };
     // A second attempt needs a new process: some hosts grant a namespace, but no rights in it.
-    let Err(refusal) = spawn(true) else {
+    let Err(refusal) = spawn(&keeper, Some(dir)) else {
         return Ok(());
     };
     if preflight::check_right().is_err() {
@@ -55,7 +46,65 @@ pub(super) fn spawn_in_new(
              install the package fuse3"
         );
     }
-    spawn(false).context("cannot start the mount")
+    spawn_in_this(keeper)
+}
+
+/// Starts the command of `keeper` in this namespace. The caller must have one thread.
+pub(super) fn spawn_in_this(keeper: impl Fn() -> io::Result<Command>) -> anyhow::Result<()> {
+    spawn(&keeper, None).context("cannot start the mount")
+}
+
+/// Starts the command of `keeper`, in a new namespace if that is to have a `private_dir`.
+fn spawn(keeper: &impl Fn() -> io::Result<Command>, private_dir: Option<&Path>) -> io::Result<()> {
+    let mut keeper = keeper()?;
+    let badge = marks::name(BADGE, marks::of_user_namespace());
+    keeper.stdout(memfd_create(&badge, MemfdFlags::CLOEXEC)?);
+    let private_dir = private_dir.map(Path::to_owned);
+    let prepare = move || {
+        detach_from_rank()?;
+        leave_descriptors()?;
+        (private_dir.as_ref()).map_or(Ok(()), |dir| make_private(dir, &badge))
+    };
+    #[allow(unsafe_code, reason = "a new process cannot be prepared otherwise")]
+    // SAFETY: the parent has one thread, so its child may allocate and use files.
+    unsafe {
+        keeper.pre_exec(prepare)
+    };
+    keeper.spawn().map(drop)
+}
+
+/// The purpose in the name of a keeper's *badge*: an empty file that is its stdout. `/proc` shows
+/// that before the keeper's program has started, unlike its arguments.
+const BADGE: &str = "keeper";
+
+/// Returns the name of the badge of the process in the directory `process`, and some text after it.
+fn badge_of(process: &Path) -> Option<String> {
+    let stdout = fs::read_link(process.join("fd/1")).ok()?;
+    Some(stdout.to_str()?.strip_prefix("/memfd:")?.to_owned())
+}
+
+/// Reports whether the process `pid` is a keeper.
+pub(super) fn is_keeper(pid: Pid) -> bool {
+    let badge = badge_of(Path::new(&format!("/proc/{pid}")));
+    badge.is_some_and(|it| it.starts_with(&format!("millpond/{BADGE}/")))
+}
+
+/// Has `exec` close the rank's descriptors. A launcher learns of a failed rank when its socket
+/// closes. Those stay that an argument or a variable names, as in `--token-file /dev/fd/3`.
+#[allow(unsafe_code, reason = "an inherited descriptor has only a number")]
+#[allow(clippy::disallowed_methods, reason = "any variable may name a file")]
+fn leave_descriptors() -> io::Result<()> {
+    let named = |text: OsString| text.to_str()?.rsplit_once("/fd/")?.1.parse().ok();
+    let texts = std::env::args_os().chain(std::env::vars_os().map(|(_, value)| value));
+    let needed: Vec<RawFd> = texts.filter_map(named).chain(0..=2).collect();
+    for entry in fs::read_dir("/proc/self/fd")? {
+        let number = entry?.file_name().to_str().and_then(|it| it.parse().ok());
+        if let Some(number) = number.filter(|it| !needed.contains(it)) {
+            // SAFETY: the call uses no memory, and the descriptor stays open in this program.
+            unsafe { libc::fcntl(number, libc::F_SETFD, libc::FD_CLOEXEC) };
+        }
+    }
+    Ok(())
 }
 
 /// Keeps the rank's signals and its binding to CPUs from this process and its children.
@@ -73,14 +122,17 @@ fn detach_from_rank() -> io::Result<()> {
 }
 
 /// Moves this process into a new namespace, and makes `dir` read-only there.
-fn make_private(dir: &Path) -> io::Result<()> {
+fn make_private(dir: &Path, badge: &str) -> io::Result<()> {
     // Root needs no user namespace, which would cost it its rights to the files of others.
     if unshare(CloneFlags::CLONE_NEWNS).is_err() {
-        let (user, group) = (geteuid(), getegid());
-        unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)?;
-        fs::write("/proc/self/setgroups", "deny")?;
-        fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
-        fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
+        if !join_user_namespace(badge) {
+            let (user, group) = (geteuid(), getegid());
+            unshare(CloneFlags::CLONE_NEWUSER)?;
+            fs::write("/proc/self/setgroups", "deny")?;
+            fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
+            fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
+        }
+        unshare(CloneFlags::CLONE_NEWNS)?;
         // Otherwise the next program would lose the right to mount.
         let mut sets = capabilities(None)?;
         sets.inheritable = CapabilitySet::SYS_ADMIN;
@@ -92,6 +144,23 @@ fn make_private(dir: &Path) -> io::Result<()> {
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
     let source = Some(preflight::PLACEHOLDER);
     Ok(mount(source, dir, Some("tmpfs"), MsFlags::MS_RDONLY, none)?)
+}
+
+/// Enters the user namespace of another keeper with this `badge`. Reports whether there is one.
+fn join_user_namespace(badge: &str) -> bool {
+    // A process in a sandbox could wear the badge too, and would get rights over this one.
+    let sandbox =
+        |process: &Path| ["ns/pid", "ns/net"].map(|it| fs::read_link(process.join(it)).ok());
+    let own = sandbox(Path::new("/proc/self"));
+    let join = |process: &Path| {
+        badge_of(process).is_some_and(|it| it.starts_with(badge))
+            && sandbox(process) == own
+            // The kernel refuses the namespace that this process is in, and those of other users.
+            && File::open(process.join("ns/user"))
+                .is_ok_and(|namespace| setns(namespace, CloneFlags::CLONE_NEWUSER).is_ok())
+    };
+    let mut processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes.any(|process| join(&process.path()))
 }
 
 /// Returns the descriptors with which another process can [`enter`] this one's namespace.

@@ -11,6 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
+use super::namespace::is_keeper;
 use crate::output::notice;
 
 /// Time that the programs get to end by themselves, and again after each signal.
@@ -22,7 +23,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The children of this process that it has not started itself.
 #[derive(Debug)]
 pub(super) struct Orphans {
-    /// The children from before the command, such as the keeper.
+    /// The children from before the command.
     earlier: Vec<Pid>,
 }
 
@@ -74,7 +75,8 @@ impl Orphans {
     }
 }
 
-/// Returns the children of this process, those that have ended included.
+/// Returns the children of this process, those that have ended included. Leaves out running keepers:
+/// that of a nested `run` may still serve other ranks.
 fn children() -> Vec<Pid> {
     let me = std::process::id().to_string();
     let child = |entry: std::fs::DirEntry| {
@@ -83,7 +85,7 @@ fn children() -> Vec<Pid> {
         // The name in brackets is followed by the state and the parent.
         let rest = stat.rsplit(|byte| *byte == b')').next()?;
         let parent = str::from_utf8(rest).ok()?.split_whitespace().nth(1)?;
-        (parent == me).then(|| Pid::from_raw(pid))
+        Some(Pid::from_raw(pid)).filter(|pid| parent == me && !is_keeper(*pid))
     };
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(child).collect()

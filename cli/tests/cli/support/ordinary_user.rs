@@ -15,6 +15,9 @@ use super::process::Process;
 /// Her user and group.
 const ID: u32 = 4242;
 
+/// The group of a project that she is in.
+const OTHER_GROUP: u32 = 4243;
+
 /// Runs as root in a new mount namespace, and gives it the program and the usual mode of
 /// `/dev/fuse`. Then it runs `$BEFORE`, and `$SCRIPT` as the user.
 const SET_UP: &str = r#"
@@ -25,7 +28,8 @@ mknod -m 666 bin/fuse c 10 229; mount --bind bin/fuse /dev/fuse
 { cat /etc/passwd; echo "ann:x:$ID:$ID::$HOME:/bin/bash"; } >bin/passwd; mount --bind bin/passwd /etc/passwd
 eval "$BEFORE"
 cd "$HOME"
-setpriv --reuid "$ID" --regid "$ID" --clear-groups bash -c "$SCRIPT"
+# A script's `cargo test &` passes on an ignored SIGINT, which no shell can take back.
+setpriv --reuid "$ID" --regid "$ID" --groups "$OTHER_GROUP" env --default-signal bash -c "$SCRIPT"
 "#;
 
 /// Defines `run`, which mounts her bucket at `m` for a command, and `await`, which waits until its
@@ -107,6 +111,7 @@ impl OrdinaryUser {
             ("PATH", &*path),
             ("MILLPOND", MILLPOND),
             ("ID", &ID.to_string()),
+            ("OTHER_GROUP", &OTHER_GROUP.to_string()),
             ("BEFORE", before),
             ("SCRIPT", &format!("{PRELUDE}{script}")),
             ("AWS_EC2_METADATA_DISABLED", "true"),
