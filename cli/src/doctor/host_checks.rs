@@ -18,6 +18,7 @@ const SMALL_MEMORY: u64 = 512 << 20;
 /// Returns the findings about the host.
 pub(super) fn check(host: &HostFacts) -> Vec<DoctorFinding> {
     let mut findings = vec![kernel(&host.kernel), fuse(host.fuse_obstacle.as_deref())];
+    findings.extend(host.fuse_timeout.map(fuse_timeout));
     findings.extend(host.open_files.map(open_files));
     findings.extend(host.memory.iter().map(memory));
     findings.push(udp_buffers(host.udp_buffer));
@@ -60,6 +61,14 @@ fn fuse(obstacle: Option<&str>) -> DoctorFinding {
             "for mounts, run `modprobe fuse` and install fuse3; a container needs /dev/fuse and CAP_SYS_ADMIN",
         ),
     }
+}
+
+/// Warns of the kernel's limit on the time for an answer. No limit is safe: a lock can take any time.
+fn fuse_timeout(seconds: u64) -> DoctorFinding {
+    Check("fuse-timeout").warning(
+        format!("the kernel aborts a mount if one call takes over {seconds} s, as a long `close` or a wait for a lock can"),
+        "run `sysctl -w fs.fuse.default_request_timeout=0 fs.fuse.max_request_timeout=0` on the host, and mount again",
+    )
 }
 
 /// Judges the limit on open files.
@@ -127,6 +136,7 @@ mod tests {
             open_files: Some(OPEN_FILES),
             memory: vec![MemoryFacts { name, limit, free }],
             udp_buffer: Some(UDP_BUFFER),
+            fuse_timeout: None,
         }
     }
 
@@ -161,9 +171,17 @@ mod tests {
             fuse_obstacle: Some("no device".to_owned()),
             open_files: Some(4096),
             udp_buffer: Some(212_992),
+            fuse_timeout: Some(600),
             ..host("4.18.0-553.el8", 8 << 30, 1 << 20)
         };
-        let all = ["kernel", "fuse", "open-files", "memory", "udp-buffers"];
+        let all = [
+            "kernel",
+            "fuse",
+            "fuse-timeout",
+            "open-files",
+            "memory",
+            "udp-buffers",
+        ];
         assert_eq!(
             problems(&check(&poor)),
             all.map(|name| (name, Severity::Warning))

@@ -19,6 +19,8 @@ pub(crate) struct HostFacts {
     pub(super) memory: Vec<MemoryFacts>,
     /// The lower of `net.core.rmem_max` and `net.core.wmem_max`; `None` if they are hidden, as in some containers.
     pub(super) udp_buffer: Option<u64>,
+    /// Seconds after which the kernel aborts a mount that owes an answer; `None` if it never does.
+    pub(super) fuse_timeout: Option<u64>,
 }
 
 /// The memory of the host or of a control group, in bytes.
@@ -33,7 +35,7 @@ impl HostFacts {
     /// Reads the facts.
     pub(super) fn gather() -> Self {
         let sysctl = |name: &str| {
-            let text = std::fs::read_to_string(format!("/proc/sys/net/core/{name}")).ok()?;
+            let text = std::fs::read_to_string(format!("/proc/sys/{name}")).ok()?;
             text.trim().parse::<u64>().ok()
         };
         let readings = SystemMemory::detect().readings().into_iter();
@@ -57,7 +59,12 @@ impl HostFacts {
                 .ok()
                 .map(|(_, hard)| hard),
             memory: memory.collect(),
-            udp_buffer: sysctl("rmem_max").min(sysctl("wmem_max")),
+            udp_buffer: sysctl("net/core/rmem_max").min(sysctl("net/core/wmem_max")),
+            fuse_timeout: ["default_request_timeout", "max_request_timeout"]
+                .into_iter()
+                .filter_map(|name| sysctl(&format!("fs/fuse/{name}")))
+                .filter(|seconds| *seconds > 0)
+                .min(),
         }
     }
 }
