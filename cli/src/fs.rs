@@ -10,6 +10,7 @@ mod glob;
 mod local_files;
 mod ls;
 mod mv;
+mod overlap;
 mod prefetch;
 mod refresh;
 mod rm;

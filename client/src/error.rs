@@ -145,6 +145,12 @@ pub enum ClientError {
         /// The directory.
         path: String,
     },
+    /// The source and the target of a copy are one file.
+    #[error("cannot copy {path} onto itself")]
+    OntoItself {
+        /// The source.
+        path: String,
+    },
     /// The store cannot exchange two paths in one step.
     #[error("cannot exchange {path} with another path: its store cannot do that in one step")]
     NoExchange {
@@ -264,6 +270,7 @@ impl ClientError {
             | Self::NotAFile { .. }
             | Self::NotALink { .. }
             | Self::BelowItself { .. }
+            | Self::OntoItself { .. }
             | Self::NoExchange { .. }
             | Self::TooManyToRename { .. } => ErrorKind::Invalid,
             Self::NoAttributes { .. } => ErrorKind::Unsupported,

@@ -5,6 +5,7 @@ use millpond_client::Attr;
 use millpond_process::UsageError;
 
 use super::glob::{self, FilterPattern};
+use super::overlap::{Removes, check_overlap};
 use super::transfer::{
     self, PathFilter, SameFileRule, TransferPair, TransferReport, TransferSettings,
 };
@@ -21,7 +22,7 @@ use crate::output::PrintArgs;
 /// that they match.
 ///
 /// If DST is a directory or ends with /, the files are copied into it. Otherwise DST is the name of the copy. A / at
-/// the end of SRC has no effect.
+/// the end of SRC has no effect, except that a pattern then matches only directories.
 ///
 /// A copy within one store is made by the store itself. A file appears under its name only when it is complete. An
 /// interrupted download of a long file continues where it stopped.
@@ -215,6 +216,7 @@ async fn copy(
         (false, false) => MissingParents::Create,
     };
     let pairs = pair_with_destinations(from, to, missing).await?;
+    check_overlap(&pairs, Removes::Nothing).await?;
     let mut report = transfer::run(settings, pairs).await?;
     report.to = to.to_string();
     Ok(report)
@@ -238,7 +240,7 @@ pub(super) enum MissingParents {
 pub(super) async fn expand(places: Vec<TreePath>) -> anyhow::Result<Vec<LocatedFile>> {
     let mut found = Vec::new();
     for place in places {
-        for path in glob::expand(&place.tree, &place.path).await? {
+        for path in glob::expand_by_slash(&place.tree, &place.path, place.is_dir).await? {
             let place = place.at(path);
             let attr = place.find_attr().await?;
             let attr = attr.ok_or_else(|| not_found(&place))?;
@@ -276,7 +278,6 @@ pub(super) async fn pair_with_destinations(
             }
             None => (to.clone(), there.clone()),
         };
-        check_distinct(&from, &to)?;
         if let Some(there) = &there
             && there.is_dir() != from.attr.is_dir()
         {
@@ -290,21 +291,6 @@ pub(super) async fn pair_with_destinations(
         pairs.push(TransferPair { from, to, there });
     }
     Ok(pairs)
-}
-
-/// Refuses to copy something onto itself, or a directory into itself.
-pub(super) fn check_distinct(from: &LocatedFile, to: &TreePath) -> Result<(), UsageError> {
-    let is_itself = to.is_within(&from.place) && from.place.is_within(to);
-    let from_place = &from.place;
-    if is_itself {
-        return Err(UsageError(format!("{from_place} would replace itself")));
-    }
-    if from.attr.is_dir() && to.is_within(from_place) {
-        return Err(UsageError(format!(
-            "{from_place} cannot be copied into itself, to {to}"
-        )));
-    }
-    Ok(())
 }
 
 /// Creates the directories that `to` needs. `into` says that `to` itself becomes a directory.

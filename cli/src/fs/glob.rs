@@ -77,6 +77,25 @@ pub(super) async fn expand(tree: &FileTree, path: &str) -> anyhow::Result<Vec<St
     }
 }
 
+/// Expands `path` as a shell does: if it was written with a `/` at its end, a pattern matches only directories.
+pub(super) async fn expand_by_slash(
+    tree: &FileTree,
+    path: &str,
+    has_slash: bool,
+) -> anyhow::Result<Vec<String>> {
+    let mut kept = Vec::new();
+    for found in expand(tree, path).await? {
+        let needs_dir = has_slash && found != path;
+        if !needs_dir || (tree.find_attr(&found).await?).is_none_or(|attr| attr.is_dir()) {
+            kept.push(found);
+        }
+    }
+    if kept.is_empty() {
+        bail!("no directory matches {path}");
+    }
+    Ok(kept)
+}
+
 /// Returns the texts for which the braces in `pattern` stand.
 fn alternatives(pattern: &str) -> Result<Vec<String>, UsageError> {
     expand_braces(pattern, MAX_ALTERNATIVES).ok_or_else(|| {

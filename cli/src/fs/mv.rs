@@ -9,10 +9,11 @@ use millpond_client::{Attr, RenameMode};
 use millpond_proto::Refusal;
 
 use super::cp::{MissingParents, expand, pair_with_destinations};
+use super::overlap::{Removes, check_overlap};
 use super::transfer::{
     self, PathFilter, SameFileRule, TransferPair, TransferReport, TransferSettings,
 };
-use super::tree_path::{FileTree, LocatedFile, OpenTrees, PlainPathRule};
+use super::tree_path::{FileTree, LocatedFile, OpenTrees, PlainPathRule, TreePath};
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::output::PrintArgs;
 
@@ -52,7 +53,8 @@ pub(super) async fn run(mut args: MvArgs, cluster: &ClusterArgs) -> anyhow::Resu
         let (from, to) = trees.locate_all(&args.paths, plain, &to, plain).await?;
         let pairs =
             pair_with_destinations(expand(from).await?, &to, MissingParents::Refuse).await?;
-        move_all(pairs, &args).await
+        check_overlap(&pairs, Removes::Sources).await?;
+        move_all(pairs, &to, &args).await
     };
     // The result is examined only after the stores are closed, because a failed move leaves them open, too.
     let moved = moved.await;
@@ -66,6 +68,7 @@ pub(super) async fn run(mut args: MvArgs, cluster: &ClusterArgs) -> anyhow::Resu
 /// Renames what can be renamed, and copies the rest. Returns a report of the copies, or `None` if there were none.
 async fn move_all(
     pairs: Vec<TransferPair>,
+    to: &TreePath,
     args: &MvArgs,
 ) -> anyhow::Result<Option<TransferReport>> {
     let mode = match args.no_clobber {
@@ -77,6 +80,10 @@ async fn move_all(
         if let (FileTree::Remote(a), FileTree::Remote(b)) = (&pair.from.place.tree, &pair.to.tree)
             && a.is_same(b)
         {
+            // Unlike a copy, a rename needs its directory in an object store, too.
+            if pair.to.path != to.path && to.find_attr().await?.is_none() {
+                to.create_dir().await?;
+            }
             match a.rename(&pair.from.place.path, &pair.to.path, mode).await {
                 // Between two entries of the mount table, only copying works.
                 Err(error) if error.refusal() == Some(Refusal::OtherMount) => {}

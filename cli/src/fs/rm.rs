@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::glob;
+use super::tree_path::FileTree;
 use crate::connect::{ClusterArgs, StoreUriArgs};
 use crate::output::{self, PrintArgs};
 
@@ -81,19 +82,19 @@ fn store_of(text: &str) -> String {
     })
 }
 
-/// Removes `paths`, which are all in one store.
+/// Removes the paths `texts`, which are all in one store.
 async fn remove_in_store(
     args: &FsRmArgs,
-    paths: Vec<String>,
+    texts: Vec<String>,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<RemovalCounts> {
     let remove = async |fs: &FileSystem, paths: Vec<String>| {
         let removing = RemovalProgress::new(fs, args);
-        let result = removing.remove_all(&paths).await;
+        let result = removing.remove_all(&paths, &texts).await;
         removing.line.finish_and_clear();
         result.map(|()| removing.counts.into_inner())
     };
-    args.target.with_paths(cluster, &paths, remove).await
+    args.target.with_paths(cluster, &texts, remove).await
 }
 
 /// A removal in progress: its counters, and its line on the terminal.
@@ -118,11 +119,19 @@ impl<'a> RemovalProgress<'a> {
     }
 
     /// Removes everything that `paths` name. Fails before it removes anything if a path does not exist and `--force`
-    /// is not set, or if it is a directory and `--recursive` is not set.
-    async fn remove_all(&self, paths: &[String]) -> anyhow::Result<()> {
+    /// is not set, or if it is a directory and `--recursive` is not set. `texts` are the paths as they were written.
+    async fn remove_all(&self, paths: &[String], texts: &[String]) -> anyhow::Result<()> {
+        let tree = FileTree::Remote(self.fs.clone());
+        let mut found = Vec::new();
+        for (path, text) in paths.iter().zip(texts) {
+            let has_slash = text.ends_with('/');
+            let matches = glob::expand_by_slash(&tree, path, has_slash).await?;
+            found.extend(matches.into_iter().map(|path| (path, has_slash)));
+        }
         let (mut files, mut dirs) = (Vec::new(), Vec::new());
-        for path in glob::expand_all(&self.fs, paths).await? {
+        for (path, has_slash) in found {
             match self.fs.stat(&path).await {
+                Ok(attr) if !attr.is_dir() && has_slash => bail!("{path} is not a directory"),
                 Ok(attr) if !attr.is_dir() => files.push(path),
                 Ok(_) if self.args.recursive => dirs.push(path),
                 Ok(_) => bail!(UsageError(format!(

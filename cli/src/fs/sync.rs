@@ -3,7 +3,8 @@
 use anyhow::bail;
 use millpond_process::UsageError;
 
-use super::cp::{TransferArgs, check_distinct};
+use super::cp::TransferArgs;
+use super::overlap::{Removes, check_overlap};
 use super::transfer::{self, TransferPair, TransferReport};
 use super::tree_path::{LocatedFile, PlainPathRule, TreePath, not_found};
 use crate::connect::ClusterArgs;
@@ -71,10 +72,15 @@ async fn sync(from: TreePath, to: TreePath, args: &SyncArgs) -> anyhow::Result<T
         bail!(UsageError(format!("{to} is not a directory")));
     }
     let from = LocatedFile { place: from, attr };
-    check_distinct(&from, &to)?;
     let shown = to.to_string();
+    let pairs = vec![TransferPair { from, to, there }];
+    let removes = match args.delete {
+        true => Removes::OtherFiles,
+        false => Removes::Nothing,
+    };
+    check_overlap(&pairs, removes).await?;
     let settings = args.transfer.settings(true, args.delete);
-    let mut report = transfer::run(settings, vec![TransferPair { from, to, there }]).await?;
+    let mut report = transfer::run(settings, pairs).await?;
     report.to = shown;
     Ok(report)
 }

@@ -7,7 +7,6 @@ use anyhow::Context;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use millpond_client::{Attr, Attributes, ClientError, DirEntry, FileSystem};
 use millpond_process::UsageError;
-use millpond_proto::change::is_below;
 use millpond_proto::path::join;
 use millpond_proto::{ErrorKind, Refusal};
 
@@ -114,19 +113,15 @@ impl TreePath {
         matches!(self.tree, FileTree::Local)
     }
 
-    /// Reports whether this is `other` or below it, in the same tree.
-    pub(super) fn is_within(&self, other: &Self) -> bool {
-        let (a, b) = match (&self.tree, &other.tree) {
-            (FileTree::Remote(a), FileTree::Remote(b)) if a.is_same(b) => {
-                (self.path.clone(), other.path.clone())
+    /// Returns the URI that is the same for all ways to this place. Returns `None` in a read-only store.
+    pub(super) async fn writable_uri(&self) -> anyhow::Result<Option<String>> {
+        match &self.tree {
+            FileTree::Local => {
+                let path = local_files::resolved(&self.path);
+                Ok(Some(format!("file://{}", path.display())))
             }
-            (FileTree::Local, FileTree::Local) => {
-                return local_files::resolved(&self.path)
-                    .starts_with(local_files::resolved(&other.path));
-            }
-            _ => return false,
-        };
-        a == b || is_below(&a, &b)
+            FileTree::Remote(fs) => Ok(fs.writable_uri(&self.path).await?),
+        }
     }
 
     /// Returns the location of `path` in the same tree.

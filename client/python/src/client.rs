@@ -18,6 +18,7 @@ use crate::fork::current_process;
 use crate::location::{Entry, Location};
 use crate::reader::Reader;
 use crate::settings::Settings;
+use crate::url;
 use crate::writer::{self, Writer};
 
 /// A set of options. It holds no connection, so it stays usable after a fork.
@@ -46,7 +47,7 @@ impl Client {
         Ok(Call::new(process, give_up, operation))
     }
 
-    /// Returns the call of a change that replaces the file at `to` by that at `from`. Both must be served by the same client.
+    /// Returns the call of a change that replaces the file at `to` by that at `from`.
     fn between<F>(
         &self,
         py: Python<'_>,
@@ -59,9 +60,6 @@ impl Client {
         let (process, settings) = (current_process(py)?, Arc::clone(&self.settings));
         self.at(py, from, GiveUp::Finish, async move |from| {
             let to = Location::of(process, &settings, to).await?;
-            if !from.client.is_same(&to.client) {
-                return Err(Failure::of_errno(libc::EXDEV, &from.url));
-            }
             let earlier = process.saves.of_file(&to);
             operation(from, to).await.map(|()| earlier.overtake())
         })
@@ -221,7 +219,13 @@ impl Client {
     /// Renames a file or directory, and replaces a file at `target`.
     fn rename(&self, py: Python<'_>, source: String, target: String) -> PyResult<Call> {
         self.between(py, (source, target), async |from, to| {
-            from.client.stat(&from.path).await.at(&from.url)?;
+            if !from.client.is_same(&to.client) {
+                return Err(Failure::of_errno(libc::EXDEV, &from.url));
+            }
+            let attr = from.client.stat(&from.path).await.at(&from.url)?;
+            if !attr.is_dir() && url::names_directory(&to.url) {
+                return Err(Failure::of_errno(libc::ENOTDIR, &to.url));
+            }
             to.with_parents(|| to.client.rename(&from.path, &to.path, RenameMode::Replace))
                 .await
         })
@@ -229,13 +233,22 @@ impl Client {
 
     /// Has the store copy a file. Fails with `EXDEV` between two stores.
     fn copy(&self, py: Python<'_>, source: String, target: String) -> PyResult<Call> {
-        self.between(py, (source, target), async |mut from, to| {
+        self.between(py, (source, target), async |mut from, mut to| {
             if from.follow().await?.is_dir() {
                 return Err(Failure::of_errno(libc::EISDIR, &from.url));
             }
-            to.with_parents(|| to.client.copy(&from.path, &to.path))
+            to.follow_to_write().await?;
+            to.with_parents(|| from.client.copy(&from.path, &to.client, &to.path))
                 .await
                 .map(drop)
+        })
+    }
+
+    /// Returns a text that is equal for all URLs of one file, whether or not that exists.
+    fn identify(&self, py: Python<'_>, url: String) -> PyResult<Call> {
+        self.at(py, url, GiveUp::Stop, async |at| {
+            let uri = at.client.writable_uri(&at.path).await.at(&at.url)?;
+            Ok(uri.unwrap_or(at.url))
         })
     }
 

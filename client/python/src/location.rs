@@ -68,19 +68,18 @@ impl Location {
         settings: &Arc<Settings>,
         url: String,
     ) -> Result<Self, Failure> {
-        match process
-            .connections
-            .resolve(settings, Url::parse(&url)?)
-            .await
-        {
-            Ok((client, path)) => Ok(Self {
-                client,
-                path,
-                url,
-                is_followed: false,
-            }),
-            Err(error) => Err(Failure::of_connection(&error, &url)),
+        let resolved = process.connections.resolve(settings, Url::parse(&url)?);
+        let resolved = resolved.await;
+        let (client, path) = resolved.map_err(|error| Failure::of_connection(&error, &url))?;
+        if url::names_directory(&url) && client.stat(&path).await.is_ok_and(|attr| attr.is_file()) {
+            return Err(Failure::of_errno(libc::ENOTDIR, &url));
         }
+        Ok(Self {
+            client,
+            path,
+            url,
+            is_followed: false,
+        })
     }
 
     /// Returns the location of `name` in this directory.
@@ -121,6 +120,20 @@ impl Location {
             self.is_followed = true;
         }
         Err(Failure::of_errno(libc::ELOOP, &self.url))
+    }
+
+    /// Follows symbolic links to the place of a new file, and refuses that of a directory. An object store would
+    /// take a key beside the directory, which would hide the file.
+    pub(crate) async fn follow_to_write(&mut self) -> Result<(), Failure> {
+        let is_dir = match self.follow().await {
+            Ok(attr) => attr.is_dir(),
+            Err(failure) if failure.errno == libc::ENOENT => url::names_directory(&self.url),
+            Err(failure) => return Err(failure),
+        };
+        match is_dir {
+            true => Err(Failure::of_errno(libc::EISDIR, &self.url)),
+            false => Ok(()),
+        }
     }
 
     /// Returns the length of the first part of the path that is a symbolic link, if that may be the cause of `error`.

@@ -36,6 +36,11 @@ impl<'a> Url<'a> {
     }
 }
 
+/// Reports whether only a directory can have this URL.
+pub(crate) fn names_directory(url: &str) -> bool {
+    url.ends_with('/') || url.ends_with("/.")
+}
+
 /// Returns the normalized path of `relative` below the normalized `dir`. `..` never leaves the root.
 pub(crate) fn join(dir: &str, relative: &str) -> String {
     let mut path = dir.trim_end_matches('/').to_owned();

@@ -74,6 +74,9 @@ impl Writer {
     ) -> Result<Self, Failure> {
         match at.follow().await {
             Err(failure) if mode == 'r' || failure.errno != libc::ENOENT => return Err(failure),
+            Err(_) if crate::url::names_directory(&at.url) => {
+                return Err(Failure::of_errno(libc::EISDIR, &at.url));
+            }
             _ => {}
         }
         let create = || match is_log {
@@ -239,12 +242,7 @@ pub(crate) async fn write_whole(
     data: Source,
     exclusive: bool,
 ) -> Result<(), Failure> {
-    match at.follow().await {
-        // An object store would take a key beside the directory, which would hide the new file.
-        Ok(attr) if attr.is_dir() => return Err(Failure::of_errno(libc::EISDIR, &at.url)),
-        Err(failure) if failure.errno != libc::ENOENT => return Err(failure),
-        _ => {}
-    }
+    at.follow_to_write().await?;
     let (content, attributes) = (WholeFile(Bytes::from_owner(data)), Attributes::default());
     let earlier = process.saves.of_file(&at);
     // The client sends nothing directly to a file that is open for writing. A new draft takes the place of that one.

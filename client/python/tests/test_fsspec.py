@@ -98,6 +98,33 @@ def test_long_files_are_put_copied_between_stores_and_got(
     assert (sent.value, received.value, fs.ls(url)) == (len(data), len(data), [])
 
 
+def test_a_snapshot_is_copied_back_over_its_live_files(cluster: LakeCluster, fs: Any, url: str) -> None:
+    fs.pipe(f"{url}/file", b"text")
+    uri, store = url.replace(cluster.url, "s3://data/lake"), cluster.store.options
+    cluster.millpond("snapshot", "create", uri, "v1", *(f"--option={key}={value}" for key, value in store.items()))
+    snapshot = cluster.add_store("v1", uri, snapshot="v1", **store)
+    fs.cp(f"{snapshot}/file", f"{url}/file")
+    cluster.millpond("fs", "sync", "--checksum", "/v1", url.removeprefix(f"millpond://{cluster.address}"))
+    assert fs.cat(f"{url}/file") == b"text"
+
+
+def test_a_file_is_neither_moved_nor_copied_onto_itself(cluster: LakeCluster, url: str) -> None:
+    fs, directory = fsspec.url_to_fs(cluster.in_store(url)[0], **cluster.store.options)
+    fs.pipe(f"{directory}/a.csv", b"rows")
+    for source, target in [("a.csv", directory), ("*.csv", f"{directory}/")]:
+        fs.mv(f"{directory}/{source}", target)
+        with pytest.raises(OSError, match="onto itself"):
+            fs.cp(f"{directory}/{source}", target)
+        assert fs.cat(f"{directory}/a.csv") == b"rows"
+
+
+def test_a_call_fails_only_when_its_running_uploads_have_ended(fs: Any, url: str, tmp_path: Path) -> None:
+    (tmp_path / "long").write_bytes(noise(4 * MIB))
+    with pytest.raises(FileNotFoundError):
+        fs.put([str(tmp_path / "long"), str(tmp_path / "missing")], [f"{url}/long", f"{url}/missing"])
+    assert fs.size(f"{url}/long") == 4 * MIB
+
+
 def read_with(fs: Any, path: str) -> bytes:
     return bytes(fs.cat(path))
 

@@ -1,13 +1,14 @@
 //! Changes of names and attributes.
 
 use futures::future::BoxFuture;
-use millpond_proto::SpecialFile;
+use millpond_proto::{Refusal, SpecialFile};
 use millpond_ufs::{AttributeChange, Attributes, RenameMode};
 
 use super::FileSystem;
 use crate::attr::Attr;
 use crate::changing::names::HiddenData;
 use crate::changing::names::Removal;
+use crate::cluster::namespace;
 use crate::error::ClientError;
 
 impl FileSystem {
@@ -192,19 +193,47 @@ impl FileSystem {
         Box::pin(self.services.changing.rename(from, to, mode))
     }
 
-    /// Copies the file `from`, with the attributes that its store keeps, to the path `to`, and replaces a file there in
-    /// one step. The store copies it: no byte passes through this client.
+    /// Copies the file `from`, with the attributes that its store keeps, to the path `to` of `to_client`, and
+    /// replaces a file there in one step. The store copies it: no byte passes through this client.
     ///
     /// # Errors
-    /// `NotFound`; refused as `OtherMount` between mounts, and like [`rename`](Self::rename); an error of the store.
+    /// `NotFound`; `Invalid` if both paths lead to one file, since a move would then remove its only copy; else
+    /// refused as `OtherMount` between mounts or clients, and like [`rename`](Self::rename); an error of the store.
     pub fn copy<'a>(
         &'a self,
         from: &'a str,
+        to_client: &'a Self,
         to: &'a str,
     ) -> BoxFuture<'a, Result<Attr, ClientError>> {
         Box::pin(async move {
+            let source = self.writable_uri(from).await?;
+            if source.is_some() && source == to_client.writable_uri(to).await? {
+                let path = from.to_owned();
+                return Err(ClientError::OntoItself { path });
+            }
+            if !self.is_same(to_client) {
+                return Err(ClientError::refused("copy", to, Refusal::OtherMount));
+            }
             self.services.changing.check_one_name(to).await?;
             self.services.changing.copy(from, to).await
+        })
+    }
+
+    /// Returns the URI of the object that a change of `path` would affect, whether or not it exists. That is the
+    /// same through all mounts and clients. Returns `None` outside of writable stores: a snapshot has the URIs of
+    /// the live files.
+    ///
+    /// # Errors
+    /// The error by which the store could not be opened.
+    pub fn writable_uri<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<Option<String>, ClientError>> {
+        Box::pin(async move {
+            let path = namespace::normalize(path)?;
+            let target = self.services.cluster.find_target(path).await?;
+            let target = target.filter(|target| target.abilities.write);
+            Ok(target.map(|target| target.ufs.object_uri(&target.below)))
         })
     }
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::stream::StreamExt;
-use millpond_client::{Attr, Attributes, ClientError, FileKind, FileSystem, UploadSource};
+use millpond_client::{Attr, Attributes, ClientError, FileKind, UploadSource};
 use millpond_proto::{ErrorKind, Refusal};
 
 use super::comparison::{self, TimeVerdict};
@@ -107,10 +107,7 @@ impl Transfer {
 
     /// Copies the file `from`. Returns the number of bytes that were transferred or copied.
     async fn copy_file(&self, from: &LocatedFile, to: &TreePath) -> anyhow::Result<u64> {
-        if let (FileTree::Remote(a), FileTree::Remote(b)) = (&from.place.tree, &to.tree)
-            && a.is_same(b)
-            && let Some(attr) = self.copy_within_store(a, from, to).await?
-        {
+        if let Some(attr) = self.copy_within_store(from, to).await? {
             self.progress.advance(attr.size);
             let bytes = attr.size;
             self.verify(from, to, attr).await?;
@@ -140,12 +137,14 @@ impl Transfer {
     /// Has the store copy the file itself. Returns `None` if the paths are in different stores.
     async fn copy_within_store(
         &self,
-        fs: &FileSystem,
         from: &LocatedFile,
         to: &TreePath,
     ) -> anyhow::Result<Option<Attr>> {
+        let (FileTree::Remote(fs), FileTree::Remote(to_fs)) = (&from.place.tree, &to.tree) else {
+            return Ok(None);
+        };
         let copied = tokio::select! {
-            copied = fs.copy(&from.place.path, &to.path) => copied,
+            copied = fs.copy(&from.place.path, to_fs, &to.path) => copied,
             () = self.stop.cancelled() => bail!(INTERRUPTED),
         };
         match copied {

@@ -50,7 +50,7 @@ impl ObjectCopy {
         if self.can_stay_in_store(fs, &found, to).await {
             let (from, to) = (self.source.place.path(), to.path());
             let copy = || async {
-                match fs.copy(from, to).await {
+                match fs.copy(from, fs, to).await {
                     // The source was found by its key alone, and a directory hides it.
                     Err(error) if error.refusal() == Some(Refusal::IsADirectory) => Ok(None),
                     copied => copied.map(Some),

@@ -56,14 +56,17 @@ async fn a_client_sees_the_directories_that_come_with_a_file() {
     let (reader, writer) = (&clients[0], &clients[1]);
     reader.stat("/data/d/x").await.unwrap_err();
     assert_eq!(listed_names(reader, "/data/d").await, ["old"]);
-    writer.copy("/data/d/old", "/data/d/x/y/z").await.unwrap();
+    writer
+        .copy("/data/d/old", writer, "/data/d/x/y/z")
+        .await
+        .unwrap();
     assert!(reader.stat("/data/d/x").await.unwrap().is_dir());
     assert_eq!(listed_names(reader, "/data/d").await, ["old", "x"]);
 
     // A directory that exists is no news.
     let _stuck = reader.changes_to_confirm();
     writer
-        .copy("/data/d/old", "/data/d/x/y/more")
+        .copy("/data/d/old", writer, "/data/d/x/y/more")
         .await
         .unwrap();
     assert!(reader.stat_cached("/data/d/x").is_some());

@@ -95,6 +95,17 @@ def _stat(path: AnyPath, **_: object) -> os.stat_result:
     return _names.stat(path)
 
 
+def _samefile(f1: AnyPath, f2: AnyPath) -> bool:
+    """A file can have several URLs. `shutil.move` asks this before it copies a file and removes the original."""
+
+    def identify(path: AnyPath) -> str:
+        _names.stat(path)
+        url = url_of(path)
+        return client_for(None).identify(url).wait() if url else f"file://{os.fsdecode(os.path.realpath(path))}"
+
+    return identify(f1) == identify(f2)
+
+
 def _access(path: AnyPath, mode: int, **_: object) -> bool:
     return _names.exists(path)
 
@@ -171,6 +182,7 @@ _REPLACEMENTS: list[tuple[Callable[..., Any], Callable[..., Any], dict[int, str]
     (os.symlink, refusal(os.symlink), {1: "dst"}),
     (os.stat, _stat, _PATH),
     (os.lstat, _stat, _PATH),
+    (os.path.samefile, _samefile, {0: "f1", 1: "f2"}),
     (os.access, _access, _PATH),
     (os.listdir, _names.listdir, _PATH),
     (os.scandir, _Scan, _PATH),
@@ -195,7 +207,7 @@ def install() -> None:
     holders = [sys.modules[name] for name in _HOLDERS if name in sys.modules]
     classes = [value for module in holders for value in vars(module).values() if isinstance(value, type)]
     # pickle finds `open` and `os.stat` by their names in `_io` and `posix`.
-    for holder in (builtins, io, sys.modules["_io"], os, posix, shutil, *holders, *classes):
+    for holder in (builtins, io, sys.modules["_io"], os, os.path, posix, shutil, *holders, *classes):
         for name, value in list(vars(holder).items()):
             function = value.__func__ if isinstance(value, staticmethod) else value
             if id(function) in redirects:

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from glob import has_magic
 from typing import Any, BinaryIO
 
-from fsspec.asyn import AsyncFileSystem, _run_coros_in_chunks, get_loop
+from fsspec.asyn import AsyncFileSystem, _run_coros_in_chunks, get_loop, sync
 from fsspec.callbacks import DEFAULT_CALLBACK
 
 from millpond import _native
@@ -21,6 +21,8 @@ from millpond._file import open_binary
 from millpond._options import Options, client_for, options_or_default
 from millpond._whole_files import read_present_version
 from millpond.fsspec._async_file import AsyncFile
+from millpond.fsspec._batch import Batch, in_batch
+from millpond.fsspec._plan import Pair, Plan, above
 
 Info = dict[str, Any]
 
@@ -174,6 +176,11 @@ class Operations(AsyncFileSystem):
         # The file was replaced since it was last looked up.
         return await finished(_read_slice(await finished(self._client.open(url)), start, end))
 
+    async def _get(self, *arguments: Any, **named: Any) -> Any:
+        with Batch() as batch:
+            return await super()._get(*arguments, batch=batch, **named)
+
+    @in_batch
     async def _get_file(self, rpath: Any, lpath: Any, callback: Any = DEFAULT_CALLBACK, **_: Any) -> None:
         if await self._isdir(rpath):
             os.makedirs(lpath, exist_ok=True)
@@ -187,6 +194,10 @@ class Operations(AsyncFileSystem):
                     callback.relative_update(count)
 
     # Changing
+
+    async def _pipe(self, path: Any, value: Any = None, batch_size: int | None = None, **named: Any) -> Any:
+        values = {path: value} if isinstance(path, str) else path
+        return await self._gather((self._pipe_file(*item, **named) for item in values.items()), batch_size)
 
     async def _pipe_file(self, path: Any, value: Any, mode: str = "overwrite", **_: Any) -> None:
         data = value if type(value) is bytes else memoryview(value).tobytes()
@@ -202,6 +213,11 @@ class Operations(AsyncFileSystem):
                 file.give_up(error)
                 raise
 
+    async def _put(self, *arguments: Any, **named: Any) -> Any:
+        with Batch() as batch:
+            return await super()._put(*arguments, batch=batch, **named)
+
+    @in_batch
     async def _put_file(
         self, lpath: Any, rpath: Any, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **_: Any
     ) -> None:
@@ -219,7 +235,10 @@ class Operations(AsyncFileSystem):
                     callback.relative_update(await target.write(data))
                     data = await asyncio.to_thread(source.read, _STEP)
 
-    async def _cp_file(self, path1: Any, path2: Any, **_: Any) -> None:
+    async def _cp_file(self, path1: Any, path2: Any, plan: list[Pair] | None = None, **_: Any) -> None:
+        if plan is not None:
+            plan.append((self._strip_protocol(path1), self._strip_protocol(path2)))
+            return
         try:
             await finished(self._client.copy(self.unstrip_protocol(path1), self.unstrip_protocol(path2)))
         except IsADirectoryError:
@@ -233,21 +252,70 @@ class Operations(AsyncFileSystem):
                 while data := await source.read(_STEP):
                     await target.write(data)
 
-    def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any) -> None:
-        if isinstance(path1, list) or isinstance(path2, list) or has_magic(str(path1)) or maxdepth is not None:
-            super().mv(path1, path2, recursive, maxdepth, **kwargs)
-            return
-        source, target = self.unstrip_protocol(path1), self.unstrip_protocol(path2)
-        if source == target:
-            return
-        if not str(path2).endswith("/") and not self.isdir(path2):
-            try:
-                self._client.rename(source, target).wait()
+    async def _plan(self, path1: Any, path2: Any, recursive: bool, maxdepth: int | None) -> Plan:
+        """Returns the pairs that fsspec would copy. Raises an error if their order would matter."""
+        pairs: list[Pair] = []
+        await super()._copy(path1, path2, recursive=recursive, maxdepth=maxdepth, plan=pairs)
+        kinds = await self._gather(self._kind(source) for source, _ in pairs)
+        paths = list({path for pair in pairs for path in pair})
+        plan = Plan(
+            files=[pair for pair, kind in zip(pairs, kinds, strict=True) if kind != "directory"],
+            directories=[pair for pair, kind in zip(pairs, kinds, strict=True) if kind == "directory"],
+            identities=dict(zip(paths, await self._gather(map(self._identify, paths)), strict=True)),
+        )
+        plan.check()
+        return plan
+
+    async def _identify(self, path: str) -> str:
+        return await finished(self._client.identify(self.unstrip_protocol(path)))
+
+    async def _copy(
+        self,
+        path1: Any,
+        path2: Any,
+        recursive: bool = False,
+        on_error: str | None = None,
+        maxdepth: int | None = None,
+        **kwargs: Any,
+    ) -> None:
+        plan = await self._plan(path1, path2, recursive, maxdepth)
+        for pairs in (plan.directories, plan.files):
+            sources, targets = [source for source, _ in pairs], [target for _, target in pairs]
+            await super()._copy(sources, targets, recursive=recursive, on_error=on_error, **kwargs)
+
+    async def _renames(self, path1: Any, path2: Any) -> bool:
+        """Renames a file or directory. Returns false if it has to be copied."""
+        try:
+            await finished(self._client.rename(self.unstrip_protocol(path1), self.unstrip_protocol(path2)))
+        except OSError as error:
+            if error.errno != errno.EXDEV:
+                raise
+            return False
+        return True
+
+    async def _mv_file(self, path1: Any, path2: Any) -> None:
+        if not await self._renames(path1, path2):
+            await self._cp_file(path1, path2)
+            await self._rm_file(path1)
+
+    def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any) -> None:
+        sync(self.loop, self._move, path1, path2, recursive, maxdepth)
+
+    async def _move(self, path1: Any, path2: Any, recursive: bool, maxdepth: int | None) -> None:
+        # fsspec's own version expands `path1` anew to remove it, and so also removes files that it has not copied.
+        if not (isinstance(path1, list) or isinstance(path2, list) or has_magic(str(path1))):
+            if self._strip_protocol(path1) == self._strip_protocol(path2):
                 return
-            except OSError as error:
-                if error.errno != errno.EXDEV:
-                    raise
-        super().mv(path1, path2, recursive, maxdepth, **kwargs)
+            is_into = str(path2).endswith("/") or await self._isdir(path2)
+            if not is_into and maxdepth is None and await self._renames(path1, path2):
+                return
+            if not recursive and await self._isdir(path1):
+                raise IsADirectoryError(errno.EISDIR, "moving this directory needs recursive=True", str(path1))
+        plan = await self._plan(path1, path2, recursive, maxdepth)
+        emptied = plan.emptied_directories()
+        await self._gather(self._makedirs(target, exist_ok=True) for _, target in plan.directories)
+        await self._gather(self._mv_file(*pair) for pair in plan.files)
+        await self._remove_directories(emptied, keeps_full_ones=maxdepth is not None)
 
     async def _mkdir(self, path: Any, create_parents: bool = True, **_: Any) -> None:
         await finished(self._client.make_directory(self.unstrip_protocol(path), create_parents, False))
@@ -270,14 +338,19 @@ class Operations(AsyncFileSystem):
             return
         kinds = dict(zip(paths, await self._gather(map(self._kind, paths)), strict=True))
         await self._gather(self._rm_file(each) for each in paths if kinds[each] != "directory")
-        for directory in reversed([each for each in paths if kinds[each] == "directory"]):
-            # With `maxdepth`, directories with deeper files stay.
-            if not recursive or not await self._ls(directory):
+        directories = [each for each in paths if kinds[each] == "directory"]
+        await self._remove_directories(directories, keeps_full_ones=recursive)
+
+    async def _remove_directories(self, paths: list[str], keeps_full_ones: bool) -> None:
+        """With `maxdepth`, directories that have deeper files stay."""
+        for directory in sorted(paths, reverse=True):
+            if not keeps_full_ones or not await self._ls(directory):
                 await finished(self._client.remove_directory(self.unstrip_protocol(directory)))
 
-    async def _gather(self, coroutines: Iterable[Any]) -> list[Any]:
+    async def _gather(self, coroutines: Iterable[Any], at_once: int | None = None) -> list[Any]:
         """Returns the results of `coroutines`, of which a limited number run at a time."""
-        return list(await _run_coros_in_chunks(list(coroutines), batch_size=self.batch_size))
+        with Batch() as batch:
+            return list(await _run_coros_in_chunks(list(map(batch.run, coroutines)), at_once or self.batch_size))
 
 
 def _info(name: str, entry: _native.Entry) -> Info:
@@ -294,5 +367,4 @@ def _read_slice(reader: _native.Reader, start: int | None, end: int | None) -> _
 def _tops(paths: Sequence[str]) -> list[str]:
     """Returns those of `paths` that do not lie below another one."""
     known = set(paths)
-    ancestors = ((path, (path[:at] for at, character in enumerate(path) if character == "/")) for path in paths)
-    return [path for path, above in ancestors if known.isdisjoint(above)]
+    return [path for path in paths if known.isdisjoint(above(path))]
