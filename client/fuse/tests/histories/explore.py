@@ -17,6 +17,7 @@ from setups import SETUPS
 from shrink import shrink
 from steps import History
 from trials import Bench, Trial
+from ways import WAYS
 
 # The number of histories after which the store of write-back is compared.
 SHIPPED_TOGETHER = 40
@@ -27,7 +28,7 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog=".ci/histories", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
     explore = commands.add_parser("explore", help="run random histories")
-    explore.add_argument("setup", choices=SETUPS)
+    explore.add_argument("setup", choices=[*SETUPS, *WAYS])
     explore.add_argument("--hasty", action="store_true", help="use short timeouts, and pause and kill processes")
     explore.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="the first seed; default: random")
     explore.add_argument("--count", type=int, help="stop after this many histories")
@@ -96,7 +97,7 @@ class Exploration:
 
     def fail(self, seed: int, trial: Trial) -> None:
         assert trial.difference
-        mix = MIXES[seed % len(MIXES)].name
+        mix = trial.history.setup if trial.history.setup in WAYS else MIXES[seed % len(MIXES)].name
         seeds = self.failed_seeds.setdefault(f"{trial.difference.kind} ({mix})", [])
         seeds.append(seed)
         if len(seeds) == 1:

@@ -1,8 +1,8 @@
 """Steps, their answers, and the text of a history.
 
 A step's actor is a process such as `B2` (the second one of host B), or else `store`, `cluster`,
-`gateway` or `outside`. Contents are letters, each of which stands for `unit` equal bytes. So
-offsets and sizes count letters. A dot stands for zeros.
+`gateway`, `outside` or `tool`. Contents are letters, each of which stands for `unit` equal bytes.
+So offsets and sizes count letters. A dot stands for zeros.
 """
 
 from dataclasses import dataclass, fields
@@ -53,6 +53,8 @@ ARGUMENTS = {
     "trap": "nth flags",
     "release": "",
     "look": "",
+    "refuse": "",
+    "accept": "",
     # Events of the cluster.
     "refresh": "",
     "ship": "",
@@ -60,6 +62,11 @@ ARGUMENTS = {
     "resume": "",
     "kill": "target",
 }
+
+
+def arguments_of(verb: str) -> list[str]:
+    """A verb with a dot is a command or function, such as `fs.mv` or `shutil.move`."""
+    return ("path target flags" if "." in verb else ARGUMENTS[verb]).split()
 
 
 @dataclass(frozen=True)
@@ -90,7 +97,7 @@ class Step:
         return flag in self.flags.split(",")
 
     def __str__(self) -> str:
-        words = [str(getattr(self, name)) or "-" for name in ARGUMENTS[self.verb].split()]
+        words = [str(getattr(self, name)) or "-" for name in arguments_of(self.verb)]
         return " ".join([self.actor, self.verb, *words])
 
     @staticmethod
@@ -98,7 +105,7 @@ class Step:
         actor, verb, *words = line.split()
         types = {field.name: field.type for field in fields(Step)}
         arguments: dict[str, Any] = {}
-        for name, word in zip(ARGUMENTS[verb].split(), words, strict=True):
+        for name, word in zip(arguments_of(verb), words, strict=True):
             arguments[name] = int(word) if types[name] is int else word.removeprefix("-")
         return Step(actor, verb, **arguments)
 

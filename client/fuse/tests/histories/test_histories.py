@@ -19,6 +19,9 @@ SEEDS: dict[str, Sequence[int]] = {
     "multipart": [seed for seed, mix in enumerate(MIXES) if mix.name == "ranks"],
     "write-back": range(len(MIXES)),
     "volume": range(len(MIXES)),
+    "run": range(8),
+    "python": range(25),
+    "fs": range(8),
 }
 HASTY_SEEDS = {"default": (0,)}
 SHRINK_SECONDS = 60

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
+from random import Random
 
 from generator.schedule import Schedule
 from model.allowances import Allowance
@@ -14,6 +15,8 @@ from rig.player import Hang, Player
 from rig.testbed import Testbed
 from setups import SETUPS
 from steps import Answer, Call, History
+from ways import WAYS
+from ways.way import Mismatch, Way
 
 # Seconds within which hosts must see a change that was made outside. The manual says one.
 EXPIRY_DEADLINE = 20
@@ -70,22 +73,33 @@ class Bench:
         self.log_directory = log_directory
         self.cleanup = ExitStack()
         self.testbed: Testbed | None = None
+        self.way: Way | None = None
 
     def close(self) -> None:
-        self.testbed = None
+        self.testbed = self.way = None
         self.cleanup.close()
 
     def testbed_for(self, setup: str, is_hasty: bool) -> Testbed:
         if self.testbed is None or (self.testbed.setup.name, self.testbed.is_hasty) != (setup, is_hasty):
-            self.close()
-            if self.log_directory:
-                directory = tempfile.mkdtemp(prefix=f"{setup}-", dir=self.log_directory)
-            else:
-                directory = self.cleanup.enter_context(tempfile.TemporaryDirectory(prefix="histories-"))
-            self.testbed = Testbed(self.cleanup, Path(directory).resolve(), SETUPS[setup], is_hasty)
+            self.testbed = Testbed(self.cleanup, self.begin_anew(setup), SETUPS[setup], is_hasty)
         return self.testbed
 
+    def way_for(self, setup: str) -> Way:
+        if not isinstance(self.way, WAYS[setup]):
+            self.way = WAYS[setup](self.cleanup, self.begin_anew(setup))
+        return self.way
+
+    def begin_anew(self, setup: str) -> Path:
+        """Ends the present cluster, and returns a directory for the next one."""
+        self.close()
+        if self.log_directory:
+            return Path(tempfile.mkdtemp(prefix=f"{setup}-", dir=self.log_directory)).resolve()
+        return Path(self.cleanup.enter_context(tempfile.TemporaryDirectory(prefix="histories-"))).resolve()
+
     def generate(self, setup: str, is_hasty: bool, seed: int) -> Trial:
+        if setup in WAYS:
+            way = self.way_for(setup)
+            return self.run_way(History(setup, is_hasty, way.unit, tuple(way.choose_steps(Random(seed)))))
         schedule = Schedule(SETUPS[setup], seed)
         trial = self.run(History(setup, is_hasty, schedule.unit, ()), schedule.run)
         # What follows a wrong answer is of no interest.
@@ -100,7 +114,18 @@ class Bench:
             for step in history.steps:
                 player.play(step)
 
-        return self.run(history, play_all)
+        return self.run_way(history) if history.setup in WAYS else self.run(history, play_all)
+
+    def run_way(self, history: History) -> Trial:
+        way = self.way_for(history.setup)
+        name = next(way.history_names)
+        calls: list[Call] = []
+        try:
+            way.play(history, name, calls)
+        except Mismatch as mismatch:
+            played = replace(history, steps=tuple(call.step for call in calls))
+            return Trial(played, calls, Verdict(), Difference(*mismatch.args), name, None)
+        return Trial(history, calls, Verdict(), None, name, None)
 
     def run(self, history: History, play: Callable[[Player], None]) -> Trial:
         testbed = self.testbed_for(history.setup, history.is_hasty)

@@ -5,20 +5,22 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from typing import IO
 
 from steps import Answer, Step
 
 
 class Actor:
-    """A worker process on the mount at `mount_point`."""
+    """A worker process on the mount at `mount_point`. The command `wrapper` starts it."""
 
-    def __init__(self, mount_point: Path) -> None:
+    def __init__(self, mount_point: Path, *wrapper: str, log: IO[str] | None = None) -> None:
         self.mount_point = mount_point
         self.child = subprocess.Popen(
-            [sys.executable, "-m", "rig.worker"],
+            [*wrapper, sys.executable, "-m", "rig.worker"],
             cwd=Path(__file__).parent.parent,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
+            stderr=log,
             text=True,
         )
 

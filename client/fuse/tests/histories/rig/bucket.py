@@ -30,6 +30,12 @@ class Bucket:
         self.secret_key = secret_key
         self.texts: dict[tuple[str, int], str] = {}
 
+    @staticmethod
+    def of(options: dict[str, str]) -> "Bucket":
+        """Returns the bucket of the S3 server that a mount reaches with `options`."""
+        address = options["endpoint"].removeprefix("http://")
+        return Bucket(address, "data", options["access_key_id"], options["secret_access_key"])
+
     def request(self, method: str, key: str, body: bytes = b"", query: str = "") -> Response:
         path = quote(f"/{self.name}/{key}")
         with closing(HTTPConnection(self.address, timeout=120)) as connection:
@@ -58,6 +64,10 @@ class Bucket:
         assert listing.status == 200, listing
         objects = ElementTree.fromstring(listing.body).findall("{*}Contents")
         return {item.findtext("{*}Key", "").removeprefix(prefix): item.findtext("{*}ETag", "") for item in objects}
+
+    def remove_all(self, prefix: str) -> None:
+        for name in self.etags(prefix):
+            self.request("DELETE", prefix + name)
 
     def survey(self, prefix: str, unit: int, with_modes: bool) -> str:
         """Returns the tree below `prefix`, as the manual says that a mount shows it."""

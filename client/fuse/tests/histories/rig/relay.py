@@ -43,6 +43,8 @@ class Relay(ThreadingHTTPServer):
         self.endpoint = f"http://127.0.0.1:{self.server_port}"
         # Grows whenever the store may have changed.
         self.changes = 0
+        # Fails all uploads of bytes, however often they are repeated.
+        self.refuses_uploads = False
         self.traps: list[Trap] = []
         self.mutex = threading.Lock()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -87,6 +89,8 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(length)
         if len(body) < length:
             raise ConnectionResetError
+        if self.server.refuses_uploads and self.command == "PUT" and body:
+            return self.fail()
         is_change = self.command not in ("GET", "HEAD")
         trap = self.server.trap_for(is_change)
         if trap and not trap.is_after_effect:

@@ -25,6 +25,17 @@ NAME = "files"
 SHORT_LEASE = 2
 
 
+def mount_process(mount_point: Path) -> int:
+    return int(json.loads((mount_point / ".millpond/config").read_text())["process"])
+
+
+def is_taken_over(mount_point: Path, killed: int) -> bool:
+    # A file that the old process has opened cannot be read from the new one.
+    with suppress(OSError):
+        return mount_process(mount_point) != killed
+    return False
+
+
 class Testbed:
     """Runs until `cleanup` is closed. A hasty cluster has the usual timeouts, and a short lease."""
 
@@ -37,9 +48,8 @@ class Testbed:
         self.cluster = Cluster(cleanup, directory, *lease, patience=1 if is_hasty else PATIENCE)
 
         options = self.cluster.store.options
-        address = options["endpoint"].removeprefix("http://")
-        self.store = Bucket(address, "data", options["access_key_id"], options["secret_access_key"])
-        self.relay = Relay(address)
+        self.store = Bucket.of(options)
+        self.relay = Relay(self.store.address)
         cleanup.callback(self.relay.close)
 
         self.cluster.start_coordinators()
@@ -99,7 +109,7 @@ class Testbed:
 
     def process_id(self, name: str) -> int:
         if name in self.mounts:
-            return int(json.loads((self.mounts[name] / ".millpond/config").read_text())["process"])
+            return mount_process(self.mounts[name])
         return self.nodes.get(name, self.cluster.coordinators[0]).child.pid
 
     def pause(self, name: str) -> None:
@@ -119,7 +129,7 @@ class Testbed:
         # A request of a dead process must not arrive after those of its successor.
         self.relay.remove_traps()
         if name in self.mounts:
-            wait_until(lambda: self.is_taken_over(name, killed), f"a takeover on host {name}")
+            wait_until(lambda: is_taken_over(self.mounts[name], killed), f"a takeover on host {name}")
         elif name in self.nodes:
             self.nodes[name].child.wait()
             self.nodes[name] = self.start_node(name)
@@ -127,12 +137,6 @@ class Testbed:
         else:
             self.cluster.coordinators[0].child.wait()
             self.cluster.start_coordinator(0).ready()
-
-    def is_taken_over(self, host: str, killed: int) -> bool:
-        # A file that the old process has opened cannot be read from the new one.
-        with suppress(OSError):
-            return self.process_id(host) != killed
-        return False
 
     def refresh(self, directory: str) -> None:
         self.cluster.millpond("fs", "refresh", "-r", f"/{NAME}/{directory}")
@@ -142,9 +146,7 @@ class Testbed:
         self.cluster.millpond("write-back", "flush", f"/{NAME}")
 
     def empty_store(self, directory: str) -> None:
-        prefix = f"{NAME}/{directory}/"
-        for name in self.store.etags(prefix):
-            self.store.request("DELETE", prefix + name)
+        self.store.remove_all(f"{NAME}/{directory}/")
 
     def survey_store(self, directory: str, unit: int, with_modes: bool) -> str:
         return self.store.survey(f"{NAME}/{directory}/", unit, with_modes)
