@@ -7,7 +7,7 @@
 //! | `placeholders` | the empty objects that stand for files of `O_EXCL` until they are closed |
 //! | `link_by_copy` | links in stores that have none, for programs that publish files with them |
 //! | `remove`, `remove_all` | the removal of one entry, and of a directory with everything in it |
-//! | `rename`, `move_tree`, `journal` | renames; those of directories in object stores, and notes of them |
+//! | `rename`, `move_tree`, `tree_move`, `journal` | renames; those of directories in object stores, and notes of them |
 //! | `claim` | decides which of several directories gets a name |
 //! | `objects` | tags, versions and removals as S3 has them |
 //! | `emptied` | directories that go when they become empty |
@@ -38,6 +38,7 @@ mod progress;
 mod remove;
 mod remove_all;
 mod rename;
+mod tree_move;
 pub(crate) mod validation;
 
 use std::sync::Arc;

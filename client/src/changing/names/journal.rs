@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::claim::{NameClaim, claim_path};
 use super::progress::{Obstacle, Progress, Step};
-use super::{move_tree, rename_changes};
+use super::{rename_changes, tree_move};
 use crate::changing::ChangeService;
 use crate::changing::notes::{AbandonedNote, Note, NoteDirectory};
 use crate::cluster::namespace::MountedPath;
@@ -289,7 +289,7 @@ impl ChangeService {
                 Stage::Unbegun => Resumed::Unbegun,
                 Stage::Claimed | Stage::Unclaimed => {
                     let needed = (entry.stage == Stage::Claimed).then_some(&claim);
-                    let moving = move_tree::resume(self, &source, &target, rename, needed);
+                    let moving = tree_move::resume(self, &source, &target, rename, needed);
                     let lifetime = self.cluster.timeouts().pending();
                     let obstacle = claim.keep_during(lifetime, Box::pin(moving)).await?;
                     obstacle.map_or(Resumed::Finished, Resumed::Dropped)

@@ -16,7 +16,7 @@ use millpond_ufs::name::UNFINISHED_RENAME;
 use millpond_ufs::object_call::ObjectCall;
 use millpond_ufs::{Attributes, Condition, Ufs, UfsError};
 
-use super::move_tree::PARALLEL;
+use super::tree_move::PARALLEL;
 use super::progress::Members;
 
 /// The marks of the directory `top` and of those below it.
