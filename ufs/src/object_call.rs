@@ -183,6 +183,11 @@ pub enum KeyState {
     Undescribed,
 }
 
+impl KeyBatch {
+    /// Most keys in the answer to [`ObjectCall::ListHidden`].
+    pub(crate) const MAX_HIDDEN: usize = 10_000;
+}
+
 impl ObjectInfo {
     /// Returns the description of an object without headers and versions.
     pub fn plain(metadata: Metadata) -> Self {

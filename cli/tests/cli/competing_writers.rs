@@ -98,6 +98,27 @@ fn hosts_take_turns_to_fill_and_flush_a_long_mapping() {
 }
 
 #[test]
+fn a_mapped_page_whose_old_bytes_are_gone_does_not_undo_another_hosts_write() {
+    let flags = ["--memory-limit=64MiB", "--local-socket=off"];
+    let Some((lake, mut near, mut far)) = two_hosts_with_flags(&[], &flags) else {
+        return;
+    };
+    const MIDDLE: usize = 2 * LONG;
+    lake.store.put("lake", "f", ".".repeat(2 * MIDDLE));
+    near.run("fd = os.open('f', os.O_RDWR); os.pwrite(fd, b'n', 0); pages = mmap.mmap(fd, 0)");
+    // The reads push the page's old bytes out of the mount's memory.
+    near.run(&format!(
+        "pages[:{MIDDLE}:4096]; pages[{MIDDLE}] = ord('n'); pages[{MIDDLE}::4096]"
+    ));
+    far.run(&format!(
+        "fd = os.open('f', os.O_RDWR); os.pwrite(fd, b'f', {MIDDLE} + 1); os.close(fd)"
+    ));
+    lake.run(&["free", "/data"]);
+    assert_eq!(near.ask("pages.flush()"), "ESTALE");
+    assert_eq!(&stored(&lake, "f")[MIDDLE..MIDDLE + 2], b".f");
+}
+
+#[test]
 fn any_other_conflict_fails_and_keeps_the_data() {
     let Some((lake, mut near, mut far)) = two_hosts(&[]) else {
         return;

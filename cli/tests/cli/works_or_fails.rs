@@ -1,7 +1,9 @@
 //! Calls and commands that cannot have their effect fail, and do not pretend it.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt as _;
 use std::process::Command;
 
 use millpond_s3_fixture::{Need, lacks};
@@ -78,6 +80,13 @@ fn a_copy_of_a_tree_names_the_objects_that_it_cannot_take_along() {
     lake.refused(&["fs", "cp", "-r", "/data/d", "/data/e"]);
     lake.run(&["fs", "sync", "/data/d", &copy, "--exclude=a", "--exclude=x"]);
     lake.run(&["fs", "sync", "/data/d/a", &copy]);
+
+    lake.run(&["mounts", "add", "/local", &copy]);
+    lake.run(&["fs", "sync", "/local", "/data/back"]);
+    let latin_1 = OsStr::from_bytes(b"caf\xe9");
+    fs::write(lake.path("copy/a").join(latin_1), "rows").unwrap();
+    let error = lake.refused(&["fs", "sync", "/local", "/data/back"]);
+    assert!(error.contains("/local/a/caf\u{fffd}:"), "{error}");
 }
 
 #[test]

@@ -75,6 +75,10 @@ pub(super) async fn answer(
                 .await
                 .map(ObjectAnswer::Keys);
         }
+        ObjectCall::ListHidden => {
+            let hidden = ufs.run_checked(call.op(), path, super::listing::list_hidden);
+            return hidden.await.map(ObjectAnswer::Keys);
+        }
         ObjectCall::SetTags(None, tags) => set_tags(ufs, path, stored().await?, tags).await?,
         ObjectCall::PutMarker(headers) => {
             if !stored().await?.info.metadata.is_directory() {

@@ -7,7 +7,9 @@ use std::time::SystemTime;
 
 use futures::stream::try_unfold;
 use futures::{StreamExt, TryFutureExt};
-use rustix::fs::{AtFlags, Dir, OFlags};
+use millpond_proto::ErrorKind;
+use millpond_proto::path::join;
+use rustix::fs::{AtFlags, Dir, FileType, OFlags};
 use rustix::io::Errno;
 
 use crate::error::{UfsError, UfsOp};
@@ -17,6 +19,7 @@ use crate::local::inode;
 use crate::local::root::Root;
 use crate::metadata::UfsEntry;
 use crate::name::UNFINISHED;
+use crate::object_call::{KeyBatch, KeyState};
 use crate::ufs::EntryStream;
 
 /// Lists the directory at `dir`, sorted by name.
@@ -35,6 +38,44 @@ pub(super) fn list(root: Arc<Root>, dir: String) -> EntryStream {
         }))
     };
     pages.try_flatten_stream().boxed()
+}
+
+/// Returns the paths below `top` that listings hide, with replacement characters in place of the
+/// bytes that are not UTF-8.
+pub(super) fn list_hidden(root: &Root, top: &str) -> Result<KeyBatch, UfsError> {
+    let mut hidden = KeyBatch::default();
+    let mut dirs = vec![String::new()];
+    while let Some(below) = dirs.pop() {
+        let dir = join(top, &below);
+        let fail = |errno| failure(errno, UfsOp::List, root.uri_of(&dir));
+        let fd = match root.open_below(UfsOp::List, &dir, OFlags::RDONLY | OFlags::DIRECTORY) {
+            // It is gone, or its own listing fails too.
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => {
+                continue;
+            }
+            opened => opened?,
+        };
+        for entry in Dir::read_from(&fd).map_err(fail)? {
+            let entry = entry.map_err(fail)?;
+            let name = entry.file_name();
+            let path = || join(&below, &name.to_string_lossy());
+            let is_directory = || match entry.file_type() {
+                FileType::Unknown => rustix::fs::statat(&fd, name, AtFlags::SYMLINK_NOFOLLOW)
+                    .is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_dir()),
+                known => known.is_dir(),
+            };
+            match name.to_str() {
+                Ok("." | "..") => {}
+                Ok(name) if !name.starts_with(UNFINISHED) && is_directory() => dirs.push(path()),
+                Ok(_) => {}
+                Err(_) => hidden.keys.push((path(), KeyState::Undescribed)),
+            }
+            if hidden.keys.len() == KeyBatch::MAX_HIDDEN {
+                return Ok(hidden);
+            }
+        }
+    }
+    Ok(hidden)
 }
 
 /// The names of a directory that no page has returned yet. The next one is the last.

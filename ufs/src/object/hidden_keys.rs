@@ -22,9 +22,6 @@ const PARALLEL_REQUESTS: usize = 16;
 /// Most keys that an error names.
 const MAX_NAMED_KEYS: usize = 10;
 
-/// Most keys that [`ObjectTree::list_hidden`] returns.
-const MAX_LISTED_KEYS: usize = 10_000;
-
 /// Reports whether `key`, which begins with `below`, makes an entry in the listing of that directory.
 pub(super) fn is_listed(below: &str, key: &str) -> bool {
     let rest = key.strip_prefix(below).unwrap_or(key);
@@ -93,7 +90,7 @@ impl ObjectTree {
                 }
                 if key.split('/').all(|name| find_fault(name).is_none()) {
                     files.insert(hasher.hash_one(key));
-                } else if hidden.len() < MAX_LISTED_KEYS {
+                } else if hidden.len() < KeyBatch::MAX_HIDDEN {
                     hidden.push(key.to_owned());
                 }
             }
@@ -104,7 +101,7 @@ impl ObjectTree {
         }
         let namesakes = (directories.into_iter())
             .filter(|key| files.contains(&hasher.hash_one(&**key)))
-            .take(MAX_LISTED_KEYS);
+            .take(KeyBatch::MAX_HIDDEN);
         hidden.extend(namesakes.map(String::from));
         hidden.sort_unstable();
         Ok(KeyBatch {

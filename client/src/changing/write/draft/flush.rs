@@ -257,9 +257,11 @@ impl Draft {
         }
         let seen = metadata.seen(&target.path);
         let mut is_dated = true;
+        // The content can be stored although its attributes are not.
+        let mut attributes_set = Ok(());
         let sending = async {
             let has_edit = edit.is_some();
-            match self.store(&target, seen, maturity, edit).await {
+            match (self.store(&target, seen, maturity, edit, &mut attributes_set)).await {
                 Ok(Some(Stored::Object(mut metadata))) => {
                     is_dated = metadata.mtime.is_some();
                     metadata.mtime.get_or_insert_with(|| self.state().modified);
@@ -308,7 +310,7 @@ impl Draft {
             // A kernel has seen these writes go to another file than that of the path.
             Box::pin(metadata.publish_and_wait(change_of(&target.path))).await;
         }
-        Ok(())
+        attributes_set
     }
 
     /// Makes attempts until the store has the draft. If other clients share the file and were
@@ -320,6 +322,7 @@ impl Draft {
         mut seen: Option<SeenEntry<'_>>,
         maturity: Maturity,
         mut edit: Option<Edit>,
+        attributes_set: &mut Result<(), ClientError>,
     ) -> Result<Option<Stored>, ClientError> {
         let right = Box::pin(self.upload_right()).await?;
         if right == UploadRight::None {
@@ -378,17 +381,16 @@ impl Draft {
                 false => self.state().note_unanswered_upload(),
             }
             match next {
-                Next::Done(stored, begun_with) => {
+                Next::Done(mut stored, begun_with) => {
                     // The file was removed meanwhile, so its name is a new one.
                     if had_base && plan.base.is_none() {
                         Box::pin(self.service.metadata.announce(&entry_changes(target))).await;
                     }
-                    return Ok(Some(match *stored {
-                        Stored::Object(metadata) => Stored::Object(
-                            set_late_attributes(target, begun_with, &attributes, metadata).await,
-                        ),
-                        patch @ Stored::Patch(_) => patch,
-                    }));
+                    if let Stored::Object(metadata) = &mut *stored {
+                        *attributes_set =
+                            set_late_attributes(target, begun_with, &attributes, metadata).await;
+                    }
+                    return Ok(Some(*stored));
                 }
                 Next::SendAgain(error) => {
                     tracing::info!(path = target.path, %error, "the upload failed, sending the file again");
@@ -494,20 +496,19 @@ impl Draft {
     }
 }
 
-/// Sets `attributes` on the new file if the upload began with others. Returns the metadata of the file, which was
-/// `metadata` before.
+/// Sets `attributes` on the new file if the upload began with others, and updates its `metadata`.
 async fn set_late_attributes(
     target: &Target,
     begun_with: Option<Attributes>,
     attributes: &Attributes,
-    metadata: Metadata,
-) -> Metadata {
+    metadata: &mut Metadata,
+) -> Result<(), ClientError> {
     let is_same = |with| {
         let replaces = attributes.replaces;
         Attributes { replaces, ..with } == *attributes
     };
     if !target.abilities.attributes || begun_with.is_none_or(is_same) {
-        return metadata;
+        return Ok(());
     }
     let xattrs = attributes.xattrs.iter();
     let change = AttributeChange {
@@ -520,18 +521,8 @@ async fn set_late_attributes(
             .map(|(name, value)| (name.clone(), Some(value.clone())))
             .collect(),
     };
-    match target.ufs.set_attributes(&target.below, &change).await {
-        Ok(metadata) => metadata,
-        Err(error) => {
-            // The content is complete. A missing attribute is logged, and the call succeeds.
-            tracing::warn!(
-                path = target.path,
-                error = &error as &dyn std::error::Error,
-                "a file was written, but its attributes could not be set"
-            );
-            metadata
-        }
-    }
+    *metadata = target.ufs.set_attributes(&target.below, &change).await?;
+    Ok(())
 }
 
 #[cfg(test)]

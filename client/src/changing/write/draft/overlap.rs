@@ -4,6 +4,7 @@
 //! the other client. The store has lost the base version by then. So a draft keeps a short one
 //! whole, and of a long one what its first write has replaced. The caches may have more. Where the
 //! old bytes are unknown, those of the later upload count, as those of the later write do on a disk.
+//! That does not hold for pages of a mapping, which may carry bytes that no program has written.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -87,8 +88,10 @@ impl Draft {
         let mut carried = Vec::new();
         for range in written {
             for step in old_bytes.steps(range.start..range.end.min(other_len)) {
-                let Some(old) = old_bytes.read(&step).await? else {
-                    continue;
+                let old = match old_bytes.read(&step).await? {
+                    Some(old) => old,
+                    None if is_mapped => return Ok(false),
+                    None => continue,
                 };
                 let theirs = other.read(step.start, old.len() as u32).await?;
                 if theirs == old {

@@ -69,6 +69,37 @@ async fn a_close_sends_the_last_part_beside_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_mode_that_follows_the_first_part_is_stored_or_fails_the_flush() {
+    let s3 = S3Fixture::start().await;
+    s3.create_bucket("lake");
+    let mut options = s3.options();
+    options.insert("posix_attributes".into(), "full".into());
+    let fs = standalone_with("s3://lake", options, small()).await;
+    let data = pattern(3, 9 * MIB);
+    let private = millpond_ufs::AttributeChange {
+        mode: Some(0o600),
+        ..Default::default()
+    };
+    for (path, is_refused) in [("/kept", false), ("/refused", true)] {
+        let writer = create(&fs, path).await;
+        write(&writer, &data, 0..9 * MIB).await;
+        wait_for("the upload", || s3.backend().open_uploads("lake") == Ok(1)).await;
+        fs.set_attributes(path, &private).await.unwrap();
+        // The copy that sets the mode begins with a HEAD.
+        if is_refused {
+            s3.faults().fail_next_of(S3Op::Head, u64::MAX, 400);
+        }
+        assert_eq!(writer.flush().await.is_err(), is_refused, "{path}");
+        s3.faults().clear();
+        let stored = fs.stat(path).await.unwrap();
+        assert_eq!(stored.size, 9 * MIB);
+        assert_eq!(stored.mode == Some(0o600), !is_refused, "{path}");
+        writer.close().await.unwrap();
+    }
+    fs.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_could_not_be_completed_can_still_grow() {
     let (store, uri) = fresh_store();
     let config = ClientConfig {
