@@ -99,6 +99,9 @@ fn a_bucket_without_attributes_takes_the_present_time_and_no_other() {
     }
     assert!(!succeeds(&rig, "touch -d 2020-01-01 c"));
     assert!(time("c") < before);
+    // Another program's idle descriptor does not stop one that copies times.
+    let _idle = File::options().write(true).open(rig.path("c")).unwrap();
+    assert!(succeeds(&rig, "touch -h -d 2020-01-01 c"));
     assert!(succeeds(&rig, "touch -d @1000 d"));
     assert_eq!(
         time("d"),

@@ -12,7 +12,6 @@ use millpond_client::{ClientError, Draft};
 use millpond_proto::Refusal;
 
 use crate::adapter::setattr::SetattrRequest;
-use crate::callers::caller::program_name;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 
@@ -66,17 +65,15 @@ pub(super) async fn decide(
             None => return Ok(Effect::Stored),
         },
     };
+    let is_own = |open: &FuseFile| {
+        is_writer(open) && (open.writer_processes).includes(tid, &mount.callers.process_ids)
+    };
     if let Some(mode) = change.mode
         && let Some(readers) = mount.attr_defaults.other_readers(&attr)
     {
         let hides = readers & !mode != 0;
-        let is_own = |open: &FuseFile| {
-            is_writer(open) && (open.writer_processes).includes(tid, &mount.callers.process_ids)
-        };
         let is_excused = |open: &FuseFile| is_own(open) && note_own_mode(open, mode, hides);
-        // GNU `install` gives 0600 to what it has written. It sets the real mode after the `close`.
-        let installs = || program_name(tid).starts_with(b"install\n") && files.any(is_own);
-        if !(draft.is_some() && files.any(is_excused)) && hides && !installs() {
+        if !(draft.is_some() && files.any(is_excused)) && hides {
             return Err(log_failure("setattr", &refuse_mode(path)));
         }
     }
@@ -109,7 +106,7 @@ pub(super) async fn decide(
     if !has_it
         && draft.is_some()
         && unsent.is_none()
-        && files.any(is_writer)
+        && files.any(is_own)
         && !files.any(has_content)
     {
         tracing::warn!(
@@ -127,8 +124,8 @@ pub(super) async fn decide(
 fn note_own_mode(open: &FuseFile, mode: u32, hides: bool) -> bool {
     let writers = &open.writer_processes;
     match writers.created_mode {
-        // rsync repeats the mode of `mkstemp` before it writes. That asks for nothing new.
-        Some(created) => !writers.has_written() && created & 0o044 & !mode == 0,
+        // rsync and `install` repeat the mode that they made the file with. That asks for nothing new.
+        Some(created) => created & 0o044 & !mode == 0,
         // `cp -p` hides a file that it has overwritten while it changes the owner.
         None if writers.has_written() => {
             writers.put_off_refusal(hides);
