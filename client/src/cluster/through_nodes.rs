@@ -17,12 +17,17 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::ClusterService;
 
 /// Longest time for the answer of one node.
-// A node reports after a while that it is still busy with the call.
-const ANSWER_WITHIN: Duration = Duration::from_secs(40);
+// A node waits up to 20 s for memory, receives the data, and reports 15 s later that it is still
+// busy with the call.
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// Time for which nodes are asked again after all of them failed.
 // The client has no other way to the store.
 const PATIENCE: Duration = Duration::from_secs(15);
+
+/// Time for which a change is offered again to nodes that answer, but have no room for it yet.
+// They are busy with earlier calls, often those of the same save.
+const BUSY_PATIENCE: Duration = Duration::from_mins(10);
 
 /// Pause after all nodes have failed.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -67,9 +72,10 @@ impl CallCarrier for ThroughNodes {
             bytes: data,
             checksums,
         };
-        let until = Instant::now() + PATIENCE;
+        let began = Instant::now();
         let mut last = unavailable("no cache node is in service");
         loop {
+            let mut patience = by.map_or(PATIENCE, |_| Duration::ZERO);
             for node in service.nodes_to_ask(by) {
                 match service.call_store(&node, query.clone(), &data).await {
                     Ok(carried) => return Ok(carried),
@@ -79,10 +85,13 @@ impl CallCarrier for ThroughNodes {
                         if !may_go_on || !may_succeed_elsewhere(error.kind()) {
                             return Err(last);
                         }
+                        if call.changes() && error.kind() == ErrorKind::Busy {
+                            patience = BUSY_PATIENCE;
+                        }
                     }
                 }
             }
-            if by.is_some() || Instant::now() >= until {
+            if began.elapsed() >= patience {
                 let (kind, why) = last;
                 let why = format!(
                     "{why}; this client reaches the store through cache nodes alone (nodes_only)"

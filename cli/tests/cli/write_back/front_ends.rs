@@ -266,6 +266,30 @@ fn uploads_through_small_nodes_leave_memory_for_their_own_shards() {
     assert_eq!(pond.store.counters().put_bytes, 0, "all went to the nodes");
 }
 
+/// The node has memory for two parts, and refuses a third after 10 s.
+#[test]
+#[ignore = "long"]
+fn saves_wait_for_a_node_whose_memory_is_taken_by_other_uploads() {
+    let Some(mut pond) = Fixture::without_write_back(1, 1, &["--memory=64MiB"]) else {
+        return;
+    };
+    pond.set_option("nodes_only=true");
+    let hosts = ["a", "b", "c"];
+    let paths = hosts.map(|host| pond.mount(host).join(host));
+    pond.store.faults().set_total_bandwidth(Some(600_000));
+    let bytes = &content("model", 16 * MIB);
+    std::thread::scope(|scope| {
+        for path in paths {
+            scope.spawn(move || save(path, bytes).unwrap());
+        }
+        wait_for("a refusal", || {
+            (pond.metrics("node-1")).contains(r#"op="store",outcome="busy""#)
+        });
+        pond.store.faults().set_total_bandwidth(None);
+    });
+    assert_same(&pond.bucket(), &tree_of(&hosts.map(|it| (it, &bytes[..]))));
+}
+
 #[test]
 fn the_files_of_a_pod_are_shipped_after_its_volume_is_gone() {
     let Some(pond) = Fixture::start(2, "2") else {
