@@ -59,6 +59,7 @@ mod cli {
     mod snapshots;
     mod sqlite_wal;
     mod stopped;
+    mod syncfs;
     mod takeover;
     mod teams;
     mod telemetry;
