@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::process::Command;
 
 use millpond_fuse::kernel::parse_release;
-use millpond_s3_fixture::{Need, S3Fixture, S3Op, lacks};
+use millpond_s3_fixture::{Need, S3Fixture, S3Op, lacks, skip};
 use nix::mount::{MntFlags, umount2};
 use rustix::io::Errno;
 use tokio::runtime::Runtime;
@@ -29,7 +29,7 @@ impl SyncedMount {
         }
         let release = parse_release(&rustix::system::uname().release().to_string_lossy());
         if release < Some((6, 18)) || !fs::exists("/dev/loop-control").unwrap() {
-            eprintln!("skipped: it needs Linux 6.18, and loop devices");
+            skip("syncfs needs Linux 6.18, and loop devices");
             return None;
         }
         let image = fixture.root().join("image");
