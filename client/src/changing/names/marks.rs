@@ -16,8 +16,8 @@ use millpond_ufs::name::UNFINISHED_RENAME;
 use millpond_ufs::object_call::ObjectCall;
 use millpond_ufs::{Attributes, Condition, Ufs, UfsError};
 
-use super::tree_move::PARALLEL;
 use super::progress::Members;
+use super::tree_move::PARALLEL;
 
 /// The marks of the directory `top` and of those below it.
 pub(super) struct Marks<'a> {
