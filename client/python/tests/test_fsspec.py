@@ -118,6 +118,18 @@ def test_a_file_is_neither_moved_nor_copied_onto_itself(cluster: LakeCluster, ur
         assert fs.cat(f"{directory}/a.csv") == b"rows"
 
 
+def test_a_file_of_a_local_store_is_not_got_or_moved_onto_itself(
+    cluster: LakeCluster, fs: Any, local_mount: tuple[str, Path]
+) -> None:
+    url, directory = local_mount
+    fs.pipe(f"{url}/same", b"text")
+    with pytest.raises(OSError, match="the same file"):
+        fs.get(f"{url}/same", str(directory))
+    with pytest.raises(AssertionError, match="would replace itself"):
+        cluster.millpond("fs", "mv", f"file://{directory}/same", "/local/same")
+    assert (directory / "same").read_bytes() == b"text"
+
+
 def test_a_call_fails_only_when_its_running_uploads_have_ended(fs: Any, url: str, tmp_path: Path) -> None:
     (tmp_path / "long").write_bytes(noise(4 * MIB))
     with pytest.raises(FileNotFoundError):

@@ -36,6 +36,11 @@ def needs_mount(what: str, url: str | None) -> OSError:
     return io.UnsupportedOperation(errno.EOPNOTSUPP, why, url)
 
 
+def local_identity(path: AnyPath) -> str:
+    """Returns what `Client.identify` gives for this local file, if a store holds it."""
+    return f"file://{os.fsdecode(os.path.realpath(path))}"
+
+
 def local_path(path: AnyPath) -> str:
     """Returns a path that is no URL of Millpond as a text. Refuses other URLs, which would name an odd local file."""
     text = os.fsdecode(path)

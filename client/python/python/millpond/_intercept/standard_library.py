@@ -13,7 +13,7 @@ from typing import IO, Any
 from millpond import _file, _names, _native
 from millpond._intercept.redirect import Redirect, refusal, url_of
 from millpond._options import client_for
-from millpond._urls import AnyPath
+from millpond._urls import AnyPath, local_identity
 
 # These keep references of their own to the functions, as variables or in classes.
 _HOLDERS = ("pathlib", "pathlib._local", "pathlib._abc", "glob", "tarfile", "bz2", "lzma", "tokenize", "zipfile")
@@ -101,7 +101,7 @@ def _samefile(f1: AnyPath, f2: AnyPath) -> bool:
     def identify(path: AnyPath) -> str:
         _names.stat(path)
         url = url_of(path)
-        return client_for(None).identify(url).wait() if url else f"file://{os.fsdecode(os.path.realpath(path))}"
+        return client_for(None).identify(url).wait() if url else local_identity(path)
 
     return identify(f1) == identify(f2)
 

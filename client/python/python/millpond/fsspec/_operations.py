@@ -8,6 +8,7 @@ import dataclasses
 import datetime
 import errno
 import os
+import shutil
 from collections.abc import AsyncIterator, Iterable, Sequence
 from glob import has_magic
 from typing import Any, BinaryIO
@@ -19,6 +20,7 @@ from millpond import _native
 from millpond._asyncio import finished
 from millpond._file import open_binary
 from millpond._options import Options, client_for, options_or_default
+from millpond._urls import local_identity
 from millpond._whole_files import read_present_version
 from millpond.fsspec._async_file import AsyncFile
 from millpond.fsspec._batch import Batch, in_batch
@@ -185,6 +187,8 @@ class Operations(AsyncFileSystem):
         if await self._isdir(rpath):
             os.makedirs(lpath, exist_ok=True)
             return
+        if await self._identify(rpath) == local_identity(lpath):
+            raise shutil.SameFileError(f"{rpath} and {lpath} are the same file")
         async with await self.open_async(rpath) as source:
             callback.set_size(source.size)
             buffer = memoryview(bytearray(min(source.size, _STEP)))
