@@ -26,9 +26,9 @@ PLACES = ("r", "r", "o", "rs", "rro", "rrl", "rol")
 DIRECTORIES = ("", "d", "d", "e", "d/d", "d/e", "d/d/d")
 FILES = ("a", "a", "b")
 PATTERNS = ("*", "*", "[ab]", "*/a", "**/a")
-# We may refuse what the oracle does with an error that has one of these words: overlaps, and
-# renames between places.
-REFUSALS = ("itself", "another source", "[Errno 18]")
+# We may refuse what the oracle does with an error that has one of these words: overlaps, renames between places,
+# and moves that meet a name which GNU's `mv` would skip (`--no-clobber`) or replace (an empty directory).
+REFUSALS = ("itself", "another source", "[Errno 18]", "exists already", "that name exists")
 
 
 class Paths:

@@ -7,8 +7,8 @@ from testkit.processes import program
 from steps import Step
 from ways.copying import Copying, Paths, is_pattern
 
-# By the manual, a target is a directory if it ends with a slash or gets several sources.
-INTO = 'if [[ ! -d $to && ($to == */ || $# -gt 1) ]]; then mkdir "$to"; fi; '
+# All sources must exist at first. By the manual, a target is a directory if it ends with a slash or gets several.
+INTO = 'stat "$@"; if [[ ! -d $to && ($to == */ || $# -gt 1) ]]; then mkdir "$to"; fi; '
 SCRIPTS = {
     "fs.mv": INTO + 'mv $flags "$@" "$to"',
     "fs.cp": INTO + 'cp $flags "$@" "$to"',
