@@ -1,6 +1,6 @@
 //! Refuses copies and moves whose destinations overlap their sources, or each other.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use anyhow::bail;
 use millpond_process::UsageError;
@@ -62,6 +62,8 @@ async fn check_names(pairs: &[NamedPair<'_>], removes: Removes) -> anyhow::Resul
             )));
         }
     }
+    let sources = pairs.iter().filter_map(|named| named.from.as_deref());
+    let sources: HashSet<&str> = sources.map(|from| from.trim_end_matches('/')).collect();
     for named in pairs {
         let Some(from) = &named.from else { continue };
         let from = from.trim_end_matches('/');
@@ -79,6 +81,9 @@ async fn check_names(pairs: &[NamedPair<'_>], removes: Removes) -> anyhow::Resul
             .map(|(at, _)| at)
             .chain([from.len()])
         {
+            if removes == Removes::Sources && end < from.len() && sources.contains(&from[..end]) {
+                bail!(UsageError(format!("{source} lies in another source")));
+            }
             let Some(writer) = by_destination.get(&from[..end]) else {
                 continue;
             };

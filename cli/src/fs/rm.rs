@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::glob;
 use super::tree_path::FileTree;
-use crate::connect::{ClusterArgs, StoreUriArgs};
+use crate::connect::{ClusterArgs, StorePath, StoreUriArgs, parse_store_path};
 use crate::output::{self, PrintArgs};
 
 /// Remove files or directories
@@ -56,13 +56,19 @@ struct RemovalCounts {
 /// Runs `millpond fs rm`.
 pub(super) async fn run(args: FsRmArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let mut removed = RemovalCounts::default();
+    let names = args.paths.iter().map(|text| parse_store_path(text));
+    let names: Vec<StorePath> = names.collect::<Result<_, _>>()?;
+    args.target.check_options(&names)?;
+    let slashes = args.paths.iter().map(|text| text.ends_with('/'));
+    let mut paths: Vec<GivenPath> = (names.into_iter().zip(slashes))
+        .map(|(name, has_slash)| GivenPath { name, has_slash })
+        .collect();
     // A session is open for one store at a time.
-    let mut paths = args.paths.clone();
     while let Some(first) = paths.first() {
-        let store = store_of(first);
-        let (now, later) = paths.into_iter().partition(|path| store_of(path) == store);
+        let store = first.name.store.clone();
+        let (now, later): (Vec<_>, _) = paths.into_iter().partition(|it| it.name.store == store);
         paths = later;
-        removed.add(&remove_in_store(&args, now, cluster).await?);
+        removed.add(&remove_in_store(&args, &now, cluster).await?);
     }
     let (files, directories) = (removed.files, removed.directories);
     let text = format!("removed {files} files and {directories} directories");
@@ -73,28 +79,28 @@ pub(super) async fn run(args: FsRmArgs, cluster: &ClusterArgs) -> anyhow::Result
     Ok(())
 }
 
-/// Returns the part of a URI before the object's key. Returns an empty text for a path.
-fn store_of(text: &str) -> String {
-    let uri = text.split_once("://");
-    uri.map_or_else(String::new, |(scheme, rest)| {
-        let store = rest.split('/').next().unwrap_or_default();
-        format!("{scheme}://{store}")
-    })
+/// A path of the command line.
+struct GivenPath {
+    name: StorePath,
+    /// True if it was written with a `/` at its end, so that it names only directories.
+    has_slash: bool,
 }
 
-/// Removes the paths `texts`, which are all in one store.
+/// Removes `paths`, which are all in one store.
 async fn remove_in_store(
     args: &FsRmArgs,
-    texts: Vec<String>,
+    paths: &[GivenPath],
     cluster: &ClusterArgs,
 ) -> anyhow::Result<RemovalCounts> {
-    let remove = async |fs: &FileSystem, paths: Vec<String>| {
+    let remove = async |fs: &FileSystem| {
         let removing = RemovalProgress::new(fs, args);
-        let result = removing.remove_all(&paths, &texts).await;
+        let result = removing.remove_all(paths).await;
         removing.line.finish_and_clear();
         result.map(|()| removing.counts.into_inner())
     };
-    args.target.with_paths(cluster, &texts, remove).await
+    let first = paths.first().map(|path| &path.name);
+    let session = args.target.open(cluster, first, None).await?;
+    session.run(remove).await
 }
 
 /// A removal in progress: its counters, and its line on the terminal.
@@ -119,14 +125,13 @@ impl<'a> RemovalProgress<'a> {
     }
 
     /// Removes everything that `paths` name. Fails before it removes anything if a path does not exist and `--force`
-    /// is not set, or if it is a directory and `--recursive` is not set. `texts` are the paths as they were written.
-    async fn remove_all(&self, paths: &[String], texts: &[String]) -> anyhow::Result<()> {
+    /// is not set, or if it is a directory and `--recursive` is not set.
+    async fn remove_all(&self, paths: &[GivenPath]) -> anyhow::Result<()> {
         let tree = FileTree::Remote(self.fs.clone());
         let mut found = Vec::new();
-        for (path, text) in paths.iter().zip(texts) {
-            let has_slash = text.ends_with('/');
-            let matches = glob::expand_by_slash(&tree, path, has_slash).await?;
-            found.extend(matches.into_iter().map(|path| (path, has_slash)));
+        for given in paths {
+            let matches = glob::expand_by_slash(&tree, &given.name.path, given.has_slash).await?;
+            found.extend(matches.into_iter().map(|path| (path, given.has_slash)));
         }
         let (mut files, mut dirs) = (Vec::new(), Vec::new());
         for (path, has_slash) in found {

@@ -3,7 +3,7 @@
 The first name of a path is its place:
 
 | r | a bucket in the cluster |
-| s | the same files as r, by another address. The oracle has a symbolic link |
+| s | the same files as r, by another address |
 | o | another cluster mount, whose store is a directory |
 | l | a local directory |
 
@@ -13,6 +13,7 @@ A history begins with files that all differ. Before each command, the oracle get
 import shutil
 from abc import abstractmethod
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from string import ascii_uppercase
@@ -111,8 +112,7 @@ class Copying(Way):
             shutil.rmtree(self.oracle, ignore_errors=True)
             for path, text in before.items():
                 put_local(self.oracle, path, text)
-            (self.oracle / "s").symlink_to("r")
-            oracle_error = self.call_oracle(step)
+            oracle_error = self.call_oracle(by_first_address(step))
             error = self.call(step, name)
             call.answer = Answer("failed" if error else "")
             ours, oracle = self.survey(name), local_tree(self.oracle, 1)
@@ -137,6 +137,10 @@ class Copying(Way):
 
 def is_pattern(path: str) -> bool:
     return "*" in path or "[" in path
+
+
+def by_first_address(step: Step) -> Step:
+    return replace(step, path=step.path.replace("s", "r"), target=step.target.replace("s", "r"))
 
 
 def put_local(root: Path, path: str, text: str) -> None:

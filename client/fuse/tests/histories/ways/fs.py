@@ -9,9 +9,11 @@ from ways.copying import Copying, Paths, is_pattern
 
 # All sources must exist at first. By the manual, a target is a directory if it ends with a slash or gets several.
 INTO = 'stat "$@"; if [[ ! -d $to && ($to == */ || $# -gt 1) ]]; then mkdir "$to"; fi; '
+# The manual leaves open which file stays when directories are merged. After a failure, only bytes are compared.
+UNLESS_MERGED = '; [ -z "$(basename -a "$@" | sort | uniq -d)" ]'
 SCRIPTS = {
     "fs.mv": INTO + 'mv $flags "$@" "$to"',
-    "fs.cp": INTO + 'cp $flags "$@" "$to"',
+    "fs.cp": INTO + 'cp $flags "$@" "$to"' + UNLESS_MERGED,
     "fs.rm": 'rm $flags "$@"',
     "fs.sync": 'cp -r "$1/." copy; mkdir -p "$to"; [ -z "$flags" ] || rm -rf "$to"/*; cp -r copy/. "$to"',
 }
@@ -54,7 +56,6 @@ class FsCommands(Copying):
     def call_oracle(self, step: Step) -> str:
         # By the manual, a slash at the end of a source of a copy has no effect.
         paths = [path.rstrip("/") if step.target and not is_pattern(path) else path for path in step.path.split(",")]
-        paths = [f"{path}/" if path == "s" else path for path in paths]
         script = f"trap 'rm -rf copy' EXIT; cd {self.oracle}; set -- {' '.join(paths)}; {SCRIPTS[step.verb]}"
         flags = step.flags and f"--{step.flags}"
         return error_of("bash", "-e", "-O", "globstar", "-c", script, to=step.target, flags=flags, LC_ALL="C")

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path, PurePath
 
 from steps import Step
-from ways.copying import Copying, Paths
+from ways.copying import Copying, Paths, by_first_address
 
 ROOT = Path(__file__).parents[5]
 WITH_ONE_PATH = ("os.remove", "os.rmdir", "os.makedirs", "shutil.rmtree")
@@ -16,7 +16,7 @@ WITH_TWO_PATHS = ("os.rename", "os.renames", "shutil.move", "shutil.move", "shut
 
 def depends_on_order(step: Step) -> bool:
     """Reports whether `shutil` copies a tree that it changes. The order of a listing then decides, also on a disk."""
-    source, target = (PurePath(path.replace("s", "r")) for path in (step.path, step.target))
+    source, target = PurePath(by_first_address(step).path), PurePath(by_first_address(step).target)
     if step.verb == "shutil.move":
         return step.path[0] != step.target[0] and source in target.parents
     return step.verb == "shutil.copytree" and (source in target.parents or target in source.parents)
@@ -60,7 +60,7 @@ class PythonCalls(Copying):
         return self.ask("millpond", step, {place: f"{root}/{name}" for place, root in roots.items()})
 
     def call_oracle(self, step: Step) -> str:
-        return self.ask("oracle", step, {place: f"{self.oracle}/{place}" for place in "rsol"})
+        return self.ask("oracle", step, {place: f"{self.oracle}/{place}" for place in "rol"})
 
     def ask(self, side: str, step: Step, roots: dict[str, str]) -> str:
         assert self.worker.stdin and self.worker.stdout

@@ -44,7 +44,7 @@ class Way(ABC):
 
 
 def local_tree(root: Path, unit: int) -> Tree:
-    names = {str(path.relative_to(root)): path for path in root.rglob("*") if not path.is_symlink()}
+    names = {str(path.relative_to(root)): path for path in root.rglob("*")}
     directories = {f"{name}/": "" for name, path in names.items() if path.is_dir()}
     return directories | {name: to_letters(path.read_bytes(), unit) for name, path in names.items() if path.is_file()}
 
