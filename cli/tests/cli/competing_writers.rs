@@ -98,6 +98,54 @@ fn hosts_take_turns_to_fill_and_flush_a_long_mapping() {
 }
 
 #[test]
+fn pages_from_before_a_merge_undo_nothing() {
+    let Some((lake, mut near, mut far)) = two_hosts(&[]) else {
+        return;
+    };
+    for len in [1 << 16, LONG] {
+        near.run(&format!("save('f', '.' * {len})"));
+        for host in [&mut near, &mut far] {
+            host.run("fd = os.open('f', os.O_RDWR); pages = mmap.mmap(fd, 0); pages[0]");
+        }
+        far.run("pages[4:8] = b'ffff'; pages[8192] = 102");
+        near.run("pages[0:4] = b'nnnn'; pages.flush()");
+        // It merges while the kernel still has the first page, as the flush of another rank does.
+        far.run("pages.flush(8192, 4096); pages.flush()");
+        for host in [&mut near, &mut far] {
+            host.run("pages.close(); os.close(fd)");
+        }
+        assert_eq!(&stored(&lake, "f")[..9], b"nnnnffff.", "{len}");
+    }
+}
+
+#[test]
+fn ranks_that_begin_late_fill_their_halves_of_a_mapping_again_and_again() {
+    let Some((lake, mut near, mut far)) = two_hosts(&[]) else {
+        return;
+    };
+    // The halves share a page.
+    for half in [50_000, LONG / 2 + 1] {
+        near.run(&format!("save('f', '.' * 2 * {half})"));
+        for (host, at) in [(&mut near, 0), (&mut far, half)] {
+            host.run("fd = os.open('f', os.O_RDWR); pages = mmap.mmap(fd, 0)");
+            host.run(&format!("at, half = {at}, {half}"));
+        }
+        for pass in [["a", "A"], ["b", "B"], ["c", "C"]] {
+            for (host, byte) in [&mut near, &mut far].into_iter().zip(pass) {
+                host.run(&format!(
+                    "pages[at:at + half] = b'{byte}' * half; pages.flush()"
+                ));
+            }
+            let expected = pass.map(|byte| byte.repeat(half)).concat();
+            assert!(stored(&lake, "f") == expected.as_bytes(), "{half} {pass:?}");
+        }
+        for host in [&mut near, &mut far] {
+            host.run("pages.close(); os.close(fd)");
+        }
+    }
+}
+
+#[test]
 fn a_mapped_page_whose_old_bytes_are_gone_does_not_undo_another_hosts_write() {
     let flags = ["--memory-limit=64MiB", "--local-socket=off"];
     let Some((lake, mut near, mut far)) = two_hosts_with_flags(&[], &flags) else {

@@ -98,7 +98,11 @@ fn read_draft(
     reply: ReadReply,
 ) {
     let size = reply.size;
-    if let Some(data) = draft.try_read(offset, size) {
+    let at_once = match reply.kind {
+        ReadKind::Pages => draft.try_read_pages(offset, size),
+        _ => draft.try_read(offset, size),
+    };
+    if let Some(data) = at_once {
         mount.metrics.add_read_bytes(data.len());
         timer.finish(FuseOutcome::Hit);
         mount.sum_read(open.ino, offset, &data);
@@ -106,11 +110,37 @@ fn read_draft(
     }
     let task = Arc::clone(mount);
     let request = async move {
-        let read = draft.read(offset, size).await;
+        let read = match reply.kind {
+            ReadKind::Pages => fill_pages(&task, &open, &draft, offset, size, reply.tid).await,
+            _ => draft.read(offset, size).await,
+        };
         let read = read.inspect(|data| task.sum_read(open.ino, offset, data));
         reply.finish(&task, &open, read, offset, timer).await;
     };
     mount.spawn(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
+}
+
+/// Reads pages of `draft` for the thread `tid`. If that maps the file for writing, it may have changed
+/// other pages, which the kernel has not sent yet. So it follows other hosts, as a writer does.
+async fn fill_pages(
+    mount: &MountState,
+    open: &FuseFile,
+    draft: &Draft,
+    offset: u64,
+    size: u32,
+    tid: u32,
+) -> Result<Bytes, ClientError> {
+    let error = match draft.read_pages(offset, size).await {
+        Err(error) if error.kind() == ErrorKind::Stale && open.writer.is_some() => error,
+        read => return read,
+    };
+    let ino = open.ino;
+    let maps = mount.spawn_blocking(move || caller::maps_for_writing(tid, ino));
+    if !maps.await.unwrap_or(false) {
+        return Err(error);
+    }
+    draft.note_mapping();
+    Box::pin(draft.read_pages(offset, size)).await
 }
 
 /// Returns the version that `open` reads, and its size; `None` if this mount has changed the file.

@@ -47,14 +47,10 @@ pub(super) fn write(
     let (write_flags, flags) = how;
     // Writes from the page cache have a fixed position, even if the file was opened with
     // `O_APPEND`.
-    let appends =
-        flags.0 & libc::O_APPEND != 0 && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-    match &open.writer {
-        Some(writer) if appends => locked_appends::note_append(mount, &open, writer, pid),
-        Some(writer) if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) => {
-            writer.note_mapped_write();
-        }
-        _ => {}
+    let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+    let appends = flags.0 & libc::O_APPEND != 0 && !is_mapped;
+    if let Some(writer) = open.writer.as_ref().filter(|_| appends) {
+        locked_appends::note_append(mount, &open, writer, pid);
     }
     let attempt = Attempt::current();
     attempt.begin_write(&open);
@@ -72,7 +68,7 @@ pub(super) fn write(
     // The last page of a mapping cannot be dropped while it is written. The zeros behind its old end
     // would replace appended bytes.
     let lacks_appends = !appends
-        && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE)
+        && !is_mapped
         && (open.writer.as_ref())
             .is_some_and(|writer| objects::lacks_appends(mount, open.ino, writer));
     // The kernel computes the place of an append from the size that it has cached. If that is
@@ -81,6 +77,7 @@ pub(super) fn write(
         && beyond_quota.is_none()
         && !clears_setid_bits
         && !lacks_appends
+        && !is_mapped
         && !(appends && may_have_grown(writer))
         && write_at_once(mount, writer, (offset, data), appends)
     {
@@ -102,6 +99,9 @@ pub(super) fn write(
             {
                 writer.note_failed_write();
                 return Some(Err(error));
+            }
+            if is_mapped {
+                return Some(writer.write_pages(offset, data).await.map(|()| false));
             }
             Some(
                 write_to(

@@ -232,14 +232,18 @@ impl ContentMap {
         }
     }
 
+    /// Returns the parts of `range` that are staged, and that the base version also has.
+    pub(crate) fn clean_staged(&self, range: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        let (start, end) = (range.start, range.end.min(self.base));
+        let staged = self.staged.overlapping(range.clone());
+        let within = staged.map(move |staged| staged.start.max(start)..staged.end.min(end));
+        (within.filter(|part| !part.is_empty()))
+            .flat_map(|part| self.dirty.gaps(&part).collect::<Vec<_>>())
+    }
+
     /// Stops staging one range that the base version also has, and returns it.
     pub(crate) fn unstage_clean_range(&mut self) -> Option<Range<u64>> {
-        let below = 0..self.base;
-        let staged = self.staged.overlapping(&below);
-        let within = staged.map(|staged| staged.start..staged.end.min(self.base));
-        let clean = within
-            .flat_map(|staged| self.dirty.gaps(&staged).collect::<Vec<_>>())
-            .next()?;
+        let clean = self.clean_staged(&(0..self.base)).next()?;
         self.unstage(clean.clone());
         Some(clean)
     }

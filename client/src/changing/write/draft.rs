@@ -14,7 +14,8 @@
 //! | `hard_links` | the other names of a local file |
 //! | `other_writers` | decides what happens if other clients write the file too: pure |
 //! | `sharing`, `appending` | files that several clients write under locks; that they append to |
-//! | `overlap` | finds out whether another client has changed the same bytes |
+//! | `overlap`, `old_bytes` | finds out whether another client has changed the same bytes; what they were before |
+//! | `mapping` | takes the changed bytes out of the pages of a mapping |
 //! | `former` | the file that readers keep when appends go to another one |
 //! | `inode` | files of a volume: their patches, sizes and later versions |
 //! | `retained` | base versions that their store is about to lose |
@@ -37,7 +38,9 @@ pub(super) mod life;
 mod local_write;
 mod log_timer;
 mod losses;
+mod mapping;
 mod noting;
+mod old_bytes;
 mod other_writers;
 mod overlap;
 mod reading;
@@ -75,8 +78,9 @@ use super::upload::early_upload::UploadState;
 use copied::BaseCopy;
 use identity::Identity;
 use life::{Event, Life, Purpose};
+use mapping::KernelPages;
+use old_bytes::Original;
 use other_writers::{OtherWriters, Placement};
-use overlap::Original;
 pub use resume::ResumedDraft;
 use saved::{DraftRecord, SavingLock, SendProgress, StateGuard};
 use sharing::HeldLock;
@@ -103,8 +107,6 @@ pub struct Draft {
     views: AtomicU32,
     /// True while the inode that shows the draft has lost its name.
     is_set_aside: AtomicBool,
-    /// True once the kernel has written pages of a mapping.
-    has_mapped_writes: AtomicBool,
 }
 
 /// The state of a draft.
@@ -147,6 +149,7 @@ struct DraftState {
     others: OtherWriters,
     /// Bytes of the base version that were overwritten here.
     original: Option<Box<Original>>,
+    pages: KernelPages,
     /// The [former file](former), which reads and attributes show in place of the content.
     former: Option<Arc<Draft>>,
     /// The number of the last change in the cluster when the file was opened or sent.
@@ -250,7 +253,6 @@ impl Draft {
         Self {
             views: AtomicU32::new(0),
             is_set_aside: AtomicBool::new(false),
-            has_mapped_writes: AtomicBool::new(false),
             service: Arc::clone(service),
             change_lock: Arc::default(),
             ended: Notify::new(),
@@ -277,6 +279,7 @@ impl Draft {
                 is_just_made: false,
                 others: OtherWriters::new(service.cluster.config.if_match),
                 original: None,
+                pages: KernelPages::default(),
                 former: None,
                 known_change: service.metadata.coherence.seq(),
                 abilities: target.abilities,

@@ -59,7 +59,7 @@ impl Draft {
     }
 
     /// Writes `data` at `offset`, for a caller that has locked the draft. Returns where it has landed.
-    async fn write_locked(
+    pub(super) async fn write_locked(
         &self,
         mut offset: u64,
         data: Bytes,
@@ -125,6 +125,7 @@ impl Draft {
     pub(super) fn finish_file_write(&self, range: Range<u64>) {
         {
             let mut state = self.state.lock();
+            state.pages.on_current(range.clone());
             state.content.write(range);
             state.touch();
         }
@@ -137,6 +138,7 @@ impl Draft {
         if state.is_too_scattered_to_save() || !state.stage_in_memory(&self.service, range, data) {
             return false;
         }
+        state.pages.on_current(range.clone());
         state.content.write(range.clone());
         state.touch();
         true
@@ -390,8 +392,8 @@ impl Draft {
     }
 
     /// Prepares a write to `range` and a cut to `size`: stages the rest of the base version if necessary, and keeps
-    /// its [original](super::overlap) bytes. Merges the changes of other clients if it was replaced.
-    async fn copy_up(&self, range: &Range<u64>, size: u64) -> Result<(), ClientError> {
+    /// its [original](super::old_bytes) bytes. Merges the changes of other clients if it was replaced.
+    pub(super) async fn copy_up(&self, range: &Range<u64>, size: u64) -> Result<(), ClientError> {
         loop {
             let error = match self.copy_up_once(range, size).await {
                 Err(error) if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) => {

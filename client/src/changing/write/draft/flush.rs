@@ -490,6 +490,7 @@ impl Draft {
         state.is_just_made = false;
         state.others.on_stored();
         state.original = None;
+        state.pages.on_stored();
         state.upload = UploadState::None;
         drop(state);
         self.regain_name();

@@ -206,7 +206,7 @@ impl Draft {
     }
 
     /// Returns exactly the bytes `range`, with zeros beyond the end of the file.
-    async fn read_exact(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
+    pub(super) async fn read_exact(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
         let len = range.end - range.start;
         Ok(padded(self.read_range(range).await?, len))
     }

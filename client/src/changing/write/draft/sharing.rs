@@ -196,10 +196,10 @@ impl Draft {
             None => error.kind() == ErrorKind::Stale,
         };
         let is_changed = state.content.is_changed();
-        // Between two uploads it may have to read pages for its next ranges. A program that has
-        // never written keeps its version.
-        let writes_on =
-            state.others.has_stored() && state.life.handles() > 0 && !state.life.is_log();
+        // It may have to read pages for its next ranges. A program that has neither written nor
+        // mapped the file for writing keeps its version.
+        let is_writer = state.others.has_stored() || state.pages.is_mapped();
+        let writes_on = is_writer && state.life.handles() > 0 && !state.life.is_log();
         let has_own_place = (is_changed && state.only_appends())
             || ((is_changed || writes_on) && self.is_edited_in_place(&state));
         is_from_other
@@ -287,6 +287,9 @@ impl Draft {
     /// Makes `base` the base version, and keeps the bytes written here.
     fn rebase_onto(&self, base: FileHandle) {
         let mut state = self.state();
+        if self.is_edited_in_place(&state) {
+            state.outdate_pages();
+        }
         let before = state.base.as_ref().map_or(0, |base| base.attr().size);
         let old_size = state.content.size();
         state.content.rebase(before, base.attr().size);
