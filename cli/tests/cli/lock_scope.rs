@@ -61,6 +61,24 @@ fn hosts_share_locks_with_nodes_and_without() {
 }
 
 #[test]
+fn a_holder_that_has_written_and_closed_is_not_in_the_way_of_a_lock_that_does_not_wait() {
+    let Some(lake) = two_hosts(1, &[]) else {
+        return;
+    };
+    let open = "fd = os.open('f', os.O_RDWR | os.O_CREAT)";
+    let mut holder = Python::start(&lake.path("one/data"));
+    for host in ["one", "two"] {
+        let mut next = Python::start(&lake.path(host).join("data"));
+        holder.run(&format!("{open}; flock(fd, LOCK_EX)"));
+        next.run(open);
+        holder.run("os.pwrite(fd, b'more', os.fstat(fd).st_size)");
+        assert_eq!(next.ask("flock(fd, LOCK_EX | LOCK_NB)"), "EAGAIN");
+        holder.run("flock(fd, LOCK_UN); os.close(fd)");
+        next.run("flock(fd, LOCK_EX | LOCK_NB); os.close(fd)");
+    }
+}
+
+#[test]
 fn one_of_two_hosts_makes_a_lock_file() {
     let Some(lake) = two_hosts(1, &[]) else {
         return;

@@ -57,13 +57,13 @@ pub(super) async fn test(
 }
 
 /// Takes the `wanted` lock in all its families or in none, and records it. Fails with EINTR when
-/// `patience` ends.
+/// `patience` ends. Reports whether other mounts have released locks since the last call.
 pub(super) async fn take(
     file: &KeptFile<'_>,
     at: &Arc<ClusterFile>,
     wanted: LockChange,
     patience: Patience,
-) -> Result<(), Errno> {
+) -> Result<bool, Errno> {
     let _request = at.requests.read().await;
     decide_family(file, at, wanted).await;
     let mut lease = Box::pin(claim(file, at)).await?;
@@ -96,7 +96,7 @@ pub(super) async fn take(
     if others {
         lock_scope::see_changes_of_others(file.mount).await;
     }
-    Ok(())
+    Ok(others)
 }
 
 /// Waits until the coordinators know all shared locks on the file, and returns the lease under which

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, INodeNo};
+use futures::future::OptionFuture;
 use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
 use tokio::time::{Instant, sleep_until};
 
@@ -145,6 +146,9 @@ impl<'a> KeptFile<'a> {
         if let Some(path) = self.keeper.path().filter(|_| expects_writers) {
             self.table.expect_writers(path);
         }
+        let is_flock_test = waiter.is_none() && wanted.families.contains(LockFamily::Flock);
+        let has_rival_here = (self.table).read(self.ino, |held| held.has_rival(wanted));
+        let size_before = OptionFuture::from(is_flock_test.then(|| self.present_size())).await;
         // The new lock may be weaker than one that it replaces.
         self.send_appends(wanted).await?;
         self.send_written("lock").await?;
@@ -156,15 +160,24 @@ impl<'a> KeptFile<'a> {
             Keeper::Coordinators(at) => {
                 Box::pin(coordinators::take(&self, at, wanted, patience)).await
             }
-            _ => Box::pin(host::take(&self, wanted, patience)).await,
+            _ => (Box::pin(host::take(&self, wanted, patience)).await).map(|()| false),
         };
-        taken.map_err(|errno| match errno {
+        let follows_others = taken.map_err(|errno| match errno {
             Errno::EINTR if waiter.is_none() => Errno::EAGAIN,
             errno => errno,
         })?;
         self.mount.open.locked_appends.begin_round();
         if let Some(lease) = self.table.lease(self.ino) {
-            if let Err(errno) = self.show_stored_version().await {
+            let mut shown = self.show_stored_version().await;
+            // The holder was still writing when the call came, so a local disk would have refused
+            // it. HDF5 has read the size by then, and would take the file for damaged.
+            if let Some(before) = size_before.flatten()
+                && (has_rival_here || follows_others)
+                && self.present_size().await.is_some_and(|size| size != before)
+            {
+                shown = shown.and(Err(Errno::EAGAIN));
+            }
+            if let Err(errno) = shown {
                 // The program is told that it has no lock, so it would not release this one.
                 wanted.kind = None;
                 return self.release(wanted).await.and(Err(errno));
@@ -211,6 +224,15 @@ impl<'a> KeptFile<'a> {
             // The kernel waits for its writes, which need nothing that a lock request holds here.
             let dropped = files::report(mount, ino, Event::MappingNeeded).done();
             let _ = mount.ending.run_until_cancelled(dropped).await;
+        }
+    }
+
+    /// Returns the size that a new `open` would see, if the coordinators keep the locks.
+    async fn present_size(&self) -> Option<u64> {
+        let path = self.keeper.path()?;
+        match self.open.draft().filter(|draft| draft.is_changed()) {
+            Some(draft) => Some(draft.size()),
+            None => Some(Box::pin(self.mount.fs.stat(path)).await.ok()?.size),
         }
     }
 

@@ -131,6 +131,15 @@ impl FileLocks {
         (self.owners.get(&owner)).is_some_and(|it| it.families.contains(family))
     }
 
+    /// Reports whether another owner has a lock in the way of `wanted`, or has asked for any if that
+    /// is exclusive.
+    pub(crate) fn has_rival(&self, wanted: LockChange) -> bool {
+        match wanted.kind {
+            Some(LockKind::Exclusive) => self.owners.keys().any(|other| *other != wanted.owner),
+            _ => (wanted.locks().iter()).any(|lock| self.conflict(lock).is_some()),
+        }
+    }
+
     pub(super) fn is_unused(&self) -> bool {
         self.owners.is_empty()
     }
