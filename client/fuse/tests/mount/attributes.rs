@@ -141,6 +141,10 @@ fn a_mode_that_should_hide_a_file_from_other_users_is_refused() {
         );
     }
     assert!(!succeeds(&rig, "install -m 600 /etc/passwd installed"));
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&secret, "key").unwrap();
+    let copy = format!("cp -p {} copied", secret.path().display());
+    assert!(!succeeds(&rig, &copy));
 
     // A writer may hide what it has overwritten, but not leave it so.
     let mut file = File::create(rig.path("f")).unwrap();

@@ -12,6 +12,7 @@ use millpond_client::{ClientError, Draft};
 use millpond_proto::Refusal;
 
 use crate::adapter::setattr::SetattrRequest;
+use crate::callers::caller::program_name;
 use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 
@@ -73,7 +74,10 @@ pub(super) async fn decide(
     {
         let hides = readers & !mode != 0;
         let is_excused = |open: &FuseFile| is_own(open) && note_own_mode(open, mode, hides);
-        if !(draft.is_some() && files.any(is_excused)) && hides {
+        // GNU `install` gives 0600 to what it has written, and sets the real mode after the `close`.
+        // Until then its calls are those by which `cp -p` and `mv` keep a file private.
+        let installs = || program_name(tid).starts_with(b"install\n") && files.any(is_own);
+        if !(draft.is_some() && files.any(is_excused)) && hides && !installs() {
             return Err(log_failure("setattr", &refuse_mode(path)));
         }
     }
@@ -124,8 +128,8 @@ pub(super) async fn decide(
 fn note_own_mode(open: &FuseFile, mode: u32, hides: bool) -> bool {
     let writers = &open.writer_processes;
     match writers.created_mode {
-        // rsync and `install` repeat the mode that they made the file with. That asks for nothing new.
-        Some(created) => created & 0o044 & !mode == 0,
+        // rsync repeats the mode of `mkstemp` before it writes. That asks for nothing new.
+        Some(created) => !writers.has_written() && created & 0o044 & !mode == 0,
         // `cp -p` hides a file that it has overwritten while it changes the owner.
         None if writers.has_written() => {
             writers.put_off_refusal(hides);
