@@ -106,6 +106,7 @@ class Job(Way):
         super().__init__(cleanup, directory)
         self.relay = Relay(self.store.address)
         cleanup.callback(self.relay.close)
+        self.may_fail = False
         for name in ("mnt", "tmp"):
             (directory / name).mkdir()
 
@@ -117,7 +118,7 @@ class Job(Way):
         oracle.root, oracle.unit = self.directory / name, history.unit
         oracle.root.mkdir()
         self.store.request("PUT", f"{name}/")
-        self.relay.refuses_uploads = False
+        self.relay.refuses_uploads = self.may_fail = False
         log = self.directory / f"{name}.log"
         with ExitStack() as cleanup:
             cleanup.callback(self.store.remove_all, f"{name}/")
@@ -137,7 +138,7 @@ class Job(Way):
         )
         if job.child.returncode == 0 and not written.items() <= stored.items():
             raise Mismatch(f"a save is lost {circumstances(calls)}", f"status 0{details}")
-        if job.child.returncode != 0 and written == files_of(stored):
+        if job.child.returncode != 0 and written == files_of(stored) and not self.may_fail:
             raise Mismatch("run fails without a loss", f"status {job.child.returncode}{details}")
 
     def start(self, name: str, log: Path) -> Actor:
@@ -165,21 +166,22 @@ class Job(Way):
                 wait_until(lambda: is_taken_over(point, killed), "a takeover")
             case "write" | "append":
                 for offset, letter in enumerate(step.text, step.offset):
-                    if (answer := call_both(replace(step, offset=offset, text=letter), job, oracle)).error:
+                    if (answer := self.call_both(replace(step, offset=offset, text=letter), job, oracle)).error:
                         return answer
             case _:
-                return call_both(step, job, oracle)
+                return self.call_both(step, job, oracle)
         return Answer()
 
-
-def call_both(step: Step, job: Actor, oracle: Worker) -> Answer:
-    answer = job.call("", oracle.unit, step)
-    # A directory may seem empty because its file was not stored. The job has given that up all the same.
-    if not answer.error and step.verb in ("rmdir", "rename") and step.path != step.target:
-        shutil.rmtree(oracle.root / (step.target or step.path), ignore_errors=True)
-    if not answer.error or step.verb == "close":
-        oracle.answer(step)
-    return Answer(answer.error)
+    def call_both(self, step: Step, job: Actor, oracle: Worker) -> Answer:
+        answer = job.call("", oracle.unit, step)
+        # A directory seems empty if its file was not stored. The job may or may not have meant to remove that.
+        if not answer.error and step.verb in ("rmdir", "rename") and step.path != step.target:
+            removed = oracle.root / (step.target or step.path)
+            self.may_fail |= removed.is_dir() and any(removed.iterdir())
+            shutil.rmtree(removed, ignore_errors=True)
+        if not answer.error or step.verb == "close":
+            oracle.answer(step)
+        return Answer(answer.error)
 
 
 def circumstances(calls: list[Call]) -> str:

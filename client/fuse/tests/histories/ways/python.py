@@ -46,6 +46,8 @@ class PythonCalls(Copying):
         remote = paths.places.replace("l", "")
         here, there = {"put": ("l", remote), "get": (remote, "l")}.get(verb, (remote, remote))
         source = paths.sources(here)
+        # fsspec sorts a list, in which the second address would have another place than in the oracle's.
+        source = source.replace("s", "r") if "," in source and "r" in source else source
         target = paths.target(source, there)
         if "," in source and choose([True, False]):
             # fsspec hands over two lists as they are, except between local paths.
