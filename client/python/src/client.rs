@@ -5,6 +5,7 @@ mod removal;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use millpond_client::{AttributeChange, Attributes, RenameMode};
 use pyo3::prelude::*;
@@ -200,11 +201,33 @@ impl Client {
 
     /// Sets the permissions of a file or directory, if its store keeps any.
     fn set_mode(&self, py: Python<'_>, url: String, mode: u32) -> PyResult<Call> {
+        let change = AttributeChange {
+            mode: Some(mode),
+            ..AttributeChange::default()
+        };
         self.at(py, url, GiveUp::Finish, async move |at| {
-            let change = AttributeChange {
-                mode: Some(mode),
-                ..AttributeChange::default()
+            // Programs that copy files set a mode on each. Only one that hides is worth a warning.
+            let hides = mode & 0o044 != 0o044;
+            let changed = match hides || at.client.abilities(&at.path).await.at(&at.url)?.attributes
+            {
+                true => at.client.set_attributes(&at.path, &change).await,
+                false => at.client.stat(&at.path).await,
             };
+            changed.map(drop).at(&at.url)
+        })
+    }
+
+    /// Sets the time of the last change, in nanoseconds since the Unix epoch, if the store keeps it.
+    fn set_time(&self, py: Python<'_>, url: String, mtime_ns: i64) -> PyResult<Call> {
+        let distance = Duration::from_nanos(mtime_ns.unsigned_abs());
+        let change = AttributeChange {
+            mtime: Some(match mtime_ns < 0 {
+                true => UNIX_EPOCH - distance,
+                false => UNIX_EPOCH + distance,
+            }),
+            ..AttributeChange::default()
+        };
+        self.at(py, url, GiveUp::Finish, async move |at| {
             let changed = at.client.set_attributes(&at.path, &change).await;
             changed.map(drop).at(&at.url)
         })

@@ -39,6 +39,8 @@ pub(crate) struct Entry {
     is_dir: bool,
     is_file: bool,
     size: u64,
+    /// The permission bits, if the store has any.
+    mode: Option<u32>,
     /// Time of the last change in nanoseconds since the Unix epoch, if the store has one.
     mtime_ns: Option<u128>,
     /// Changes whenever the content of a file does.
@@ -55,6 +57,7 @@ impl Entry {
             is_dir: attr.is_dir(),
             is_file: attr.is_file(),
             size: attr.size,
+            mode: attr.mode,
             mtime_ns: mtime.map(|since| since.as_nanos()),
             version: attr.file_id.map(|id| id.to_string()),
         }

@@ -74,12 +74,20 @@ def test_touch_sets_the_time(url: str, tmp_path: Path) -> None:
     assert run_python("-m", "millpond", write_script(tmp_path, source), f"{url}/file") == "True text\n" * 2
 
 
-def test_chmod_hides_a_file(local_mount: tuple[str, Path], tmp_path: Path) -> None:
+def test_modes_and_times_are_stored_and_copied(local_mount: tuple[str, Path], tmp_path: Path) -> None:
     url, directory = local_mount
     millpond.write(f"{url}/secret", b"text")
-    script = write_script(tmp_path, "import os, sys; os.chmod(sys.argv[1], 0o600)")
-    run_python("-m", "millpond", script, f"{url}/secret")
-    assert (directory / "secret").stat().st_mode & 0o777 == 0o600
+    source = """
+        import os, shutil, sys
+        secret, copy = sys.argv[1] + "/secret", sys.argv[1] + "/copy"
+        os.chmod(secret, 0o600)
+        os.utime(secret, (1, 1000.5))
+        shutil.copy2(secret, copy)
+        os.chmod(secret, 0o755)
+    """
+    run_python("-m", "millpond", write_script(tmp_path, source), url)
+    stored = [(directory / name).stat() for name in ("secret", "copy")]
+    assert [(file.st_mode & 0o777, file.st_mtime) for file in stored] == [(0o755, 1000.5), (0o600, 1000.5)]
 
 
 def test_modules_that_were_imported_before_take_urls_too(url: str, tmp_path: Path) -> None:

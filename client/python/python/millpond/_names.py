@@ -105,8 +105,10 @@ def entries(url: str, options: Options | None) -> list[_native.Entry]:
 
 
 def stat_result(url: str, entry: _native.Entry) -> os.stat_result:
-    """Returns the attributes of `entry` as `os.stat` would. Files belong to the user, who may read and write them."""
-    mode = S_IFDIR | 0o755 if entry.is_dir else (S_IFREG if entry.is_file else S_IFIFO) | 0o644
+    """Returns the attributes of `entry` as `os.stat` would. Files belong to the user."""
+    kind = S_IFDIR if entry.is_dir else S_IFREG if entry.is_file else S_IFIFO
+    default_mode = 0o755 if entry.is_dir else 0o644
+    mode = kind | (default_mode if entry.mode is None else entry.mode)
     # `shutil` compares inode numbers to see whether two paths are the same file.
     inode = int.from_bytes(hashlib.blake2b(url.rstrip("/").encode(), digest_size=8).digest(), "little")
     nanoseconds = entry.mtime_ns or 0

@@ -141,19 +141,18 @@ def _rename(src: AnyPath, dst: AnyPath, **_: object) -> None:
 
 
 def _chmod(path: AnyPath, mode: int, **_: object) -> None:
-    """Sets only a mode that hides the file. Others mostly come from `os.stat`, which makes them up."""
-    if mode & 0o044 == 0o044:
-        _names.stat(path)
+    client_for(None).set_mode(_url(path), mode & 0o7777).wait()
+
+
+def _utime(
+    path: AnyPath, times: tuple[float, float] | None = None, *, ns: tuple[int, int] | None = None, **_: object
+) -> None:
+    if ns is not None:
+        client_for(None).set_time(_url(path), ns[1]).wait()
+    elif times is not None:
+        client_for(None).set_time(_url(path), round(times[1] * 1e9)).wait()
     else:
-        client_for(None).set_mode(_url(path), mode & 0o7777).wait()
-
-
-def _utime(path: AnyPath, times: object = None, *, ns: object = None, **_: object) -> None:
-    """Sets only the present time. Programs that copy files name others, and expect no error."""
-    if times is None and ns is None:
         client_for(None).touch(_url(path)).wait()
-    else:
-        _names.stat(path)
 
 
 def _no_attributes(path: AnyPath, **_: object) -> list[str]:
