@@ -308,7 +308,7 @@ class Operations(AsyncFileSystem):
     async def _move(self, path1: Any, path2: Any, recursive: bool, maxdepth: int | None) -> None:
         # fsspec's own version expands `path1` anew to remove it, and so also removes files that it has not copied.
         if not (isinstance(path1, list) or isinstance(path2, list) or has_magic(str(path1))):
-            if self._strip_protocol(path1) == self._strip_protocol(path2):
+            if await self._identify(path1) == await self._identify(path2):
                 return
             is_into = str(path2).endswith("/") or await self._isdir(path2)
             if not is_into and maxdepth is None and await self._renames(path1, path2):
