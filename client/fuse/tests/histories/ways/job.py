@@ -159,6 +159,8 @@ class Job(Way):
                 time.sleep(0.3)
                 self.relay.refuses_uploads = False
             case "kill":
+                # The next process cannot tell whether an open new file replaces a longer lost one.
+                self.may_fail |= bool(oracle.fds)
                 # An answer shows that the mount serves.
                 job.call("", 1, Step("A1", "stat"))
                 point = Path(f"/proc/{job.child.pid}/root{job.mount_point}")
