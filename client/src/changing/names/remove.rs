@@ -79,11 +79,9 @@ impl ChangeService {
                 false => call.await,
             }
         };
-        self.trace_lost(&target).await;
         if !Box::pin(self.discard_unfinished(&target)).await? {
             self.make_removal(&target, Removed::Directory, call).await?;
         }
-        self.staging.lost.note_removal(path);
         self.metadata.marked.remove(path);
         self.keep_empty_parent(&target, ticket).await;
         Ok(())

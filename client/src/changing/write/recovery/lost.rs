@@ -13,7 +13,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use millpond_names::{NameFate, Sighting};
 use millpond_net::clock;
-use millpond_proto::change::{is_below, parent};
+use millpond_proto::change::is_below;
 use millpond_proto::{ErrorKind, FileId};
 use millpond_ufs::RenameMode;
 use parking_lot::Mutex;
@@ -60,9 +60,6 @@ pub(crate) struct LostFile {
 pub(crate) enum Place {
     #[default]
     AtPath,
-    /// It is there, but files beside it were moved away. No listing shows a file that was never
-    /// stored, so the removal of its directory may be the end of a move that has missed it.
-    LeftBehind,
     /// It lives on under a name that this client does not know.
     Elsewhere,
 }
@@ -209,25 +206,23 @@ impl LostWrites {
         });
     }
 
-    /// Ends the entries of the file or directory that was removed from `path`, or replaced by a rename.
+    /// Ends the entries of the file that was removed from `path`, or replaced by a rename.
     /// [`ChangeService::trace_before_removal`] must have come before that.
+    ///
+    /// Those below a directory stay. No listing shows a file that was never stored, so the removal
+    /// of its directory may be the end of a move that has missed it.
     pub(crate) fn note_removal(&self, path: &str) {
-        self.end_if(|file| {
-            file.is_within(path) && (file.path == path || file.place == Place::AtPath)
-        });
+        self.end_if(|file| file.path == path && file.place == Place::AtPath);
     }
 
     /// Lets the entries follow a rename. Ends none, so it may be repeated, unless it is an exchange.
     pub(crate) fn note_rename(&self, from: &str, to: &str, mode: RenameMode) {
         let is_exchange = mode == RenameMode::Exchange;
-        let left = parent(from).filter(|dir| !is_exchange && !is_below(to, dir));
         self.apply(|file| {
             if file.is_within(from) {
                 file.move_to(format!("{to}{}", &file.path[from.len()..]));
             } else if is_exchange && file.is_within(to) {
                 file.move_to(format!("{from}{}", &file.path[to.len()..]));
-            } else if file.place == Place::AtPath && left.is_some() && parent(&file.path) == left {
-                file.place = Place::LeftBehind;
             } else {
                 return Effect::None;
             }
@@ -398,7 +393,7 @@ mod tests {
             ("write /d/f 10", &[]),
             ("write /d/f 9", &["/d/f"]),
             ("rm /d/f", &[]),
-            ("rm /d", &[]),
+            ("rm /d", &["/d/f"]),
             ("rm /d/f2; rm /d2; mv /d/g /d/h", &["/d/f"]),
             ("mv /g /d/f", &[]),
             ("mv /d/f /g; write /d/f 10; rm /d", &["/g"]),
@@ -407,9 +402,7 @@ mod tests {
             ("swap /d /e; write /d/f 10", &["/e/f"]),
             ("swap /g /d/f; rm /d/f", &["/g"]),
             ("link /d/f /g; rm /d/f", &["/g"]),
-            ("mv /d/g /e/g; rm /d", &["/d/f"]),
-            ("mv /d/g /e/g; write /d/f 10", &[]),
-            ("mv /d/g /d/h; rm /d", &[]),
+            ("rm /d; write /d/f 10", &[]),
         ];
         for (calls, left) in cases {
             let (mut lost, mut records) = take_over(&SharedRecords::create().unwrap());
@@ -443,7 +436,7 @@ mod tests {
             lost.add(number, file(&format!("/d/{number}")));
         }
         assert_eq!(lost.list().len(), MAX_FILES + 1);
-        lost.note_removal("/d");
+        lost.end_if(|file| file.is_within("/d"));
         assert_eq!(paths(&lost), [""]);
     }
 
@@ -457,7 +450,7 @@ mod tests {
             note: Some("n".to_owned()),
             ..file("/")
         };
-        let bytes = [1, b'/', 2, 1, 3, 4, 0, 10, 1, b'w', 1, b'k', 1, 1, b'n', 0];
+        let bytes = [1, b'/', 1, 1, 3, 4, 0, 10, 1, b'w', 1, b'k', 1, 1, b'n', 0];
         assert_eq!(postcard::to_vec(&saved).unwrap(), bytes);
     }
 }
