@@ -8,7 +8,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -18,11 +18,13 @@ use millpond_fuse::mountinfo::{self, MountEntry};
 use millpond_proto::checksum::crc32c;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
+use crate::local_mount::LocalMount;
+
 /// Longest wait for the process to lose its mount. It keeps one that a container still has.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest wait for a mount to take the kernel's last requests.
-const CLOSES_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait for a mount's answer, which follows the kernel's earlier requests.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The byte that says that the mount is gone, and that a list of files will follow. Volumes up to
 /// release 0.8.0 send 0, and no list.
@@ -80,10 +82,21 @@ impl Waiting {
 /// The kernel reports the last close of a file in the background, and an unmount drops what it has
 /// not yet delivered. The mount would take such a file for unfinished.
 pub(super) fn let_closes_arrive(dir: &Path) {
+    // This request comes after the others.
+    ask_mount(dir, |dir| rustix::fs::statfs(&dir).ok());
+}
+
+/// Fails if the mount at `dir`, which goes on, says that it has lost writes so far.
+pub(super) fn check_stored_so_far(dir: &Path) -> anyhow::Result<()> {
+    let config = ask_mount(dir, |dir| LocalMount::at(dir).config().ok());
+    config.map_or(Ok(()), |config| check_stored(&config.not_stored))
+}
+
+/// Asks the mount at `dir` a `question` on a thread of its own, because the mount may hang.
+fn ask_mount<T: Send + 'static>(dir: &Path, question: fn(PathBuf) -> Option<T>) -> Option<T> {
     let (dir, (answered, answer)) = (dir.to_owned(), mpsc::sync_channel(1));
-    // This request comes after the others. It has a thread of its own, because the mount may hang.
-    std::thread::spawn(move || answered.send(rustix::fs::statfs(&dir).is_ok()));
-    let _ = answer.recv_timeout(CLOSES_TIMEOUT);
+    std::thread::spawn(move || answered.send(question(dir)).is_ok());
+    answer.recv_timeout(ANSWER_TIMEOUT).ok()?
 }
 
 /// Fails with a message that names the files, if there are any that are `not_stored`.

@@ -75,11 +75,10 @@ fn a_refused_save_counts_until_its_file_is_replaced_or_removed() {
         ("mv m/d m/e; mkdir m/d; echo 2 >m/d/f", &["e/f"]),
         ("crash; mv m/d m/e; crash", &["e/f"]),
         ("printf 2 | dd of=m/d/f conv=notrunc", &["d/f"]),
-        ("echo 2 >m/d/g; mv m/d/* m; rmdir m/d", &["d/f"]),
+        ("cp -r m/d m/e; rm -r m/d", &["d/f"]),
         ("rm -r tmp/*/staging/unsent", &["d/f"]),
         ("mv m/d m/e; crash; echo 2 >m/e/f; crash", &[]),
         ("echo 2 >two; cp two m/d/f", &[]),
-        ("rm -r m/d", &[]),
     ];
     for (n, (afterwards, lost)) in cases.iter().enumerate() {
         user.store.put("lake", &format!("{n}/in"), "");
@@ -96,6 +95,15 @@ fn a_save_may_be_repeated_at_once_and_many_others_do_not_hide_one() {
     check(&user, bucket, job, &[]);
     let job = "lose m/{0..110}; rm -r tmp/*/staging/unsent; for n in {1..110}; do : >m/$n; done";
     check(&user, bucket, job, &["0"]);
+}
+
+#[test]
+fn a_command_that_leaves_a_shared_mount_early_hears_of_its_lost_save() {
+    let Some(user) = new_user() else { return };
+    let script = "run bash -c 'touch up; await test -e done' 2>/dev/null & await test -e up
+                  run bash -c 'echo 1 >m/a'; echo status $?
+                  run bash -c 'lose m/a' 2>/dev/null; echo status $?; touch done; wait";
+    assert_eq!(shell(&user, "", script), "status 0\nstatus 1\n");
 }
 
 #[test]

@@ -221,7 +221,7 @@ END
 }
 
 #[test]
-fn a_user_namespace_outlasts_its_maker_and_is_not_shared_between_steps() {
+fn a_user_namespace_outlasts_its_maker_and_is_not_shared_between_steps_or_limits() {
     let Some(user) = OrdinaryUser::new() else {
         return;
     };
@@ -231,8 +231,8 @@ fn a_user_namespace_outlasts_its_maker_and_is_not_shared_between_steps() {
         job a & maker=$!; await test -s a
         job b & await test -s b
         touch end-a; wait $maker
-        touch end-c end-d; (job c); SLURM_JOB_ID=1 SLURM_STEP_ID=0 job d
-        touch end-b; wait; cmp a b; cmp b c; cmp -s c d && echo shared"#,
+        touch end-{c,d,e}; (job c); SLURM_JOB_ID=1 SLURM_STEP_ID=0 job d; (ulimit -Su 999; job e)
+        touch end-b; wait; cmp a b; cmp b c; { cmp -s c d || cmp -s c e; } && echo shared"#,
     );
     assert_eq!(output, "");
     assert_eq!(user.stored("b").unwrap(), "b\n");

@@ -19,7 +19,7 @@ use tokio::process::{Child, Command};
 use super::log::JobLog;
 use super::meeting::{self, Joining, KeeperSays, Leaving};
 use super::{JobDir, namespace};
-use crate::mount::ending::let_closes_arrive;
+use crate::mount::ending::{check_stored_so_far, let_closes_arrive};
 use crate::mount::link::{self, Link};
 
 /// The flag of `millpond mount` that makes a process the keeper.
@@ -43,11 +43,7 @@ pub(in crate::mount) async fn run(dir: &Path, staging_dir: Option<&Path>) -> any
     let last = serve_ranks(&listener, first, &mut mount, &log).await;
     let problem = mount.end().await.err();
     log.flush();
-    let answer = KeeperSays::Left(
-        problem
-            .as_ref()
-            .map(|it| format!("{:.MAX_MESSAGE$}", chain(it))),
-    );
+    let answer = farewell(problem.as_ref());
     match last {
         Some(last) if last.send(&answer, &[]).await.is_ok() => Ok(()),
         _ => problem.map_or(Ok(()), Err),
@@ -56,6 +52,11 @@ pub(in crate::mount) async fn run(dir: &Path, staging_dir: Option<&Path>) -> any
 
 /// Most characters of a problem's description. The mount's log names all files.
 const MAX_MESSAGE: usize = 4000;
+
+/// Returns the answer to a rank that leaves a mount with this `problem`.
+fn farewell(problem: Option<&anyhow::Error>) -> KeeperSays {
+    KeeperSays::Left(problem.map(|it| format!("{:.MAX_MESSAGE$}", chain(it))))
+}
 
 /// Tells the ranks of the mount, and returns when all have left. Returns the last one, if it waits.
 async fn serve_ranks(
@@ -66,6 +67,7 @@ async fn serve_ranks(
 ) -> Option<Link> {
     let (outcome, started) = tokio::sync::watch::channel(None);
     let namespace = namespace::descriptors();
+    let dir = mount.dir.clone();
     let serve = async |rank: Link| {
         let (Joining, mut stderr) = rank.receive().await?;
         let _log = log.add(stderr.pop()?);
@@ -99,7 +101,13 @@ async fn serve_ranks(
             }
             left = ranks.next() => match left.flatten() {
                 left if ranks.is_empty() => return left,
-                Some(rank) => drop(rank.send(&KeeperSays::Left(None), &[]).await),
+                // The record does not say whose file is lost, and the others may be unrelated jobs.
+                Some(rank) => {
+                    let dir = dir.clone();
+                    let check = tokio::task::spawn_blocking(move || check_stored_so_far(&dir));
+                    let problem = check.await.ok().and_then(Result::err);
+                    drop(rank.send(&farewell(problem.as_ref()), &[]).await);
+                }
                 None => {}
             },
         }

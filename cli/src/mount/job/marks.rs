@@ -12,6 +12,7 @@ use std::path::Path;
 use md5::{Digest as _, Md5};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{getegid, geteuid, getppid};
+use rustix::process::{Resource, getrlimit};
 
 /// Beginnings of the names of the variables that can change which store a mount shows, or how.
 const MOUNT_VARIABLES: [&str; 5] = ["MILLPOND_", "AWS_", "AZURE_", "GOOGLE_", "HF_"];
@@ -40,12 +41,19 @@ pub(super) fn of_mount(line: &[OsString]) -> Vec<OsString> {
 
 /// Returns what the `run`s of one user namespace have in common.
 ///
-/// A namespace outlives its maker, so unrelated commands may share it. It keeps some of its maker's
-/// resource limits, so the jobs of a batch system do not.
+/// A namespace outlives its maker, so unrelated commands may share it. But it keeps some of its
+/// maker's resource limits, which therefore have to be the same.
 pub(super) fn of_user_namespace() -> Vec<OsString> {
     let mut marks = slurm_step().unwrap_or_else(control_group);
     marks.push(format!("{}:{}", geteuid(), getegid()).into());
     marks.push(own_link("ns/user"));
+    let kept_limits = [
+        Resource::Nproc,
+        Resource::Sigpending,
+        Resource::Msgqueue,
+        Resource::Memlock,
+    ];
+    marks.push(format!("{:?}", kept_limits.map(|limit| getrlimit(limit).current)).into());
     marks
 }
 

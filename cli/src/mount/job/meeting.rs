@@ -26,7 +26,7 @@ pub(super) enum KeeperSays {
     Mounted,
     /// There is no mount. The first rank's stderr has the reason, and this is the exit code.
     NotMounted(u8),
-    /// The rank may end. For the last one, this has what went wrong with the mount.
+    /// The rank may end. This has what has gone wrong with the mount so far.
     Left(Option<String>),
 }
 
