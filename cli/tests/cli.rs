@@ -59,7 +59,6 @@ mod cli {
     mod snapshots;
     mod sqlite_wal;
     mod stopped;
-    mod syncfs;
     mod takeover;
     mod teams;
     mod telemetry;

@@ -388,11 +388,6 @@ impl<L: UfsLayer> Ufs for L {
         self.wrap_call(info, self.inner().space()).await
     }
 
-    async fn sync_all(&self) -> Result<(), UfsError> {
-        let info = CallInfo::new(UfsOp::Sync, "", CallCost::Light);
-        self.wrap_call(info, self.inner().sync_all()).await
-    }
-
     async fn sync(&self, path: &str) -> Result<(), UfsError> {
         let info = CallInfo::new(UfsOp::Sync, path, CallCost::Light);
         self.wrap_call(info, self.inner().sync(path)).await

@@ -354,10 +354,6 @@ impl Ufs for LocalUfs {
             .await
     }
 
-    async fn sync_all(&self) -> Result<(), UfsError> {
-        self.root.run(UfsOp::Sync, "", fsync::sync_all).await
-    }
-
     async fn sync(&self, path: &str) -> Result<(), UfsError> {
         self.run_checked(UfsOp::Sync, path, fsync::sync).await
     }

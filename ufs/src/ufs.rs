@@ -254,14 +254,6 @@ pub trait Ufs: Debug + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Does what [`sync`](Self::sync) does, for all files and directories.
-    ///
-    /// # Errors
-    /// The kinds of [`put`](Self::put).
-    async fn sync_all(&self) -> Result<(), UfsError> {
-        self.sync("").await
-    }
-
     /// Replaces the whole content of the file at `path` by `data`, in one step: readers find the
     /// old file or the new one. Returns what [`stat`](Self::stat) would.
     ///

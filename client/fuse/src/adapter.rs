@@ -42,7 +42,6 @@ mod setid_bits;
 mod sqlite_wal;
 mod statfs;
 mod store_outage;
-mod syncfs;
 mod target_entry;
 mod unlink;
 mod volume;
@@ -334,12 +333,6 @@ impl Filesystem for Adapter {
     ) {
         let (mount, reply) = self.begin(req, "fsyncdir", Subject::Inode(ino), reply);
         fsync::fsync(&mount, ino, None, reply);
-    }
-
-    /// Uploads all files and makes them durable.
-    fn syncfs(&self, req: &Request, ino: INodeNo, reply: ReplyEmpty) {
-        let (mount, reply) = self.begin(req, "syncfs", Subject::Inode(ino), reply);
-        syncfs::syncfs(&mount, reply);
     }
 
     /// Answers with the size and the free space of the store.

@@ -17,8 +17,6 @@ pub(crate) mod locks;
 pub(crate) mod logs;
 mod recent_appends;
 
-use std::collections::HashSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -60,8 +58,6 @@ pub(crate) struct OpenFiles {
     pub(crate) log_names: LogNames,
     /// The latest appends of other clients.
     pub(crate) recent_appends: parking_lot::Mutex<RecentAppends>,
-    /// The files for which `syncfs` has failed already: path, reason, and place of the kept bytes.
-    pub(crate) reported_losses: parking_lot::Mutex<HashSet<(String, String, PathBuf)>>,
 }
 
 impl OpenFiles {
@@ -84,7 +80,6 @@ impl OpenFiles {
             locked_appends: LockedAppends::default(),
             log_names: options.log_names.clone(),
             recent_appends: parking_lot::Mutex::default(),
-            reported_losses: parking_lot::Mutex::default(),
         }
     }
 }

@@ -10,7 +10,6 @@ use super::FileSystem;
 use crate::attr::Attr;
 use crate::changing::write::open::NameCheck;
 use crate::changing::write::{Draft, Purpose, Unsent, UploadSource, Writer};
-use crate::cluster::namespace;
 use crate::error::ClientError;
 
 impl FileSystem {
@@ -203,20 +202,6 @@ impl FileSystem {
     /// Refused as `ReadOnly`; errors of the store. It is no error if `path` does not exist.
     pub fn sync<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(self.services.changing.sync(path))
-    }
-
-    /// Does the same as [`sync`](Self::sync) for all that is below the directory `dir`. First waits
-    /// for the uploads that go on after the last handle of their file.
-    ///
-    /// # Errors
-    /// Errors of the stores.
-    pub fn sync_all<'a>(&'a self, dir: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            self.services
-                .changing
-                .sync_all(namespace::normalize(dir)?)
-                .await
-        })
     }
 
     /// Finishes the files that clients with the same staging directory were writing when they died, as far as they lie

@@ -369,10 +369,6 @@ impl Ufs for EncodedUfs {
             .await
     }
 
-    async fn sync_all(&self) -> Result<(), UfsError> {
-        self.inner.sync_all().await
-    }
-
     async fn sync(&self, path: &str) -> Result<(), UfsError> {
         self.inner.sync(&self.stored_path(UfsOp::Sync, path)?).await
     }

@@ -101,13 +101,6 @@ pub(super) fn sync(root: &Root, path: &str) -> Result<(), UfsError> {
     }
 }
 
-/// Makes all changes in the file system of the directory `path` survive a power failure.
-pub(super) fn sync_all(root: &Root, path: &str) -> Result<(), UfsError> {
-    let op = UfsOp::Sync;
-    let dir = root.open_below(op, path, OFlags::RDONLY)?;
-    rustix::fs::syncfs(&dir).map_err(|errno| change_failure(errno, op, root.uri_of(path)))
-}
-
 /// Makes the content and attributes of what is at `path` survive a power failure.
 pub(super) fn sync_inode(root: &Root, path: &str) -> Result<(), UfsError> {
     let op = UfsOp::Sync;

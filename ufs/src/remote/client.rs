@@ -234,10 +234,6 @@ impl Ufs for RemoteUfs {
         Ok(())
     }
 
-    async fn sync_all(&self) -> Result<(), UfsError> {
-        Ok(())
-    }
-
     async fn remove_old_name(&self, path: &str) -> Result<(), UfsError> {
         self.remove(path).await
     }

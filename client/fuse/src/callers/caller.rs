@@ -293,35 +293,28 @@ const KILL: u64 = 1 << (libc::SIGKILL - 1);
 /// Interval between checks of a waiting thread for signals.
 const SIGNAL_POLL: Duration = Duration::from_millis(50);
 
-/// The most times that [`system_call`] reads the thread's system call before it gives up.
-const SYSTEM_CALL_POLLS: u32 = 50;
+/// The most times that [`lock_family`] reads the thread's system call before it gives up.
+const LOCK_CALL_POLLS: u32 = 50;
 /// Pause between two of these reads.
-const SYSTEM_CALL_PAUSE: Duration = Duration::from_micros(200);
+const LOCK_CALL_PAUSE: Duration = Duration::from_micros(200);
 
-/// Returns whether the waiting thread `tid` called `flock` or `fcntl`, if that can be seen.
-pub(crate) async fn lock_family(tid: u32) -> Option<LockFamily> {
-    match system_call(tid).await? {
-        libc::SYS_flock => Some(LockFamily::Flock),
-        libc::SYS_fcntl => Some(LockFamily::Fcntl),
-        // Numbers of system calls differ for 32-bit programs.
-        _ => None,
-    }
-}
-
-/// Returns the number of the system call in which the thread `tid` waits. `None` if this cannot be
+/// Returns whether the waiting thread `tid` called `flock` or `fcntl`. `None` if this cannot be
 /// seen: without CAP_SYS_PTRACE, for a thread in another container, or if a starved thread does not
 /// go to sleep in time.
-pub(crate) async fn system_call(tid: u32) -> Option<libc::c_long> {
+pub(crate) async fn lock_family(tid: u32) -> Option<LockFamily> {
     // The kernel reports 0 for a thread outside the PID namespace of the mount.
     if tid == 0 || !proc_shows_our_pids() {
         return None;
     }
-    for _ in 0..SYSTEM_CALL_POLLS {
+    for _ in 0..LOCK_CALL_POLLS {
         let text = std::fs::read_to_string(format!("/proc/{tid}/syscall")).ok()?;
         match text.split(' ').next().map(str::parse::<libc::c_long>) {
-            Some(Ok(number)) => return Some(number),
+            Some(Ok(libc::SYS_flock)) => return Some(LockFamily::Flock),
+            Some(Ok(libc::SYS_fcntl)) => return Some(LockFamily::Fcntl),
+            // Numbers of system calls differ for 32-bit programs.
+            Some(Ok(_)) => return None,
             // The thread is still running: it has sent the request but does not sleep yet.
-            _ => tokio::time::sleep(SYSTEM_CALL_PAUSE).await,
+            _ => tokio::time::sleep(LOCK_CALL_PAUSE).await,
         }
     }
     None

@@ -62,8 +62,6 @@ pub fn negotiate(config: &mut KernelConfig) {
         InitFlags::FUSE_EXPORT_SUPPORT,
         // For containers with user namespaces. fuser accepts it only with `allow_other`.
         InitFlags::FUSE_ALLOW_IDMAP,
-        // Otherwise `syncfs` succeeds without a request. The kernel offers it only to root.
-        InitFlags::FUSE_HAS_SYNCFS,
     ];
     // Not FUSE_CACHE_SYMLINKS: see `link_targets`. Not FUSE_ATOMIC_O_TRUNC: the kernel refuses to
     // truncate a running program (ETXTBSY), but with this flag only after the open has emptied it.

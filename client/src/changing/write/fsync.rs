@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::future::join_all;
-use millpond_proto::change::is_below;
-use millpond_proto::{ErrorKind, StoreKind};
+use millpond_proto::ErrorKind;
 
 use crate::changing::ChangeService;
 use crate::cluster::namespace;
@@ -29,29 +27,5 @@ impl ChangeService {
             Ok(synced) => Ok(synced?),
             Err(_) => Err(self.cluster.timeout_error("syncing", path)),
         }
-    }
-
-    /// Waits for the uploads of closed files, and syncs the stores that have files in `dir`.
-    pub(crate) async fn sync_all(&self, dir: &str) -> Result<(), ClientError> {
-        let mut drafts = self.drafts.all();
-        drafts.retain(|draft| draft.life().handles() == 0);
-        join_all(drafts.iter().map(|draft| draft.settle())).await;
-        let view = Arc::clone(self.cluster.snapshot().view());
-        let holder = view.mounts.resolve(dir).map(|(mount, _)| mount.id);
-        for mount in view.mounts.iter() {
-            let path = mount.path.as_str();
-            // Other stores are not opened, so that their outage fails no sync.
-            if (Some(mount.id) == holder || is_below(path, dir))
-                && matches!(
-                    StoreKind::of(&mount.ufs),
-                    StoreKind::OwnDisks | StoreKind::Volume
-                )
-                && let Some(target) = self.cluster.find_target(path).await?
-                && target.abilities.write
-            {
-                target.ufs.sync_all().await?;
-            }
-        }
-        Ok(())
     }
 }

@@ -202,10 +202,6 @@ impl Ufs for WriteBackUfs {
         self.store.space().await
     }
 
-    async fn sync_all(&self) -> Result<(), UfsError> {
-        self.store.sync_all().await
-    }
-
     async fn sync(&self, path: &str) -> Result<(), UfsError> {
         // A record is durable when it is acknowledged. The store may lack its path.
         if !self.store.abilities().local_files
