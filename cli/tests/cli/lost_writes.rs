@@ -148,7 +148,9 @@ fn all_names_of_a_file_get_what_a_mapping_writes_after_the_last_close() {
     let Some(user) = new_user() else { return };
     user.shell(WRITE_MAPPED);
     let job = "echo old >m/mapped; ln m/mapped m/link; python3 mapped.py";
-    check(&user, DIRECTORY, job, &[]);
+    // The upload outlasts the unmount.
+    let slow = format!("{} --option shape.stream_bandwidth=1MB/s", DIRECTORY.1);
+    check(&user, (DIRECTORY.0, &slow), job, &[]);
     assert!(fs::read(user.path("store/link")).unwrap() == [b'x'; 2_000_000]);
 }
 

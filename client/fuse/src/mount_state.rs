@@ -68,6 +68,8 @@ pub(crate) struct MountState {
     pub(crate) tasks: TaskTracker,
     /// Tasks that belong to no request. A handover does not wait for them.
     pub(crate) services: TaskTracker,
+    /// The uploads after which hard links have to be renewed. The mount waits for them without a limit.
+    pub(crate) link_renewals: TaskTracker,
     /// Cancelled when this process begins to unmount.
     pub(crate) ending: CancellationToken,
     /// Held by the thread of the session that writes to the staging directory. `None` if the session
@@ -145,6 +147,7 @@ impl MountState {
             gate: SessionGate::default(),
             tasks: TaskTracker::new(),
             services: TaskTracker::new(),
+            link_renewals: TaskTracker::new(),
             ending: CancellationToken::new(),
             disk_turn: (options.threads > 1).then(Mutex::default),
             runtime,

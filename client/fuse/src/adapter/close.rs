@@ -142,7 +142,9 @@ pub(super) fn release(mount: &Arc<MountState>, fh: FileHandle, reply: ReplyEmpty
     remove_handle(mount, fh.0);
     if let Some((ino, draft)) = unsettled {
         let task = Arc::clone(mount);
+        let renewal = (draft.attr().nlink > Some(1)).then(|| mount.link_renewals.token());
         mount.spawn_to_end(async move {
+            let _renewal = renewal;
             draft.settle().await;
             if !detach_if_nameless(&task, ino, &draft).await
                 && let Stored::Object(object) = resolve::stored(&task, ino)

@@ -255,6 +255,8 @@ impl MountedFs {
             self.mount.services.close();
             let tasks = futures::future::join(self.mount.tasks.wait(), self.mount.services.wait());
             let _ = tokio::time::timeout(LAZY_END_TIMEOUT, tasks).await;
+            self.mount.link_renewals.close();
+            self.mount.link_renewals.wait().await;
             if let Some(cluster) = self.mount.open.lock_scope.cluster() {
                 // If the store is too slow for this, the locks end only with the client.
                 let release = async {
