@@ -32,7 +32,7 @@ class Allowance(Enum):
     SAVE_REPLACES = SEMANTICS, "its program now closes, syncs or renames it for the first time"
     RANGES_ARE_MERGED = SEMANTICS, "the written ranges are laid over the other version"
     OVERLAP_IS_NOT_SEEN = SEMANTICS, "An overlap is found by comparing with the old bytes"
-    WRITER_MOVES_ON = SEMANTICS, "So does one that the host [writes in place]"
+    WRITER_MOVES_ON = SEMANTICS, "So does one that the host [writes in place, or maps for writing]"
     VERSION_IS_ETAG = SEMANTICS, "its ETag, or else its version id"
     EXTENSION_CUTS_NOTHING = CALLS, "A truncation that has made the file longer on its host cuts off nothing"
     EMPTYING_COMES_LATER = SEMANTICS, "An `open` or `truncate` that empties the file then counts as the later call"

@@ -35,7 +35,7 @@ class LocalOracle(LocalFileSystem):  # type: ignore[misc]
         self.copied.append(self._strip_protocol(path1))
 
     def mv(self, path1: Any, path2: Any, **named: Any) -> None:
-        if self._strip_protocol(str(path1)) == self._strip_protocol(str(path2)):
+        if os.path.normpath(str(path1)) == os.path.normpath(str(path2)):
             return
         self.copy(path1, path2, **named)
         if not self.copied:
