@@ -209,8 +209,8 @@ impl LostWrites {
     /// Ends the entries of the file that was removed from `path`, or replaced by a rename.
     /// [`ChangeService::trace_before_removal`] must have come before that.
     ///
-    /// Those below a directory stay. No listing shows a file that was never stored, so the removal
-    /// of its directory may be the end of a move that has missed it.
+    /// Entries below a removed directory stay. No listing shows a file that was never stored, so the
+    /// removal of its directory may be the end of a move that has missed it.
     pub(crate) fn note_removal(&self, path: &str) {
         self.end_if(|file| file.path == path && file.place == Place::AtPath);
     }
