@@ -86,7 +86,7 @@ pub(crate) fn read_input(file: &Path) -> anyhow::Result<String> {
             (len as u64) < MAX_INPUT_BYTES,
             "it is too large for this command"
         );
-        Ok(millpond_proto::text::decode(bytes)?)
+        Ok(millpond_proto::text::decode(&bytes)?)
     };
     read().with_context(|| format!("cannot read {}", file.display()))
 }

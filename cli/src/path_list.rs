@@ -72,7 +72,7 @@ pub(crate) fn split_list(bytes: &[u8]) -> Result<Vec<String>, TextError> {
             .map(path_in)
             .collect()),
         count if count * 5 < bytes.len() * 2 => Ok(text.split('\0').map(str::to_owned).collect()),
-        _ => Err(TextError::Nul),
+        _ => Err(TextError { line: 1 }),
     }
 }
 

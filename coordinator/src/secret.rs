@@ -89,7 +89,7 @@ impl GroupSecret {
         file.take(MAX_BYTES)
             .read_to_end(&mut bytes)
             .map_err(failed)?;
-        let text = millpond_proto::text::decode(bytes).map_err(|error| failed(error.into()))?;
+        let text = millpond_proto::text::decode(&bytes).map_err(|error| failed(error.into()))?;
         if text.trim().chars().count() < MIN_CHARS {
             return Err(SecretError::Short {
                 path: path.to_owned(),

@@ -3,15 +3,14 @@
 use std::fmt;
 use std::str::FromStr;
 
+use bytesize::{ParseOptions, UnitSystem};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::error::ErrorKind;
 
 /// A number of bytes, written as `4MiB`, `20GiB`, `1.5GB` or `65536`.
 ///
 /// - Binary units are `KiB MiB GiB TiB PiB` (or `K M G T P`), decimal ones `kB MB GB TB PB`. Case does not matter, and
 ///   a space may stand before the unit.
-/// - A size that is not a whole number of bytes, or needs more than 64 bits, is refused.
+/// - A fraction of a byte is dropped. A size that needs more than 64 bits is refused.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Size(pub u64);
 
@@ -34,75 +33,24 @@ impl Size {
 
 /// The error for a text that is not a size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a size: {why}; write a number with a unit, like 64MiB, 1GiB or 500MB")]
-pub struct BadSize {
-    text: String,
-    why: &'static str,
-}
-
-impl BadSize {
-    /// Returns [`ErrorKind::Invalid`].
-    pub const fn kind(&self) -> ErrorKind {
-        ErrorKind::Invalid
-    }
-}
+#[error("{0:?} is not a size; write a number with a unit, like 64MiB, 1GiB or 500MB")]
+pub struct BadSize(String);
 
 impl FromStr for Size {
     type Err = BadSize;
 
     fn from_str(text: &str) -> Result<Self, BadSize> {
-        parse(text.trim()).map(Self).map_err(|why| BadSize {
-            text: text.to_owned(),
-            why,
-        })
+        // Mount tables store sizes with a bare `G`, so that stays binary.
+        let sizes = ParseOptions::default().short_units(UnitSystem::Iec);
+        let size = sizes
+            .parse(text.trim())
+            .map_err(|_| BadSize(text.to_owned()))?;
+        // The library gives its largest size for any that is larger.
+        match size.as_u64() {
+            u64::MAX if text.trim().parse() != Ok(u64::MAX) => Err(BadSize(text.to_owned())),
+            bytes => Ok(Self(bytes)),
+        }
     }
-}
-
-/// Parses a size. The error says what is wrong.
-fn parse(text: &str) -> Result<u64, &'static str> {
-    if text.starts_with('-') {
-        return Err("it is negative");
-    }
-    let end = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    let scale = u128::from(scale(unit.trim()).ok_or("the unit is unknown")?);
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() || (fraction.is_empty() && number.contains('.')) {
-        return Err("it has no number");
-    }
-    if whole.len() > 20 || fraction.len() > 12 || fraction.contains('.') {
-        return Err("the number is too long");
-    }
-    let whole: u128 = whole.parse().map_err(|_| "the number is malformed")?;
-    let numerator: u128 = format!("0{fraction}")
-        .parse()
-        .map_err(|_| "the number is malformed")?;
-    let denominator = 10u128.pow(fraction.len() as u32);
-    let part = numerator * scale;
-    if !part.is_multiple_of(denominator) {
-        return Err("it is not a whole number of bytes");
-    }
-    u64::try_from(whole * scale + part / denominator).map_err(|_| "it is larger than 16 EiB")
-}
-
-/// Returns the number of bytes in a unit; `None` for an unknown one.
-fn scale(unit: &str) -> Option<u64> {
-    Some(match unit.to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "ki" | "kib" => 1 << 10,
-        "m" | "mi" | "mib" => 1 << 20,
-        "g" | "gi" | "gib" => 1 << 30,
-        "t" | "ti" | "tib" => 1 << 40,
-        "p" | "pi" | "pib" => 1 << 50,
-        "kb" => 1_000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        "pb" => 1_000_000_000_000_000,
-        _ => return None,
-    })
 }
 
 /// Prints the shortest text that parses to the same size: a whole number in the largest possible binary unit.
@@ -184,24 +132,18 @@ mod tests {
     }
 
     #[test]
-    fn the_error_for_an_invalid_size_gives_the_reason() {
-        let cases = [
-            ("", "no number"),
-            ("MiB", "no number"),
-            ("-1MiB", "negative"),
-            ("4 elephants", "unit"),
-            ("1.MiB", "no number"),
-            ("0.3B", "whole number"),
-            ("1e9", "unit"),
-            ("1.2.3", "too long"),
-            ("17179869184GiB", "16 EiB"),
-        ];
-        for (text, why) in cases {
+    fn the_error_for_an_invalid_size_shows_a_valid_one() {
+        for text in [
+            "",
+            "MiB",
+            "-1MiB",
+            "4 elephants",
+            "1e9",
+            "1.2.3",
+            "17179869184GiB",
+        ] {
             let error = text.parse::<Size>().unwrap_err().to_string();
-            assert!(
-                error.contains(why) && error.contains("64MiB"),
-                "{text}: {error}"
-            );
+            assert!(error.contains(text) && error.contains("64MiB"), "{error}");
         }
     }
 

@@ -267,7 +267,7 @@ fn read_private(path: &Path) -> io::Result<String> {
     }
     let mut bytes = Vec::new();
     file.take(LONGEST_FILE).read_to_end(&mut bytes)?;
-    Ok(millpond_proto::text::decode(bytes)?)
+    Ok(millpond_proto::text::decode(&bytes)?)
 }
 
 /// Reports whether `file` is on a read-only tmpfs, as the Secrets of a pod are. Only that pod sees

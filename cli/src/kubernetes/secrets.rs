@@ -91,6 +91,6 @@ impl SecretKey<'_> {
 /// Decodes a value of a Secret, as the programs decode the file that has it.
 fn decode(encoded: &str) -> anyhow::Result<String> {
     let bytes = BASE64_STANDARD.decode(encoded)?;
-    let text = millpond_proto::text::decode(bytes).map_err(std::io::Error::from)?;
+    let text = millpond_proto::text::decode(&bytes).map_err(std::io::Error::from)?;
     Ok(text.trim().to_owned())
 }

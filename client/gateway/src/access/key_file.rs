@@ -194,7 +194,7 @@ fn read(path: &Path) -> Result<KeyTable, KeysError> {
     file.take(MOST_BYTES)
         .read_to_end(&mut bytes)
         .map_err(failed)?;
-    let text = text::decode(bytes).map_err(|error| failed(error.into()))?;
+    let text = text::decode(&bytes).map_err(|error| failed(error.into()))?;
     parse(&text)
 }
 

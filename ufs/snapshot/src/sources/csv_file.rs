@@ -273,7 +273,7 @@ pub(super) fn decode(mut file: BufReader<File>) -> io::Result<Box<dyn Read + Sen
                     "it is too long for UTF-16; save it as UTF-8",
                 ));
             }
-            Box::new(Cursor::new(millpond_proto::text::decode(bytes)?))
+            Box::new(Cursor::new(millpond_proto::text::decode(&bytes)?))
         }
         _ => Box::new(file),
     })

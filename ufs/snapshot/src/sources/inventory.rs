@@ -71,7 +71,7 @@ pub(super) async fn read(
         }
         None => std::fs::read(manifest).map_err(|error| wrong(error.to_string()))?,
     };
-    let text = millpond_proto::text::decode(text).map_err(|error| wrong(error.to_string()))?;
+    let text = millpond_proto::text::decode(&text).map_err(|error| wrong(error.to_string()))?;
     let parsed: Manifest = serde_json::from_str(&text).map_err(|error| {
         wrong(format!(
             "it is not the manifest.json of an inventory: {error}"
