@@ -31,7 +31,7 @@ Examples:
   Everything, for a report to look at:
     millpond-bench all --out run.json && millpond-bench report run.json -o report.html
   Is this goal met?
-    millpond-bench check fuse.kernel_warm herd.bytes
+    millpond-bench check hosts.loaders herd.bytes
   Another product's mount, by the same code:
     millpond-bench read --dir /mnt/other --pattern random --block-size 4KiB --jobs 4
   Did my change make anything worse?
@@ -70,7 +70,7 @@ fn parse_scenario(name: &str) -> Result<String, String> {
 /// Measure the cases that some goals need, and exit with code 3 if a goal is missed.
 #[derive(Debug, Clone, Args)]
 struct CheckArgs {
-    /// Goals, or families of goals like `fuse.cold` [default: all]
+    /// Goals, or families of goals like `hosts.far` [default: all]
     #[arg(value_name = "ID")]
     ids: Vec<String>,
     /// List the goals without measuring
@@ -123,8 +123,7 @@ async fn run_all(args: AllArgs) -> Result<()> {
         let mut goals = Goals::built_in()?.all().to_vec();
         goals.retain(|goal| scenarios.contains(&goal.scenario));
         let save = |figures: &[Row], rows: &[GoalRow]| run.save_progress(rows, figures);
-        let (figures, rows) =
-            plan::run_scenarios(&scenarios, context, &common, &coverage, &goals, save)?;
+        let (figures, rows) = plan::run(&scenarios, context, &common, &coverage, &goals, save)?;
         Ok((rows, figures))
     })
     .await?;
@@ -156,7 +155,14 @@ async fn run_check(args: CheckArgs) -> Result<()> {
     let common = args.common.clone();
     let record = run_and_record(args.common, move |run| {
         let save = |figures: &[Row], rows: &[GoalRow]| run.save_progress(rows, figures);
-        let (figures, rows) = plan::run(&run.context, &common, &Coverage::Goals, &goals, save)?;
+        let (figures, rows) = plan::run(
+            &plan::names(),
+            &run.context,
+            &common,
+            &Coverage::Goals,
+            &goals,
+            save,
+        )?;
         Ok((rows, figures))
     })
     .await?;

@@ -1,5 +1,4 @@
-//! `millpond-bench faults`: shows how readers are affected when a node is killed, hangs, is cut off or becomes slow,
-//! and how soon a node with a full disk serves again.
+//! `millpond-bench faults`: shows how readers are affected when a node is killed, hangs, is cut off or becomes slow.
 //!
 //! | module | contains |
 //! |---|---|
@@ -7,7 +6,6 @@
 //! | `read_load` | readers that compare every byte |
 //! | `timeline` | every read with its time, and the effects of a fault on them |
 //! | `fixture` | cluster, network and readers |
-//! | `restart` | the restart of a node with many blocks on disk |
 //! | `strain` | the share of the store while all nodes are slow |
 //! | `rows` | the figures |
 
@@ -15,7 +13,6 @@ mod fixture;
 mod link_conditions;
 mod network;
 mod read_load;
-mod restart;
 mod rows;
 mod strain;
 mod tcp_proxy;
@@ -47,18 +44,16 @@ const MAX_READ: u64 = 16 << 20;
 ///
 /// Readers read random pieces from nodes that have everything cached, without pauses, and compare every byte. Cases:
 /// kill (SIGKILL, then a restart), stop (SIGSTOP, SIGCONT), cut (no packet reaches or leaves the node), slow (all
-/// packets are delayed); kill-stop-cut is the worst of the first three; restart is the time from a node's start to its
-/// first answer from a full disk. Three more cases measure the share of cached bytes that come from the store: busy
+/// packets are delayed); kill-stop-cut is the worst of the first three.
+/// Three more cases measure the share of cached bytes that come from the store: busy
 /// (other programs want all CPUs), starved (the nodes run at nice 19 beside them) and loss (1 % of the packets are lost).
 ///
-/// --runs and --duration: number of runs of each fault [default: 1] and their length [default: 12s, with --quick 6s];
-/// number of runs of restart [default: 5, with --quick 3].
+/// --runs and --duration: number of runs of each fault [default: 1] and their length [default: 12s, with --quick 6s].
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
   millpond-bench faults --quick
   millpond-bench faults --mount --case kill --duration 30s
-  millpond-bench faults --case slow --delay 100ms --json
-  millpond-bench faults --case restart --blocks 100000")]
+  millpond-bench faults --case slow --delay 100ms --json")]
 pub struct FaultsArgs {
     #[command(flatten)]
     #[allow(missing_docs, reason = "flags of their own")]
@@ -81,12 +76,6 @@ pub struct FaultsArgs {
     /// Option of the UFS, such as shape=s3-same-region; may be repeated
     #[arg(long = "option", value_name = "KEY=VALUE", value_parser = key_value)]
     pub options: Vec<(String, String)>,
-    /// Number of blocks on the disk of the node that is restarted
-    #[arg(long, value_name = "N", default_value_t = 100_000)]
-    pub blocks: u64,
-    /// For restart: drop the page cache of the whole machine before each start (root only)
-    #[arg(long)]
-    pub drop_caches: bool,
 }
 
 impl FaultsArgs {
@@ -102,12 +91,6 @@ impl FaultsArgs {
         if !(1..=MAX_READ).contains(&self.read_size.bytes()) {
             let size = self.read_size;
             return wrong(format!("--read-size {size} is not in 1B..=16MiB"));
-        }
-        if !(1..=10_000_000).contains(&self.blocks) {
-            return wrong(format!("--blocks {} is not in 1..=10000000", self.blocks));
-        }
-        if self.drop_caches && !nix::unistd::geteuid().is_root() {
-            return wrong("--drop-caches needs root".to_owned());
         }
         Ok(())
     }
@@ -137,12 +120,7 @@ pub fn run(context: &Context, args: &FaultsArgs) -> Result<Vec<Row>> {
         let mut fixture = FaultFixture::start(context, args, NodeAccess::Proxied)?;
         run_faults(context, args, &mut fixture, &faults)
     })?;
-    Ok([
-        of_faults,
-        strain::run(context, args)?,
-        restart::run(context, args)?,
-    ]
-    .concat())
+    Ok([of_faults, strain::run(context, args)?].concat())
 }
 
 /// Applies each of `faults` as often as the flags say, and returns their rows. If all of them were measured, adds those

@@ -1,6 +1,7 @@
 //! `millpond-bench gateway`: measures signed GETs of the S3 gateway, in turn with a bare HTTP server, the store, and other
 //! S3 servers. Also measures durable PUTs.
 
+pub mod bare_server;
 mod connection;
 mod fixture;
 mod hub;
@@ -13,13 +14,13 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 
-use crate::limits::http::HttpLimit;
 use crate::measure::{Arm, Sample, interleave};
 use crate::record::{Figure, FigureProof, Row, Status};
 use crate::scenario::{CommonArgs, Context};
-pub(crate) use fixture::BUCKET;
+use bare_server::BareServer;
+pub(crate) use bare_server::NumberedObjects;
 use fixture::{GatewayFixture, ObjectSet};
-pub(crate) use others::{OtherProduct, OtherServer};
+use others::{OtherProduct, OtherServer};
 
 const SCENARIO: &str = "gateway";
 
@@ -122,7 +123,7 @@ fn measure_warm(
     duration: Duration,
 ) -> Result<Vec<Row>> {
     const LIMIT: &str = "bare hyper, same requests and bytes";
-    let bare = HttpLimit::start(objects.numbered)?;
+    let bare = BareServer::start(fixture.context, objects.numbered)?;
     let mut servers = vec![
         (LIMIT.to_owned(), bare.addr),
         (objects.dir.clone(), fixture.addr),

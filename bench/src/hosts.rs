@@ -32,11 +32,11 @@ use anyhow::Result;
 use clap::Args;
 use millpond_process::{Size, UsageError};
 
-use crate::field::tools;
 use crate::measure::{Arm, Sample, interleave};
 use crate::record::noise::machine_seconds;
 use crate::record::{Figure, FigureProof, Row};
 use crate::scenario::{CommonArgs, Context, Impossible, need_fuse};
+use crate::workload::dd;
 use crate::workload::{DataSource, FileInfo, SeededFiles, pages, verify};
 
 use network::TwoHosts;
@@ -272,7 +272,7 @@ fn read_files(root: &Path, data: &SeededFiles, readers: usize) -> Result<Sample>
     pages::drop_pages(root, data.files())?;
     let paths: Vec<_> = data.files().iter().map(|it| root.join(&it.path)).collect();
     let sample = on_whole_machine(|| {
-        let read = |some| Ok(tools::dd(some, &[])?.bytes);
+        let read = dd;
         paths.chunks(readers).map(read).sum()
     });
     // Otherwise each way would need more new memory than the one before.

@@ -9,7 +9,7 @@
 //! | [`measure`] | samples, interleaved runs, medians with their spread |
 //! | [`record`] | the JSON document that a run writes |
 //! | [`scenario`] | flags and context that all scenarios share |
-//! | [`hosts`], [`limits`], [`read`], [`peer`], [`gateway`], [`erasure`], [`volume`], [`python`], [`small_files`], [`herd`], [`epochs`], [`accelerators`], [`checkpoint`], [`write_back`], [`faults`], [`control`], [`field`], [`ring`], [`memory`], [`store`], [`scale`], [`soak`] | the scenarios, one subcommand each |
+//! | [`hosts`], [`mounts`], [`read`], [`gateway`], [`python`], [`small_files`], [`herd`], [`epochs`], [`accelerators`], [`checkpoint`], [`faults`], [`control`], [`scale`], [`soak`] | the scenarios, one subcommand each |
 //! | [`cluster`] | coordinator, nodes and mounts as processes that always end with their owner |
 //! | [`goals`] | `bench/goals.toml`, and the judgement of figures by it |
 //! | [`plan`] | the run of all scenarios, one after the other |
@@ -26,34 +26,23 @@ pub mod cluster;
 pub mod compare;
 pub mod control;
 pub mod epochs;
-pub mod erasure;
 pub mod faults;
-pub mod field;
 pub mod gateway;
 pub mod goals;
 pub mod herd;
 pub mod hosts;
-pub mod limits;
 pub mod measure;
-pub mod memory;
-pub mod peer;
+pub mod mounts;
 pub mod plan;
 pub mod python;
 pub mod read;
 pub mod record;
 pub mod report;
-pub mod ring;
 pub mod scale;
 pub mod scenario;
 pub mod small_files;
 pub mod soak;
-pub mod store;
 pub mod summary;
 pub mod verdict;
-pub mod volume;
 pub mod workload;
-pub mod write_back;
 mod writing;
-
-#[doc(hidden)]
-pub use cluster as process_cluster;

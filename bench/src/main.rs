@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use millpond_bench::cluster::{AS_MILLPOND, declare_millpond_mode, exit_with_parent};
-use millpond_bench::limits::{self, child::AS_LIMIT};
+use millpond_bench::gateway::bare_server::{self, AS_BARE_SERVER};
 use millpond_bench::verdict;
 
 fn main() -> ExitCode {
@@ -19,8 +19,11 @@ fn main() -> ExitCode {
         exit_with_parent();
         return millpond::main(args);
     }
-    if args.get(1).is_some_and(|arg| arg == AS_LIMIT) {
-        return limits::child::main();
+    if let [_, role, objects] = &args[..]
+        && role == AS_BARE_SERVER
+    {
+        exit_with_parent();
+        return bare_server::main(objects.to_string_lossy().into_owned());
     }
     declare_millpond_mode();
     verdict::main(cli::run(cli::Cli::parse()))

@@ -46,32 +46,27 @@ scenarios! {
     Hosts(hosts::HostsArgs),
     Read(read::ReadArgs),
     SmallFiles(small_files::SmallFilesArgs),
-    Peer(peer::PeerArgs),
     Gateway(gateway::GatewayBenchArgs),
-    Erasure(erasure::ErasureArgs),
-    Volume(volume::VolumeArgs),
     Herd(herd::HerdArgs),
     Epochs(epochs::EpochsArgs),
     Faults(faults::FaultsArgs),
-    Memory(memory::MemoryArgs),
     Accelerators(accelerators::AcceleratorsArgs),
     Checkpoint(checkpoint::CheckpointArgs),
-    WriteBack(write_back::WriteBackArgs),
+    Mounts(mounts::MountsArgs),
     Python(python::PythonArgs),
-    Store(store::StoreArgs),
-    Ring(ring::RingArgs),
     Scale(scale::ScaleArgs),
     Control(control::ControlArgs),
-    Field(field::FieldArgs),
-    Limits(limits::LimitsArgs),
     Soak(soak::SoakArgs),
 }
 
-/// Returns the names of the scenarios that `all` runs. The soak has no figures of speed, and takes long.
+/// Returns the names of the scenarios that `all` runs. `read` needs a target. The soak has no
+/// figures of speed, and takes long.
 pub fn names() -> Vec<String> {
     let command = Scenario::command();
     let names = command.get_subcommands().map(|it| it.get_name().to_owned());
-    names.filter(|name| name != "soak").collect()
+    names
+        .filter(|name| name != "read" && name != "soak")
+        .collect()
 }
 
 /// The cases that a run of all scenarios includes.
@@ -83,27 +78,13 @@ pub enum Coverage {
     Goals,
 }
 
-/// Runs the scenarios that `coverage` includes, and judges `goals` by their figures. Returns all figures and the
+/// Runs the cases that `coverage` includes of the scenarios with these `names`, and judges `goals` by their figures. Returns all figures and the
 /// verdicts on the goals. A scenario that fails leaves a row that describes the failure, and the next one runs. `save`
 /// receives all results so far after each scenario.
 ///
 /// # Errors
 /// Fails when interrupted, when no working directory can be created, or when `save` fails.
 pub fn run(
-    context: &Context,
-    common: &CommonArgs,
-    coverage: &Coverage,
-    goals: &[Goal],
-    save: impl Fn(&[Row], &[GoalRow]) -> Result<()>,
-) -> Result<(Vec<Row>, Vec<GoalRow>)> {
-    run_scenarios(&names(), context, common, coverage, goals, save)
-}
-
-/// Does the same as [`run`] with only the scenarios that have these `names`.
-///
-/// # Errors
-/// As for [`run`], and for a name that no scenario has.
-pub fn run_scenarios(
     names: &[String],
     context: &Context,
     common: &CommonArgs,

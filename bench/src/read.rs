@@ -5,10 +5,8 @@
 //! |---|---|
 //! | `args` | the flags |
 //! | `target`, `target_cases` | a target that the user names, and its cases |
-//! | `goal_cases` | the cases that `bench/goals.toml` names |
 
 mod args;
-mod goal_cases;
 mod target;
 pub(crate) mod target_cases;
 
@@ -29,8 +27,5 @@ const SCENARIO: &str = "read";
 /// opened or listed. Failures of single reads are counted in the rows instead.
 pub fn run(context: &Context, args: &ReadArgs) -> Result<Vec<Row>> {
     args.validate()?;
-    match args.target() {
-        Some(kind) => target_cases::run(context, args, kind),
-        None => goal_cases::run(context, args),
-    }
+    target_cases::run(context, args, args.target())
 }

@@ -4,24 +4,14 @@ use std::fmt::Write as _;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 
-use crate::field::products::ProductTable;
 use crate::goals::{mark, sort_worst_first};
 use crate::record::{GoalRow, Row, RunRecord, Status};
 
 /// Formats a table of all figures, a table of the goals with the worst first, and lines about machine, build and noise.
-/// Figures of several products have a table of their own, with a column for each product.
 pub fn tables(record: &RunRecord) -> String {
     let mut text = String::new();
-    let all = record.figures.iter();
-    let others: Vec<&Row> = all.filter(|row| !ProductTable::contains(row)).collect();
-    if !others.is_empty() {
-        let _ = writeln!(text, "{}", figures(&others));
-    }
-    if let Some(compared) = ProductTable::of(&record.figures) {
-        let _ = writeln!(text, "{}", products(&compared));
-        for note in &compared.notes {
-            let _ = writeln!(text, "{note}");
-        }
+    if !record.figures.is_empty() {
+        let _ = writeln!(text, "{}", figures(&record.figures));
     }
     if !record.goals.is_empty() {
         let met = record.goals.iter().filter(|goal| goal.met).count();
@@ -37,7 +27,7 @@ pub fn tables(record: &RunRecord) -> String {
 }
 
 /// Returns a table with a line for each figure.
-fn figures(rows: &[&Row]) -> Table {
+fn figures(rows: &[Row]) -> Table {
     let mut table = table(&[
         "case", "figure", "value", "limit", "ratio", "p50 µs", "p99 µs", "CPU s/GB", "",
     ]);
@@ -79,16 +69,6 @@ fn figures(rows: &[&Row]) -> Table {
         ]);
     }
     align_right(table, 2..=7)
-}
-
-/// Returns a table with a column for each product.
-fn products(compared: &ProductTable) -> Table {
-    let mut table = table(&compared.header);
-    for line in &compared.lines {
-        table.add_row(line);
-    }
-    // The last column names the leaders.
-    align_right(table, 2..=compared.header.len() - 2)
 }
 
 /// Returns the text in the last column: failures, the name of the limit, and the note of the row.

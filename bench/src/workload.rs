@@ -3,6 +3,7 @@
 //! | module | contains |
 //! |---|---|
 //! | `blocks` | reads of pieces of files: in order, at random or in strides |
+//! | `dd` | reads of whole files by `dd` |
 //! | `files` | work on whole files: stat, open, list and read |
 //! | `gets` | ranged GETs of a store, with nothing in between |
 //! | [`workers`] | the threads and tasks that run any workload, and time it |
@@ -13,6 +14,7 @@
 
 mod blocks;
 pub mod content;
+mod dd;
 mod files;
 pub(crate) mod gets;
 mod layout;
@@ -26,6 +28,7 @@ pub(crate) mod verify;
 pub mod workers;
 
 pub(crate) use blocks::{ReadWorkload, RunLength};
+pub(crate) use dd::dd;
 pub(crate) use files::{FileOrder, FileTask, FileWork};
 pub(crate) use layout::{BlockLayout, FileInfo, first_bytes, total_bytes};
 pub use order::ReadPattern;

@@ -15,22 +15,14 @@ mod bench {
     mod compare;
     mod control_plane;
     mod epochs;
-    mod erasure;
     mod faults;
-    mod field;
     mod gateway;
     mod herd;
-    mod limits;
     mod linearizable_files;
-    mod memory;
-    mod peer;
+    mod mounts;
     mod read;
-    mod released;
     mod report;
-    mod ring;
     mod scale;
     mod small_files;
     mod support;
-    mod volume;
-    mod write_back;
 }

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use millpond_s3_fixture::S3Fixture;
 
 use super::{COMMAND, ForeignMount, foreign_command, run_to_end};
-use crate::field::products::Product;
+use crate::cluster::Product;
 use crate::scenario::Impossible;
 
 /// A volume without a trash, which would slow it.
@@ -34,13 +34,6 @@ impl JuiceFsVolume {
             .args(["--access-key", store.access_key()])
             .args(["--secret-key", store.secret_key()]);
         Self::format(format, database)
-    }
-
-    /// Formats a volume with its data and an SQLite database in `dir`.
-    pub(crate) fn in_directory(dir: &Path) -> Result<Self> {
-        let mut format = juicefs("format");
-        format.args(["--storage", "file", "--bucket"]).arg(dir);
-        Self::format(format, format!("sqlite3://{}/db", dir.display()))
     }
 
     /// Formats a volume with its data at `url`, on a web server that has this `certificate`.

@@ -34,15 +34,7 @@ impl StoreMount {
         flags: &[&str],
     ) -> Result<Self> {
         if let Some(spec) = cluster {
-            let cluster = Cluster::start_in(context, spec)?;
-            cluster.add_ufs("/data", uri, options)?;
-            let process = cluster.new_writable_mount(flags)?;
-            let (root, cluster) = (process.path().join("data"), Some(cluster));
-            return Ok(Self {
-                root,
-                process,
-                cluster,
-            });
+            return Self::through(Cluster::start_in(context, spec)?, (uri, options), flags);
         }
         // The directory stays until the context removes its own. By then nothing is mounted in it.
         let dir = tempfile::tempdir_in(context.dir())?.keep();
@@ -63,6 +55,24 @@ impl StoreMount {
         })
     }
 
+    /// Adds the store to `cluster` as `/data`, and mounts that with `flags`.
+    ///
+    /// # Errors
+    /// If the cluster refuses the store, or the mount does not start.
+    pub(crate) fn through(
+        cluster: Cluster,
+        (uri, options): (&str, &BTreeMap<String, String>),
+        flags: &[&str],
+    ) -> Result<Self> {
+        cluster.add_ufs("/data", uri, options)?;
+        let process = cluster.new_writable_mount(flags)?;
+        Ok(Self {
+            root: process.path().join("data"),
+            process,
+            cluster: Some(cluster),
+        })
+    }
+
     /// Returns the store's root in the mount as a source of reads.
     pub(crate) fn source(&self) -> DataSource {
         DataSource::Dir(self.root.clone())
@@ -70,7 +80,7 @@ impl StoreMount {
 
     /// Returns the ids of the processes of cluster and mount.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        let cluster = self.cluster.iter().flat_map(Cluster::pids);
+        let cluster = self.cluster.iter().flat_map(|cluster| cluster.pids());
         cluster.chain([self.process.pid()]).collect()
     }
 

@@ -11,7 +11,7 @@ use millpond_s3_fixture::{S3Client, S3Fixture};
 
 use super::connection::HttpConnection;
 use crate::cluster::{Binaries, Cluster, ClusterSpec, ManagedProcess};
-use crate::limits::http::NumberedObjects;
+use crate::gateway::NumberedObjects;
 use crate::measure::Sample;
 use crate::scenario::Context;
 use crate::workload::workers::{WorkerStep, run_threads};

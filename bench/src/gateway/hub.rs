@@ -15,7 +15,7 @@ use super::SCENARIO;
 use super::fixture::{GatewayFixture, HUB_PREFIX, ObjectSet};
 use super::others::free_address;
 use crate::cluster::{foreign_command, log_tail, wait_until};
-use crate::limits::http::NumberedObjects;
+use crate::gateway::NumberedObjects;
 use crate::record::{Figure, FigureProof, Row, Status};
 
 /// A running nginx. It is killed when it is dropped.

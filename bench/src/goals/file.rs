@@ -16,7 +16,7 @@ const BUILT_IN: &str = include_str!("../../goals.toml");
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Goal {
-    /// Name of the goal: `fuse.kernel_warm.seq_1m`.
+    /// Name of the goal: `hosts.far.cold_model`.
     pub id: String,
     /// Subcommand that measures the figure.
     pub scenario: String,
@@ -143,7 +143,7 @@ impl Goals {
         &self.goals
     }
 
-    /// Returns the goals that `ids` name, each a whole name or a family like `fuse.cold`. Without `ids`, returns all
+    /// Returns the goals that `ids` name, each a whole name or a family like `hosts.far`. Without `ids`, returns all
     /// goals.
     ///
     /// # Errors

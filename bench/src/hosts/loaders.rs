@@ -14,7 +14,7 @@ use super::peers::{PeerResult, Peers, Setting};
 use super::tier::WarmNode;
 use super::web_server::WebServer;
 use super::{FILES, SCENARIO, look_up, on_whole_machine, repeated};
-use crate::field::products::Product;
+use crate::cluster::Product;
 use crate::measure::{Sample, interleave};
 use crate::record::{Figure, Row};
 use crate::scenario::Context;

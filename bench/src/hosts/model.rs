@@ -13,9 +13,9 @@ use rand::seq::SliceRandom as _;
 use serde_json::json;
 
 use super::on_whole_machine;
-use crate::field::tools;
 use crate::measure::Sample;
 use crate::scenario::Context;
+use crate::workload::dd;
 use crate::workload::pages::Mapping;
 use crate::workload::{FileInfo, SeededFiles};
 
@@ -80,7 +80,7 @@ impl Model {
     pub(super) fn measure(&self, dir: &Path, is_stream: bool) -> Result<Sample> {
         let path = dir.join(FILE);
         let sample = on_whole_machine(|| match is_stream {
-            true => Ok(tools::dd(std::slice::from_ref(&path), &[])?.bytes),
+            true => dd(std::slice::from_ref(&path)),
             false => self.load(&path),
         })?;
         self.check(dir)?;

@@ -10,8 +10,8 @@ use millpond_s3_fixture::S3Fixture;
 use tempfile::TempDir;
 
 use super::Host;
+use crate::cluster::Product;
 use crate::cluster::{ForeignMount, JuiceFsVolume, rclone};
-use crate::field::products::Product;
 use crate::measure::{Arm, Sample, Spread};
 use crate::record::Figure;
 use crate::scenario::Context;

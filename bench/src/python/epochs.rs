@@ -13,7 +13,7 @@ use serde_json::json;
 use super::SCENARIO;
 use super::driver::Answer;
 use super::fixture::{BUCKET, CLIENT_MIB, PythonFixture, ReadWay};
-use crate::limits::http::NumberedObjects;
+use crate::gateway::NumberedObjects;
 use crate::record::{Figure, Row, Status};
 use crate::workload::DataSource;
 

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::driver::Answer;
 use super::fixture::{PythonFixture, ReadWay};
-use crate::limits::http::NumberedObjects;
+use crate::gateway::NumberedObjects;
 use crate::record::{Figure, Row};
 
 const MIB: u32 = 1 << 20;

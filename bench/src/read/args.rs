@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use millpond_process::{Size, UsageError};
 
 use crate::scenario::{CommonArgs, key_value};
@@ -18,8 +18,6 @@ const MAX_BLOCK: u64 = 1 << 30;
 
 const EXAMPLES: &str = "\
 Examples:
-  All that the goals ask for, on clusters and mounts of its own:
-    millpond-bench read
   Another product's mount, in three orders by one reader and by four:
     millpond-bench read --dir /mnt/other --pattern sequential,random,strided --jobs 1,4
   The same cold, every byte compared with the source:
@@ -29,19 +27,19 @@ Examples:
   A running cluster, through a mount of its own:
     millpond-bench read --coordinator coord:7000 --path /data --mount";
 
-/// Read a directory, a store or a cluster, in turn with the same reads of local files. Without a target, measure all
-/// cases that goals name, each with its own limit.
+/// Read a directory, a store or a cluster, in turn with the same reads of local files.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
+#[command(group = ArgGroup::new("target").args(["dir", "uri", "coordinator"]).required(true))]
 pub struct ReadArgs {
     #[command(flatten)]
     #[allow(missing_docs, reason = "flags of their own")]
     pub common: CommonArgs,
     /// Directory to read: a mount of any product, or a local directory
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["uri", "coordinator"])]
+    #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Store to read through the client library, without a mount
-    #[arg(long, value_name = "URI", conflicts_with = "coordinator")]
+    #[arg(long, value_name = "URI")]
     pub uri: Option<String>,
     /// Option of the store; may be repeated
     #[arg(long = "option", value_name = "KEY=VALUE", requires = "uri", value_parser = key_value)]
@@ -89,9 +87,6 @@ pub struct ReadArgs {
     /// Compare every byte with the files of this directory, after the runs
     #[arg(long, value_name = "DIR")]
     pub verify_against: Option<PathBuf>,
-    /// Without a target: size of the file that is read [default: 256MiB, with --quick 64MiB]
-    #[arg(long, value_name = "SIZE", conflicts_with_all = ["dir", "uri", "coordinator"])]
-    pub size: Option<Size>,
 }
 
 /// The kind of target that the user names.
@@ -103,17 +98,14 @@ pub(super) enum TargetKind {
 }
 
 impl ReadArgs {
-    /// Returns the kind of target that the user names, or `None` if there is none and the cases of the goals are
-    /// measured.
-    pub(super) const fn target(&self) -> Option<TargetKind> {
+    /// Returns the kind of target that the user names.
+    pub(super) const fn target(&self) -> TargetKind {
         if self.dir.is_some() {
-            Some(TargetKind::Dir)
+            TargetKind::Dir
         } else if self.uri.is_some() {
-            Some(TargetKind::Uri)
-        } else if !self.coordinator.is_empty() {
-            Some(TargetKind::Cluster)
+            TargetKind::Uri
         } else {
-            None
+            TargetKind::Cluster
         }
     }
 
@@ -123,13 +115,6 @@ impl ReadArgs {
     /// [`UsageError`] that names the flag.
     pub(super) fn validate(&self) -> Result<(), UsageError> {
         let wrong = |message: String| Err(UsageError::new(message));
-        if self.target().is_none()
-            && let Some(flag) = self.flag_for_a_target()
-        {
-            return wrong(format!(
-                "{flag} needs a target; set one with --dir, --uri or --coordinator"
-            ));
-        }
         for size in &self.block_size {
             if !(1..=MAX_BLOCK).contains(&size.bytes()) {
                 return wrong(format!("--block-size {size} is not in 1B..=1GiB"));
@@ -140,9 +125,6 @@ impl ReadArgs {
         }
         if self.stride == Some(0) {
             return wrong("--stride must be at least 1".to_owned());
-        }
-        if self.size.is_some_and(|size| size.bytes() < 1 << 20) {
-            return wrong("--size is less than 1MiB".to_owned());
         }
         if self.mmap && !(self.dir.is_some() || self.mount) {
             return wrong(
@@ -170,25 +152,6 @@ impl ReadArgs {
             }
         }
         Ok(())
-    }
-
-    /// Returns the first flag in use that only makes sense with a target, or `None` if there is none.
-    fn flag_for_a_target(&self) -> Option<&'static str> {
-        [
-            ("--option", !self.options.is_empty()),
-            ("--memory", self.memory.is_some()),
-            ("--pattern", !self.pattern.is_empty()),
-            ("--block-size", !self.block_size.is_empty()),
-            ("--jobs", !self.jobs.is_empty()),
-            ("--stride", self.stride.is_some()),
-            ("--mmap", self.mmap),
-            ("--cold", self.cold),
-            ("--warm", self.warm),
-            ("--pass", self.pass),
-            ("--verify-against", self.verify_against.is_some()),
-        ]
-        .into_iter()
-        .find_map(|(flag, given)| given.then_some(flag))
     }
 
     /// Returns all combinations of the orders, sizes and numbers of jobs that the user names.

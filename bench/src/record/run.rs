@@ -47,7 +47,7 @@ pub struct RunRecord {
 /// A goal with the verdict on it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct GoalRow {
-    /// Name of the goal: `fuse.kernel_warm.seq_1m`.
+    /// Name of the goal: `hosts.far.cold_model`.
     pub id: String,
     /// The measured value in `unit`, or `None` if there is none.
     pub value: Option<f64>,

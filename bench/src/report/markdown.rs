@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 use super::header::warnings;
 use super::view::{FigureEntry, ReportView, RunView};
 use super::{about, goals, number, table};
-use crate::field::products::ProductTable;
 use crate::goals::mark;
 use crate::measure::Spread;
 use crate::record::{GoalRow, Latency};
@@ -26,8 +25,7 @@ pub(super) fn tables(view: &ReportView<'_>) -> String {
     text
 }
 
-/// Returns the tables of one run: its settings, its goals, the comparison of products if it has one, and the figures of
-/// each scenario.
+/// Returns the tables of one run: its settings, its goals, and the figures of each scenario.
 fn run_tables(run: &RunView<'_>) -> String {
     let mut text = format!("## {}\n\n", escape(&run.label));
     let facts = about::facts().map(|(name, words)| vec![name.to_owned(), words(run.record)]);
@@ -46,15 +44,6 @@ fn run_tables(run: &RunView<'_>) -> String {
         );
         text.push_str("Those that users feel have a ★, and come first.\n\n");
         text.push_str(&goal_table(&run.goals));
-    }
-    if let Some(compared) = ProductTable::of(&run.record.figures) {
-        text.push_str("### Products\n\n");
-        let right: Vec<usize> = (2..compared.header.len() - 1).collect();
-        text.push_str(&format_table(&compared.header, &right, compared.lines));
-        for note in &compared.notes {
-            let _ = writeln!(text, "- {}", escape(note));
-        }
-        text.push('\n');
     }
     for scenario in run.scenarios() {
         let _ = writeln!(text, "### `{}`\n", scenario.replace('`', "'"));

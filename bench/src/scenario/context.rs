@@ -130,7 +130,6 @@ impl Context {
             ("seed", self.seed.to_string()),
             ("runs", self.runs.to_string()),
             ("duration", duration),
-            ("processes", true.to_string()),
         ]
         .into_iter()
         .chain(touched)

@@ -24,9 +24,6 @@ pub struct CommonArgs {
     /// Measure only this case, or all cases that begin with it; may be repeated
     #[arg(long = "case", value_name = "CASE")]
     pub cases: Vec<String>,
-    /// Has no effect: clusters always consist of processes
-    #[arg(long, hide = true)]
-    pub processes: bool,
     /// Directory for datasets, caches and mounts, on a real disk [default: the system's directory for temporary files]
     #[arg(long, value_name = "DIR")]
     pub work_dir: Option<PathBuf>,
@@ -72,7 +69,6 @@ impl CommonArgs {
             duration: None,
             quick: true,
             cases: Vec::new(),
-            processes: false,
             work_dir: None,
             touch_memory: None,
             output: OutputArgs::default(),

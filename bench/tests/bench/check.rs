@@ -26,10 +26,10 @@ fn all_goals_can_be_listed() {
 
 #[test]
 fn a_goal_that_does_not_exist_is_wrong_usage_and_the_nearest_one_is_named() {
-    let output = bench("check", &["ring.balance_11"]);
+    let output = bench("check", &["herd.byte"]);
     assert_eq!(output.status.code(), Some(2));
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(stderr.contains("ring.balance_10"), "{stderr}");
+    assert!(stderr.contains("herd.bytes"), "{stderr}");
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn goals_are_measured_judged_and_kept() {
     let output = bench(
         "check",
         &[
-            "ring.balance_10",
+            "herd.bytes",
             "--quick",
             "--runs",
             "1",
@@ -49,15 +49,15 @@ fn goals_are_measured_judged_and_kept() {
             out,
         ],
     );
-    // The ring is the same on every machine, so every machine meets the goal.
+    // The goal is a count, so every machine meets it.
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     let record: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let rows = record["rows"].as_array().unwrap();
     assert_eq!(rows.len(), 1, "just the goal that was asked for");
     let row = &rows[0];
-    assert_eq!(row["id"], "ring.balance_10");
-    assert_eq!(row["goal"], "<= 1.10");
+    assert_eq!(row["id"], "herd.bytes");
+    assert_eq!(row["goal"], "<= 1.00");
     assert_eq!(row["met"], true);
     assert!(row["ratio"].as_f64().unwrap() >= 1.0, "{row}");
     for key in ["value", "unit", "limit", "note"] {
@@ -90,13 +90,13 @@ fn a_missed_goal_ends_with_3() {
 #[test]
 fn skipped_scenarios_leave_neither_figures_nor_goals() {
     let mut skipped = millpond_bench::plan::names();
-    skipped.retain(|name| name != "ring");
+    skipped.retain(|name| name != "herd");
     let skip = format!("--skip={}", skipped.join(","));
     let output = bench("all", &[&skip, "--quick", "--runs=1", "--json"]);
     let record: RunRecord = successful_record(&output);
     assert!(!record.goals.is_empty());
-    assert!(record.goals.iter().all(|it| it.id.starts_with("ring.")));
-    assert!(record.figures.iter().all(|it| it.scenario == "ring"));
+    assert!(record.goals.iter().all(|it| it.id.starts_with("herd.")));
+    assert!(record.figures.iter().all(|it| it.scenario == "herd"));
 
     let output = bench("all", &["--skip=scales"]);
     assert_eq!(output.status.code(), Some(2));

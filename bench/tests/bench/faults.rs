@@ -37,12 +37,12 @@ fn is_named(text: &str) -> bool {
 
 #[test]
 #[ignore = "long"]
-fn readers_hardly_notice_a_cut_and_a_restarted_node_serves_from_disk() {
+fn readers_hardly_notice_a_cut() {
     let dir = tempfile::tempdir().unwrap();
     let work = dir.path().join("work");
     std::fs::create_dir(&work).unwrap();
     let out = dir.path().join("run.json");
-    let cases = ["--case", "cut", "--case", "restart", "--blocks", "300"];
+    let cases = ["--case", "cut"];
     let mut command = command(&work, &cases);
     command.args(["--duration", "500ms", "--out"]).arg(&out);
     let output = command.output().unwrap();
@@ -57,13 +57,12 @@ fn readers_hardly_notice_a_cut_and_a_restarted_node_serves_from_disk() {
             "faults/cut/stall",
             "faults/cut/p99",
             "faults/cut/recover",
-            "faults/restart/seconds"
         ]
     );
     for row in &rows {
         assert_eq!(row.status, Status::Measured, "{row:?}");
     }
-    let [errors, stall, p99, _, restart] = &rows[..] else {
+    let [errors, stall, p99, _] = &rows[..] else {
         unreachable!()
     };
     assert_eq!(errors.value.as_ref().unwrap().median, 0.0);
@@ -73,8 +72,6 @@ fn readers_hardly_notice_a_cut_and_a_restarted_node_serves_from_disk() {
     assert!(series.bytes.iter().sum::<u64>() > 0);
     assert_eq!(stall.detail.more["ufs_requests_before"], 0.0);
     assert!(p99.ratio.is_some());
-    assert_eq!(restart.detail.more["blocks"], 300.0);
-    assert_eq!(restart.proof.ufs_requests, Some(0));
     assert!(is_empty(&work));
 }
 

@@ -6,9 +6,7 @@ use std::path::Path;
 use millpond_bench::cluster::{Cluster, ClusterSpec, fuse_or_skip};
 use serde_json::Value;
 
-use super::support::program::{
-    assert_goals_have_figures, bench, figures, lock_page_cache, record, successful_record,
-};
+use super::support::program::{bench, figures, record, successful_record};
 
 fn measured(args: &[&str]) -> Value {
     let args = [args, &["--quick", "--json"]].concat();
@@ -184,87 +182,13 @@ fn a_running_cluster_is_read_through_library_and_mount() {
 }
 
 #[test]
-#[ignore = "long"]
-fn the_standard_cases_are_measured_verified_and_proved() {
-    if !fuse_or_skip() {
-        return;
-    }
-    let _page_cache = lock_page_cache();
-    let record = measured(&["--size", "4MiB", "--runs", "1", "--duration", "20ms"]);
-    let rows = figures(&record);
-    for id in [
-        "fuse/kernel-warm/seq-1m-1job/throughput",
-        "fuse/kernel-warm/rand-4k-1job/rate",
-        "fuse/kernel-warm/mmap-1job/throughput",
-        "fuse/tier-warm/seq-1m-1job/throughput",
-        "fuse/tier-warm/seq-1m-4jobs/throughput",
-        "fuse/tier-warm/seq-128k-1job/throughput",
-        "fuse/tier-warm/rand-4k-4jobs/rate",
-        "fuse/ring/seq-1m-4jobs/throughput",
-        "fuse/ring/one-thread/ratio",
-        "fuse/ring/rand-256k-1job/throughput",
-        "fuse/cold/seq-1m-1job/throughput",
-        "fuse/cold/first-byte/p50",
-        "fuse/cold/rand-4k-bytes/amplification",
-        "library/tier-warm/seq-1m-1job/throughput",
-        "library/tier-warm/rand-4k-4jobs/rate",
-        "library/ring/seq-1m-4jobs/throughput",
-    ] {
-        let row = rows[id];
-        assert_eq!(row["status"], "measured", "{row}");
-        assert!(row["value"]["median"].as_f64().unwrap() > 0.0, "{row}");
-        assert!(
-            row["proof"]["verified_bytes"].as_u64().unwrap() > 0,
-            "{row}"
-        );
-        assert_eq!(row["proof"]["mismatches"], 0, "{row}");
-        assert_eq!(row["detail"]["errors"], 0, "{row}");
-        if !id.ends_with("/ratio") && !id.ends_with("/amplification") {
-            assert!(row["ratio"]["median"].as_f64().unwrap() > 0.0, "{row}");
-        }
-        if !id.contains("/cold/") {
-            assert_eq!(row["proof"]["ufs_requests"], 0, "{row}");
-        }
-        let cache = &row["proof"]["kernel_cache"];
-        if id.starts_with("fuse/tier-warm/") || id.starts_with("fuse/ring/") {
-            assert_eq!(
-                (&cache["state"], &cache["after"]),
-                (&"dropped".into(), &0.into()),
-                "{row}"
-            );
-        }
-        if id.starts_with("fuse/kernel-warm/") {
-            assert_eq!(cache["resident"], 4 << 20, "{row}");
-        }
-    }
-    let seq = rows["fuse/ring/seq-1m-4jobs/throughput"];
-    assert!(
-        seq["detail"]["more"]["cpu_bound_ratio"].is_number(),
-        "{seq}"
-    );
-    for case in ["seq-1m-1job", "seq-1m-4jobs", "mmap-1job"] {
-        let row = rows[&format!("fuse/passthrough/{case}/throughput")];
-        // Passthrough needs more rights than mounting.
-        let possible = row["status"] != "impossible";
-        assert!(
-            !possible || row["ratio"]["median"].as_f64().unwrap() > 0.0,
-            "{row}"
-        );
-    }
-    assert_goals_have_figures("read", rows.keys());
-}
-
-#[test]
 fn wrong_usage_ends_with_2_and_failure_with_1() {
     let dir = tempfile::tempdir().unwrap();
     let at = text(dir.path());
     std::fs::write(dir.path().join("file"), "x").unwrap();
     let missing = format!("{at}/missing");
-    let table: [(&[&str], i32, &str); 16] = [
-        (&["--cold"], 2, "--cold"),
-        (&["--jobs", "4"], 2, "--jobs"),
-        (&["--size", "1"], 2, "--size"),
-        (&["--dir", at, "--size", "8MiB"], 2, "--size"),
+    let table: [(&[&str], i32, &str); 13] = [
+        (&["--cold"], 2, "--dir"),
         (&["--dir", at, "--uri", "file:///x"], 2, "--uri"),
         (
             &["--dir", at, "--block-size", "12 elephants"],

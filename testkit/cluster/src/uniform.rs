@@ -1,6 +1,7 @@
 //! A cluster of one coordinator and of nodes that all have the settings of a [`ClusterSpec`].
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -70,6 +71,33 @@ impl ClusterSpec {
             nodes,
             ..Self::default()
         }
+    }
+
+    /// Returns a cluster to measure, of `nodes` nodes with `memory` each and no disk. It has blocks of the usual size,
+    /// and its reports and logs take little of the measured CPU time.
+    pub fn measured(nodes: usize, memory: impl Display) -> Self {
+        Self {
+            nodes,
+            block_size: "4MiB".to_owned(),
+            node_memory: memory.to_string(),
+            node_disk: "0".to_owned(),
+            heartbeat: "1s".to_owned(),
+            death_timeout: "5s".to_owned(),
+            log_level: "warn".to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the same cluster with `disk` for each node.
+    pub fn with_disk(self, disk: impl Display) -> Self {
+        let node_disk = disk.to_string();
+        Self { node_disk, ..self }
+    }
+
+    /// Returns the same cluster with blocks of `size`.
+    pub fn with_blocks(self, size: impl Display) -> Self {
+        let block_size = size.to_string();
+        Self { block_size, ..self }
     }
 
     /// Returns the value of the flag `--local-socket` of the nodes.

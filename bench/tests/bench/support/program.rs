@@ -52,10 +52,3 @@ pub(crate) fn assert_goals_have_figures<'a>(
         assert!(figures.contains(&figure), "{} needs {figure}", goal.id);
     }
 }
-
-/// Waits until no other test drops the page cache of the machine or depends on it, and keeps them waiting. `field` drops
-/// it, after which a node would answer `peer` from its memory and not from its files.
-pub(crate) fn lock_page_cache() -> parking_lot::MutexGuard<'static, ()> {
-    static PAGE_CACHE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
-    PAGE_CACHE.lock()
-}

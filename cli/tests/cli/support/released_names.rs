@@ -1,4 +1,4 @@
-//! Comparisons of today's names with lists of released ones. The tests of `millpond-bench` use them, too.
+//! Comparisons of today's names with lists of released ones.
 
 use std::ffi::OsStr;
 

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -16,7 +17,12 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
 
-use super::child::{ChildRole, LimitChild};
+use crate::cluster::{ManagedProcess, READY};
+use crate::scenario::Context;
+
+/// First argument of `millpond-bench` that turns it into the server. The second has its objects.
+// A gateway is scheduled apart from its readers, so its baseline is too.
+pub const AS_BARE_SERVER: &str = "as-bare-server";
 
 /// Objects of one size, whose contents follow from a seed.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -34,32 +40,36 @@ impl NumberedObjects {
 }
 
 /// A server in a child process, which ends when this is dropped.
-pub(crate) struct HttpLimit {
-    pub(crate) addr: SocketAddr,
-    _child: LimitChild,
+pub(super) struct BareServer {
+    pub(super) addr: SocketAddr,
+    _process: ManagedProcess,
 }
 
-impl HttpLimit {
-    pub(crate) fn start(objects: NumberedObjects) -> Result<Self> {
-        let child = LimitChild::start(&ChildRole::Http(objects))?;
+impl BareServer {
+    pub(super) fn start(context: &Context, objects: NumberedObjects) -> Result<Self> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args([AS_BARE_SERVER, &serde_json::to_string(&objects)?]);
+        let log = context.dir().join("bare-server.log");
+        let process = ManagedProcess::start("the bare server", command, &log, READY)?;
         Ok(Self {
-            addr: child.ready_field("listen")?.parse()?,
-            _child: child,
+            addr: process.ready_field("listen").parse()?,
+            _process: process,
         })
     }
 }
 
-/// Serves `objects` until `stop` ends.
-pub(super) async fn serve(objects: NumberedObjects, stop: impl Future<Output = ()>) -> Result<()> {
+/// The main function of the child process, which serves `objects` until it is killed.
+pub fn main(objects: String) -> ExitCode {
+    millpond_process::run::main(async move { serve(serde_json::from_str(&objects)?).await })
+}
+
+async fn serve(objects: NumberedObjects) -> Result<()> {
     let contents: Arc<[Bytes]> = objects.contents().collect();
-    let (listener, connections) = (TcpListener::bind("127.0.0.1:0").await?, TaskTracker::new());
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let connections = TaskTracker::new();
     announce_ready(&[("listen", listener.local_addr()?.to_string())]);
-    tokio::pin!(stop);
     loop {
-        let (stream, _) = tokio::select! {
-            () = &mut stop => return Ok(()),
-            accepted = listener.accept() => accepted?,
-        };
+        let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
         let contents = Arc::clone(&contents);
         let service = service_fn(move |request: hyper::Request<_>| {

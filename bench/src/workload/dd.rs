@@ -1,0 +1,42 @@
+//! Reads by `dd`, as people try a mount.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+
+/// Runs `dd if=FILE of=/dev/null bs=1M` for all files at the same time, and returns their bytes.
+///
+/// # Errors
+/// If `dd` cannot be started or fails. The error contains its error output.
+pub(crate) fn dd(files: &[PathBuf]) -> Result<u64> {
+    let start = |path: &PathBuf| {
+        let mut input = OsString::from("if=");
+        input.push(path);
+        let mut dd = Command::new("dd");
+        dd.arg(input).args(["of=/dev/null", "bs=1M"]);
+        dd.stderr(Stdio::piped()).spawn().context("cannot run dd")
+    };
+    let running = files.iter().map(start).collect::<Result<Vec<_>>>()?;
+    let mut bytes = 0;
+    for (child, path) in running.into_iter().zip(files) {
+        let output = child.wait_with_output()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "dd: {}", errors.trim());
+        bytes += path.metadata()?.len();
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_has_the_error_output() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = dd(&[dir.path().join("nothing")]).unwrap_err();
+        assert!(format!("{error:#}").contains("nothing"), "{error:#}");
+    }
+}
