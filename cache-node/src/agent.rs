@@ -44,7 +44,6 @@ pub trait AgentHost: Send + Sync {
     fn stats(&self) -> NodeStats;
 
     /// Returns the bytes that the node can hold now. `None` while that is not known.
-    #[doc(hidden)]
     fn capacity(&self) -> Option<u64> {
         None
     }

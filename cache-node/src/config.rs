@@ -12,7 +12,7 @@ use millpond_net::address::all_addresses;
 use millpond_net::block_client::Transport;
 use millpond_net::block_server::ServerLimits;
 use millpond_net::tcp::Encryption;
-use millpond_process::config::{ENV_PREFIX, load, load_with_more, peek};
+use millpond_process::config::{ENV_PREFIX, load, peek};
 use millpond_process::limits::{default_memory, this_host};
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::memory::SystemMemory;
@@ -211,6 +211,12 @@ millpond_process::settings! {
     /// from OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, value_name = "URL")]
     otlp_endpoint: Option<String> => Option<String> = None,
+    /// Percentage of each disk that the cache leaves free, from 0 to 90 [default: none]
+    ///
+    /// The node evicts blocks when other programs need the space. Without --disk-capacity, the
+    /// cache takes all other free space.
+    #[arg(long, value_name = "PERCENT", value_parser = parse_reserve)]
+    disk_reserve: Option<u8> => #[serde(deserialize_with = "reserve_in_file")] Option<u8> = None,
     /// Print the settings in effect as TOML and exit
     #[arg(long)]
     #[serde(skip)]
@@ -218,30 +224,6 @@ millpond_process::settings! {
     #[allow(missing_docs, reason = "a doc comment here would become help text")]
     #[command(flatten)]
     log: LogArgs => LogConfig = LogConfig::default(),
-}
-
-/// All flags of `cache-node`.
-// Programs build `NodeArgs` and the settings field by field, so those can get no new one.
-#[doc(hidden)]
-#[derive(Debug, clap::Args)]
-#[command(about = None, long_about = None)]
-pub struct NodeCommand {
-    #[command(flatten)]
-    pub(crate) args: NodeArgs,
-    /// Percentage of each disk that the cache leaves free, from 0 to 90 [default: none]
-    ///
-    /// The node evicts blocks when other programs need the space. Without --disk-capacity, the
-    /// cache takes all other free space.
-    #[arg(long, value_name = "PERCENT", env = "MILLPOND_DISK_RESERVE")]
-    #[arg(value_parser = parse_reserve)]
-    pub(crate) disk_reserve: Option<u8>,
-}
-
-/// The keys of the flags that only [`NodeCommand`] has.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct LaterSettings {
-    #[serde(default, deserialize_with = "reserve_in_file")]
-    pub(crate) disk_reserve: Option<u8>,
 }
 
 /// Parses a percentage for `disk_reserve`, with or without its sign.
@@ -266,18 +248,10 @@ fn reserve_in_file<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<u
     percent.transpose().map_err(serde::de::Error::custom)
 }
 
-impl NodeCommand {
-    /// Combines the flags with the environment and the configuration file.
-    pub(crate) fn settings(&self) -> Result<(NodeSettings, LaterSettings), ConfigError> {
-        let (settings, file): (_, LaterSettings) =
-            load_with_more(self.args.config.as_deref(), ENV_PREFIX, &self.args)?;
-        let disk_reserve = self.disk_reserve.or(file.disk_reserve);
-        Ok((settings, LaterSettings { disk_reserve }))
-    }
-
+impl NodeArgs {
     /// Returns the node's memory, if the settings can be read ahead of the command.
     pub fn memory(&self) -> Option<Size> {
-        let (settings, _) = peek(self.args.config.as_deref(), || self.settings())?;
+        let settings = peek(self.config.as_deref(), || NodeSettings::load(self))?;
         Some(settings.memory.unwrap_or_else(|| default_memory().node))
     }
 }
@@ -303,6 +277,8 @@ pub struct NodeConfig {
     pub disks: Vec<PathBuf>,
     /// Limit of the disk tier in each directory. `None` for half of the free space, at most 20 GiB.
     pub disk_capacity: Option<Size>,
+    /// Percentage of each disk that stays free.
+    pub disk_reserve: Option<u8>,
     /// `true` if the blocks on disk are encrypted.
     pub encrypt_disks: bool,
     /// Largest rate of the scrub in bytes per second. 0 for no scrub.
@@ -436,6 +412,7 @@ impl NodeSettings {
             memory,
             disks,
             disk_capacity: self.disk_capacity,
+            disk_reserve: self.disk_reserve,
             encrypt_disks: self.encrypt_disks,
             scrub_rate: self.scrub_rate,
             max_connections: self.max_connections,
@@ -695,11 +672,11 @@ mod tests {
             std::fs::write(file.path(), text).unwrap();
             let args = NodeArgs {
                 config: Some(file.path().to_owned()),
+                disk_reserve,
                 ..NodeArgs::default()
             };
-            let loaded = NodeCommand { args, disk_reserve }.settings();
-            loaded
-                .map(|it| it.1.disk_reserve)
+            NodeSettings::load(&args)
+                .map(|it| it.disk_reserve)
                 .map_err(|it| it.to_string())
         };
         assert_eq!(reserve("zone = 'a'", None), Ok(None));

@@ -9,6 +9,7 @@ use millpond_net::block_client::{BlockClient, BlockClientConfig};
 use millpond_net::ca::ClusterCa;
 use millpond_net::quic::client_endpoint;
 use millpond_net::tls::PeerRole;
+use millpond_proto::timeouts::Timeouts;
 use millpond_proto::wire::manage::Rename;
 use millpond_proto::{
     BlockId, BlockSize, ClusterId, ClusterView, Epoch, MountId, MountTable, NodeId, PathChange,
@@ -115,7 +116,7 @@ async fn lone_node(uri: String) -> (NodeService, BlockClient) {
         Arc::clone(&metrics),
     );
     let ufs = UfsTable::new(UfsContext::detached());
-    let metadata = NodeMetadata::new(4 << 20, Arc::clone(&metrics));
+    let metadata = NodeMetadata::new(4 << 20, 0, None, Arc::clone(&metrics), Timeouts::USUAL);
     let service = new_service(me, view, store, fills, ufs, metadata, metrics);
     (service, peers)
 }

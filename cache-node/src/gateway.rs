@@ -64,7 +64,6 @@ pub(crate) fn options(settings: &NodeSettings) -> Result<Option<GatewayOptions>,
 /// Runs a node and its gateway until `stop` is cancelled or one of them fails. Calls `on_ready` when both serve.
 pub(crate) async fn run_with_node(
     config: NodeConfig,
-    disk_reserve: Option<u8>,
     options: GatewayOptions,
     stop: CancellationToken,
     on_ready: impl FnOnce(Ready, SocketAddr),
@@ -73,7 +72,7 @@ pub(crate) async fn run_with_node(
     let (report_ready, ready) = oneshot::channel();
     let node = async {
         let _end_gateway = stop_gateway.drop_guard_ref();
-        node::run_with_reserve(config.clone(), disk_reserve, stop_node.clone(), |ready| {
+        node::run(config.clone(), stop_node.clone(), |ready| {
             _ = report_ready.send(ready)
         })
         .await

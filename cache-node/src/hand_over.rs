@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _, stream};
-use millpond_names::calls::cache::Locate;
 use millpond_net::block_client::BlockClient;
 use millpond_proto::backoff::Backoff;
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::wire::manage::MAX_CALL_BLOCKS;
+use millpond_proto::wire::manage::{Locate, MAX_CALL_BLOCKS};
 use millpond_proto::{BlockId, ErrorKind, NodeId};
 use millpond_store::Policy;
 use parking_lot::Mutex;
@@ -287,7 +286,7 @@ impl HandOver {
         );
         let is_refused = |it: &Move| it.to.iter().any(|node| refusing.lock().contains(node));
         let outcomes = stream::iter(moves.iter().cloned()).map(|it| async move {
-            // Nodes of an earlier release refuse every block.
+            // A node that has refused a block would refuse the next ones too.
             if is_refused(&it) {
                 return Some(it);
             }

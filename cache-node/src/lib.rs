@@ -66,7 +66,7 @@ pub mod ufs_table;
 pub mod usage;
 pub mod view;
 
-pub use config::{NodeArgs, NodeCommand, NodeConfig, NodeSettings};
+pub use config::{NodeArgs, NodeConfig, NodeSettings};
 pub use error::NodeError;
 
 use std::io::Write;
@@ -80,29 +80,16 @@ use millpond_process::ready::address_or_none;
 ///
 /// # Errors
 /// Usage errors for wrong settings (exit code 2), others when the node cannot start.
-pub fn run_with_args(args: NodeArgs) -> BoxFuture<'static, anyhow::Result<()>> {
-    run_command(NodeCommand {
-        args,
-        disk_reserve: None,
-    })
-}
-
-/// Does the same as [`run_with_args`] with all flags.
-///
-/// # Errors
-/// Like [`run_with_args`].
-#[doc(hidden)]
-pub fn run_command(command: NodeCommand) -> BoxFuture<'static, anyhow::Result<()>> {
+pub fn run_command(args: NodeArgs) -> BoxFuture<'static, anyhow::Result<()>> {
     millpond_process::memory::allow_beyond_limit(memory::BESIDE_MEMORY);
     Box::pin(async move {
-        let (settings, later) = command.settings()?;
-        let disk_reserve = later.disk_reserve;
-        if command.args.print_config {
+        let settings = NodeSettings::load(&args)?;
+        if args.print_config {
             let memory = settings
                 .memory
                 .unwrap_or_else(|| millpond_process::limits::default_memory().node);
             let limits = millpond_proto::sizing::Limits::for_memory(memory.bytes());
-            let toml = to_toml(&later)? + &to_toml(&settings)? + &limits.describe_node(memory);
+            let toml = to_toml(&settings)? + &limits.describe_node(memory);
             std::io::stdout().write_all(toml.as_bytes())?;
             return Ok(());
         }
@@ -113,11 +100,11 @@ pub fn run_command(command: NodeCommand) -> BoxFuture<'static, anyhow::Result<()
         match s3 {
             Some(s3) => {
                 let on_ready = |ready, s3| announce(ready, Some(s3));
-                gateway::run_with_node(config, disk_reserve, s3, stop, on_ready).await
+                gateway::run_with_node(config, s3, stop, on_ready).await
             }
             None => {
                 let on_ready = |ready| announce(ready, None);
-                node::run_with_reserve(config, disk_reserve, stop, on_ready).await
+                node::run(config, stop, on_ready).await
             }
         }
     })

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use millpond_cache_node::{NodeCommand, run_command};
+use millpond_cache_node::{NodeArgs, run_command};
 use millpond_process::run::{RunOptions, main_within};
 
 /// Run a cache node, which caches blocks of a cluster's files and serves them to clients
@@ -19,11 +19,11 @@ use millpond_process::run::{RunOptions, main_within};
   cache-node --join 10.0.0.1:7000 --disk /nvme0,/nvme1 --disk-capacity 900GiB")]
 struct NodeCli {
     #[command(flatten)]
-    command: NodeCommand,
+    args: NodeArgs,
 }
 
 fn main() -> ExitCode {
     let cli = NodeCli::parse();
-    let memory = cli.command.memory();
-    main_within(memory, RunOptions::default(), run_command(cli.command))
+    let memory = cli.args.memory();
+    main_within(memory, RunOptions::default(), run_command(cli.args))
 }

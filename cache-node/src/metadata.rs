@@ -28,7 +28,7 @@ use millpond_net::clock::{self, BootTime};
 use millpond_proto::change::parent;
 use millpond_proto::lease::{RENEWAL, WatchedPaths};
 use millpond_proto::timeouts::Timeouts;
-use millpond_proto::wire::query::{LeaseAnswer, WatchAnswer, WatchPosition};
+use millpond_proto::wire::query::{LeaseAnswer, WatchPosition};
 use millpond_proto::{MountId, PathChange};
 use millpond_store::BlockStore;
 use millpond_ufs::info_cache::InfoCache;
@@ -39,7 +39,6 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::memory::MemoryPlan;
 use crate::metrics::NodeMetrics;
 use crate::view::CurrentView;
 
@@ -141,34 +140,10 @@ pub struct NodeMetadata {
 }
 
 impl NodeMetadata {
-    /// Creates a cache of about `capacity` bytes. Gateways can add half as much for the headers of objects.
-    pub fn new(capacity: u64, metrics: Arc<NodeMetrics>) -> Arc<Self> {
-        Self::with_limits(capacity, 0, None, metrics, Timeouts::USUAL)
-    }
-
-    /// Creates the cache of a node. Beyond its own part of `plan`, it borrows from the memory tier
-    /// of `blocks`. Pages that do not fit there either are kept as blocks.
-    pub fn sharing(plan: &MemoryPlan, blocks: BlockStore, metrics: Arc<NodeMetrics>) -> Arc<Self> {
-        Self::with_timeouts(plan, blocks, metrics, Timeouts::USUAL)
-    }
-
-    /// Does the same as [`sharing`](Self::sharing) in a cluster with `timeouts`.
-    pub(crate) fn with_timeouts(
-        plan: &MemoryPlan,
-        blocks: BlockStore,
-        metrics: Arc<NodeMetrics>,
-        timeouts: Timeouts,
-    ) -> Arc<Self> {
-        Self::with_limits(
-            plan.metadata,
-            plan.tier / 2,
-            Some(blocks),
-            metrics,
-            timeouts,
-        )
-    }
-
-    fn with_limits(
+    /// Creates a cache of about `own_memory` bytes. Gateways can add half as much for the headers
+    /// of objects. Beyond that, it takes up to `borrowable` bytes from the memory tier of `blocks`.
+    /// Pages that do not fit there either are kept as blocks.
+    pub fn new(
         own_memory: u64,
         borrowable: u64,
         blocks: Option<BlockStore>,
@@ -332,7 +307,6 @@ impl NodeMetadata {
     }
 
     /// Reports whether writers may be going on without this node, so that it must not answer for metadata.
-    #[doc(hidden)]
     pub fn may_miss_changes(&self) -> bool {
         self.coherence
             .read()
@@ -342,13 +316,11 @@ impl NodeMetadata {
 
     /// For tests: returns how long writers would wait for the client `origin`; `None` if its
     /// position `seen` is from another process.
-    #[doc(hidden)]
     pub fn lease_left(&self, origin: u64, seen: WatchPosition) -> Option<Duration> {
         (seen.log == self.changes.position().log).then(|| self.leases.time_left(origin))
     }
 
     /// For tests: returns how long the latest change of the client `origin` stays pending.
-    #[doc(hidden)]
     pub fn pending_left(&self, origin: u64) -> Duration {
         self.coherence
             .read()
@@ -359,7 +331,8 @@ impl NodeMetadata {
             })
     }
 
-    /// Does the same as [`watch`](Self::watch), and grants `holder` a lease.
+    /// Grants `holder` a lease, and returns the changes of others after `seen`. If there are none,
+    /// waits a moment for one.
     pub(crate) async fn renew_lease(
         &self,
         holder: LeaseHolder,
@@ -376,7 +349,7 @@ impl NodeMetadata {
             let woken = timeout(RENEWAL, due.wait_for(|due| *due > confirmed.seq));
             self.tasks.closed.run_until_cancelled(woken).await;
         }
-        let news = self.watch(seen, origin, Duration::ZERO).await;
+        let news = self.changes.news(seen, origin);
         let among = seen.and(news.changes.as_deref());
         let pending = self.coherence.read().pending.of_others(origin, among);
         LeaseAnswer { news, pending }
@@ -433,19 +406,7 @@ impl NodeMetadata {
 
     /// Ends all listings and waits for changes, so that they do not delay the shutdown of the node.
     pub fn close(&self) {
-        self.changes.close();
         self.tasks.closed.cancel();
-    }
-
-    /// Returns the changes after `seen` that the client `origin` did not make. If there are none, waits for one at most
-    /// for `patience`. Without `seen`, returns only the present position.
-    pub(crate) async fn watch(
-        &self,
-        seen: Option<WatchPosition>,
-        origin: u64,
-        patience: Duration,
-    ) -> WatchAnswer {
-        self.changes.watch(seen, origin, patience).await
     }
 }
 

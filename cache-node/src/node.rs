@@ -4,7 +4,6 @@ mod admission;
 pub(crate) mod cache_tasks;
 mod disk_dirs;
 mod presence;
-#[doc(hidden)]
 pub mod serving;
 mod startup;
 mod unused_disks;
@@ -67,21 +66,11 @@ pub fn run(
     stop: CancellationToken,
     on_ready: impl FnOnce(Ready) + Send + 'static,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
-    run_with_reserve(config, None, stop, on_ready)
-}
-
-/// Does the same, and leaves `disk_reserve` percent of each disk free.
-pub(crate) fn run_with_reserve(
-    config: NodeConfig,
-    disk_reserve: Option<u8>,
-    stop: CancellationToken,
-    on_ready: impl FnOnce(Ready) + Send + 'static,
-) -> BoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
         let registry = shared_registry();
         millpond_process::telemetry::export_metrics(&registry);
         let readiness = Readiness::new("starting");
-        let reserve = disk_reserve.map(|percent| DiskReserve {
+        let reserve = config.disk_reserve.map(|percent| DiskReserve {
             percent,
             takes_rest: config.disk_capacity.is_none(),
         });
@@ -222,14 +211,14 @@ pub(crate) fn run_with_reserve(
                 rate: config.drain_rate.0,
             },
             drain_requested: host.drain.subscribe(),
-            notice: Some(agent.leave_notice(member)),
+            notice: agent.leave_notice(member),
             timeout: config.drain_timeout,
         };
         tasks.spawn({
             let end = end.clone();
             async move {
                 let drains = || markers.take_drain_on_exit() || config.drain_on_exit;
-                let ready = departure.wait_and_drain_if(&stop, Some(&markers), drains);
+                let ready = departure.wait_until_ready(&stop, &markers, drains);
                 end.run_until_cancelled(ready).await;
                 end.cancel();
             }

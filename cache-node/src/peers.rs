@@ -10,15 +10,15 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
-use millpond_names::calls::cache::{Find, Locate};
 use millpond_net::block_client::health::{CallKind, Caller};
 use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_proto::backoff::jittered;
-use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
-use millpond_proto::{BlockId, Epoch, ErrorKind, NodeId};
+use millpond_proto::wire::frame::{NodeOp, NodeRequest};
+use millpond_proto::wire::manage::Find;
+use millpond_proto::{BlockId, ErrorKind, NodeId};
 use millpond_store::Block;
 
-use self::search::{Leftovers, Search};
+use self::search::Search;
 use crate::fill::{FillJob, Peek};
 use crate::view::{CurrentView, is_joining};
 
@@ -76,32 +76,6 @@ impl PeerBlocks {
             answer = answer => Some(answer),
             () = watch.wait_to_leave(&FillCaller) => None,
         }
-    }
-
-    /// Asks a node whether it has `block`, and for which owners it has blocks in `epoch`. One that
-    /// `is_earlier` is of a release that knows only the first question.
-    async fn ask(
-        &self,
-        peer: &PeerAddr,
-        is_earlier: bool,
-        block: BlockId,
-        epoch: Epoch,
-        patience: Duration,
-    ) -> (bool, Option<Leftovers>) {
-        if !is_earlier {
-            let call = Find { block, epoch };
-            match self.client.call(peer, call, patience).await {
-                Ok((has_it, owners)) => return (has_it, owners.map(Leftovers::For)),
-                Err(error) if error.kind() == ErrorKind::Invalid => {}
-                Err(_) => return (false, None),
-            }
-        }
-        let call = Locate {
-            blocks: vec![block],
-        };
-        let found = self.client.call(peer, call, patience).await;
-        let has_it = found.is_ok_and(|found| found.iter().any(|it| it.tier != Tier::None));
-        (has_it, Some(Leftovers::Untold))
     }
 }
 
@@ -164,16 +138,17 @@ impl Peek for PeerBlocks {
     async fn find(&self, block: BlockId, asked: &[NodeId], patience: Duration) -> Option<NodeId> {
         let (search, placement) = (self.search.as_ref()?, self.view.load());
         let (epoch, mut answers) = (placement.epoch(), FuturesUnordered::new());
-        for (member, is_earlier) in search.candidates(&placement, &block) {
+        for member in search.candidates(&placement, &block) {
             if asked.contains(&member.id) {
                 continue;
             }
             answers.push(async move {
                 let peer = PeerAddr::from(member);
-                let answer = self.ask(&peer, is_earlier, block, epoch, patience);
+                let answer = self.client.call(&peer, Find { block, epoch }, patience);
                 let (has_it, leftovers) = self
                     .wait_for(&peer, block, Instant::now() + patience, answer)
-                    .await?;
+                    .await?
+                    .ok()?;
                 if let Some(leftovers) = leftovers {
                     search.record(member, epoch, leftovers);
                 }

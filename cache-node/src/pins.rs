@@ -45,7 +45,6 @@ impl Pins {
     }
 
     /// Replaces the pinned loads.
-    #[doc(hidden)]
     pub fn replace_loads(&self, all: LoadsToKeep) {
         if self.loads.borrow().all != all {
             let replicas = all

@@ -4,7 +4,7 @@ use millpond_net::NetError;
 use millpond_proto::ErrorKind;
 use millpond_proto::wire::frame::FrameError;
 
-/// Other nodes recognise this text, also those of earlier releases.
+/// Other nodes recognise this text, so it must not change.
 const WARMING_UP: &str = "it has just started, and is still scanning its disks";
 
 /// The answer to a request that is not served. The kind tells the caller what to do.

@@ -2,8 +2,8 @@
 //!
 //! One program is thus enough to try a whole cluster.
 
-use millpond_cache_node::NodeCommand;
-use millpond_coordinator::CoordinatorCommand;
+use millpond_cache_node::NodeArgs;
+use millpond_coordinator::CoordinatorArgs;
 use millpond_process::{Size, UsageError};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
@@ -15,7 +15,7 @@ pub(crate) struct DevCoordinatorArgs {
     #[command(flatten)]
     parent: ParentArgs,
     #[command(flatten)]
-    args: CoordinatorCommand,
+    args: CoordinatorArgs,
 }
 
 /// Arguments of a cache node that ends with its parent process.
@@ -24,7 +24,7 @@ pub(crate) struct DevNodeArgs {
     #[command(flatten)]
     parent: ParentArgs,
     #[command(flatten)]
-    args: NodeCommand,
+    args: NodeArgs,
 }
 
 /// The flag that ties a process to its parent.

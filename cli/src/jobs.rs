@@ -183,7 +183,7 @@ pub(crate) async fn unpin(UnpinArgs { change }: UnpinArgs) -> anyhow::Result<()>
 async fn submit(mut spec: JobSpec, args: &SubmitArgs, waits: bool) -> anyhow::Result<()> {
     let (cluster, list_within) = args.targets.add_to(&mut spec, &args.cluster).await?;
     let control = cluster.control()?;
-    let job = control.submit_job_within(&spec, &list_within).await?;
+    let job = control.submit_job(&spec, &list_within).await?;
     let id = job.id;
     follow::finish(&control, job, waits, args.output).await?;
     if matches!(spec.kind, JobKind::Load | JobKind::Pin) {

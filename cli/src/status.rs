@@ -11,7 +11,7 @@ use millpond_net::NetError;
 use millpond_net::control::{ClusterStatus, ControlClient, CoordinatorInfo, NodeStatus};
 use millpond_proto::health::{StoreHealth, StoreState};
 use millpond_proto::pinned_load::{LoadState, PinnedLoad};
-use millpond_proto::process::{ClusterUsage, describe_scans};
+use millpond_proto::process::describe_scans;
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::usage::{Usage, UsageRow};
 use millpond_proto::{Member, MemberState, NodeId, NodeStats};
@@ -131,19 +131,16 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     let status = control.status().await?;
     let view = &status.view;
     // Only a leader has these tables, and the rest is worth showing without one.
-    let (usage, stores, pinned_loads) = match is_led(&coordinators) {
+    let (usage, stores, jobs) = match is_led(&coordinators) {
         true => tokio::join!(
-            if_answered(control.cluster_usage()),
+            if_answered(control.usage()),
             if_answered(control.store_health()),
-            if_answered(control.pinned_loads())
+            if_answered(control.jobs(None))
         ),
         false => (None, None, None),
     };
-    let incomplete = usage.is_none() || stores.is_none() || pinned_loads.is_none();
-    let ClusterUsage {
-        tables: usage,
-        scanning,
-    } = usage.unwrap_or_default();
+    let incomplete = usage.is_none() || stores.is_none() || jobs.is_none();
+    let usage = usage.unwrap_or_default();
     let report = ClusterReport {
         cluster: view.cluster.to_string(),
         version: view.version,
@@ -155,11 +152,11 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
         mounts: view.mounts.iter().map(MountRow::new).collect(),
         stale_mounts: names_where(usage.mounts, |now| now.stale_answers > 0),
         suspended_clients: names_where(usage.clients, |now| now.suspended_seconds > 0),
-        scanning_nodes: scanning,
+        scanning_nodes: usage.scanning,
         stores: stores.unwrap_or_default(),
-        pinned_loads: pinned_loads.unwrap_or_default(),
+        pinned_loads: jobs.unwrap_or_default().pinned_loads,
         incomplete,
-        now_ms: status.clock_ms.unwrap_or_default(),
+        now_ms: status.clock_ms,
     };
     if args.output.is_json() {
         return output::json(&report);

@@ -118,6 +118,7 @@ fn print(mut all: UsageTables, args: &TopArgs, replaces: bool) -> anyhow::Result
         }
     }
     if is_json {
+        all.scanning.clear();
         return Ok(output::line(serde_json::to_string(&all)?)?);
     }
     if replaces {

@@ -103,7 +103,7 @@ pub use sources::SourceBytes;
 pub use survey::{
     FindPurpose, FoundPath, MAX_ALTERNATIVES, Match, NamePattern, PathPattern, SearchedTree,
     WalkStep, WalkedEntries, WalkedFiles, decode_list, encode_list, expand_braces, is_pattern,
-    is_too_long, locate_blocks, nodes_to_ask, positions_by_owner, search,
+    is_too_long, nodes_to_ask, positions_by_owner, search,
 };
 #[doc(hidden)]
 pub use survey::{ListWriter, locate_copies, read_list};

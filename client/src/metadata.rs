@@ -86,7 +86,6 @@ pub(crate) struct MetadataService {
     /// Passes changes on to followers.
     pub(crate) feed: ChangeFeed,
     pub(crate) announcements: Arc<Announcements>,
-    old_nodes: owner::OldNodes,
     /// The budget for questions to stores in place of overloaded nodes.
     hedges: parking_lot::Mutex<HedgeBudget>,
     outages: outage::Outages,
@@ -114,7 +113,6 @@ shareable!(MetadataService {
     groups,
     feed,
     announcements,
-    old_nodes,
     hedges,
     outages,
     first_lease,
@@ -155,7 +153,6 @@ impl MetadataService {
                 Arc::clone(&cluster),
                 publisher(Weak::clone(service)),
             ),
-            old_nodes: owner::OldNodes::default(),
             hedges: Default::default(),
             outages: outage::Outages::default(),
             first_lease: CancellationToken::new(),

@@ -38,7 +38,7 @@ pub use cached::nodes_to_ask;
 pub(crate) use commits::cached_commits;
 pub use find::FindPurpose;
 pub(crate) use find::{FindMode, find};
-pub use locate::{locate_blocks, locate_copies, positions_by_owner};
+pub use locate::{locate_copies, positions_by_owner};
 pub(crate) use path_list::share;
 pub use path_list::{ListWriter, decode_list, encode_list, read_list};
 pub use pattern::{MAX_ALTERNATIVES, NamePattern, PathPattern, expand_braces, is_pattern};

@@ -6,95 +6,39 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use millpond_net::address::{all_addresses, host_and_port};
-use millpond_process::config::{ENV_PREFIX, load_with_more};
+use millpond_process::config::{ENV_PREFIX, load};
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::{ConfigError, Size, admin_address, default_data_dir};
 use millpond_proto::BlockSize;
+use millpond_proto::timeouts::Timeouts;
 
-/// The flags of `coordinator`. A flag that is not given leaves the value of the configuration file, the environment, or
-/// the default.
-#[derive(Debug, Default, Clone, clap::Args)]
-pub struct CoordinatorArgs {
+const MAX_PATIENCE: u8 = 8;
+
+millpond_process::settings! {
+    /// The flags of `coordinator`. They override the configuration file and the environment.
+    pub struct CoordinatorArgs;
+    /// The settings as the configuration file spells them. [`CoordinatorSettings::validate`] turns
+    /// them into a [`CoordinatorConfig`].
+    pub struct CoordinatorSettings;
+
     /// TOML file with settings; flags override it
     ///
     /// --print-config shows the keys.
     #[arg(long, value_name = "FILE")]
-    pub config: Option<PathBuf>,
+    #[serde(skip)]
+    config: Option<PathBuf>,
     /// Print the settings in effect as TOML and exit
     #[arg(long)]
-    pub print_config: bool,
+    #[serde(skip)]
+    print_config: bool,
     /// Make this coordinator the only one of its group, and exit
     ///
     /// Use this if most coordinators of the group have lost their disks for good. Stop this
     /// coordinator first. Changes that were only on the lost disks are lost. Never start another
     /// coordinator of the old group with its old data directory.
     #[arg(long)]
-    pub recover: bool,
-    /// The flags that override settings.
-    #[command(flatten)]
-    pub flags: CoordinatorFlags,
-}
-
-/// All flags of `coordinator`.
-// Programs build `CoordinatorArgs` and the settings field by field, so those can get no new one.
-#[derive(Debug, Clone, clap::Args)]
-#[command(about = None, long_about = None)]
-pub struct CoordinatorCommand {
-    #[command(flatten)]
-    pub(crate) args: CoordinatorArgs,
-    /// Multiply the times after which a late process counts as gone, by a whole number from 1 to 8 [default: 1]
-    ///
-    /// This is for hosts that stall, and for slow disks. It also multiplies --death-timeout and
-    /// --lock-lease. Nodes and clients keep the factor of the cluster's first start.
-    #[arg(long, value_name = "FACTOR", env = "MILLPOND_PATIENCE")]
-    #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_PATIENCE)))]
-    pub(crate) patience: Option<u8>,
-    /// Remove nodes from the list once they have been dead or gone for this long [default: none]
-    ///
-    /// This is for hosts that an autoscaler replaces. A removed node can still come back, without
-    /// its cordon and the weight that you gave it.
-    #[arg(long, value_name = "DURATION", env = "MILLPOND_FORGET_NODES_AFTER")]
-    #[arg(value_parser = humantime::parse_duration)]
-    pub(crate) forget_nodes_after: Option<Duration>,
-}
-
-const MAX_PATIENCE: u8 = 8;
-
-/// The keys of the flags that only [`CoordinatorCommand`] has.
-#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
-pub(crate) struct LaterSettings {
-    pub(crate) patience: Option<u8>,
-    #[serde(default, with = "humantime_serde")]
-    pub(crate) forget_nodes_after: Option<Duration>,
-}
-
-impl CoordinatorCommand {
-    /// Merges defaults, configuration file, environment and flags.
-    pub(crate) fn settings(&self) -> Result<(CoordinatorSettings, LaterSettings), ConfigError> {
-        let (settings, file): (_, LaterSettings) =
-            load_with_more(self.args.config.as_deref(), ENV_PREFIX, &self.args.flags)?;
-        let later = LaterSettings {
-            patience: self.patience.or(file.patience),
-            forget_nodes_after: self.forget_nodes_after.or(file.forget_nodes_after),
-        };
-        if later
-            .patience
-            .is_some_and(|it| !(1..=MAX_PATIENCE).contains(&it))
-        {
-            let why = format!("use a factor from 1 to {MAX_PATIENCE}");
-            return Err(ConfigError::invalid("patience", why));
-        }
-        Ok((settings, later))
-    }
-}
-
-millpond_process::settings! {
-    /// The flags that override settings of the configuration file and the environment.
-    pub struct CoordinatorFlags;
-    /// The settings as the configuration file spells them. [`CoordinatorSettings::validate`] turns
-    /// them into a [`CoordinatorConfig`].
-    pub struct CoordinatorSettings;
-
+    #[serde(skip)]
+    recover: bool,
     /// Directory for the cluster's state (the Raft log) and its keys [default: depends on the user]
     ///
     /// The default is /var/lib/millpond/coordinator for root, else
@@ -188,6 +132,20 @@ millpond_process::settings! {
     /// from OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, value_name = "URL")]
     otlp_endpoint: Option<String> => Option<String> = None,
+    /// Multiply the times after which a late process counts as gone, by a whole number from 1 to 8 [default: 1]
+    ///
+    /// This is for hosts that stall, and for slow disks. It also multiplies --death-timeout and
+    /// --lock-lease. Nodes and clients keep the factor of the cluster's first start.
+    #[arg(long, value_name = "FACTOR")]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_PATIENCE)))]
+    patience: Option<u8> => Option<u8> = None,
+    /// Remove nodes from the list once they have been dead or gone for this long [default: none]
+    ///
+    /// This is for hosts that an autoscaler replaces. A removed node can still come back, without
+    /// its cordon and the weight that you gave it.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[serde(with = "humantime_serde")]
+    forget_nodes_after: Option<Duration> => #[serde(with = "humantime_serde")] Option<Duration> = None,
     /// Level and format of the log.
     #[command(flatten)]
     log: LogArgs => LogConfig = LogConfig::default(),
@@ -225,6 +183,12 @@ pub struct CoordinatorConfig {
     pub certificate_ttl: Duration,
     /// Time without a call after which a client loses its file locks.
     pub lock_lease: Duration,
+    /// The timeouts, which also scale the death timeout and the lease of locks. A new cluster keeps
+    /// them for its nodes and clients. An existing one scales these two times by its own factor, if
+    /// that is larger.
+    pub timeouts: Timeouts,
+    /// Time after which dead and gone nodes are removed from the list; `None` for never.
+    pub forget_nodes_after: Option<Duration>,
 }
 
 /// The action of a coordinator at its first start. At later starts it continues in the group that its log names.
@@ -252,7 +216,7 @@ impl CoordinatorArgs {
     /// # Errors
     /// [`ConfigError`] names the key and the source of its value.
     pub fn settings(&self) -> Result<CoordinatorSettings, ConfigError> {
-        millpond_process::config::load(self.config.as_deref(), ENV_PREFIX, &self.flags)
+        load(self.config.as_deref(), ENV_PREFIX, self)
     }
 }
 
@@ -294,6 +258,11 @@ impl CoordinatorSettings {
             let why = "it must be 10s to 366d";
             return Err(ConfigError::invalid("certificate_ttl", why));
         }
+        let patience = self.patience.unwrap_or(1);
+        if !(1..=MAX_PATIENCE).contains(&patience) {
+            let why = format!("use a factor from 1 to {MAX_PATIENCE}");
+            return Err(ConfigError::invalid("patience", why));
+        }
         if self.data_dir.as_os_str().is_empty() {
             return Err(ConfigError::invalid("data_dir", "it is empty"));
         }
@@ -320,6 +289,8 @@ impl CoordinatorSettings {
             death_timeout: self.death_timeout,
             certificate_ttl: self.certificate_ttl,
             lock_lease: self.lock_lease,
+            timeouts: Timeouts::with_patience(patience),
+            forget_nodes_after: self.forget_nodes_after,
         })
     }
 
@@ -479,12 +450,9 @@ mod tests {
     #[test]
     fn flags_override_only_their_own_settings() {
         let args = CoordinatorArgs {
-            flags: CoordinatorFlags {
-                listen: Some("127.0.0.1:0".into()),
-                admin: Some("none".into()),
-                death_timeout: Some(Duration::from_secs(9)),
-                ..CoordinatorFlags::default()
-            },
+            listen: Some("127.0.0.1:0".into()),
+            admin: Some("none".into()),
+            death_timeout: Some(Duration::from_secs(9)),
             ..CoordinatorArgs::default()
         };
         let config = args.settings().unwrap().validate().unwrap();

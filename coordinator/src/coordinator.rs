@@ -22,7 +22,6 @@ use futures::future::BoxFuture;
 use millpond_net::address::{UnservedAddress, check_advertised, listen_tcp};
 use millpond_process::{AdminServer, ProcessError, Readiness, shared_registry};
 use millpond_proto::clock::unix_ms;
-use millpond_proto::timeouts::Timeouts;
 use millpond_proto::{BlockSize, ClusterId, ErrorKind};
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -72,19 +71,6 @@ impl Coordinator {
     /// # Errors
     /// [`StartError`] says what prevents the start, and the remedy.
     pub fn start(config: CoordinatorConfig) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::with_timeouts(config, Timeouts::USUAL)
-    }
-
-    /// Does the same as [`start`](Self::start) with `timeouts`, which also scale the death timeout
-    /// and the lease of locks. A new cluster keeps them for its nodes and clients. An existing
-    /// one scales these two times by its own factor, if that is larger.
-    ///
-    /// # Errors
-    /// Like [`start`](Self::start).
-    pub fn with_timeouts(
-        config: CoordinatorConfig,
-        timeouts: Timeouts,
-    ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             // Before everything else, so that a second process with this directory changes nothing.
             let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
@@ -138,15 +124,8 @@ impl Coordinator {
                 check_advertised(advertise, addr).await?;
             }
 
-            let context = open_context(
-                &config,
-                data_dir.path(),
-                secrets,
-                addr,
-                (metrics, usage),
-                timeouts,
-            )
-            .await?;
+            let context =
+                open_context(&config, data_dir.path(), secrets, addr, (metrics, usage)).await?;
             let context = Arc::new(context);
             let backlogs = BacklogCollector(Arc::downgrade(&context));
             registry.lock().register_collector(Box::new(backlogs));
@@ -179,6 +158,10 @@ impl Coordinator {
                         Arc::clone(&context),
                         readiness.clone(),
                     ));
+                    if let Some(time) = config.forget_nodes_after {
+                        context.job_board.lock().restores.wait_for_nodes = Some(time);
+                        tasks.spawn(gone_nodes::forget_after(Arc::clone(&context), time));
+                    }
                     tasks.close();
                     let id = context.consensus.id();
                     tracing::info!(%cluster, id, %addr, data_dir = %data_dir.path().display(), "serving");
@@ -215,13 +198,6 @@ impl Coordinator {
             let addr = addr.unwrap_or_else(|| config.listen.to_string());
             Ok(raft::recover(data_dir.path(), sealers, &addr).await?)
         })
-    }
-
-    /// Removes nodes from the list once they have been dead or gone for `time`.
-    pub(crate) fn forget_nodes_after(&self, time: Duration) {
-        let context = Arc::clone(&self.context);
-        context.job_board.lock().restores.wait_for_nodes = Some(time);
-        self.tasks.spawn(gone_nodes::forget_after(context, time));
     }
 
     /// Returns the address for nodes, clients and the CLI, with the real port where port 0 was asked for.
@@ -293,7 +269,6 @@ async fn open_context(
     (secret, old): (GroupSecret, Option<GroupSecret>),
     addr: SocketAddr,
     (metrics, usage): (CoordinatorMetrics, Arc<Mutex<UsageLedger>>),
-    timeouts: Timeouts,
 ) -> Result<CoordinatorContext, StartError> {
     let peers = CoordinatorPeers::new(&secret, old.as_ref()).map_err(AuthorityError::from)?;
     let peers = Arc::new(peers);
@@ -305,7 +280,7 @@ async fn open_context(
         FirstStart::Together { peers, .. } => (FOUNDER_IDS, peers.clone()),
         FirstStart::Enter(_) | FirstStart::Wait => (NEWCOMER_IDS, Vec::new()),
     };
-    let consensus = Consensus::with_timeouts(dir, new_ids, sealers, transport, timeouts).await?;
+    let consensus = Consensus::open(dir, new_ids, sealers, transport, config.timeouts).await?;
     peers.record_formats([(consensus.id(), latest_format())]);
     Ok(CoordinatorContext {
         consensus,

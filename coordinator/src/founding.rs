@@ -40,7 +40,7 @@ pub struct Introduction {
     pub group: GroupKnowledge,
     /// The addresses in its `--peers`, sorted.
     pub peers: Vec<String>,
-    /// Its release; empty if it is older than this field.
+    /// Its release.
     pub release: String,
 }
 
@@ -180,17 +180,15 @@ impl<'a> GroupSeeker<'a> {
             let answers = answers.iter();
             answers.filter_map(|(addr, answer)| Some((*addr, answer.as_ref()?)))
         };
-        let peers_with = |wanted: &[GroupKnowledge]| -> Vec<String> {
-            let matching = answered().filter(|(_, answer)| wanted.contains(&answer.group));
+        let peers_with = |wanted: GroupKnowledge| -> Vec<String> {
+            let matching = answered().filter(|(_, answer)| answer.group == wanted);
             matching.map(|(addr, _)| addr.to_owned()).collect()
         };
-        // Earlier releases do not say whether they are in a group. They are asked for entry, which fails if they are
-        // not.
-        let in_group = peers_with(&[GroupKnowledge::Led, GroupKnowledge::Unspecified]);
+        let in_group = peers_with(GroupKnowledge::Led);
         if !in_group.is_empty() {
             return FoundingStep::Enter(in_group);
         }
-        let leaderless = peers_with(&[GroupKnowledge::Leaderless]);
+        let leaderless = peers_with(GroupKnowledge::Leaderless);
         if !leaderless.is_empty() {
             return FoundingStep::Wait(format!(
                 "the log of this coordinator is empty, and the group that {} knows has no leader, so it cannot \
@@ -330,9 +328,6 @@ mod tests {
         let enters = |n| FoundingStep::Enter(addrs(&[n]));
         assert_eq!(step(1, &[(2, NONE), (3, LED)]), enters(3));
         assert_eq!(step(2, &[(1, LED), (3, None)]), enters(1));
-        // An earlier release does not say whether it knows a group.
-        let earlier: Answer = Some((GroupKnowledge::Unspecified, &[]));
-        assert_eq!(step(1, &[(2, earlier), (3, NONE)]), enters(2));
     }
 
     #[test]

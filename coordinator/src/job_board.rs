@@ -15,7 +15,7 @@ use self::leaving::LeavingNodes;
 use self::restores::Restores;
 use crate::engine::jobs::{JobOp, JobRole, JobTable};
 
-/// Time without an exchange after which a node gets no new work. Nodes of a release without jobs never get any.
+/// Time without an exchange after which a node gets no new work.
 const READY_FOR: Duration = Duration::from_secs(4);
 /// Time without an exchange after which a node loses its jobs, although it is still a member.
 const LOST_AFTER: Duration = Duration::from_secs(15);
@@ -309,6 +309,11 @@ mod tests {
                 jobs: Vec::new(),
                 measuring: Vec::new(),
                 measured: Vec::new(),
+                browsing: Vec::new(),
+                browsed: Vec::new(),
+                census: None,
+                listed: Vec::new(),
+                plan: Default::default(),
             };
             board.record(&report, table, now);
         }

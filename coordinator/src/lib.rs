@@ -4,7 +4,7 @@
 //! | module | holds |
 //! |---|---|
 //! | [`config`] | [`CoordinatorArgs`], [`CoordinatorConfig`]: flags, configuration file, environment |
-//! | [`mod@run`] | [`run()`], [`run_with_args`]: the body of the `coordinator` process |
+//! | [`run`] | [`run_command`]: the body of the `coordinator` process |
 //! | [`coordinator`] | [`Coordinator`]: starts and stops all parts, and runs the background tasks |
 //! | [`founding`] | finds or founds the group of a coordinator whose log is empty |
 //! | [`engine`] | the cluster's state as a pure state machine |
@@ -45,6 +45,6 @@ pub mod store_trials;
 pub mod usage_ledger;
 mod web;
 
-pub use config::{CoordinatorArgs, CoordinatorCommand, CoordinatorConfig, FirstStart};
+pub use config::{CoordinatorArgs, CoordinatorConfig, FirstStart};
 pub use coordinator::{Coordinator, StartError};
-pub use run::{run, run_command, run_with_args};
+pub use run::run_command;

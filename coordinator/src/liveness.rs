@@ -6,7 +6,7 @@
 
 mod death_history;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use millpond_proto::{ClusterView, NodeId, NodeStats};
@@ -36,8 +36,6 @@ pub struct NodeLiveness {
     last_heartbeats: HashMap<NodeId, LastHeartbeat>,
     /// The release that each node runs.
     releases: HashMap<NodeId, String>,
-    /// The nodes whose release cannot serve write-back mounts.
-    without_write_back: HashSet<NodeId>,
     /// Milliseconds by which each node's clock is ahead of this one.
     clocks: HashMap<NodeId, i64>,
     /// The time since which this coordinator leads and listens. `None` while it does not lead.
@@ -64,7 +62,6 @@ impl NodeLiveness {
             death_timeout,
             last_heartbeats: HashMap::new(),
             releases: HashMap::new(),
-            without_write_back: HashSet::new(),
             clocks: HashMap::new(),
             listening_since: None,
             last_sweep: None,
@@ -124,20 +121,6 @@ impl NodeLiveness {
         self.releases.get(&node).map_or("", String::as_str)
     }
 
-    /// Records whether the release of `node` can serve write-back mounts.
-    pub fn record_write_back(&mut self, node: NodeId, is_known: bool) {
-        if is_known {
-            self.without_write_back.remove(&node);
-        } else {
-            self.without_write_back.insert(node);
-        }
-    }
-
-    /// Reports whether the last heartbeat of `node` came from a release without write-back.
-    pub fn lacks_write_back(&self, node: NodeId) -> bool {
-        self.without_write_back.contains(&node)
-    }
-
     /// Records by how many milliseconds the clock of `node` is ahead of this coordinator's.
     pub fn record_clock(&mut self, node: NodeId, ahead_ms: i64) {
         self.clocks.insert(node, ahead_ms);
@@ -159,7 +142,6 @@ impl NodeLiveness {
         self.last_sweep = None;
         self.last_heartbeats.clear();
         self.releases.clear();
-        self.without_write_back.clear();
         self.deaths = DeathHistory::default();
     }
 

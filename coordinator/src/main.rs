@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use millpond_coordinator::{CoordinatorCommand, run_command};
+use millpond_coordinator::{CoordinatorArgs, run_command};
 
 /// Run a coordinator, which keeps a cluster's list of nodes, mount table and certificates
 ///
@@ -27,7 +27,7 @@ use millpond_coordinator::{CoordinatorCommand, run_command};
   coordinator --advertise 10.0.0.4:7000 --secret-file group.secret --join 10.0.0.1:7000")]
 struct CoordinatorCli {
     #[command(flatten)]
-    args: CoordinatorCommand,
+    args: CoordinatorArgs,
 }
 
 fn main() -> ExitCode {

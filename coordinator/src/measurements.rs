@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use millpond_proto::NodeId;
 use millpond_proto::browse::{BrowseQuery, Browsed};
 use millpond_proto::cached::CachedQuery;
-use millpond_proto::work::{Measured, WorkReport};
+use millpond_proto::work::Measured;
 use tokio::sync::{oneshot, watch};
 
 /// Most requests of one kind that wait or run.
@@ -22,7 +22,8 @@ const ASK_ANOTHER_AFTER: Duration = Duration::from_secs(5);
 /// The requests of both kinds. They have separate limits, so that long measurements hold up no page.
 #[derive(Debug, Default)]
 pub struct Measurements {
-    paths: NodeRequests<CachedQuery, Measured>,
+    /// The requests to measure a path.
+    pub(crate) paths: NodeRequests<CachedQuery, Measured>,
     /// The requests for pages of the dashboard's browser.
     pub(crate) pages: NodeRequests<BrowseQuery, Browsed>,
 }
@@ -31,9 +32,9 @@ pub struct Measurements {
 #[derive(Debug)]
 pub(crate) struct NodeRequests<Q, A>(watch::Sender<BTreeMap<u64, Measurement<Q, A>>>);
 
-/// One request with the query `Q` and the answer `A`: by default, to measure a path.
+/// One request with the query `Q` and the answer `A`.
 #[derive(Debug)]
-pub struct Measurement<Q = CachedQuery, A = Measured> {
+pub(crate) struct Measurement<Q, A> {
     query: Q,
     /// The node that works on it, and when it last said so.
     taken: Option<(NodeId, Instant)>,
@@ -43,24 +44,6 @@ pub struct Measurement<Q = CachedQuery, A = Measured> {
 impl<Q, A> Default for NodeRequests<Q, A> {
     fn default() -> Self {
         Self(watch::Sender::default())
-    }
-}
-
-impl Measurements {
-    /// Asks the next free node for a measurement. Returns the receiver of the result; `None` if too many are open.
-    pub fn request(&self, query: CachedQuery) -> Option<oneshot::Receiver<Measured>> {
-        self.paths.request(query)
-    }
-
-    /// Subscribes to new requests to measure a path.
-    pub fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, Measurement>> {
-        self.paths.subscribe()
-    }
-
-    /// Passes on the results in a node's report. Returns the measurements that the node is to start.
-    pub fn exchange(&self, report: &WorkReport, now: Instant) -> Vec<(u64, CachedQuery)> {
-        self.paths
-            .exchange(report.node, &report.measuring, &report.measured, now)
     }
 }
 

@@ -162,16 +162,6 @@ impl Consensus {
         new_ids: Range<u64>,
         sealers: (Sealer, Option<Sealer>),
         transport: Arc<dyn RaftTransport>,
-    ) -> Result<Self, ConsensusError> {
-        Self::with_timeouts(dir, new_ids, sealers, transport, Timeouts::USUAL).await
-    }
-
-    /// Does the same as [`open`](Self::open) with other `timeouts`.
-    pub(crate) async fn with_timeouts(
-        dir: &Path,
-        new_ids: Range<u64>,
-        sealers: (Sealer, Option<Sealer>),
-        transport: Arc<dyn RaftTransport>,
         timeouts: Timeouts,
     ) -> Result<Self, ConsensusError> {
         let (db, path) = open_db(dir, sealers).await?;

@@ -1,16 +1,13 @@
 //! The body of the `coordinator` process, for its own binary and for programs that start it under another name.
 
-use std::time::Duration;
-
 use anyhow::Context;
 use futures::future::BoxFuture;
 use millpond_process::config::to_toml;
 use millpond_process::ready::address_or_none;
 use millpond_process::{UsageError, announce_ready, shutdown, telemetry};
-use millpond_proto::timeouts::Timeouts;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{CoordinatorArgs, CoordinatorCommand, CoordinatorConfig};
+use crate::config::{CoordinatorArgs, CoordinatorConfig};
 use crate::coordinator::{Coordinator, StartError};
 
 /// Loads the configuration, starts logging and runs the coordinator until SIGINT or SIGTERM. With `--print-config` it
@@ -19,25 +16,12 @@ use crate::coordinator::{Coordinator, StartError};
 ///
 /// # Errors
 /// [`UsageError`] or `ConfigError` for wrong input (exit code 2); any other error is passed on as it is.
-pub fn run_with_args(args: CoordinatorArgs) -> BoxFuture<'static, anyhow::Result<()>> {
-    run_command(CoordinatorCommand {
-        args,
-        patience: None,
-        forget_nodes_after: None,
-    })
-}
-
-/// Does the same as [`run_with_args`] with all flags.
-///
-/// # Errors
-/// Like [`run_with_args`].
-pub fn run_command(command: CoordinatorCommand) -> BoxFuture<'static, anyhow::Result<()>> {
+pub fn run_command(args: CoordinatorArgs) -> BoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
-        let (settings, later) = command.settings()?;
-        let args = command.args;
+        let settings = args.settings()?;
         let config = settings.validate()?;
         if args.print_config {
-            return print(&(to_toml(&later)? + &to_toml(&settings)?));
+            return print(&to_toml(&settings)?);
         }
         telemetry::init(
             &settings.log,
@@ -50,13 +34,11 @@ pub fn run_command(command: CoordinatorCommand) -> BoxFuture<'static, anyhow::Re
                 "coordinator {id} is the only member of its group: start it again, without --recover\n"
             ));
         }
-        if args.flags.only_own_user == Some(true) && config.open_join {
+        if args.only_own_user == Some(true) && config.open_join {
             let message = "--open-join serves everybody: leave it or --only-own-user out";
             return Err(UsageError::new(message).into());
         }
-        let timeouts = Timeouts::with_patience(later.patience.unwrap_or(1));
-        let start = Coordinator::with_timeouts(config, timeouts);
-        serve(start, later.forget_nodes_after, shutdown::token()).await
+        serve(config, shutdown::token()).await
     })
 }
 
@@ -74,52 +56,36 @@ fn print(text: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// The failure that prevents the start, or that stops the running coordinator.
-pub fn run(
-    config: CoordinatorConfig,
-    shutdown: CancellationToken,
-) -> BoxFuture<'static, anyhow::Result<()>> {
-    serve(Coordinator::start(config), None, shutdown)
-}
-
-fn serve(
-    start: BoxFuture<'static, Result<Coordinator, StartError>>,
-    forget_nodes_after: Option<Duration>,
-    shutdown: CancellationToken,
-) -> BoxFuture<'static, anyhow::Result<()>> {
-    Box::pin(async move {
-        // Starting can take as long as a majority of the group is missing, so a signal must be able to end it.
-        let started = tokio::select! {
-            started = start => started,
-            () = shutdown.cancelled() => return Ok(()),
-        };
-        let coordinator = match started {
-            Ok(coordinator) => coordinator,
-            Err(error @ (StartError::BlockSize { .. } | StartError::Advertise(_))) => {
-                // The wrong value is in the user's flags, although only the cluster's state shows it. Exit code 2, as
-                // for other wrong input.
-                return Err(UsageError::new(error.to_string()).into());
-            }
-            Err(error) => return Err(error.into()),
-        };
-        if let Some(time) = forget_nodes_after {
-            coordinator.forget_nodes_after(time);
+async fn serve(config: CoordinatorConfig, shutdown: CancellationToken) -> anyhow::Result<()> {
+    // Starting can take as long as a majority of the group is missing, so a signal must be able to end it.
+    let started = tokio::select! {
+        started = Coordinator::start(config) => started,
+        () = shutdown.cancelled() => return Ok(()),
+    };
+    let coordinator = match started {
+        Ok(coordinator) => coordinator,
+        Err(error @ (StartError::BlockSize { .. } | StartError::Advertise(_))) => {
+            // The wrong value is in the user's flags, although only the cluster's state shows it. Exit code 2, as
+            // for other wrong input.
+            return Err(UsageError::new(error.to_string()).into());
         }
+        Err(error) => return Err(error.into()),
+    };
 
-        announce_ready(&[
-            ("listen", coordinator.addr().to_string()),
-            ("admin", address_or_none(coordinator.admin_addr())),
-            ("cluster", coordinator.cluster().to_string()),
-            ("id", coordinator.id().to_string()),
-        ]);
-        let failure = tokio::select! {
-            () = shutdown.cancelled() => None,
-            reason = coordinator.failed() => Some(reason),
-        };
-        // Also after a failure, so that the database is closed cleanly.
-        coordinator.shutdown().await;
-        match failure {
-            None => Ok(()),
-            Some(reason) => Err(anyhow::anyhow!("the coordinator has failed: {reason}")),
-        }
-    })
+    announce_ready(&[
+        ("listen", coordinator.addr().to_string()),
+        ("admin", address_or_none(coordinator.admin_addr())),
+        ("cluster", coordinator.cluster().to_string()),
+        ("id", coordinator.id().to_string()),
+    ]);
+    let failure = tokio::select! {
+        () = shutdown.cancelled() => None,
+        reason = coordinator.failed() => Some(reason),
+    };
+    // Also after a failure, so that the database is closed cleanly.
+    coordinator.shutdown().await;
+    match failure {
+        None => Ok(()),
+        Some(reason) => Err(anyhow::anyhow!("the coordinator has failed: {reason}")),
+    }
 }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use millpond_proto::history::{History, HistoryStep};
 use millpond_proto::price::Prices;
-use millpond_proto::process::{ClientGroup, ProcessReport, ProcessState};
+use millpond_proto::process::ClientGroup;
 use millpond_proto::usage::{
     JOBS, Reporter, Usage, UsageKey, UsageReceipt, UsageReport, UsageTables,
 };
@@ -67,7 +67,6 @@ pub struct UsageLedger {
 #[derive(Debug)]
 struct Session {
     report: UsageReport,
-    state: ProcessState,
     at: Instant,
 }
 
@@ -116,22 +115,6 @@ impl UsageLedger {
         mounts: &MountTable,
         now: Instant,
     ) -> UsageReceipt {
-        let report = ProcessReport::new(report, ProcessState::default());
-        self.record_process(report, mounts, now)
-    }
-
-    /// Does the same as [`record`](Self::record), and keeps the state of the process.
-    pub(crate) fn record_process(
-        &mut self,
-        report: ProcessReport,
-        mounts: &MountTable,
-        now: Instant,
-    ) -> UsageReceipt {
-        let ProcessReport {
-            usage: report,
-            state,
-            ..
-        } = report;
         let is_repeated = self
             .sessions
             .get(&report.session)
@@ -143,11 +126,10 @@ impl UsageLedger {
                 self.update_mounts(mounts);
             }
             self.totals.add(&report, &self.mounts, |growth| *growth);
-            self.add_to_recent(&report, &state, now);
+            self.add_to_recent(&report, now);
             if self.sessions.len() < MAX_SESSIONS || self.sessions.contains_key(&report.session) {
                 let at = now;
-                self.sessions
-                    .insert(report.session, Session { report, state, at });
+                self.sessions.insert(report.session, Session { report, at });
             }
         }
         UsageReceipt {
@@ -157,7 +139,8 @@ impl UsageLedger {
     }
 
     /// Adds a report to the history, and notes the stores that it has used.
-    fn add_to_recent(&mut self, report: &UsageReport, state: &ProcessState, now: Instant) {
+    fn add_to_recent(&mut self, report: &UsageReport, now: Instant) {
+        let state = &report.state;
         let mut step = HistoryStep::default();
         for (key, growth) in &report.growth {
             match (key, &report.reporter) {
@@ -177,11 +160,13 @@ impl UsageLedger {
         let last = self.sessions.get(&report.session);
         // A report that continues a forgotten one does not tell which errors are new.
         if last.is_some() || report.ledger.is_none() {
-            let known = last.map(|it| it.state.store_errors).unwrap_or_default();
+            let known = last
+                .map(|it| it.report.state.store_errors)
+                .unwrap_or_default();
             step.errors = state.store_errors.zip(&known, u64::saturating_sub);
-            let known = last.map_or(0, |it| it.state.failed_reads);
+            let known = last.map_or(0, |it| it.report.state.failed_reads);
             step.failed_reads = state.failed_reads.saturating_sub(known);
-            let known = last.map_or(0, |it| it.state.look_up_wait_us);
+            let known = last.map_or(0, |it| it.report.state.look_up_wait_us);
             step.look_up_wait_us = state.look_up_wait_us.saturating_sub(known);
         }
         self.recent.add(&step, report.period_ms, now);
@@ -212,7 +197,7 @@ impl UsageLedger {
         let complaints = self.sessions.values().flat_map(|session| {
             let age = now.saturating_duration_since(session.at);
             let from = &session.report.reporter;
-            let complaints = session.state.complaints.iter();
+            let complaints = session.report.state.complaints.iter();
             complaints.map(move |complaint| HeardComplaint {
                 from,
                 complaint,
@@ -229,7 +214,7 @@ impl UsageLedger {
         let scanning = self.sessions.values().filter_map(|session| {
             let is_recent = now.saturating_duration_since(session.at) < valid;
             match session.report.reporter {
-                Reporter::Node(node) if is_recent && session.state.is_scanning => Some(node),
+                Reporter::Node(node) if is_recent && session.report.state.is_scanning => Some(node),
                 _ => None,
             }
         });
@@ -244,10 +229,11 @@ impl UsageLedger {
     /// Returns the running clients by name and release, without those that are part of a node.
     pub(crate) fn clients(&self, now: Instant) -> Vec<ClientGroup> {
         let mut groups: BTreeMap<_, ClientGroup> = BTreeMap::new();
-        for Session { report, state, at } in self.sessions.values() {
+        for Session { report, at } in self.sessions.values() {
             let Reporter::Client(name) = &report.reporter else {
                 continue;
             };
+            let state = &report.state;
             let age = now.saturating_duration_since(*at);
             if name == JOBS || state.is_ending || age >= CLIENT_PAUSES * self.pause() {
                 continue;
@@ -284,6 +270,7 @@ impl UsageLedger {
             clients: self.totals.clients.rows(&rates.clients, prices),
             nodes: self.totals.nodes.rows(&rates.nodes, prices),
             prefixes: self.totals.prefixes.rows(&rates.prefixes, prices),
+            scanning: self.scanning_nodes(now),
         }
     }
 
@@ -393,6 +380,7 @@ mod tests {
             period_ms: 2000,
             growth,
             unreachable: Vec::new(),
+            state: Default::default(),
         }
     }
 
@@ -471,10 +459,10 @@ mod tests {
         ];
         for (session, (reporter, fault, seconds, error)) in (1..).zip(reports) {
             let age = Duration::from_secs(seconds);
-            let mut state = ProcessState::default();
-            state.complaints = vec![StoreComplaint::new(MOUNT, fault, age, error.into(), age)];
-            let report = ProcessReport::new(report(reporter, session, Vec::new()), state);
-            ledger.record_process(report, &mounts(), now);
+            let mut report = report(reporter, session, Vec::new());
+            report.state.complaints =
+                vec![StoreComplaint::new(MOUNT, fault, age, error.into(), age)];
+            ledger.record(report, &mounts(), now);
         }
         let mut health_at = |seconds: u64| {
             let at = now + Duration::from_secs(seconds);
@@ -500,14 +488,13 @@ mod tests {
                 store_lists: 1,
                 ..Usage::default()
             };
-            let usage = report(
+            let mut usage = report(
                 Reporter::Node(NodeId(1)),
                 1,
                 vec![(UsageKey::Store(MOUNT), sent)],
             );
-            let mut state = ProcessState::default();
-            state.silent_stores = silent;
-            ledger.record_process(ProcessReport::new(usage, state), &mounts(), now);
+            usage.state.silent_stores = silent;
+            ledger.record(usage, &mounts(), now);
             ledger.update_stores(&mounts(), now, 0);
             assert_eq!(ledger.stores.of(&mounts())[0].state, expected);
         }
@@ -520,14 +507,13 @@ mod tests {
         ledger.sweep(now);
         for (number, total) in [(1, 2), (2, 2), (3, 5)] {
             now += Duration::from_secs(2);
-            let usage = UsageReport {
+            let mut usage = UsageReport {
                 number,
                 ..cold_read("a", 1)
             };
-            let mut state = ProcessState::default();
-            state.failed_reads = total;
-            state.look_up_wait_us = 100 * total;
-            ledger.record_process(ProcessReport::new(usage, state), &mounts(), now);
+            usage.state.failed_reads = total;
+            usage.state.look_up_wait_us = 100 * total;
+            ledger.record(usage, &mounts(), now);
         }
         let history = ledger.history(now + Duration::from_secs(10), 0);
         assert_eq!(history.steps[0].failed_reads, 5);
@@ -535,24 +521,18 @@ mod tests {
     }
 
     #[test]
-    fn clients_of_earlier_releases_are_listed_and_ended_ones_are_not() {
+    fn running_clients_are_listed_and_ended_ones_are_not() {
         let (mut ledger, now) = (UsageLedger::new(0), Instant::now());
-        let earlier = serde_json::to_string(&cold_read("a", 1)).unwrap();
-        ledger.record_process(serde_json::from_str(&earlier).unwrap(), &mounts(), now);
         for (session, is_ending) in [(2, false), (3, false), (4, true)] {
-            let mut state = ProcessState::default();
-            state.release = "9.0.0".to_owned();
-            state.is_ending = is_ending;
-            let report = ProcessReport::new(cold_read("a", session), state);
-            // A coordinator of an earlier release reads this, too.
-            let text = serde_json::to_string(&report).unwrap();
-            assert_eq!(report.usage, serde_json::from_str(&text).unwrap());
-            ledger.record_process(report, &mounts(), now);
+            let mut report = cold_read("a", session);
+            report.state.release = "9.0.0".to_owned();
+            report.state.is_ending = is_ending;
+            ledger.record(report, &mounts(), now);
         }
         let clients = ledger.clients(now);
         let clients = clients.iter();
         let rows = clients.map(|it| (it.release.as_str(), it.processes, it.bytes_per_second));
-        assert_eq!(rows.collect::<Vec<_>>(), [("", 1, 50), ("9.0.0", 2, 100)]);
+        assert_eq!(rows.collect::<Vec<_>>(), [("9.0.0", 2, 100)]);
         assert_eq!(ledger.clients(now + Duration::from_secs(30)), []);
     }
 

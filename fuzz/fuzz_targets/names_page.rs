@@ -5,9 +5,8 @@ use std::collections::HashMap;
 use std::time::Instant;
 
 use bytes::Bytes;
-use millpond_names::{
-    ListingPart, LookUpAnswer, NameCache, NameLimits, NamesPage, TreeAnswer, TreeCall,
-};
+use millpond_names::calls::trees::TreeCall;
+use millpond_names::{LookUpAnswer, NameCache, NameLimits, NamesPage, TreeAnswer};
 use millpond_proto::FileVersion;
 use millpond_proto::checksum::crc32c;
 use millpond_proto::wire::query;
@@ -17,7 +16,6 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let _ = query::decode::<LookUpAnswer>(bytes);
     let _ = query::decode::<TreeCall>(bytes);
     let _ = query::decode::<TreeAnswer>(bytes);
-    let _ = query::decode::<Vec<ListingPart>>(bytes);
     let sealed = [&crc32c(bytes).to_le_bytes(), bytes].concat();
     if let Ok(page) = NamesPage::try_from(Bytes::from(sealed)) {
         use_page(&page);

@@ -14,7 +14,6 @@ pub const MAX_OFFSET: usize = 10_000;
 
 /// A request for one page of a directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct BrowseQuery {
     /// The directory.
     pub path: MountPath,
@@ -33,7 +32,6 @@ impl BrowseQuery {
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct BrowsedPage {
     /// The entries.
     pub entries: Vec<BrowsedEntry>,
@@ -45,7 +43,6 @@ pub struct BrowsedPage {
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct BrowsedEntry {
     /// Its name.
     pub name: String,

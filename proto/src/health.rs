@@ -14,7 +14,6 @@ crate::named_enum! {
     #[derive(Default, PartialOrd, Ord, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-    #[non_exhaustive]
     pub enum StoreState {
         /// It has had no request for a minute.
         #[default]
@@ -60,7 +59,6 @@ impl StoreState {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct StoreErrors {
     /// Requests that got no answer, or an error of the store itself.
     pub failed: u64,
@@ -94,7 +92,6 @@ impl StoreErrors {
 
 /// The word of one process that a store is in trouble.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StoreComplaint {
     /// The mount of the store.
     pub mount: MountId,
@@ -132,7 +129,6 @@ impl StoreComplaint {
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct StoreHealth {
     /// The path of the mount.
     pub mount: String,

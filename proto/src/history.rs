@@ -9,7 +9,6 @@ use crate::usage::Usage;
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct History {
     /// Length of a step, in milliseconds.
     pub step_ms: u64,
@@ -23,7 +22,6 @@ pub struct History {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct HistoryStep {
     /// The reads of clients, and the requests to stores.
     pub usage: Usage,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
 use crate::mount::MountPath;
+use crate::pinned_load::PinnedLoad;
 
 /// Most paths that a job names itself. More go into a [list](ListId), which cache nodes keep.
 pub const MAX_JOB_PATHS: usize = 64;
@@ -21,10 +22,6 @@ const MAX_PIN_BYTES: usize = 256 << 10;
 pub const MAX_SHOWN_FAILURES: usize = 20;
 /// Most bytes of a list of paths, after compression.
 pub const MAX_LIST_BYTES: usize = 256 << 20;
-
-/// A field beside those of a submitted [`JobSpec`]: the cluster mounts in which its list lies.
-#[doc(hidden)]
-pub const LIST_WITHIN_FIELD: &str = "list_within";
 
 /// The number of a job. The coordinators assign numbers from 1 and never reuse one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -54,7 +51,6 @@ impl ListId {
     ///
     /// # Errors
     /// It cannot be read.
-    #[doc(hidden)]
     pub fn read(content: impl std::io::Read) -> std::io::Result<Self> {
         let hash = blake3::Hasher::new().update_reader(content)?.finalize();
         Ok(Self::of_hash(hash))
@@ -172,13 +168,11 @@ impl JobSpec {
     }
 
     /// Reports whether the job removes the pins at and below its paths.
-    #[doc(hidden)]
     pub const fn unpins(&self) -> bool {
         self.force || matches!(self.kind, JobKind::Unpin)
     }
 
     /// Returns the most paths that the job may name itself, and their most bytes together.
-    #[doc(hidden)]
     pub const fn path_limits(&self) -> (usize, usize) {
         // Coordinators keep the pins, and cannot read lists.
         match self.pins() || self.unpins() {
@@ -188,7 +182,6 @@ impl JobSpec {
     }
 
     /// Reports whether `paths` are within [`path_limits`](Self::path_limits).
-    #[doc(hidden)]
     pub fn can_name(&self, paths: &[MountPath]) -> bool {
         let (count, bytes) = self.path_limits();
         paths.len() <= count && paths.iter().map(|it| it.as_str().len()).sum::<usize>() <= bytes
@@ -339,6 +332,8 @@ pub struct JobList {
     pub jobs: Vec<Job>,
     /// The pinned paths, sorted.
     pub pins: Vec<MountPath>,
+    /// The pinned loads, sorted by their paths.
+    pub pinned_loads: Vec<PinnedLoad>,
 }
 
 #[cfg(test)]

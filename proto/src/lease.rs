@@ -60,7 +60,6 @@ const MERGED_AT_ONCE: usize = 8;
 /// The directories of which a client may cache something. Writers wait for it only if they change
 /// one of those, or an entry in it. Many directories are merged into the trees that hold them.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct WatchedPaths(Vec<PathChange>);
 
 impl WatchedPaths {

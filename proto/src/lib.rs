@@ -70,7 +70,6 @@ pub mod mount;
 pub mod mountinfo;
 pub mod overlap;
 pub mod path;
-#[doc(hidden)]
 pub mod pinned_load;
 pub mod price;
 pub mod process;
@@ -80,7 +79,6 @@ pub mod refusal;
 pub mod ring;
 pub mod schedule;
 pub mod size;
-#[doc(hidden)]
 pub mod sizing;
 pub mod special;
 pub mod store_kind;

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::cached::Percent;
 use crate::id::Epoch;
-use crate::job::JobList;
 use crate::mount::MountPath;
 
 /// The start of the reason why a load fails for a file that finds no room.
@@ -137,15 +136,4 @@ impl PinnedLoad {
             _ => "wait, or repeat `millpond load --pin` to restore at once",
         }
     }
-}
-
-/// The jobs and pins, with the pinned loads that earlier releases lack.
-#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FullJobList {
-    /// The jobs and pins.
-    #[serde(flatten)]
-    pub list: JobList,
-    /// The pinned loads, sorted by their paths.
-    #[serde(default)]
-    pub pinned_loads: Vec<PinnedLoad>,
 }

@@ -3,33 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::health::{StoreComplaint, StoreErrors};
-use crate::usage::{UsageReport, UsageTables};
 use crate::{MountId, NodeId};
-
-/// A report of usage, with the state of its process. Coordinators of earlier releases read only
-/// the usage, and processes of earlier releases send only that.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ProcessReport {
-    /// The growth of the counters.
-    #[serde(flatten)]
-    pub usage: UsageReport,
-    /// The rest.
-    #[serde(default)]
-    pub state: ProcessState,
-}
-
-impl ProcessReport {
-    /// Returns the report with these parts.
-    pub const fn new(usage: UsageReport, state: ProcessState) -> Self {
-        Self { usage, state }
-    }
-}
 
 /// The present state of a node or client.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ProcessState {
     /// Its release.
     pub release: String,
@@ -49,20 +27,7 @@ pub struct ProcessState {
     pub is_scanning: bool,
 }
 
-/// The usage of a cluster, with what its nodes have reported of their state. Earlier releases send
-/// and read only the usage.
-#[doc(hidden)]
-#[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ClusterUsage {
-    #[serde(flatten)]
-    pub tables: UsageTables,
-    /// The nodes that scan their disks, sorted.
-    #[serde(default)]
-    pub scanning: Vec<NodeId>,
-}
-
 /// Says that `nodes` scan their disks, as the words after "waits for"; `None` if there are none.
-#[doc(hidden)]
 pub fn describe_scans(nodes: &[NodeId]) -> Option<String> {
     const MAX_NAMED: usize = 5;
     let names = nodes.iter().take(MAX_NAMED).map(NodeId::to_string);
@@ -82,11 +47,10 @@ pub fn describe_scans(nodes: &[NodeId]) -> Option<String> {
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct ClientGroup {
     /// Their labels, or their host's name.
     pub name: String,
-    /// Their release; empty for one that does not say so.
+    /// Their release.
     pub release: String,
     /// Number of processes.
     pub processes: u64,

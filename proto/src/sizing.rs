@@ -25,7 +25,6 @@ pub struct Host {
 
 /// The memory of processes that are given none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DefaultMemory {
     /// For a mount or a gateway.
     pub mount: Size,
@@ -64,7 +63,6 @@ impl Host {
 
 /// The requests and bytes that one process may have in flight. The bytes are parts of its memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Limits {
     /// Requests at one store: the default of the option `concurrency`.
     pub requests: u32,

@@ -15,7 +15,6 @@ pub fn is_snapshot(uri: &str) -> bool {
 }
 
 /// Returns the URI of the bucket and prefix of which `uri` names a snapshot, if it does.
-#[doc(hidden)]
 pub fn snapshot_source(uri: &str) -> Option<&str> {
     Some(uri.strip_prefix(SNAPSHOT_PREFIX)?.rsplit_once('@')?.0)
 }

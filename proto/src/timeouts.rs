@@ -13,7 +13,7 @@ use crate::ClusterId;
 const ID_MARK: &[u8; 7] = b"patient";
 
 /// The gRPC header by which a caller says that it takes its times from the cluster's id.
-#[doc(hidden)]
+/// Coordinators of 0.9.0 need it in a cluster with a factor.
 pub const SCALES_TIMEOUTS_HEADER: &str = "millpond-scales-timeouts";
 
 /// The timeouts of one cluster.
@@ -67,8 +67,6 @@ timeouts! {
     new_lease = 500,
     /// A node that is entering service refuses a question.
     admission = 400,
-    /// Used only by 0.8.0, in which drained nodes took turns to come back into an empty ring.
-    return_to_ring = 3000,
     /// A node refuses a request for a mount that its view lacks.
     newer_view = 1000,
 

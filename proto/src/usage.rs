@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::{MountId, NodeId};
+use crate::process::ProcessState;
 use crate::reachability::UnreachableNode;
 
 /// The name of the row that collects everything beyond the limit of a table.
@@ -137,6 +138,9 @@ pub struct UsageReport {
     /// The nodes that the process cannot reach at present.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<UnreachableNode>,
+    /// The present state of the process.
+    #[serde(default)]
+    pub state: ProcessState,
 }
 
 /// The answer to a [`UsageReport`].
@@ -163,6 +167,10 @@ pub struct UsageTables {
     pub nodes: Vec<UsageRow>,
     /// A row for each directory, at most two levels below its mount.
     pub prefixes: Vec<UsageRow>,
+    /// The nodes that scan their disks, sorted. The REST API and `millpond top` leave them out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(ignore))]
+    pub scanning: Vec<NodeId>,
 }
 
 /// The usage of one mount, client, node or directory.

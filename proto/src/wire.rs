@@ -5,7 +5,6 @@
 //! `convert.rs` converts.
 
 pub mod batch;
-#[doc(hidden)]
 pub mod call;
 mod convert;
 mod document;

@@ -23,6 +23,18 @@ pub struct WorkReport {
     pub measuring: Vec<u64>,
     /// Results of measurements, by their numbers.
     pub measured: Vec<(u64, Measured)>,
+    /// Numbers of the pages for the dashboard's browser that it is making.
+    pub browsing: Vec<u64>,
+    /// Finished pages, by their numbers.
+    pub browsed: Vec<(u64, Browsed)>,
+    /// Its part of the pinned loads; `None` until it has counted.
+    pub census: Option<Census>,
+    /// The listings of the pinned loads among the jobs that have ended.
+    #[serde(default)]
+    pub listed: Vec<(JobId, ListedBytes)>,
+    /// The plan that it follows.
+    #[serde(default)]
+    pub plan: NodePlan,
 }
 
 /// The result of a measurement, or the kind and the message of its error.
@@ -50,6 +62,17 @@ pub struct WorkResponse {
     pub order: Option<WorkOrder>,
     /// Measurements that the node is to make, with their numbers.
     pub measure: Vec<(u64, CachedQuery)>,
+    /// Pages that the node is to make, with their numbers.
+    pub browse: Vec<(u64, BrowseQuery)>,
+    /// The jobs of the order that teams have submitted, each with the paths that it must not leave.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub confined: Vec<(JobId, Vec<MountPath>)>,
+    /// The jobs of the order that restore pinned loads.
+    pub restores: Vec<JobId>,
+    /// The pinned loads, if there is an order.
+    pub loads: Option<LoadsToKeep>,
+    /// The plan that the node is to follow, if that is not the reported one.
+    pub plan: Option<NodePlan>,
 }
 
 /// Everything that a node must know of the cluster's jobs.
@@ -67,35 +90,7 @@ pub struct WorkOrder {
     pub lists: Vec<ListId>,
 }
 
-/// A [`WorkReport`] with the node's work for the dashboard, which earlier releases lack.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct FullWorkReport {
-    /// The jobs and measurements.
-    #[serde(flatten)]
-    pub work: WorkReport,
-    /// Numbers of the pages that the node is making; `None` if it cannot make any.
-    #[serde(default)]
-    pub browsing: Option<Vec<u64>>,
-    /// Finished pages, by their numbers.
-    #[serde(default)]
-    pub browsed: Vec<(u64, Browsed)>,
-    /// The node's part of the pinned loads; `None` until it has counted.
-    #[doc(hidden)]
-    #[serde(default)]
-    pub census: Option<Census>,
-    /// The listings of the pinned loads among the jobs that have ended.
-    #[doc(hidden)]
-    #[serde(default)]
-    pub listed: Vec<(JobId, ListedBytes)>,
-    /// The plan that the node follows.
-    #[doc(hidden)]
-    #[serde(default)]
-    pub plan: NodePlan,
-}
-
 /// The bytes that a job has found.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedBytes {
     /// The bytes at and below each path that the job names, in their order.
@@ -105,7 +100,6 @@ pub struct ListedBytes {
 }
 
 /// The plan of a node for its share of the blocks.
-#[doc(hidden)]
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodePlan {
@@ -116,60 +110,4 @@ pub enum NodePlan {
     Waits,
     /// Its host is about to go, and the leader lets it give up its share.
     Drains,
-}
-
-impl FullWorkReport {
-    /// Returns the report of a node that can make pages.
-    pub const fn new(work: WorkReport, browsing: Vec<u64>, browsed: Vec<(u64, Browsed)>) -> Self {
-        Self {
-            work,
-            browsing: Some(browsing),
-            browsed,
-            census: None,
-            listed: Vec::new(),
-            plan: NodePlan::Stays,
-        }
-    }
-}
-
-/// The leader's answer to a [`FullWorkReport`].
-#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct FullWorkResponse {
-    /// The jobs and measurements.
-    #[serde(flatten)]
-    pub work: WorkResponse,
-    /// Pages that the node is to make, with their numbers.
-    #[serde(default)]
-    pub browse: Vec<(u64, BrowseQuery)>,
-    /// The jobs of the order that teams have submitted, each with the paths that it must not leave.
-    #[doc(hidden)]
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub confined: Vec<(JobId, Vec<MountPath>)>,
-    /// The jobs of the order that restore pinned loads.
-    #[doc(hidden)]
-    #[serde(default)]
-    pub restores: Vec<JobId>,
-    /// The pinned loads, if there is an order.
-    #[doc(hidden)]
-    #[serde(default)]
-    pub loads: Option<LoadsToKeep>,
-    /// The plan that the node is to follow, if that is not the reported one.
-    #[doc(hidden)]
-    #[serde(default)]
-    pub plan: Option<NodePlan>,
-}
-
-impl FullWorkResponse {
-    /// Returns the answer with these parts.
-    pub const fn new(work: WorkResponse, browse: Vec<(u64, BrowseQuery)>) -> Self {
-        Self {
-            work,
-            browse,
-            confined: Vec::new(),
-            restores: Vec::new(),
-            loads: None,
-            plan: None,
-        }
-    }
 }

@@ -18,24 +18,19 @@ pub struct Departure {
     pub drain: Drain,
     /// `true` while an operator wants the node to drain, as the last heartbeat said.
     pub drain_requested: watch::Receiver<bool>,
-    /// Announces that the node is about to leave. `None` if it leaves without handing its blocks over.
-    pub notice: Option<LeaveNotice>,
+    /// Announces that the node is about to leave.
+    pub notice: LeaveNotice,
     /// Longest time for handing blocks over after the node was told to stop. `None` means no limit.
     pub timeout: Option<Duration>,
 }
 
 impl Departure {
     /// Returns when the node may leave: after an operator's drain is complete, or after `stop` is cancelled and the
-    /// blocks are handed over if that is configured.
-    pub async fn wait_until_ready(self, stop: &CancellationToken) {
-        self.wait_and_drain_if(stop, None, || true).await;
-    }
-
-    /// Does the same, but follows `markers`, and asks `drains` after `stop` whether to hand the blocks over.
-    pub(crate) async fn wait_and_drain_if(
+    /// blocks are handed over, if `drains` then asks for that. Follows `markers` meanwhile.
+    pub(crate) async fn wait_until_ready(
         self,
         stop: &CancellationToken,
-        markers: Option<&DrainMarkers>,
+        markers: &DrainMarkers,
         drains: impl FnOnce() -> bool,
     ) {
         let mut requested = self.drain_requested.clone();
@@ -45,14 +40,10 @@ impl Departure {
         };
         // Asked in any case, so that the request does not stay for the next stop.
         let drains = drains();
-        if has_drained {
+        if has_drained || !drains {
             return;
         }
-        self.drain.service.metadata.hand_over_trees().await;
-        let Some(notice) = self.notice.as_ref().filter(|_| drains) else {
-            return;
-        };
-        if let Err(error) = notice.send().await {
+        if let Err(error) = self.notice.send().await {
             warn!(%error, "cannot announce the departure: leaving without handing blocks over");
             return;
         }
@@ -63,15 +54,7 @@ impl Departure {
 
     /// Keeps the node drained whenever the file `draining` exists. Returns after `stop`, with true if
     /// it existed then. A drain that is under way is finished first: a new one would read all blocks again.
-    async fn follow_marker(
-        &self,
-        stop: &CancellationToken,
-        markers: Option<&DrainMarkers>,
-    ) -> bool {
-        let (Some(markers), Some(notice)) = (markers, &self.notice) else {
-            stop.cancelled().await;
-            return false;
-        };
+    async fn follow_marker(&self, stop: &CancellationToken, markers: &DrainMarkers) -> bool {
         let overdue = || async {
             stop.cancelled().await;
             sleep(self.limit()).await;
@@ -82,7 +65,7 @@ impl Departure {
                 return false;
             }
             info!("the file `draining` is in the data directory: other nodes take over");
-            let mut marked = MarkedDrain::begin(&self.drain, notice, &markers.plan, stop);
+            let mut marked = MarkedDrain::begin(&self.drain, &self.notice, &markers.plan, stop);
             tokio::select! {
                 () = marked.run() => return true,
                 () = overdue() => {
@@ -113,7 +96,6 @@ async fn drain_on_request(drain: &Drain, requested: &mut watch::Receiver<bool>) 
         if requested.wait_for(|requested| *requested).await.is_err() {
             return std::future::pending().await;
         }
-        // Flat listings are not handed over: writers no longer tell a draining node of their changes.
         tokio::select! {
             () = drain.run() => return,
             _ = requested.wait_for(|requested| !*requested) => {

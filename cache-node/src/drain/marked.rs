@@ -109,9 +109,6 @@ impl<'a> MarkedDrain<'a> {
 
     /// Has the coordinators give the node's share to others. Returns false if they have not by `stop`.
     async fn give_up_share(&mut self) -> bool {
-        if self.serves(&self.view.load()) {
-            self.drain.service.metadata.hand_over_trees().await;
-        }
         self.has_announced = true;
         let is_answered = self.until_answered(|| self.notice.send()).await;
         is_answered

@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 
 use millpond_client::WalkedFiles;
 use millpond_names::LoadedTree;
-use millpond_names::calls::cache::BeginLoad;
 use millpond_names::calls::trees::{Loading, Remember};
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::change::{is_below, parent};
-use millpond_proto::wire::manage::split_for_calls;
+use millpond_proto::wire::manage::{BeginLoad, split_for_calls};
 use millpond_proto::{MountId, MountPath, PathChange};
 
 use super::nodes::JobNodes;

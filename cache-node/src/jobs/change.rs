@@ -5,9 +5,8 @@ use std::io;
 use futures::TryStreamExt as _;
 use futures::future::join_all;
 use millpond_client::nodes_to_ask;
-use millpond_names::calls::cache::{Change, Knows, Sweep};
 use millpond_proto::error::error_chain;
-use millpond_proto::wire::manage::BlockChange;
+use millpond_proto::wire::manage::{BlockChange, Change, Knows, Sweep};
 use millpond_proto::{BlockId, MountPath};
 use millpond_store::Policy;
 

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use millpond_names::calls::cache::Fill;
 use millpond_proto::error::error_chain;
 use millpond_proto::wire::frame::BlockSource;
+use millpond_proto::wire::manage::Fill;
 use millpond_proto::{BlockId, ClusterView, FileId, Mount, MountId};
 use millpond_ufs::error::if_found;
 use millpond_ufs::hub::{HubMount, outwait_pauses};

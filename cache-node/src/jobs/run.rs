@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use millpond_client::{FileSystem, read_list};
-use millpond_names::calls::cache::GetList;
 use millpond_net::clock;
 use millpond_proto::error::error_chain;
 use millpond_proto::job::{JobKind, JobPhase, JobSpec, ListId};
-use millpond_proto::wire::manage::BlockChange;
+use millpond_proto::wire::manage::{BlockChange, GetList};
 use millpond_proto::{MountPath, NodeId};
 
 use super::commits::Commits;

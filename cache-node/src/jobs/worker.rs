@@ -13,9 +13,8 @@ use millpond_proto::browse::{BrowseQuery, Browsed};
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::error::error_chain;
 use millpond_proto::job::{Job, JobId, ListId};
-use millpond_proto::work::{
-    FullWorkReport, FullWorkResponse, JobReport, Measured, NodePlan, WorkOrder, WorkReport,
-};
+use millpond_proto::pinned_load::Census;
+use millpond_proto::work::{JobReport, Measured, NodePlan, WorkOrder, WorkReport, WorkResponse};
 use millpond_proto::{ErrorKind, MountPath};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
@@ -32,8 +31,6 @@ use crate::view::{Placement, answers_requests};
 
 /// Pause after an exchange that failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
-/// Pause after a coordinator of a release without jobs has answered.
-const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(10);
 /// Time without work after which the client for listings is closed.
 const CLIENT_IDLE: Duration = Duration::from_secs(30);
 /// Longest time for opening that client.
@@ -138,11 +135,10 @@ impl JobWorker {
             } else if busy.age() > CLIENT_IDLE {
                 self.client.close().await;
             }
-            let mut report = self.report();
-            report.census.clone_from(&census.borrow_and_update());
-            report.plan = *plan.borrow_and_update();
+            let counted = census.borrow_and_update().clone();
+            let report = self.report(counted, *plan.borrow_and_update());
             let answer = tokio::select! {
-                answer = self.control.exchange_full_work(&report) => answer,
+                answer = self.control.exchange_work(&report) => answer,
                 // The leader is holding the exchange open. An end is reported at once, in a new one.
                 Some(ended) = self.tasks.join_next() => { self.record(ended); continue }
                 Ok(()) = census.changed() => continue,
@@ -158,19 +154,15 @@ impl JobWorker {
                             *now == report.plan && std::mem::replace(now, next) != next
                         });
                     }
-                    if let Some(order) = answer.work.order.take() {
+                    if let Some(order) = answer.order.take() {
                         self.follow(order, &mut answer).await;
                     }
-                    for (number, query) in answer.work.measure {
+                    for (number, query) in answer.measure {
                         self.start_measurement(number, query);
                     }
                     for (number, query) in answer.browse {
                         self.start_page(number, query);
                     }
-                }
-                Err(error) if error.kind() == ErrorKind::Unsupported => {
-                    self.host.pins.replace(&[]);
-                    sleep(UNSUPPORTED_PAUSE).await;
                 }
                 Err(error) => {
                     debug!(%error, "no coordinator takes the report on jobs");
@@ -181,7 +173,7 @@ impl JobWorker {
     }
 
     /// Returns the state of all jobs and measurements.
-    fn report(&self) -> FullWorkReport {
+    fn report(&self, census: Option<Census>, plan: NodePlan) -> WorkReport {
         let jobs = self.jobs.iter().map(|(id, job)| {
             job.outcome.clone().unwrap_or_else(|| JobReport {
                 id: *id,
@@ -191,18 +183,20 @@ impl JobWorker {
                 failed_list: None,
             })
         });
-        let work = WorkReport {
+        let ended = self.jobs.iter().filter(|(_, job)| job.outcome.is_some());
+        let listed = ended.filter_map(|(id, job)| Some((*id, job.progress.listed()?)));
+        WorkReport {
             node: self.host.me,
             version: self.version,
             jobs: jobs.collect(),
             measuring: self.measurements.running(),
             measured: self.measurements.results(),
-        };
-        let mut report = FullWorkReport::new(work, self.pages.running(), self.pages.results());
-        let ended = self.jobs.iter().filter(|(_, job)| job.outcome.is_some());
-        let listed = ended.filter_map(|(id, job)| Some((*id, job.progress.listed()?)));
-        report.listed = listed.collect();
-        report
+            browsing: self.pages.running(),
+            browsed: self.pages.results(),
+            census,
+            listed: listed.collect(),
+            plan,
+        }
     }
 
     /// Keeps the result of a task for the next report.
@@ -236,7 +230,7 @@ impl JobWorker {
     }
 
     /// Takes the pins of `order`, starts its new jobs, and stops all others. `answer` has the rest of it.
-    async fn follow(&mut self, order: WorkOrder, answer: &mut FullWorkResponse) {
+    async fn follow(&mut self, order: WorkOrder, answer: &mut WorkResponse) {
         (self.version, self.view_version) = (Some(order.version), order.view_version);
         self.host.pins.replace(&order.pins);
         (self.host.pins).replace_loads(answer.loads.take().unwrap_or_default());

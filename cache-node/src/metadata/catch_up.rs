@@ -56,7 +56,7 @@ impl NodeMetadata {
         self.gap_changed.notify_one();
     }
 
-    /// Answers [`TreeCall::ChangesSince`](millpond_names::TreeCall::ChangesSince).
+    /// Answers [`ChangesSince`](millpond_names::calls::trees::ChangesSince).
     pub(crate) fn changes_since(&self, age_ms: u64) -> Option<HeardChanges> {
         let now = BootTime::now();
         let since = BootTime(now.0.saturating_sub(Duration::from_millis(age_ms)));

@@ -75,7 +75,7 @@ impl NewKeys {
 }
 
 impl NodeMetadata {
-    /// Answers [`TreeCall::NewKey`](millpond_names::TreeCall::NewKey). Of the names that were looked
+    /// Answers [`NewKey`](millpond_names::calls::trees::NewKey). Of the names that were looked
     /// up or listed, it describes only expired files, and leaves any news of them to look-ups.
     pub(crate) async fn describe_new_key(
         self: &Arc<Self>,

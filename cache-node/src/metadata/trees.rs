@@ -5,8 +5,6 @@
 //! |---|---|
 //! | `loaded` | the paths of these trees, which every node knows and keeps on disk |
 //! | `holder` | the flat listings of this node, and the tasks that make them |
-//! | `hand_over` | the calls that move these to another node before this one stops |
-//! | `directory_keys` | listings of directories as keys, so that they can be handed over too |
 //! | `links` | calls to other nodes |
 //! | `asking` | the side of a directory's owner |
 //!
@@ -14,8 +12,6 @@
 //! node gives a client, and an owner caches them by the same rule as those of the store.
 
 mod asking;
-mod directory_keys;
-mod hand_over;
 mod holder;
 mod links;
 mod loaded;
@@ -59,7 +55,7 @@ pub(super) struct Trees {
     pub(super) holder: Arc<TreeHolder>,
     /// Unset in a node without a cluster.
     links: OnceLock<TreeLinks>,
-    /// The trees of which a holder has some keys, from a walk or a node that has stopped.
+    /// The trees of which a holder has some keys, from a walk.
     parts: LoadedTrees,
     /// The trees that load jobs have begun to list.
     loading: LoadedTrees,
@@ -144,8 +140,7 @@ impl NodeMetadata {
     }
 
     /// Records that `trees` were loaded.
-    #[doc(hidden)]
-    pub fn remember_trees(&self, trees: Vec<LoadedTree>) {
+    pub(crate) fn remember_trees(&self, trees: Vec<LoadedTree>) {
         self.trees.loaded.add(trees);
     }
 
@@ -222,9 +217,9 @@ impl NodeMetadata {
         if is_renewal && !loaded.covers(&tree) {
             return FlatProgress::Stopped;
         }
-        let usage = ListingUse {
-            is_part: false,
-            is_loaded: is_renewal || self.trees.is_loading(&tree),
+        let usage = match is_renewal || self.trees.is_loading(&tree) {
+            true => ListingUse::Load,
+            false => ListingUse::Visit,
         };
         let id = holder.open(&tree, wanted, usage);
         let wants_all = !matches!(wanted, WantedListing::YoungerThan(_));
@@ -284,11 +279,7 @@ impl NodeMetadata {
         };
         if let Some(tree) = lost {
             let any = WantedListing::YoungerThan(u64::MAX);
-            let usage = ListingUse {
-                is_part: false,
-                is_loaded: true,
-            };
-            holder.open(&tree, any, usage);
+            holder.open(&tree, any, ListingUse::Load);
         }
         holder.answer(at, question).await
     }

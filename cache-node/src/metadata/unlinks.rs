@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millpond_names::calls::added::{AskFate, WasUnlinked};
+use millpond_names::calls::changes::AskFate;
 use millpond_names::{NameFate, Sighting, UnlinkNote, UnlinkOutcome, instant_before};
 use millpond_net::clock::{self, BootTime};
 use millpond_proto::PathChange;
@@ -38,12 +38,5 @@ impl NodeMetadata {
         };
         let log = self.unlinks.lock();
         log.fate(&call.path, seen, now, |id| !id.is_of(call.client))
-    }
-
-    /// Answers the same question of a client of release 0.8.0.
-    pub(crate) fn was_unlinked(&self, call: &WasUnlinked) -> bool {
-        let now = clock::now();
-        let seen = Sighting::at(instant_before(call.age_ms, now), Some(call.version));
-        self.unlinks.lock().fate(&call.path, seen, now, |_| true) != NameFate::Kept
     }
 }

@@ -60,7 +60,7 @@ async fn has_company(service: &NodeService, peers: &BlockClient) -> bool {
             let is_dropped = |(theirs, roster): (Epoch, Roster)| {
                 theirs > epoch && roster.iter().all(|((id, _), _)| *id != service.me)
             };
-            answer.is_ok_and(|answer| !answer.is_some_and(is_dropped))
+            answer.is_ok_and(|answer| !is_dropped(answer))
         })
         .collect();
     answers.is_empty() || answers.any(std::future::ready).await

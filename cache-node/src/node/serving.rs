@@ -79,9 +79,10 @@ impl ServingNode {
         let view = Arc::new(CurrentView::new(view, ring));
         let at_peers = PeerBlocks::new(peers.clone(), Arc::clone(&view))
             .with_search(me, parts.cross_zone_fills);
-        let metadata = NodeMetadata::with_timeouts(
-            &plan,
-            store.clone(),
+        let metadata = NodeMetadata::new(
+            plan.metadata,
+            plan.tier / 2,
+            Some(store.clone()),
             Arc::clone(&metrics),
             view.timeouts(),
         );
@@ -126,7 +127,6 @@ impl ServingNode {
             me,
             view: Arc::clone(&service.view),
             peers: peers.clone(),
-            stores: Arc::clone(&service.ufs),
         };
         node.spawn(Arc::clone(&metadata).keep_catching_up(links.clone()));
         node.spawn(Arc::clone(&metadata).remove_old_pages());

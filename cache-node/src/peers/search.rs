@@ -12,15 +12,6 @@ use parking_lot::Mutex;
 
 use crate::view::{Placement, serves_blocks};
 
-/// The blocks that a node has for others.
-#[derive(Debug)]
-pub(super) enum Leftovers {
-    /// It has some for these owners.
-    For(Vec<NodeId>),
-    /// It is of an earlier release, which neither hands blocks over nor says so.
-    Untold,
-}
-
 /// The epoch, and a node's incarnation, for which its answer holds.
 type Validity = (Epoch, u64);
 
@@ -29,8 +20,8 @@ type Validity = (Epoch, u64);
 pub(super) struct Search {
     me: NodeId,
     crosses_zones: bool,
-    /// The last answer of each node.
-    answers: Mutex<HashMap<NodeId, (Validity, Leftovers)>>,
+    /// The last answer of each node: the owners for which it has blocks.
+    answers: Mutex<HashMap<NodeId, (Validity, Vec<NodeId>)>>,
 }
 
 impl Search {
@@ -42,23 +33,23 @@ impl Search {
         }
     }
 
-    pub(super) fn record(&self, member: &Member, epoch: Epoch, leftovers: Leftovers) {
+    pub(super) fn record(&self, member: &Member, epoch: Epoch, owners: Vec<NodeId>) {
         self.answers
             .lock()
-            .insert(member.id, ((epoch, member.incarnation), leftovers));
+            .insert(member.id, ((epoch, member.incarnation), owners));
     }
 
     /// Reports whether `node` has last said that it has blocks for this one.
     pub(super) fn awaits_blocks_from(&self, node: NodeId) -> bool {
-        matches!(self.answers.lock().get(&node), Some((_, Leftovers::For(owners))) if owners.contains(&self.me))
+        matches!(self.answers.lock().get(&node), Some((_, owners)) if owners.contains(&self.me))
     }
 
-    /// Returns the nodes that may have `block`, each with true if it is of an earlier release.
+    /// Returns the nodes that may have `block`.
     pub(super) fn candidates<'p>(
         &self,
         placement: &'p Placement,
         block: &BlockId,
-    ) -> Vec<(&'p Member, bool)> {
+    ) -> Vec<&'p Member> {
         let (view, owners) = (placement.view(), placement.ring().owners(block, MAX_OWNERS));
         let owners = owners.as_slice();
         let zone_owners = Vec::from_iter(
@@ -72,7 +63,8 @@ impl Search {
             .iter()
             .filter_map(|id| view.member(*id))
             .chain(others);
-        let (answers, mut candidates, mut untold) = (self.answers.lock(), Vec::new(), 0);
+        let answers = self.answers.lock();
+        let mut candidates = Vec::new();
         for member in members.filter(|it| it.id != self.me && serves_blocks(view, it.id)) {
             let answer = answers
                 .get(&member.id)
@@ -81,17 +73,12 @@ impl Search {
                 _ if !self.crosses_zones && !placement.share_zone(member.id, self.me) => false,
                 _ if zone_owners.contains(&member.id) => true,
                 None => true,
-                Some((_, Leftovers::For(waiting))) => waiting
+                Some((_, waiting)) => waiting
                     .iter()
                     .any(|it| *it == self.me || zone_owners.contains(it)),
-                // Limited, because these never stop being candidates.
-                Some((_, Leftovers::Untold)) => {
-                    untold += 1;
-                    untold <= MAX_OWNERS
-                }
             };
             if may_have_it {
-                candidates.push((member, matches!(answer, Some((_, Leftovers::Untold)))));
+                candidates.push(member);
             }
         }
         candidates

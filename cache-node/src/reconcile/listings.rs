@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
-use millpond_names::calls::cache::{Digest, Listed};
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::PathChange;
 use millpond_proto::path::join;
-use millpond_proto::wire::manage::split_for_calls;
+use millpond_proto::wire::manage::{Digest, Listed, split_for_calls};
 use millpond_proto::wire::query::PathInMount;
 use tokio::time::sleep;
 

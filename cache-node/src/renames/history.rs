@@ -143,7 +143,7 @@ fn is_same_local_file(old: &FileVersion, new: &FileVersion) -> bool {
 }
 
 impl Renames {
-    /// Answers [`TreeCall::FindRenamed`](millpond_names::TreeCall::FindRenamed).
+    /// Answers [`FindRenamed`](millpond_names::calls::trees::FindRenamed).
     pub(crate) async fn find_renamed(
         &self,
         view: &CurrentView,

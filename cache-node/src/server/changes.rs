@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use millpond_names::TurnRequest;
-use millpond_names::calls::added::Added;
+use millpond_names::calls::changes::AboutChanges;
 use millpond_net::tls::PeerIdentity;
 use millpond_proto::PathChange;
+use millpond_proto::wire::call::NO_MOUNT;
 use millpond_proto::wire::query::decode;
 
 use super::access::check_path_access;
@@ -14,8 +15,8 @@ use super::{NodeService, RequestRefusal};
 use crate::catalog::Depth;
 
 impl NodeService {
-    /// Carries out an encoded call that was added after 0.7.0, and returns its encoded answer.
-    pub(super) async fn run_added_call(
+    /// Carries out an encoded call about changes, and returns its encoded answer.
+    pub(super) async fn run_change_call(
         &self,
         caller: &PeerIdentity,
         call: &[u8],
@@ -24,29 +25,25 @@ impl NodeService {
             numbers.retain(|number| !self.metadata.turns.is_granted(*number));
             numbers
         };
-        Ok(match admit(caller, decode(call).ok())? {
-            Added::Begin(call, to) => {
+        Ok(match admit(caller, decode(call).ok(), NO_MOUNT)? {
+            AboutChanges::Begin(call, to) => {
                 let numbers = call.turns.iter().map(|turn| turn.number).collect();
                 self.update_pending(caller, call.begun, call.ended, call.origin, call.turns)
                     .await?;
                 to.encode(&waiting(numbers))
             }
-            Added::AwaitTurn(call, to) => {
+            AboutChanges::AwaitTurn(call, to) => {
                 let number = call.turn.number;
                 check_access(caller, &call.turn.paths)?;
                 self.ask_for_turn(call.turn);
                 self.metadata.turns.wait(number).await;
                 to.encode(&waiting(vec![number]))
             }
-            Added::WasUnlinked(call, to) => {
-                check_path_access(caller, &call.path)?;
-                to.encode(&self.metadata.was_unlinked(&call))
-            }
-            Added::AskFate(call, to) => {
+            AboutChanges::AskFate(call, to) => {
                 check_path_access(caller, &call.path)?;
                 to.encode(&self.metadata.fate(&call))
             }
-            Added::FillAndDescribe(call, to) => {
+            AboutChanges::FillAndDescribe(call, to) => {
                 to.encode(&self.fill_and_describe(caller, call).await?)
             }
         }?)

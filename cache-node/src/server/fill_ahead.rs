@@ -1,7 +1,7 @@
 //! Fills blocks for a client that will read them soon, but has no memory or bandwidth for them yet.
 
 use bytes::Bytes;
-use millpond_names::calls::added::FillAndDescribe;
+use millpond_names::calls::changes::FillAndDescribe;
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
 use millpond_net::tls::PeerIdentity;

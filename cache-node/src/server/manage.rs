@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond_names::calls::cache::AboutCache;
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
 use millpond_net::tls::PeerIdentity;
 use millpond_proto::pinned_load::NO_ROOM;
+use millpond_proto::wire::call::NO_MOUNT;
 use millpond_proto::wire::frame::{BlockSource, NodeOp, NodeRequest, Tier};
-use millpond_proto::wire::manage::{BlockChange, CacheCall, Presence, Rename};
+use millpond_proto::wire::manage::{AboutCache, BlockChange, CacheCall, Presence, Rename};
 use millpond_proto::wire::query::PathQuery;
 use millpond_proto::{BlockId, ErrorKind, MountId, NodeId};
 use millpond_store::{Demand, PinRoom, Policy};
@@ -52,7 +52,7 @@ impl NodeService {
         caller: &PeerIdentity,
         call: CacheCall,
     ) -> Result<Vec<u8>, RequestRefusal> {
-        let call = admit(caller, Some(call))?;
+        let call = admit(caller, Some(call), NO_MOUNT)?;
         let catalog = &self.quotas.catalog;
         match &call {
             AboutCache::Locate(call, _) => self.discover(&call.blocks).await,
@@ -103,8 +103,6 @@ impl NodeService {
                     catalog.has_files_at(mount.id, below, Depth::Tree)
                 }))
             }
-            // The listings of these jobs have filled the owner's cache already.
-            AboutCache::Remember(_, to) => to.encode(&()),
             AboutCache::PutList(call, to) => to.encode(
                 &self
                     .lists

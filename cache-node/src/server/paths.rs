@@ -1,9 +1,6 @@
 //! Answers requests about paths: attributes, listings and changes.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use millpond_names::calls::paths::AboutPaths;
@@ -15,6 +12,7 @@ use millpond_net::roster::{self, RosterQuestion};
 use millpond_net::tls::PeerIdentity;
 use millpond_proto::checksum::page_checksums;
 use millpond_proto::error::error_chain;
+use millpond_proto::wire::call::NO_MOUNT;
 use millpond_proto::wire::frame::NodeRequest;
 use millpond_proto::wire::query::{PathInMount, PathQuery, StatAnswer, encode};
 use millpond_proto::{Epoch, ErrorKind, PathChange};
@@ -23,12 +21,6 @@ use super::access::check_path_access;
 use super::calls::admit;
 use super::{NodeService, RequestRefusal, send_answer};
 use crate::metadata::{LeaseHolder, LookUpRules, PageError, ResolvedPath};
-
-/// Time before a watching client's deadline at which it gets an answer.
-const WATCH_MARGIN: Duration = Duration::from_secs(5);
-
-/// Longest time until a watching client gets an answer.
-const MAX_WATCH: Duration = Duration::from_secs(25);
 
 impl NodeService {
     /// Answers a request about a path: its attributes, a page of its listing, or changes.
@@ -40,7 +32,7 @@ impl NodeService {
     ) -> Result<(), NetError> {
         let answer = match request.query {
             Some(query) => {
-                self.run_query(caller, query, reply.deadline(), reply.connection_closed())
+                self.run_query(caller, query, reply.connection_closed())
                     .await
             }
             None => {
@@ -77,19 +69,18 @@ impl NodeService {
         }
     }
 
-    /// Carries out `query` and returns its encoded answer. A query for changes waits for them until shortly before
-    /// `deadline`. `gone` is cancelled when the caller's connection ends.
+    /// Carries out `query` and returns its encoded answer. `gone` is cancelled when the caller's
+    /// connection ends.
     async fn run_query(
         &self,
         caller: &PeerIdentity,
         query: PathQuery,
-        deadline: Instant,
         gone: CancellationToken,
     ) -> Result<Vec<u8>, RequestRefusal> {
         if let PathQuery::Store { call, .. } = &query {
-            return self.run_added_call(caller, call).await;
+            return self.run_change_call(caller, call).await;
         }
-        let call = admit(caller, Some(query))?;
+        let call = admit(caller, Some(query), NO_MOUNT)?;
         let needs_all_changes = matches!(
             call,
             AboutPaths::Stat(..)
@@ -144,14 +135,6 @@ impl NodeService {
                     .await;
                 to.encode(&())
             }
-            AboutPaths::Watch(call, to) => {
-                let left = deadline.saturating_duration_since(Instant::now());
-                // Even an answer without changes has to arrive before the client gives up.
-                let patience = left.saturating_sub(WATCH_MARGIN).min(MAX_WATCH);
-                let mut news = self.metadata.watch(call.seen, call.origin, patience).await;
-                keep_audible(caller, news.changes.iter_mut());
-                to.encode(&news)
-            }
             AboutPaths::Pending(call, to) => {
                 self.update_pending(caller, call.begun, call.ended, call.origin, Vec::new())
                     .await?;
@@ -173,10 +156,9 @@ impl NodeService {
                     hears_of,
                 };
                 let mut answer = self.metadata.renew_lease(holder, call.seen).await;
-                keep_audible(
-                    caller,
-                    answer.news.changes.iter_mut().chain([&mut answer.pending]),
-                );
+                for changes in answer.news.changes.iter_mut().chain([&mut answer.pending]) {
+                    changes.retain(|change| may_hear_of(caller, change));
+                }
                 to.encode(&answer)
             }
         }?)
@@ -244,9 +226,4 @@ fn may_hear_of(caller: &PeerIdentity, change: &PathChange) -> bool {
         || mounts
             .into_iter()
             .any(|mount| change.concerns(mount.as_str()))
-}
-
-/// Removes the changes from `lists` that the caller may not be told about.
-fn keep_audible<'a>(caller: &PeerIdentity, lists: impl Iterator<Item = &'a mut Vec<PathChange>>) {
-    lists.for_each(|changes| changes.retain(|change| may_hear_of(caller, change)));
 }

@@ -1,9 +1,8 @@
 //! Answers calls about trees that are listed as a whole.
 
 use millpond_names::NamesPage;
-use millpond_names::calls::InMount;
-use millpond_names::calls::trees::{AboutTrees, FindRenamed, TakeOver, TakeOverPart};
-use millpond_net::tls::{PeerIdentity, PeerRole};
+use millpond_names::calls::trees::AboutTrees;
+use millpond_net::tls::PeerIdentity;
 use millpond_proto::wire::query::{PathInMount, decode};
 use millpond_proto::{ErrorKind, MountId};
 use millpond_ufs::hub::HubMount;
@@ -22,8 +21,7 @@ impl NodeService {
         call: &[u8],
     ) -> Result<Vec<u8>, RequestRefusal> {
         let metadata = &self.metadata;
-        let wire = decode(call).ok().map(|call| InMount(mount, call));
-        Ok(match admit(caller, wire)? {
+        Ok(match admit(caller, decode(call).ok(), mount)? {
             AboutTrees::ListFlat(call, to) => {
                 let tree = self.resolve_names(caller, mount, call.below).await?;
                 to.encode(&metadata.list_flat(tree, call.wanted).await)
@@ -61,33 +59,6 @@ impl NodeService {
             AboutTrees::FindLostNames(call, to) => {
                 to.encode(&metadata.find_lost_names(call.trees, call.age_ms))
             }
-            AboutTrees::TakeOver(call, to) => {
-                to.encode(&self.take_over(caller, call, false).await?)
-            }
-            AboutTrees::TakeOverPart(
-                TakeOverPart {
-                    below,
-                    listing,
-                    age_ms,
-                    ..
-                },
-                to,
-            ) => {
-                let call = TakeOver {
-                    mount,
-                    below,
-                    listing,
-                    age_ms,
-                };
-                to.encode(&self.take_over(caller, call, true).await?)
-            }
-            AboutTrees::ChangedPaths(call, to) => {
-                self.check_hears_changes().await?;
-                to.encode(&metadata.changed_in_tree(call.listing))
-            }
-            AboutTrees::Pages(call, to) => {
-                to.encode(&metadata.pages_of_tree(call.listing, call.from).await)
-            }
             AboutTrees::CachedCommits(call, to) => {
                 let mount = self.known_mount(mount).await?;
                 check_path_access(caller, mount.path.as_str())?;
@@ -105,19 +76,12 @@ impl NodeService {
                 self.metrics.unused_disk.get().unsigned_abs(),
                 self.store.disks_scanning() as u64,
             )),
-            AboutTrees::FindRenamed(
-                FindRenamed {
-                    below,
-                    version,
-                    size,
-                    ..
-                },
-                to,
-            ) => {
+            AboutTrees::FindRenamed(call, to) => {
+                let below = call.below;
                 let at = self.resolve(caller, &PathInMount { mount, below }).await?;
-                let finding = self
-                    .renames
-                    .find_renamed(&self.view, metadata, &at, &version, size);
+                let finding =
+                    self.renames
+                        .find_renamed(&self.view, metadata, &at, &call.version, call.size);
                 to.encode(&Box::pin(finding).await)
             }
         }?)
@@ -132,21 +96,5 @@ impl NodeService {
     ) -> Result<ResolvedPath, RequestRefusal> {
         self.check_hears_changes().await?;
         self.resolve(caller, &PathInMount { mount, below }).await
-    }
-
-    /// Copies a flat listing of `caller`, or a part of one.
-    async fn take_over(
-        &self,
-        caller: &PeerIdentity,
-        call: TakeOver,
-        is_part: bool,
-    ) -> Result<(), RequestRefusal> {
-        let tree = self.resolve_names(caller, call.mount, call.below).await?;
-        if let PeerRole::Node(source) = caller.role {
-            (self.metadata)
-                .take_over_tree(source, &tree, call.listing, call.age_ms, is_part)
-                .await;
-        }
-        Ok(())
     }
 }

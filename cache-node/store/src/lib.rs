@@ -36,15 +36,10 @@ pub use disk::{DiskAccess, DiskConfig, DiskKey, DiskTier, FileRange, ScrubConfig
 pub use disk::{DiskReserve, PinRoom};
 pub use memory::MemoryTier;
 pub use millpond_disk::{BreakerState, DiskError, is_full};
-#[doc(hidden)]
 pub use name_pages::{is_name_page, name_page_block};
 pub use policy::{Demand, Policy};
 pub use quota::Quota;
-#[doc(hidden)]
 pub use slot_table::SlotTable;
 pub use stats::{DiskHealth, TierStats};
 pub use store::{BlockStore, StoreConfig};
 pub use tier::BlockTier;
-
-#[doc(hidden)]
-pub type StoreStats = TierStats;

@@ -65,25 +65,21 @@ impl Quota {
     }
 
     /// Reports whether a block is in the account, without counting a use.
-    #[doc(hidden)]
     pub fn contains(&self, block: &BlockId) -> bool {
         self.blocks.peek(block).is_some()
     }
 
     /// Counts a reader's miss of a block that is not fetched.
-    #[doc(hidden)]
     pub fn count_miss(&mut self, block: &BlockId) {
         self.blocks.record_miss(block, Demand::Read);
     }
 
     /// Reports whether a quota of `room` bytes would hold a block of `len` bytes.
-    #[doc(hidden)]
     pub fn would_hold(&self, len: u32, room: u64) -> bool {
         self.blocks.admits(len.into(), room, Demand::Read)
     }
 
     /// Reports whether a block of `len` bytes fits beside the pinned ones into `room` bytes.
-    #[doc(hidden)]
     pub fn has_room_to_pin(&self, len: u32, room: u64) -> bool {
         self.blocks.fits_beside_pinned(len.into(), room)
     }

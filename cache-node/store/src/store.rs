@@ -255,7 +255,6 @@ impl BlockStore {
     }
 
     /// Makes the disks evict blocks to keep `reserve` of their file systems free.
-    #[doc(hidden)]
     pub fn keep_disks_free(&self, reserve: crate::DiskReserve) {
         for tier in self.inner.disks.iter() {
             tier.keep_free(reserve);
@@ -296,7 +295,6 @@ impl BlockStore {
     }
 
     /// Records a reader that is served best from the page cache. New blocks then go through it for a while.
-    #[doc(hidden)]
     pub fn note_file_reader(&self) {
         let until = (self.inner.opened_at.elapsed() + SHARED_FOR).as_secs();
         // Looked at first, so that readers write to this cache line only once a second.
@@ -316,7 +314,6 @@ impl BlockStore {
 
     /// Does the same for a reader of `len` bytes from `offset`, unless memory has these and the page
     /// cache has not. The file is then read into that in the background, for later readers.
-    #[doc(hidden)]
     pub async fn open_file_to_read(
         &self,
         id: &BlockId,
@@ -376,7 +373,6 @@ impl BlockStore {
 
     /// Does the same for a block that is among `unread` bytes whose readers are still to come. It
     /// stays in memory for them: in the memory tier if all of them fit, and else in the page cache.
-    #[doc(hidden)]
     pub async fn insert_ahead(&self, id: BlockId, block: Block, unread: u64) -> InsertOutcome {
         self.evict_released(block.len() as u64).await;
         if let Some(expires_at) = block.expires_at {
@@ -410,7 +406,6 @@ impl BlockStore {
 
     /// Waits until a stored block is on disk, and offers it to the disks again if only memory has it.
     /// Returns `None` if the store has no disk. One that hangs counts as bypassed.
-    #[doc(hidden)]
     pub async fn write_through(&self, id: &BlockId) -> Option<Admission> {
         let inner = &self.inner;
         if inner.disks.is_empty() {
@@ -431,7 +426,6 @@ impl BlockStore {
     }
 
     /// Returns the bytes of the memory tier that held and pinned blocks leave to others.
-    #[doc(hidden)]
     pub fn unheld_memory(&self) -> u64 {
         let memory = &self.inner.memory;
         memory.capacity().saturating_sub(memory.held_bytes())

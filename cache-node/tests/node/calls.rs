@@ -6,17 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use millpond_names::TreeCall;
-use millpond_names::calls::added::{Added, AddedCall};
-use millpond_names::calls::cache::AboutCache;
-use millpond_names::calls::paths::AboutPaths;
-use millpond_names::calls::trees::AboutTrees;
-use millpond_names::calls::{self, InMount};
+use millpond_names::calls::changes::{self, AboutChanges, ChangeCall};
+use millpond_names::calls::paths::{self, AboutPaths};
+use millpond_names::calls::trees::{self, AboutTrees, TreeCall};
 use millpond_net::roster::Roster;
-use millpond_proto::MountId;
-use millpond_proto::wire::call::{NodeCall, ReceivedCall, Senders};
+use millpond_proto::wire::call::{NO_MOUNT, NodeCall, ReceivedCall, Senders};
 use millpond_proto::wire::frame::NodeOp;
-use millpond_proto::wire::manage::CacheCall;
+use millpond_proto::wire::manage::{self, AboutCache, CacheCall};
 use millpond_proto::wire::query::{PathQuery, decode, encode};
 use millpond_ufs::remote::{RemoteAnswer, RemoteCall};
 use serde::Serialize;
@@ -44,8 +40,8 @@ fn variant_of(value: &impl Serialize) -> String {
     json.split('"').nth(1).unwrap().to_owned()
 }
 
-/// Does the same as [`examples`] for an enum, and checks that each of its variants has one.
-fn variants<T: Serialize + DeserializeOwned>(name: &str) -> Vec<T> {
+/// Returns the [`examples`] of an enum, after checking that each variant has one or is `reserved`.
+fn variants<T: Serialize + DeserializeOwned>(name: &str, reserved: &[&str]) -> Vec<T> {
     let examples = examples(name);
     // The error of an unknown variant names all others.
     let error = serde_json::from_str::<T>("\"?\"")
@@ -56,6 +52,7 @@ fn variants<T: Serialize + DeserializeOwned>(name: &str) -> Vec<T> {
         .split('`')
         .skip(3)
         .step_by(2)
+        .filter(|variant| !reserved.contains(variant))
         .map(str::to_owned)
         .collect();
     assert_eq!(
@@ -69,11 +66,11 @@ fn variants<T: Serialize + DeserializeOwned>(name: &str) -> Vec<T> {
 /// Checks the examples of a received `call`'s answer, and returns the operation with which it is sent.
 /// The match has no other arm, so a new call does not compile before it is named here.
 macro_rules! check_answer {
-    ($call:expr, $group:ident in $module:ident: $($name:ident)*) => {
+    ($call:expr, $group:ident in $module:ident as $label:literal: $($name:ident)*) => {
         match $call {$(
             $group::$name(call, _) => {
-                let name = concat!("answer to ", stringify!($module), "::", stringify!($name));
-                examples::<<calls::$module::$name as NodeCall>::Answer>(name);
+                let name = concat!("answer to ", $label, "::", stringify!($name));
+                examples::<<$module::$name as NodeCall>::Answer>(name);
                 call.into_query()
             }
         )*}
@@ -82,8 +79,8 @@ macro_rules! check_answer {
 
 #[test]
 fn calls_about_paths_keep_their_bytes_and_operations() {
-    for wire in variants::<PathQuery>("PathQuery") {
-        let Some((call, senders)) = AboutPaths::from_wire(wire.clone()) else {
+    for wire in variants::<PathQuery>("PathQuery", &["Watch"]) {
+        let Some((call, senders)) = AboutPaths::from_wire(wire.clone(), NO_MOUNT) else {
             continue;
         };
         let op = match variant_of(&wire).as_str() {
@@ -92,8 +89,8 @@ fn calls_about_paths_keep_their_bytes_and_operations() {
             "Forget" | "Pending" => NodeOp::Forget,
             _ => NodeOp::Watch,
         };
-        let sent = check_answer!(call, AboutPaths in paths:
-            Stat LookUp LastKnown List Forget Pending Watch Lease WatchPaths);
+        let sent = check_answer!(call, AboutPaths in paths as "paths":
+            Stat LookUp LastKnown List Forget Pending Lease WatchPaths);
         assert_eq!((sent, senders), ((op, wire), Senders::All));
     }
 }
@@ -101,12 +98,12 @@ fn calls_about_paths_keep_their_bytes_and_operations() {
 #[test]
 fn calls_about_the_cache_keep_their_bytes_and_senders() {
     let for_clients = ["Locate", "PutList", "Renamed", "Verified", "IsVerified"];
-    for wire in variants::<CacheCall>("CacheCall") {
-        let (call, senders) = AboutCache::from_wire(wire.clone()).unwrap();
+    for wire in variants::<CacheCall>("CacheCall", &["Remember"]) {
+        let (call, senders) = AboutCache::from_wire(wire.clone(), NO_MOUNT).unwrap();
         let is_for_clients = for_clients.contains(&variant_of(&wire).as_str());
         assert_eq!(senders == Senders::All, is_for_clients, "{wire:?}");
-        let sent = check_answer!(call, AboutCache in cache:
-            Locate Find Fill Change Sweep Knows Remember PutList GetList Listed Digest BeginLoad
+        let sent = check_answer!(call, AboutCache in manage as "cache":
+            Locate Find Fill Change Sweep Knows PutList GetList Listed Digest BeginLoad
             Renamed Verified IsVerified);
         assert_eq!(sent, (NodeOp::Manage, PathQuery::Manage(wire)));
     }
@@ -122,37 +119,45 @@ fn calls_about_trees_keep_their_bytes_and_senders() {
         "DiskState",
         "FindRenamed",
     ];
-    let mount = MountId(0);
-    for wire in variants::<TreeCall>("TreeCall") {
-        let (call, senders) = AboutTrees::from_wire(InMount(mount, wire.clone())).unwrap();
+    let mount = NO_MOUNT;
+    let reserved = ["TakeOver", "ChangedPaths", "Pages", "TakeOverPart"];
+    for wire in variants::<TreeCall>("TreeCall", &reserved) {
+        let (call, senders) = AboutTrees::from_wire(wire.clone(), mount).unwrap();
         let is_for_clients = for_clients.contains(&variant_of(&wire).as_str());
         assert_eq!(senders == Senders::All, is_for_clients, "{wire:?}");
-        let sent = check_answer!(call, AboutTrees in trees:
+        let sent = check_answer!(call, AboutTrees in trees as "trees":
             ListFlat Keys Ask Forget Loading Remember Recall RememberParts RecallParts FindLostNames
-            TakeOver TakeOverPart ChangedPaths Pages CachedCommits ChangesSince NewKey DiskState
-            FindRenamed);
+            CachedCommits ChangesSince NewKey DiskState FindRenamed);
         let call = encode(&wire).unwrap();
         assert_eq!(sent, (NodeOp::Manage, PathQuery::Store { mount, call }));
     }
 }
 
 #[test]
-fn added_calls_keep_their_bytes() {
-    for wire in variants::<AddedCall>("AddedCall") {
-        let (call, _) = Added::from_wire(wire.clone()).unwrap();
-        let sent = check_answer!(call, Added in added: Begin AwaitTurn WasUnlinked AskFate
-            FillAndDescribe);
+fn calls_about_changes_keep_their_bytes() {
+    for wire in variants::<ChangeCall>("AddedCall", &["WasUnlinked"]) {
+        let (call, _) = AboutChanges::from_wire(wire.clone(), NO_MOUNT).unwrap();
+        let sent = check_answer!(call, AboutChanges in changes as "added":
+            Begin AwaitTurn AskFate FillAndDescribe);
         let query = PathQuery::Store {
-            mount: MountId(0),
+            mount: NO_MOUNT,
             call: encode(&wire).unwrap(),
         };
         assert_eq!(sent, (NodeOp::Forget, query));
     }
 }
 
+/// A node of 0.9.0 offers its listings when it stops, and goes on once that is refused.
+#[test]
+fn a_deleted_call_is_not_decoded() {
+    for take_over in ["05022f6281018201", "0d022f6281018201"] {
+        decode::<TreeCall>(&hex::decode(take_over).unwrap()).unwrap_err();
+    }
+}
+
 #[test]
 fn calls_to_stores_and_rosters_keep_their_bytes() {
-    variants::<RemoteCall>("RemoteCall");
-    variants::<RemoteAnswer>("RemoteAnswer");
+    variants::<RemoteCall>("RemoteCall", &[]);
+    variants::<RemoteAnswer>("RemoteAnswer", &[]);
     examples::<Roster>("Roster");
 }

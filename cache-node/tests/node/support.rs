@@ -13,6 +13,7 @@ use millpond_cache_node::server::NodeService;
 use millpond_cache_node::ufs_table::UfsTable;
 use millpond_cache_node::view::CurrentView;
 use millpond_net::block_client::BlockClient;
+use millpond_proto::timeouts::Timeouts;
 use millpond_proto::{ClusterView, NodeId, Ring};
 use millpond_store::BlockStore;
 use millpond_ufs::UfsContext;
@@ -46,6 +47,6 @@ pub(crate) fn searching_service(
         Arc::clone(&metrics),
     );
     let ufs = UfsTable::new(UfsContext::detached());
-    let metadata = NodeMetadata::new(4 << 20, Arc::clone(&metrics));
+    let metadata = NodeMetadata::new(4 << 20, 0, None, Arc::clone(&metrics), Timeouts::USUAL);
     new_service(me, view, store, fills, ufs, metadata, metrics)
 }

@@ -71,7 +71,7 @@ pub(super) fn check(cluster: &ClusterFacts, now: SystemTime) -> Vec<DoctorFindin
             "run `millpond doctor` again when a coordinator leads",
         ));
     }
-    findings.extend(stores(&cluster.stores, status.clock_ms.unwrap_or_default()));
+    findings.extend(stores(&cluster.stores, status.clock_ms));
     findings.extend(slow_opens(&cluster.stores, true));
     findings.extend(pinned_loads(&cluster.pinned_loads));
     let mounts = &status.view.mounts;

@@ -166,19 +166,19 @@ impl ClusterFacts {
                 None => certify(&control).await,
             }
         };
-        let (group, tokens, usage, stores, pinned_loads, identity) = tokio::join!(
+        let (group, tokens, usage, stores, jobs, identity) = tokio::join!(
             control.coordinators(),
             control.tokens(),
             control.usage(),
             control.store_health(),
-            control.pinned_loads(),
+            control.jobs(None),
             identity
         );
         let errors = [usage.as_ref().err(), stores.as_ref().err()];
         self.is_incomplete = errors.iter().flatten().any(|it| it.kind().is_transient());
         self.usage = usage.unwrap_or_default();
         self.stores = stores.unwrap_or_default();
-        self.pinned_loads = pinned_loads.unwrap_or_default();
+        self.pinned_loads = jobs.unwrap_or_default().pinned_loads;
         (self.group, self.tokens) = (group.unwrap_or_default(), tokens.ok());
         self.certificate_error = identity.as_ref().err().map(|error| error_chain(error));
         let identity = identity.ok();
@@ -226,7 +226,7 @@ async fn ask_status(control: ControlClient) -> Result<StatusAnswer, ContactError
     // The coordinator read its clock at some time during the call.
     let ahead = |theirs: u64| (theirs as i64).clamp(before, after) - theirs as i64;
     Ok(StatusAnswer {
-        clock_ahead_ms: status.clock_ms.map(ahead),
+        clock_ahead_ms: Some(ahead(status.clock_ms)),
         control,
         status,
     })

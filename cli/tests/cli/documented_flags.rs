@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use clap::{Arg, Args as _, Command};
-use millpond_cache_node::NodeCommand;
-use millpond_coordinator::CoordinatorCommand;
+use millpond_cache_node::NodeArgs;
+use millpond_coordinator::CoordinatorArgs;
 
 /// Most commands that a row names. A flag of more commands is listed as one of "many".
 const MAX_NAMED_COMMANDS: usize = 8;
@@ -116,8 +116,8 @@ fn commands_table(program: &Command) -> String {
 #[test]
 fn the_page_about_configuration_lists_every_flag() {
     let millpond = millpond::command_line();
-    let coordinator = CoordinatorCommand::augment_args(Command::new("coordinator"));
-    let node = NodeCommand::augment_args(Command::new("cache-node"));
+    let coordinator = CoordinatorArgs::augment_args(Command::new("coordinator"));
+    let node = NodeArgs::augment_args(Command::new("cache-node"));
     let mount = millpond.find_subcommand("mount").unwrap();
     let tables = [
         ("coordinator", program_table(&coordinator)),

@@ -11,7 +11,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use clap::Args as _;
-use millpond_cache_node::NodeCommand;
+use millpond_cache_node::NodeArgs;
 use millpond_client::Unsent;
 use millpond_coordinator::CoordinatorArgs;
 use millpond_fuse::control::Config;
@@ -40,7 +40,7 @@ fn released_commands_flags_and_variables_are_understood() {
             include_str!("../released/millpond-arguments.txt"),
         ),
         (
-            NodeCommand::augment_args(node),
+            NodeArgs::augment_args(node),
             include_str!("../released/cache-node-arguments.txt"),
         ),
         (

@@ -190,7 +190,7 @@ const fn may_succeed_elsewhere(kind: ErrorKind) -> bool {
             | ErrorKind::Timeout
             | ErrorKind::Corrupt
             | ErrorKind::Internal
-            // A node of an earlier release does not know such calls.
+            // During an upgrade, a node may not know the call or the kind of store.
             | ErrorKind::Invalid
             | ErrorKind::Unsupported
     )

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use millpond_names::calls::trees::{Keys, ListFlat};
 use millpond_names::{FlatProgress, KeyQuestion, KeyRequest, NamesPage, WantedListing, age_in_ms};
 use millpond_net::{NetError, clock};
+use millpond_proto::MountId;
 use millpond_proto::wire::call::NodeCall;
-use millpond_proto::{ErrorKind, MountId};
 use millpond_ufs::SortedKeys;
 
 use crate::metadata::MetadataService;
@@ -57,7 +57,7 @@ impl MetadataService {
     }
 
     /// Has the holder send `request` for keys of `tree` to the store, for a walk that `began` then.
-    /// Returns `None` if there is no holder, or it is of a release without this call.
+    /// Returns `None` if there is no holder.
     pub(super) async fn keys_by_holder(
         &self,
         tree: &str,
@@ -81,7 +81,6 @@ impl MetadataService {
                 keys.next = next;
                 Some(Ok(keys))
             }
-            Err(error) if error.kind() == ErrorKind::Invalid => None,
             Err(error) => Some(Err(error)),
         }
     }

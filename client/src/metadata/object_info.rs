@@ -66,8 +66,7 @@ impl MetadataService {
         )
     }
 
-    /// Asks the node that owns the path, and returns the store's answer; `None` if the node fails, or is of an earlier
-    /// release.
+    /// Asks the node that owns the path, and returns the store's answer; `None` if the node fails.
     async fn describe_by_owner(
         &self,
         question: &OwnerQuery,

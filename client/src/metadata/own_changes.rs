@@ -59,7 +59,7 @@ impl MetadataService {
         // Other clients may still read the old version. They learn of the change from the nodes, before they come
         // across it themselves.
         let snapshot = self.cluster.snapshot();
-        // Clients of earlier releases ask the owners of the file itself.
+        // The owners of the file itself have its headers.
         let questions = [
             self.directory_owner_query(&snapshot, mount, below),
             self.owner_query(&snapshot, mount, below),

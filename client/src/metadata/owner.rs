@@ -1,6 +1,5 @@
 //! Questions about a path to the cache node that owns it or its directory, which asks the store once for all clients.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,9 +15,8 @@ use millpond_proto::store_kind::is_snapshot;
 use millpond_proto::wire::call::{CallRequest, NodeCall};
 use millpond_proto::wire::frame::NodeOp;
 use millpond_proto::wire::query::{MaxAge, PathInMount};
-use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId, NodeId, change};
+use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId, change};
 use millpond_ufs::{Metadata, UfsEntry};
-use parking_lot::Mutex;
 
 use crate::cluster::snapshot::{OWNERS, Snapshot};
 use crate::error::ClientError;
@@ -40,9 +38,6 @@ pub(crate) struct OwnerQuery {
     /// The nodes, the best first.
     pub(super) peers: Vec<PeerAddr>,
 }
-
-/// The nodes of releases that know no [`LookUp`], with their incarnations.
-pub(super) type OldNodes = Mutex<HashMap<NodeId, u64>>;
 
 /// A page of a listing, and when its store was asked.
 pub(crate) type TimedPage = (Vec<UfsEntry>, Instant);
@@ -120,36 +115,21 @@ impl MetadataService {
         path: &str,
         asked: LookupContext,
     ) -> Option<(Option<Metadata>, Instant)> {
-        let (snapshot, peer) = (self.cluster.snapshot(), question.peers.first()?);
-        let incarnation = snapshot.view().member(peer.id)?.incarnation;
-        if self.old_nodes.lock().get(&peer.id) != Some(&incarnation) {
-            let call = LookUp {
-                at: question.at.clone(),
-                oldest: question.oldest,
-                listed_absence_ms: asked.trust.absence_from_listing().as_millis() as u64,
-                wants_page: asked.trust.presence() >= LONG_LIFETIME
-                    && self.cache.has_room_for_page(),
-            };
-            let deadline = clock::now() + self.cluster.config.deadline;
-            match self.ask_node(peer, call, deadline).await {
-                Ok(LookUpAnswer { known, page, .. }) => {
-                    let (state, age_ms) =
-                        known.filter(|(state, _)| *state != NameState::Doubtful)?;
-                    let at = instant_before(age_ms, clock::now());
-                    if let (Some(page), Some(dir)) = (page, change::parent(path)) {
-                        self.cache.add_shared_page(dir, page, asked);
-                    }
-                    return Some((state.metadata().cloned(), at));
-                }
-                Err(error) if error.kind() == ErrorKind::Invalid => {}
-                Err(_) => return None,
-            }
+        let peer = question.peers.first()?;
+        let call = LookUp {
+            at: question.at.clone(),
+            oldest: question.oldest,
+            listed_absence_ms: asked.trust.absence_from_listing().as_millis() as u64,
+            wants_page: asked.trust.presence() >= LONG_LIFETIME && self.cache.has_room_for_page(),
+        };
+        let deadline = clock::now() + self.cluster.config.deadline;
+        let LookUpAnswer { known, page, .. } = self.ask_node(peer, call, deadline).await.ok()?;
+        let (state, age_ms) = known.filter(|(state, _)| *state != NameState::Doubtful)?;
+        let at = instant_before(age_ms, clock::now());
+        if let (Some(page), Some(dir)) = (page, change::parent(path)) {
+            self.cache.add_shared_page(dir, page, asked);
         }
-        // Earlier releases keep attributes at the owner of the path. If that answers, the path was not what is invalid.
-        let question = self.owner_query(&snapshot, question.at.mount, &question.at.below)?;
-        let answer = self.ask_owner(&question).await?;
-        self.old_nodes.lock().insert(peer.id, incarnation);
-        Some(answer)
+        Some((state.metadata().cloned(), at))
     }
 
     /// Asks the first owner for the metadata of the path. Returns its answer, and when the store was asked for it;

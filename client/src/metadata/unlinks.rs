@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
-use millpond_names::calls::added::{AskFate, WasUnlinked};
+use millpond_names::calls::changes::AskFate;
 use millpond_names::{NameFate, Sighting, UnlinkId, UnlinkLog, UnlinkNote, UnlinkOutcome};
 use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, Age as _};
+use millpond_proto::PathChange;
 use millpond_proto::change::parent;
 use millpond_proto::wire::query::LeaseAnswer;
-use millpond_proto::{ErrorKind, FileId, PathChange};
 use parking_lot::Mutex;
 
 use crate::cluster::target::Target;
@@ -158,26 +158,12 @@ impl MetadataService {
             };
             self.ask_node(node, call, deadline)
         };
-        match ask().await {
-            // The first question may have had to wait for a connection.
-            Ok(fate) if began.age() > QUICK_ANSWER => {
-                Some(ask().await.map_or(fate, |it| it.max(fate)))
-            }
-            Ok(fate) => Some(fate),
-            // A node of release 0.8.0 knows no outcomes.
-            Err(error) if error.kind() == ErrorKind::Invalid => {
-                let call = WasUnlinked {
-                    path: path.to_owned(),
-                    version: seen.version.unwrap_or(FileId([0; 16])),
-                    age_ms: seen.asked.age().as_millis() as u64,
-                };
-                Some(match self.ask_node(node, call, deadline).await.ok()? {
-                    true => NameFate::Unsure,
-                    false => NameFate::Kept,
-                })
-            }
-            Err(_) => None,
+        let fate = ask().await.ok()?;
+        // The first question may have had to wait for a connection.
+        if began.age() > QUICK_ANSWER {
+            return Some(ask().await.map_or(fate, |it| it.max(fate)));
         }
+        Some(fate)
     }
 }
 

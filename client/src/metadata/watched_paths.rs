@@ -3,7 +3,6 @@
 
 use millpond_names::calls::paths::WatchPaths;
 use millpond_net::clock;
-use millpond_proto::ErrorKind;
 use tokio::time::timeout;
 
 use crate::coherence::reader::{Action, Event, Scope, WatchRequest};
@@ -39,7 +38,7 @@ impl MetadataService {
     }
 
     /// Sends `request` to its node, and waits for the changes to its paths that were not awaited.
-    pub(super) async fn send_watch_request(&self, mut request: WatchRequest) {
+    pub(super) async fn send_watch_request(&self, request: WatchRequest) {
         let call = WatchPaths {
             origin: self.announcements.origin(),
             version: request.version,
@@ -47,14 +46,8 @@ impl MetadataService {
         };
         let deadline = clock::now() + self.cluster.timeouts().new_lease();
         let asking = self.ask_node(&request.node, call, deadline);
-        let first = match asking.await {
-            Ok(first) => first,
-            // A node of an earlier release has writers wait for all of its clients.
-            Err(error) if error.kind() == ErrorKind::Invalid => {
-                request.paths.add("/", true);
-                0
-            }
-            Err(_) => return,
+        let Ok(first) = asking.await else {
+            return;
         };
         let caught_up = self.coherence.wait_for(|reader| reader.has_seen(first));
         let _ = timeout(self.cluster.timeouts().new_lease(), caught_up).await;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use millpond_names::calls::cache::Locate;
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::wire::manage::{CacheCall, Presence};
+use millpond_proto::wire::manage::{Locate, Presence};
 use millpond_proto::{BlockId, NodeId, Ring};
 
 /// A node and its copies, each with the position of its block; `None` if the node did not answer.
@@ -28,15 +27,6 @@ pub fn positions_by_owner(
 }
 
 /// Returns one call for each node of `asked`, about the `blocks` at its positions. `send` makes it.
-pub fn locate_blocks<'a, F: Future<Output = Option<Vec<Presence>>> + Send + 'a>(
-    blocks: &[BlockId],
-    asked: BTreeMap<NodeId, Vec<usize>>,
-    send: impl Fn(NodeId, CacheCall) -> F,
-) -> Vec<BoxFuture<'a, NodeCopies>> {
-    locate_copies(blocks, asked, |node, call| send(node, call.into()))
-}
-
-/// Does the same as [`locate_blocks`] for a `send` that takes a typed call.
 pub fn locate_copies<'a, F: Future<Output = Option<Vec<Presence>>> + Send + 'a>(
     blocks: &[BlockId],
     asked: BTreeMap<NodeId, Vec<usize>>,

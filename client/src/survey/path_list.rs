@@ -5,11 +5,10 @@
 use std::io::{self, BufRead as _, BufReader, Cursor, Read, Seek, Write};
 use std::time::Duration;
 
-use millpond_names::calls::cache::PutList;
 use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_proto::NodeId;
 use millpond_proto::job::ListId;
-use millpond_proto::wire::manage::MAX_CALL_BYTES;
+use millpond_proto::wire::manage::{MAX_CALL_BYTES, PutList};
 
 use crate::cluster::ClusterService;
 use crate::error::ClientError;

@@ -16,6 +16,9 @@ use super::write_back::LogChange;
 /// Latest format of commands and snapshots that this release reads and writes.
 const FORMAT: u32 = 9;
 
+/// Latest format of 0.9.0, which every coordinator of a group reads.
+pub(crate) const COMMON_FORMAT: u32 = 9;
+
 /// First format with the logs of write-back mounts.
 pub const WRITE_BACK_FORMAT: u32 = 5;
 

@@ -10,7 +10,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_proto::ErrorKind;
 use millpond_proto::timeouts::Timeouts;
 use millpond_proto::wire::pb::ConsensusKind;
 use openraft::async_runtime::WatchReceiver as _;
@@ -23,10 +22,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::timer::TICK;
-use super::{PeerError, RaftTransport, RaftTypes};
+use super::{RaftTransport, RaftTypes};
 
-/// The kind of a check. Releases before 0.8.0 refuse it as `Invalid`, which still shows that they
-/// can be called.
+/// The kind of a check.
 pub(super) const CHECK: ConsensusKind = ConsensusKind::Unspecified;
 
 /// Interval of the checks at each other voter.
@@ -246,7 +244,9 @@ impl Contact {
         let began = Instant::now();
         let body = serde_json::to_vec(&Check { from: self.id }).expect("a check is one number");
         let limit = self.timeouts.raft_answer();
-        let answer = decode_answer(via.send(id, &addr, CHECK, body, limit).await);
+        let answer = via.send(id, &addr, CHECK, body, limit).await.ok();
+        let answer: Option<CheckAnswer> =
+            answer.and_then(|body| serde_json::from_slice(&body).ok());
         if let Some(voter) = self.state.lock().voters.get_mut(&id) {
             voter.is_silent = answer.is_none();
             let answer = answer.unwrap_or_default();
@@ -267,17 +267,5 @@ impl ContactState {
         let complains = |voter: &&Voter| voter.complaints >= ANSWERS_PER_COMPLAINT;
         let all = self.voters.len() + usize::from(self.votes);
         2 * self.voters.values().filter(complains).count() > all
-    }
-}
-
-/// Returns the answer to a check; `None` if there was none.
-fn decode_answer(answer: Result<Vec<u8>, PeerError>) -> Option<CheckAnswer> {
-    match answer {
-        Ok(body) => serde_json::from_slice(&body).ok(),
-        Err(PeerError::Failed {
-            kind: ErrorKind::Invalid,
-            ..
-        }) => Some(CheckAnswer::default()),
-        Err(_) => None,
     }
 }

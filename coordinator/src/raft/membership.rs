@@ -308,8 +308,7 @@ impl Consensus {
             .await
     }
 
-    /// Sends no heartbeats as the leader while `other` runs, so that another coordinator can win an election. Releases
-    /// before 0.9.0 do not know openraft's message that transfers the lead.
+    /// Sends no heartbeats as the leader while `other` runs, so that another coordinator can win an election.
     pub async fn pause_heartbeats_during<T>(&self, other: impl Future<Output = T>) -> T {
         self.is_muted.store(true, Ordering::Relaxed);
         let _pause = HeartbeatPause(self);

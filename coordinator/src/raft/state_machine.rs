@@ -207,7 +207,6 @@ async fn store_snapshot(
         if stored.is_some_and(|s| s.last_log_id > meta.last_log_id) {
             return Ok(());
         }
-        // After a downgrade, releases before 0.9.0 send the snapshot under the stored id.
         sealer.put_value(tx, SNAPSHOT_META, &NamedSnapshotMeta::new(meta))?;
         tx.open_table(META)?
             .insert(SNAPSHOT_DATA, sealer.seal(&data).as_slice())?;

@@ -56,7 +56,13 @@ fn secret(dir: &TempDir) -> GroupSecret {
 async fn start(dir: &TempDir) -> Consensus {
     let secret = secret(dir);
     let peers = Arc::new(CoordinatorPeers::new(&secret, None).unwrap());
-    let opened = Consensus::open(dir.path(), FOUNDER_IDS, (secret.sealer(), None), peers);
+    let opened = Consensus::open(
+        dir.path(),
+        FOUNDER_IDS,
+        (secret.sealer(), None),
+        peers,
+        Timeouts::USUAL,
+    );
     let consensus = opened.await.unwrap();
     let id = consensus.id();
     let alone = [(id, "127.0.0.1:7000".to_owned())];
@@ -213,7 +219,13 @@ async fn the_log_is_private_to_its_user_and_opens_only_with_the_secret() {
     let other = tempfile::tempdir().unwrap();
     let stranger = GroupSecret::read_or_create(other.path()).unwrap();
     let peers = Arc::new(CoordinatorPeers::new(&stranger, None).unwrap());
-    let opened = Consensus::open(dir.path(), FOUNDER_IDS, (stranger.sealer(), None), peers);
+    let opened = Consensus::open(
+        dir.path(),
+        FOUNDER_IDS,
+        (stranger.sealer(), None),
+        peers,
+        Timeouts::USUAL,
+    );
     let error = opened.await.unwrap_err().to_string();
     assert!(error.contains("--secret-file"), "{error}");
 }

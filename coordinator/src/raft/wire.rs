@@ -1,7 +1,7 @@
 //! The JSON of the messages for which openraft has no format, and the assembly of snapshots.
 //!
-//! Releases before 0.9.0 sent the types of openraft 0.9. These have the same JSON, so that a group
-//! can be upgraded one coordinator at a time. The other messages are still openraft's own types.
+//! Coordinators of 0.9.0 send and expect this JSON, so it must not change. The other messages are
+//! openraft's own types.
 
 use openraft::raft::{AppendError, AppendResult};
 use openraft::type_config::alias::{SnapshotMetaOf, StoredMembershipOf};
@@ -151,7 +151,7 @@ mod tests {
             )
             .replace("GROUP", r#"{"configs":[[7]],"nodes":{"7":{"addr":"a:1"}}}"#);
         let value = serde_json::from_str(&json).expect(&json);
-        // Earlier releases skip fields that they do not know.
+        // A reader skips fields that it does not know.
         let written = serde_json::to_string(&value).unwrap();
         assert_eq!(
             written.replace(r#","leadership_transfer_from":null"#, ""),

@@ -4,11 +4,10 @@ use std::time::{Duration, Instant};
 
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::job::JobId;
-use millpond_proto::process::{ClusterUsage, ProcessReport};
-use millpond_proto::usage::{MAX_CLIENT_NAME, Reporter, UsageKey};
+use millpond_proto::usage::{MAX_CLIENT_NAME, Reporter, UsageKey, UsageReport};
 use millpond_proto::wire::pb::cache_server::Cache;
 use millpond_proto::wire::pb::{self, Document};
-use millpond_proto::work::FullWorkReport;
+use millpond_proto::work::WorkReport;
 use millpond_write_log::{LogCall, LogStatus, ShipperReport};
 use serde::de::DeserializeOwned;
 use tonic::Request;
@@ -20,7 +19,7 @@ use super::failure::CallFailure;
 use super::rights::{Right, now_ms};
 use super::{ControlService, RpcResult, job_orders};
 use crate::engine::ClusterOp;
-use crate::engine::jobs::{JobOp, NewJob, ORDER_FORMAT};
+use crate::engine::jobs::{JobOp, NewJob};
 use crate::metrics::ControlRpc;
 
 /// Longest time for a measurement of what is cached.
@@ -65,8 +64,7 @@ impl Cache for ControlService {
                 request_id: request.request_id,
                 schedule: None,
             };
-            let know_orders = self.context.check_understood(ORDER_FORMAT).is_ok();
-            let command = job_orders::command_for(new, list_within, know_orders);
+            let command = job_orders::command_for(new, list_within);
             let job = self.propose_job_change(audited(command, by, what)).await?;
             Ok(Document::of(&job))
         };
@@ -82,10 +80,7 @@ impl Cache for ControlService {
             let only = Some(JobId(request.get_ref().id)).filter(|id| id.0 != 0);
             let mut all = self.current_jobs(only).await?;
             if only.is_some() {
-                all.list
-                    .jobs
-                    .iter()
-                    .try_for_each(|job| scope.check_job(job))?;
+                all.jobs.iter().try_for_each(|job| scope.check_job(job))?;
             }
             scope.filter(&mut all);
             Ok(Document::of(&all))
@@ -138,7 +133,7 @@ impl Cache for ControlService {
             leave_to_leader!(self, request, measure_cached, within MEASURE_TIMEOUT);
             let query: CachedQuery = parse(&request)?;
             self.check_measurable(&query.path)?;
-            let result = self.context.measurements.request(query);
+            let result = self.context.measurements.paths.request(query);
             let late = "the measurement did not end: limit it, or run `millpond du --cached` with a client token";
             self.await_node(result, MEASURE_TIMEOUT, late).await
         };
@@ -149,10 +144,10 @@ impl Cache for ControlService {
     #[instrument(level = "trace", skip_all)]
     async fn exchange_work(&self, request: Request<Document>) -> Answer {
         let call = async {
-            let report: FullWorkReport = parse(&request)?;
-            self.authorize(&request, Right::ActAsNode(report.work.node))?;
+            let report: WorkReport = parse(&request)?;
+            self.authorize(&request, Right::ActAsNode(report.node))?;
             leave_to_leader!(self, request, exchange_work);
-            Ok(Document::of(&self.take_work_report(report).await?))
+            Ok(Document::of(&self.take_work_report(&report).await?))
         };
         self.answer_call(ControlRpc::ExchangeWork, call).await
     }
@@ -161,8 +156,8 @@ impl Cache for ControlService {
     #[instrument(level = "trace", skip_all)]
     async fn report_usage(&self, request: Request<Document>) -> Answer {
         let call = async {
-            let report: ProcessReport = parse(&request)?;
-            let right = match &report.usage.reporter {
+            let report: UsageReport = parse(&request)?;
+            let right = match &report.reporter {
                 Reporter::Node(node) => Right::ActAsNode(*node),
                 Reporter::Client(_) => Right::WatchView,
             };
@@ -170,7 +165,7 @@ impl Cache for ControlService {
             check_names(&report)?;
             leave_to_leader!(self, request, report_usage);
             let view = self.view()?;
-            Ok(Document::of(&self.context.usage.lock().record_process(
+            Ok(Document::of(&self.context.usage.lock().record(
                 report,
                 &view.mounts,
                 Instant::now(),
@@ -188,11 +183,7 @@ impl Cache for ControlService {
             let view = self.view()?;
             let mut ledger = self.context.usage.lock();
             ledger.update_mounts(&view.mounts);
-            let now = Instant::now();
-            Ok(Document::of(&ClusterUsage {
-                tables: ledger.tables(now),
-                scanning: ledger.scanning_nodes(now),
-            }))
+            Ok(Document::of(&ledger.tables(Instant::now())))
         };
         self.answer_call(ControlRpc::Usage, call).await
     }
@@ -267,8 +258,8 @@ pub(super) fn parse<T: DeserializeOwned>(request: &Request<Document>) -> Result<
 }
 
 /// Checks the lengths of the names that a report adds to the tables.
-fn check_names(process: &ProcessReport) -> Result<(), CallFailure> {
-    let (report, state) = (&process.usage, &process.state);
+fn check_names(report: &UsageReport) -> Result<(), CallFailure> {
+    let state = &report.state;
     let has_long_name =
         matches!(&report.reporter, Reporter::Client(name) if name.len() > MAX_CLIENT_NAME);
     let is_long = |(key, _): &(UsageKey, _)| matches!(key, UsageKey::Reads { prefix, .. } if prefix.len() > MAX_TEXT);

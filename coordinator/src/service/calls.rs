@@ -38,7 +38,6 @@ impl Control for ControlService {
         let call = async {
             let node = NodeId(request.get_ref().node_id);
             let grant = self.authorize(&request, Right::JoinAsNode(node))?;
-            self.check_scales_timeouts(&request)?;
             leave_to_leader!(self, request, join);
             // The data directory identifies the node: a join that is repeated after a lost answer uses the token only
             // once.
@@ -150,7 +149,6 @@ impl Control for ControlService {
     async fn watch(&self, request: Request<pb::WatchRequest>) -> RpcResult<watch::ViewStream> {
         let call = async {
             self.authorize(&request, Right::WatchView)?;
-            self.check_scales_timeouts(&request)?;
             watch::refuse_if_unfit(&self.context, request.get_ref())?;
             self.overtake_watcher(request.get_ref()).await?;
             let permit = Arc::clone(&self.watchers).try_acquire_owned();

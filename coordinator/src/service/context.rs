@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::LatestViewChange;
 use super::write_back::LogQueue;
+use crate::engine::command::COMMON_FORMAT;
 use crate::engine::members::state_name;
 use crate::engine::{
     AppliedCommand, ClusterCommand, ClusterOp, CommandAnswer, CommandOrigin, CommandRefused,
@@ -123,7 +124,7 @@ impl CoordinatorContext {
     pub(super) fn check_understood(&self, format: u32) -> Result<(), ProposalError> {
         // A format that the log has already is no new hurdle. A coordinator that does not lead gets a clearer error from the
         // consensus.
-        let in_log = self.consensus.state().format.max(1);
+        let in_log = self.consensus.state().format.max(COMMON_FORMAT);
         if format <= in_log || !self.consensus.is_leader() {
             return Ok(());
         }

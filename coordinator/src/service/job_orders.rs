@@ -1,6 +1,6 @@
 //! Checks the order for a job before it is proposed.
 
-use millpond_proto::job::{JobKind, JobSpec, LIST_WITHIN_FIELD, MAX_JOB_PATHS};
+use millpond_proto::job::{JobKind, JobSpec, MAX_JOB_PATHS};
 use millpond_proto::ring::MAX_OWNERS;
 use millpond_proto::{ClusterView, ErrorKind, MountPath};
 use serde_json::Value;
@@ -10,15 +10,13 @@ use super::failure::CallFailure;
 use crate::engine::jobs::{JobOp, NewJob, OrderOp};
 use crate::engine::{ClusterCommand, ClusterOp};
 
-/// Returns the command that queues `job`. It is one of format 9 only if it needs that, and all
-/// coordinators `know_orders`: the job also runs without the rules of that format.
-pub(super) fn command_for(
-    job: NewJob,
-    list_within: Vec<MountPath>,
-    know_orders: bool,
-) -> ClusterCommand {
+/// A field beside those of a submitted [`JobSpec`]: the cluster mounts in which its list lies.
+const LIST_WITHIN_FIELD: &str = "list_within";
+
+/// Returns the command that queues `job`. It is one of format 9 only if it needs that.
+pub(super) fn command_for(job: NewJob, list_within: Vec<MountPath>) -> ClusterCommand {
     let joins_author = token_prefix(&job.by).filter(|_| job.spec.kind == JobKind::Load);
-    if !know_orders || !(job.spec.pin || joins_author.is_some() || !list_within.is_empty()) {
+    if !(job.spec.pin || joins_author.is_some() || !list_within.is_empty()) {
         return ClusterOp::Job(JobOp::Submit(job)).into();
     }
     ClusterCommand::from(OrderOp::Submit {

@@ -81,8 +81,7 @@ impl Monitor for ControlService {
             }
             self.check_measurable(&query.path)?;
             let result = self.context.measurements.pages.request(query);
-            let late = "no cache node has listed the directory in time: its store is slow, or all \
-                        nodes are of an earlier release";
+            let late = "no cache node has listed the directory in time: its store is slow";
             self.await_node(result, BROWSE_TIMEOUT, late).await
         };
         self.answer_call(ControlRpc::MeasureCached, call).await

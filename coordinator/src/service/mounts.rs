@@ -178,7 +178,7 @@ impl ControlService {
     }
 }
 
-/// Returns a warning that names the `processes` whose release is before `own`, or too old to say.
+/// Returns a warning that names the `processes` whose release is before `own`.
 fn warning_of_older(own: &str, mut processes: Vec<(String, String)>) -> Option<String> {
     let numbers = |release: &str| -> Vec<u64> {
         release
@@ -222,12 +222,12 @@ mod tests {
             let processes = releases
                 .iter()
                 .map(|it| (format!("<{it}>"), (*it).to_owned()));
-            warning_of_older("0.7.0", processes.collect())
+            warning_of_older("0.10.0", processes.collect())
         };
-        assert_eq!(warning(&["0.7.0", "0.10.0"]), None);
-        let some = warning(&["0.6.0", "0.7.0", ""]).unwrap();
-        assert!(some.ends_with(": <0.6.0>, <>"), "{some}");
-        let many = warning(&["0.6.0"; 12]).unwrap();
-        assert!(many.ends_with("<0.6.0>, and 2 more"), "{many}");
+        assert_eq!(warning(&["0.10.0", "0.11.0"]), None);
+        let some = warning(&["0.9.0", "0.10.0", ""]).unwrap();
+        assert!(some.ends_with(": <0.9.0>, <>"), "{some}");
+        let many = warning(&["0.9.0"; 12]).unwrap();
+        assert!(many.ends_with("<0.9.0>, and 2 more"), "{many}");
     }
 }

@@ -86,7 +86,6 @@ impl ControlService {
             let mut liveness = self.context.liveness.lock();
             liveness.record_heartbeat(node, incarnation, stats, now);
             liveness.record_release(node, &request.release);
-            liveness.record_write_back(node, request.knows_write_back);
             if request.clock_ms > 0 {
                 liveness.record_clock(node, request.clock_ms.wrapping_sub(now_ms()) as i64);
             }

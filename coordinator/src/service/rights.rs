@@ -15,7 +15,6 @@ use aws_lc_rs::digest::{SHA256, digest};
 use millpond_net::control::JoinToken;
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::clock::unix_ms;
-use millpond_proto::timeouts::SCALES_TIMEOUTS_HEADER;
 use millpond_proto::{ErrorKind, NodeId};
 use tonic::Request;
 
@@ -66,26 +65,6 @@ pub(super) enum Grant {
 }
 
 impl ControlService {
-    /// Keeps earlier releases out of a patient cluster. Their writers would not outwait its leases.
-    pub(super) fn check_scales_timeouts<T>(&self, request: &Request<T>) -> Result<(), CallFailure> {
-        let consensus = &self.context.consensus;
-        let timeouts = consensus
-            .view()
-            .map_or(consensus.timeouts, |view| view.cluster.timeouts());
-        let is_forwarded = request
-            .extensions()
-            .get()
-            .is_some_and(Caller::is_coordinator);
-        if timeouts.patience() == 1
-            || is_forwarded
-            || request.metadata().contains_key(SCALES_TIMEOUTS_HEADER)
-        {
-            return Ok(());
-        }
-        let message = "this cluster was founded with --patience, which needs release 0.7.0: upgrade this program";
-        Err(CallFailure::new(ErrorKind::Invalid, message))
-    }
-
     /// Checks that the sender of `request` has `right`.
     ///
     /// # Errors

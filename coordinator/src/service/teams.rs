@@ -3,8 +3,7 @@
 //! Coordinators check the paths that a job names. They cannot see where its list, links and patterns
 //! lead, so they also tell the node that runs it which paths it must not leave.
 
-use millpond_proto::job::{Job, JobId, JobSpec};
-use millpond_proto::pinned_load::FullJobList;
+use millpond_proto::job::{Job, JobId, JobList, JobSpec};
 use millpond_proto::wire::pb;
 use millpond_proto::{ClusterView, MountPath};
 use tonic::Request;
@@ -144,9 +143,9 @@ impl JobScope {
     }
 
     /// Removes the jobs, pins and pinned loads of others.
-    pub(super) fn filter(&self, all: &mut FullJobList) {
-        all.list.jobs.retain(|job| self.owns(job));
-        all.list.pins.retain(|pin| self.covers(pin));
+    pub(super) fn filter(&self, all: &mut JobList) {
+        all.jobs.retain(|job| self.owns(job));
+        all.pins.retain(|pin| self.covers(pin));
         all.pinned_loads.retain(|load| self.covers(&load.path));
     }
 

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use millpond_proto::job::{Job, JobId, JobList, JobState};
-use millpond_proto::pinned_load::FullJobList;
 use millpond_proto::process::describe_scans;
 use millpond_proto::wire::pb::Document;
-use millpond_proto::work::{FullWorkReport, FullWorkResponse, NodePlan, WorkOrder, WorkResponse};
+use millpond_proto::work::{NodePlan, WorkOrder, WorkReport, WorkResponse};
 use millpond_proto::{ErrorKind, MountPath, NodeId};
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -19,6 +18,7 @@ use super::job_orders;
 use super::rights::now_ms;
 use crate::engine::jobs::{JobOp, JobRole, JobTable, OrderOp};
 use crate::engine::{ClusterCommand, ClusterOp, CommandAnswer};
+use crate::measurements::Measurements;
 
 /// Time for which the exchange with a node that runs a job is held open. Its progress is renewed that often.
 const BUSY_HOLD: Duration = Duration::from_millis(300);
@@ -31,19 +31,19 @@ impl ControlService {
     /// Takes a node's report. Returns its work as soon as that changes, or nothing after a moment.
     pub(super) async fn take_work_report(
         &self,
-        full: FullWorkReport,
-    ) -> Result<FullWorkResponse, CallFailure> {
-        let (context, report) = (&self.context, &full.work);
+        report: &WorkReport,
+    ) -> Result<WorkResponse, CallFailure> {
+        let context = &self.context;
         {
             let (table, mut board) = (self.job_table(), context.job_board.lock());
             board.record(report, &table, Instant::now());
-            board.restores.record(report.node, full.census.as_ref());
-            board.leaving.record(report.node, full.plan);
+            board.restores.record(report.node, report.census.as_ref());
+            board.leaving.record(report.node, report.plan);
         }
-        self.record_ends(&full).await?;
+        self.record_ends(report).await?;
         let (mut published, mut requested) = (
             context.consensus.published(),
-            context.measurements.subscribe(),
+            context.measurements.paths.subscribe(),
         );
         let mut pages_requested = context.measurements.pages.subscribe();
         let until = tokio::time::Instant::now()
@@ -55,19 +55,18 @@ impl ControlService {
         loop {
             let has_latest = report.version == Some(published.borrow_and_update().jobs.version);
             let now = Instant::now();
-            let measure = context.measurements.exchange(report, now);
-            let browse = full.browsing.as_ref().map_or_else(Vec::new, |running| {
-                let pages = &context.measurements.pages;
-                pages.exchange(report.node, running, &full.browsed, now)
-            });
-            let plan = Some(self.plan_for(report.node, full.plan)?).filter(|it| *it != full.plan);
+            let Measurements { paths, pages } = &context.measurements;
+            let measure = paths.exchange(report.node, &report.measuring, &report.measured, now);
+            let browse = pages.exchange(report.node, &report.browsing, &report.browsed, now);
+            let plan =
+                Some(self.plan_for(report.node, report.plan)?).filter(|it| *it != report.plan);
             if !has_latest || !measure.is_empty() || !browse.is_empty() || plan.is_some() {
-                let work = WorkResponse {
-                    order: None,
+                let mut response = WorkResponse {
                     measure,
+                    browse,
+                    plan,
+                    ..WorkResponse::default()
                 };
-                let mut response = FullWorkResponse::new(work, browse);
-                response.plan = plan;
                 if !has_latest {
                     self.catch_up_once().await?;
                     self.add_work_order(report.node, &mut response)?;
@@ -78,23 +77,22 @@ impl ControlService {
                 Ok(()) = published.changed() => {}
                 Ok(()) = requested.changed() => {}
                 Ok(()) = pages_requested.changed() => {}
-                () = sleep_until(until) => return Ok(FullWorkResponse::default()),
-                () = context.stop.cancelled() => return Ok(FullWorkResponse::default()),
+                () = sleep_until(until) => return Ok(WorkResponse::default()),
+                () = context.stop.cancelled() => return Ok(WorkResponse::default()),
             }
         }
     }
 
     /// Commits the ends of the jobs in a node's report.
-    async fn record_ends(&self, full: &FullWorkReport) -> Result<(), CallFailure> {
-        for job in full.work.jobs.iter().filter(|job| job.ended) {
+    async fn record_ends(&self, report: &WorkReport) -> Result<(), CallFailure> {
+        for job in report.jobs.iter().filter(|job| job.ended) {
             let (id, table) = (job.id, self.job_table());
-            let runs_there = |known: &Job| {
-                known.state == JobState::Running && known.node == Some(full.work.node)
-            };
+            let runs_there =
+                |known: &Job| known.state == JobState::Running && known.node == Some(report.node);
             if !table.job(id).is_ok_and(runs_there) {
                 continue;
             }
-            let listed = full.listed.iter().find(|(of, _)| *of == id);
+            let listed = report.listed.iter().find(|(of, _)| *of == id);
             if let Some((_, listed)) = listed.filter(|_| table.role(id) != JobRole::None) {
                 let listed = OrderOp::Listed {
                     id,
@@ -166,11 +164,7 @@ impl ControlService {
     }
 
     /// Puts the work of `node` into `response`.
-    fn add_work_order(
-        &self,
-        node: NodeId,
-        response: &mut FullWorkResponse,
-    ) -> Result<(), CallFailure> {
+    fn add_work_order(&self, node: NodeId, response: &mut WorkResponse) -> Result<(), CallFailure> {
         let (table, board) = (self.job_table(), self.context.job_board.lock());
         let own = table
             .jobs()
@@ -193,15 +187,12 @@ impl ControlService {
             .collect();
         response.confined = self.confined_jobs(&order.jobs);
         response.loads = Some(table.loads.for_nodes());
-        response.work.order = Some(order);
+        response.order = Some(order);
         Ok(())
     }
 
     /// Returns the pins with all jobs, or with `only` this one, and their latest progress.
-    pub(super) async fn current_jobs(
-        &self,
-        only: Option<JobId>,
-    ) -> Result<FullJobList, CallFailure> {
+    pub(super) async fn current_jobs(&self, only: Option<JobId>) -> Result<JobList, CallFailure> {
         self.catch_up_once().await?;
         // The log has the progress only from the start of an attempt. A new leader would show that it went back.
         let awaits_progress = || {
@@ -235,8 +226,9 @@ impl ControlService {
                 unreachable.or_else(|| scans.clone().filter(|_| !job.spec.metadata_only));
         }
         let pins = table.pins.iter().cloned().collect();
-        Ok(FullJobList {
-            list: JobList { jobs, pins },
+        Ok(JobList {
+            jobs,
+            pins,
             pinned_loads,
         })
     }

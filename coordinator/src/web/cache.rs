@@ -78,9 +78,9 @@ pub(super) async fn cached(caller: WebCaller, uri: Uri) -> ApiResult {
 /// `GET /usage`: returns the usage by mount, client, node and directory.
 pub(super) async fn usage(caller: WebCaller) -> ApiResult {
     let request = caller.inspect(pb::UsageRequest {})?;
-    json(&parse::<UsageTables>(
-        &caller.service.usage(request).await?,
-    )?)
+    let mut tables: UsageTables = parse(&caller.service.usage(request).await?)?;
+    tables.scanning.clear();
+    json(&tables)
 }
 
 /// `GET /write-back`: returns the backlog of each write-back mount.

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use axum::extract::State;
 use millpond_net::control::ClusterStatus;
 use millpond_proto::health::{StoreHealth, StoreState};
-use millpond_proto::pinned_load::{FullJobList, PinnedLoad};
-use millpond_proto::process::{ClusterUsage, describe_scans};
+use millpond_proto::job::JobList;
+use millpond_proto::pinned_load::PinnedLoad;
+use millpond_proto::process::describe_scans;
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
+use millpond_proto::usage::UsageTables;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::pb::cache_server::Cache as _;
 use millpond_proto::wire::pb::change_node_request::Change;
@@ -297,7 +299,6 @@ async fn store_health(caller: &WebCaller, status: &ClusterStatus) -> Vec<StoreHe
         return Vec::new();
     }
     let request = caller.as_coordinator(pb::UsageRequest {});
-    // A leader of an earlier release has no such call.
     let answer = caller.service.stores(request).await.ok();
     answer
         .and_then(|answer| parse(&answer).ok())
@@ -311,7 +312,7 @@ async fn scanning_nodes(caller: &WebCaller, status: &ClusterStatus) -> Vec<NodeI
     }
     let request = caller.as_coordinator(pb::UsageRequest {});
     let answer = caller.service.usage(request).await.ok();
-    let usage = answer.and_then(|answer| parse::<ClusterUsage>(&answer).ok());
+    let usage = answer.and_then(|answer| parse::<UsageTables>(&answer).ok());
     usage.unwrap_or_default().scanning
 }
 
@@ -322,7 +323,7 @@ async fn pinned_loads(caller: &WebCaller, status: &ClusterStatus) -> Vec<PinnedL
     }
     let request = caller.as_coordinator(pb::ListJobsRequest { id: 0 });
     let answer = caller.service.list_jobs(request).await.ok();
-    let all = answer.and_then(|answer| parse::<FullJobList>(&answer).ok());
+    let all = answer.and_then(|answer| parse::<JobList>(&answer).ok());
     let mut loads = all.unwrap_or_default().pinned_loads;
     for load in &mut loads {
         load.failure = None;
@@ -337,7 +338,7 @@ fn store_problems(stores: &[StoreHealth], status: &ClusterStatus) -> Vec<String>
         .iter()
         .filter(|store| StoreState::FAULTS.contains(&store.state));
     let sentences = faulty.filter_map(|store| {
-        let trouble = store.describe(status.clock_ms?)?;
+        let trouble = store.describe(status.clock_ms)?;
         Some(format!("The {trouble}: {}.", store.state.remedy()?))
     });
     sentences.collect()

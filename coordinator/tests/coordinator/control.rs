@@ -10,6 +10,7 @@ use millpond_net::control::{
     WatchConfig,
 };
 use millpond_net::tls::{KeyRequest, PeerRole, TlsIdentity};
+use millpond_proto::timeouts::Timeouts;
 use millpond_proto::wire::pb;
 use millpond_proto::{ClusterView, ErrorKind, MemberState, MountPath, NodeId, NodeStats};
 use tempfile::TempDir;
@@ -62,6 +63,8 @@ pub(crate) fn config(dir: &TempDir) -> CoordinatorConfig {
         death_timeout: Duration::from_secs(3600),
         certificate_ttl: Duration::from_secs(3600),
         lock_lease: Duration::from_secs(1),
+        timeouts: Timeouts::USUAL,
+        forget_nodes_after: None,
     }
 }
 

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use super::common::{Client, PATIENCE, connect, join, mount, status, view_where};
 use millpond_net::control::{ControlClient, ViewWatch, WatchConfig};
 use millpond_proto::MemberState;
-use millpond_proto::timeouts::SCALES_TIMEOUTS_HEADER;
 use millpond_proto::wire::pb::WatchRequest;
 use millpond_test_cluster::{ManagedProcess, run_to_end};
 use rand::{RngExt, SeedableRng};
@@ -217,12 +216,12 @@ fn patience_and_the_time_to_forget_nodes_have_keys_that_flags_override() {
     };
     let (_, text) = printed("patience = 3\nforget_nodes_after = '2h'", &[]);
     assert!(
-        text.contains("forget_nodes_after = \"2h\"\npatience = 3\n"),
+        text.contains("forget_nodes_after = \"2h\"\n") && text.contains("\npatience = 3\n"),
         "{text}"
     );
     let (_, text) = printed(&text, &["--patience=1"]);
     assert!(
-        text.contains("forget_nodes_after = \"2h\"\npatience = 1\n"),
+        text.contains("forget_nodes_after = \"2h\"\n") && text.contains("\npatience = 1\n"),
         "{text}"
     );
     let (code, text) = printed("patience = 9", &[]);
@@ -326,7 +325,7 @@ fn the_printed_configuration_can_be_loaded() {
 }
 
 #[tokio::test]
-async fn a_cluster_keeps_its_first_patience_and_refuses_programs_that_would_ignore_it() {
+async fn a_cluster_keeps_its_first_patience() {
     for (first, later) in [(3, 1), (1, 3)] {
         let dir = tempfile::tempdir().unwrap();
         Process::start(dir.path(), &[&format!("--patience={first}")]).kill();
@@ -339,13 +338,6 @@ async fn a_cluster_keeps_its_first_patience_and_refuses_programs_that_would_igno
             .unwrap();
         let routing = watch.wait_for_view(PATIENCE).await.unwrap();
         assert_eq!(routing.view.cluster.timeouts().patience(), first);
-
-        let mut earlier = connect(process.listen).await;
-        let watched = earlier.watch(WatchRequest::default()).await;
-        for refusal in [watched.err(), earlier.join(join(1, 1)).await.err()] {
-            let names_flag = refusal.map(|it| it.message().contains("--patience"));
-            assert_eq!(names_flag, (first > 1).then_some(true));
-        }
     }
 }
 
@@ -356,12 +348,8 @@ async fn a_restart_without_patience_does_not_shorten_the_death_timeout() {
     let flags = ["--heartbeat-interval=50ms", "--death-timeout=125ms"];
     let process = Process::start(dir.path(), &flags);
     let mut client = connect(process.listen).await;
-    let mut request = tonic::Request::new(join(1, 1));
-    request
-        .metadata_mut()
-        .insert(SCALES_TIMEOUTS_HEADER, 1.into());
     let joined = Instant::now();
-    client.join(request).await.unwrap();
+    client.join(join(1, 1)).await.unwrap();
     view_where(&mut client, "the node dies of silence", |view| {
         view.members.iter().any(|it| it.state == MemberState::Dead)
     })

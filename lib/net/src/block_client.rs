@@ -8,7 +8,6 @@ mod batch;
 mod choice;
 mod depth;
 mod flows;
-#[doc(hidden)]
 pub mod health;
 mod idle;
 mod link;
@@ -48,7 +47,6 @@ use crate::tls::TlsIdentity;
 use crate::{NetError, quic, tls};
 
 pub use choice::{Transport, TransportChoice};
-#[doc(hidden)]
 pub use depth::QUEUED_ROUND_TRIPS;
 #[doc(inline)]
 pub use health::{LONGEST_STALL, Presence, SignsOfLife};
@@ -395,7 +393,6 @@ impl BlockClient {
     }
 
     /// If a connection to `node` is being made, starts another attempt beside that one.
-    #[doc(hidden)]
     pub fn repeat_dial(&self, node: NodeId) {
         if let Some(state) = self.shared.known_peer(node) {
             state.redials.notify_waiters();

@@ -23,7 +23,6 @@ mod assembly;
 pub mod block_client;
 pub mod block_server;
 pub mod ca;
-#[doc(hidden)]
 pub mod clock;
 pub mod control;
 pub mod cpu_shortage;
@@ -34,9 +33,7 @@ mod local;
 pub mod metrics;
 pub mod own_user;
 pub mod quic;
-#[doc(hidden)]
 pub mod roster;
-#[doc(hidden)]
 pub mod simulated_host;
 mod stream;
 pub mod tcp;

@@ -1,8 +1,6 @@
-//! Asks a node which nodes are in service, where no coordinator tells. Only Millpond's own packages
-//! may use this.
+//! Asks a node which nodes are in service, where no coordinator tells.
 //!
-//! The request is one for counters with another block index. A node of an earlier release ignores
-//! that, and its answer lacks [`ANSWER_TIER`].
+//! The request is one for counters with another block index.
 
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::query;
@@ -12,7 +10,7 @@ use tokio::time::Instant;
 use crate::NetError;
 use crate::block_client::{BlockClient, PeerAddr};
 
-/// The tier in the head of an answer that is a roster.
+/// The tier in the head of an answer that is a roster. Callers of 0.9.0 check it.
 pub const ANSWER_TIER: Tier = Tier::Memory;
 
 /// A node and its incarnation, which grows with each start.
@@ -37,7 +35,7 @@ impl RosterQuestion {
         [Self::Present, Self::Settled].into_iter().find(is_it)
     }
 
-    /// Asks `peer`. Returns its epoch and roster; `None` if it is of an earlier release.
+    /// Asks `peer`. Returns its epoch and roster.
     ///
     /// # Errors
     /// The errors of [`BlockClient::request`].
@@ -47,7 +45,7 @@ impl RosterQuestion {
         peer: &PeerAddr,
         epoch: Epoch,
         deadline: Instant,
-    ) -> Result<Option<(Epoch, Roster)>, NetError> {
+    ) -> Result<(Epoch, Roster), NetError> {
         let request = NodeRequest::new(
             NodeOp::Stats,
             epoch,
@@ -56,8 +54,11 @@ impl RosterQuestion {
         let response = client.request(peer, &request, deadline).await?;
         let head = response.head;
         let data = response.read_data().await?;
-        let roster = (head.tier == ANSWER_TIER).then(|| query::decode(&data.bytes).ok());
-        Ok(roster.flatten().map(|roster| (head.epoch, roster)))
+        let roster = query::decode(&data.bytes).map_err(|source| NetError::Frame {
+            node: peer.id,
+            source,
+        })?;
+        Ok((head.epoch, roster))
     }
 }
 

@@ -256,7 +256,7 @@ pub fn tcp_server_config(identity: &TlsIdentity) -> Result<rustls::ServerConfig,
     let (chain, key) = chain_and_key(identity)?;
     let mut tls = server_tls(verifier, chain, key)?;
     tls.alpn_protocols = vec![ALPN.to_vec()];
-    // Clients of earlier releases prefer AES-256.
+    // The node's order of ciphers counts, whatever a client prefers.
     tls.ignore_client_order = true;
     tls.enable_secret_extraction = true;
     Ok(tls)

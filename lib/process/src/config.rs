@@ -62,36 +62,6 @@ pub fn load_and_find<T: DeserializeOwned + Serialize + Default>(
     Ok((extract(&layers, file)?, is_set))
 }
 
-/// Does the same as [`load`], and also reads the keys of `More` from the file.
-///
-/// A released type of settings can get no new field, so later keys have a type of their own. Its flags and variables are
-/// left to the caller.
-///
-/// # Errors
-/// The errors of [`load`].
-#[doc(hidden)]
-pub fn load_with_more<T, More>(
-    file: Option<&Path>,
-    env_prefix: &str,
-    flags: &impl Serialize,
-) -> Result<(T, More), ConfigError>
-where
-    T: DeserializeOwned + Serialize + Default,
-    More: DeserializeOwned + Serialize + Default,
-{
-    let (defaults, more_defaults) = (dict_of(&T::default())?, dict_of(&More::default())?);
-    let mut known = defaults.clone();
-    known.extend(more_defaults.clone());
-    let mut given = ConfigLayer::of_file(file, &known)?;
-    let is_more = |(key, _): &(String, Value)| more_defaults.contains_key(key);
-    let more;
-    (more, given.dict) = given.dict.into_iter().partition(is_more);
-    let more = ConfigLayer::new(&given.name, more);
-    let more = Figment::from(ConfigLayer::new(DEFAULT_LAYER, more_defaults)).merge(more);
-    let layers = stack(&defaults, given, env_prefix, variables(), flags)?;
-    Ok((extract(&layers, file)?, extract(&more, file)?))
-}
-
 /// Returns the settings that `load` reads with `file`, for a process that loads them again later.
 /// `None` if they are wrong, or if `file` can be read only once, as a pipe can.
 #[doc(hidden)]
@@ -132,19 +102,8 @@ fn merge_layers<T: Serialize + Default>(
 ) -> Result<Figment, ConfigError> {
     let defaults = dict_of(&T::default())?;
     let file = ConfigLayer::of_file(file, &defaults)?;
-    stack(&defaults, file, env_prefix, variables, flags)
-}
-
-/// Does the work of [`merge_layers`] once the file is read.
-fn stack(
-    defaults: &Dict,
-    file: ConfigLayer,
-    env_prefix: &str,
-    variables: impl Iterator<Item = (String, String)>,
-    flags: &impl Serialize,
-) -> Result<Figment, ConfigError> {
     let mut layers = Figment::from(ConfigLayer::new(DEFAULT_LAYER, defaults.clone())).merge(file);
-    for (name, dict) in env::layers(variables, env_prefix, defaults) {
+    for (name, dict) in env::layers(variables, env_prefix, &defaults) {
         layers = layers.merge(ConfigLayer::new(
             format!("environment variable {name}"),
             dict,

@@ -88,7 +88,7 @@ pub enum NodeOp {
     Peek,
     /// Asks in which tier the node has cached the block, without data. Tier `None` means that it has not.
     /// With [`NodeRequest::cached_only`] and a source, it asks the node to fill ahead: one that has room fetches the
-    /// block, and answers when the range has arrived. Nodes before 0.6.0 only tell the tier.
+    /// block, and answers when the range has arrived.
     Probe,
     /// Returns the node's counters as data: a protobuf `NodeStats`.
     Stats,
@@ -136,12 +136,10 @@ crate::named_enum! {
 
 /// The length by which a `Probe` that asks for a fill says that its reader wants only a few bytes of the block. The node
 /// then fills it only into free room.
-#[doc(hidden)]
 pub const SPARSE_FILL_LEN: u32 = 1;
 
 /// The length by which such a `Probe` says that it only keeps the store busy for a stream. The node then fills the block
 /// only if its memory can keep it until it is read.
-#[doc(hidden)]
 pub const STREAM_FILL_LEN: u32 = 2;
 
 /// A request to a cache node.
@@ -246,7 +244,7 @@ pub struct ResponseHead {
     // Checksums come after the data because a node that fills a block sends bytes as they arrive, before it can know
     // their checksums.
     pub trailer_len: u32,
-    /// The node's account of the request. All 0 from releases that give none.
+    /// The node's account of the request.
     pub effort: NodeEffort,
 }
 

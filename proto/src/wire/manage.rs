@@ -1,12 +1,12 @@
 //! Calls with which jobs and commands inspect and change a node's cache: the bodies of
-//! [`NodeOp::Manage`](super::frame::NodeOp::Manage). Calls and answers are encoded with postcard.
+//! [`NodeOp::Manage`]. Calls and answers are encoded with postcard.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::frame::{BlockSource, Tier};
-use super::query::{PathAttr, PathInMount, encode};
+use super::frame::{BlockSource, NodeOp, Tier};
+use super::query::{PathInMount, PathQuery, encode};
 use crate::change::PathChange;
 use crate::id::{BlockId, Epoch, MountId, NodeId};
 use crate::job::ListId;
@@ -18,115 +18,52 @@ pub const MAX_CALL_BLOCKS: usize = 1800;
 /// Most bytes of a list, or of paths with attributes, in one call.
 pub const MAX_CALL_BYTES: usize = 40 << 10;
 
-/// A call about a node's cache, as it travels. `millpond-names` declares who may send each one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CacheCall {
-    /// Asks which of these blocks the node has. Answered with a [`Presence`] for each.
-    Locate(Vec<BlockId>),
-    /// Makes the node cache a block. Answered with the [`Tier`] that it came from, once it is stored.
-    Fill {
-        /// The block.
-        block: BlockId,
-        /// The object that it is read from.
-        source: BlockSource,
-        /// Size of that object in bytes.
-        file_size: u64,
-        /// True if the block is to be pinned.
-        pin: bool,
-        /// A node that has the block, and is asked before the store.
-        holder: Option<NodeId>,
-    },
-    /// Changes those of these blocks that the node has. Answered with a `bool` for each: true if it changed.
-    Change {
-        /// The mount of the blocks' files.
-        mount: MountId,
-        /// The blocks.
-        blocks: Vec<BlockId>,
-        /// The change.
-        change: BlockChange,
-    },
-    /// Changes all blocks that the node knows to be at or below a path, also those of replaced and deleted files. Answered
-    /// with the number of bytes that changed.
-    Sweep {
-        /// The file or directory.
-        path: MountPath,
-        /// The change.
-        change: BlockChange,
-    },
-    /// Gives the node attributes from a listing that has just been made, for paths whose metadata it owns.
-    Remember {
-        /// The mount of the paths.
-        mount: MountId,
-        /// Milliseconds since the store was asked.
-        age_ms: u64,
-        /// Paths below the mount, with their attributes.
-        entries: Vec<(String, PathAttr)>,
-    },
-    /// Stores a piece of a list of paths. Pieces come in order. Answered with true if the node has the whole list.
-    PutList {
-        /// The list.
-        id: ListId,
-        /// Position of the piece.
-        offset: u64,
-        /// Its bytes.
-        data: Vec<u8>,
-        /// True for the last piece.
-        last: bool,
-    },
-    /// Asks for a piece of a list. Answered with its bytes, which are none at the end.
-    GetList {
-        /// The list.
-        id: ListId,
-        /// Position of the piece.
-        offset: u64,
-    },
+crate::calls! {
+    /// A call about a node's cache, as it travels. Only nodes may change the cache. They act on
+    /// jobs, which coordinators accept only from operators.
+    enum CacheCall, received as AboutCache, sent by cache_query;
+
+    /// Asks which of these blocks the node has.
+    Locate(blocks: Vec<BlockId>) -> Vec<Presence>, from All;
+    /// Makes the node cache a block of the object `source`. A `holder` has the block, and is asked
+    /// before the store. Answered with the tier that the block came from, once it is stored.
+    Fill { block: BlockId, source: BlockSource, file_size: u64, pin: bool, holder: Option<NodeId> }
+        -> Tier, from Nodes;
+    /// Changes the blocks that the node has. Answered with true for each one that has changed.
+    Change { mount: MountId, blocks: Vec<BlockId>, change: BlockChange } -> Vec<bool>, from Nodes;
+    /// Changes all blocks that the node knows to be at or below a path, also those of replaced and
+    /// deleted files. Answered with the number of bytes that have changed.
+    Sweep { path: MountPath, change: BlockChange } -> u64, from Nodes;
+    [reserved: Remember]
+    /// Stores a piece of a list of paths. Pieces come in order. Answered with true if the node has
+    /// the whole list.
+    PutList { id: ListId, offset: u64, data: Vec<u8>, last: bool } -> bool, from All;
+    /// Asks for a piece of a list, which is empty at its end.
+    GetList { id: ListId, offset: u64 } -> Vec<u8>, from Nodes;
     /// Says that the sender has listed these directories, and that they may have changed.
-    Listed(Vec<PathInMount>),
-    /// Asks for the node's last listing of a directory. Answered with a sorted list of four bytes
-    /// for each entry, or with `None` if there is no such listing.
-    Digest {
-        /// The directory.
-        dir: PathInMount,
-        /// The greatest acceptable age of the listing.
-        max_age_ms: u64,
-    },
-    /// Says that a load has found its files. Answered when the node has released the blocks of
-    /// those that no longer exist.
-    BeginLoad {
-        /// The trees that were listed, and without `recursive` the directories of other files.
-        paths: Vec<PathChange>,
-        /// Milliseconds since the listing began.
-        age_ms: u64,
-    },
-    /// Asks whether the node knows of a file at or below a path, even a deleted one. Answered with a `bool`.
-    Knows(MountPath),
+    Listed(dirs: Vec<PathInMount>) -> (), from Nodes;
+    /// Asks for the sorted hashes of the entries in the node's last listing of a directory.
+    Digest { dir: PathInMount, max_age_ms: u64 } -> Option<Vec<[u8; 4]>>, from Nodes;
+    /// Says that a load has found its files, by a listing that began `age_ms` ago. `paths` are the
+    /// listed trees, and without `recursive` the directories of other files. Answered when the node
+    /// has released the blocks of files that are gone.
+    BeginLoad { paths: Vec<PathChange>, age_ms: u64 } -> (), from Nodes;
+    /// Asks whether the node knows of a file at or below a path, even a deleted one.
+    Knows(path: MountPath) -> bool, from Nodes;
     /// Says that the store has made these renames, whose paths are still pending.
-    Renamed {
-        /// The mount of all paths.
-        mount: MountId,
-        /// The renames.
-        renames: Vec<Rename>,
-    },
-    /// Asks a former owner for a block. Answered with a `(bool, Option<Vec<NodeId>>)`: true if the
-    /// node has it, and the owners for which it still has any blocks, if it knows them yet.
-    Find {
-        /// The block.
-        block: BlockId,
-        /// The epoch of the ring that decides the owners.
-        epoch: Epoch,
-    },
+    Renamed { mount: MountId, renames: Vec<Rename> } -> (), from All;
+    /// Asks a former owner whether it has a block, and for which owners in the ring of `epoch` it
+    /// still has any, if it knows them yet.
+    Find { block: BlockId, epoch: Epoch } -> (bool, Option<Vec<NodeId>>), from Nodes;
     /// Says that a file was compared with the hash in its version. The node remembers an intact
     /// file, and drops the blocks of a wrong one. Refused for a version that names no hash.
-    Verified {
-        /// The object.
-        source: BlockSource,
-        /// Its size in bytes.
-        file_size: u64,
-        /// True if it has that hash.
-        is_intact: bool,
-    },
-    /// Asks about the file that these blocks belong to. Answered with a [`Verification`].
-    IsVerified(Vec<BlockId>),
+    Verified { source: BlockSource, file_size: u64, is_intact: bool } -> (), from All;
+    /// Asks whether the file of these blocks was found to match its hash.
+    IsVerified(blocks: Vec<BlockId>) -> Verification, from All;
+}
+
+const fn cache_query(call: CacheCall, _: MountId) -> (NodeOp, PathQuery) {
+    (NodeOp::Manage, PathQuery::Manage(call))
 }
 
 /// A node's knowledge of whether a file matches the hash in its version.

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::batch::WantedFile;
+use super::call::Reserved;
 use super::frame::FrameError;
 use super::manage::CacheCall;
 use crate::change::PathChange;
@@ -56,18 +57,10 @@ pub enum PathQuery {
         /// True to notify those who watch. If false, the node only drops its cached answers.
         publish: bool,
     },
-    /// Waits for changes, without a lease, as clients of earlier releases do. Answered with a [`WatchAnswer`] as soon as
-    /// there is a change, or with an empty one after a while.
-    Watch {
-        /// The last position that the client has seen. `None` asks for the present position, which the node returns at
-        /// once.
-        // A client has one such request open, at one node, instead of a connection to every node.
-        seen: Option<WatchPosition>,
-        /// Id of the client whose own changes are left out.
-        origin: u64,
-    },
-    /// Makes the node call the store of a mount. With the operation `Manage`, it carries a
-    /// `TreeCall` of `millpond-names` instead.
+    /// The number of a deleted call.
+    Watch(Reserved),
+    /// Makes the node call the store of a mount. With the operation `Manage` it carries a
+    /// `TreeCall` of `millpond-names` instead, and with `Forget` a `ChangeCall`.
     Store {
         /// The mount whose store is called.
         mount: MountId,
@@ -78,7 +71,9 @@ pub enum PathQuery {
     Manage(CacheCall),
     /// Asks for small files.
     Batch(Vec<WantedFile>),
-    /// Like [`Watch`](Self::Watch), but answered with a [`LeaseAnswer`], which grants a [lease](crate::lease).
+    /// Waits a moment for changes. Answered with a [`LeaseAnswer`], which grants a
+    /// [lease](crate::lease).
+    // A client has one such request open, at one node, instead of a connection to every node.
     Lease {
         /// The position up to which the client has forgotten what changed. `None` if it has nothing cached.
         seen: Option<WatchPosition>,
@@ -103,7 +98,7 @@ pub enum PathQuery {
         call: Vec<u8>,
     },
     /// Like [`Stat`](Self::Stat), but for the owner of the path's directory. Answered with the
-    /// `LookUpAnswer` of `millpond-names`. Nodes of earlier releases refuse it as `Invalid`.
+    /// `LookUpAnswer` of `millpond-names`.
     LookUp {
         /// The path.
         at: PathInMount,
@@ -223,7 +218,7 @@ pub struct LeaseAnswer {
     pub pending: Vec<PathChange>,
 }
 
-/// The answer to [`PathQuery::Watch`].
+/// The changes that a node has published after some position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchAnswer {
     /// The position up to which the answer reports changes.

@@ -177,7 +177,7 @@ fn queries() -> impl Strategy<Value = PathQuery> {
             }
         }),
         (prop::option::of(seen), any::<u64>())
-            .prop_map(|(seen, origin)| PathQuery::Watch { seen, origin }),
+            .prop_map(|(seen, origin)| PathQuery::Lease { seen, origin }),
         any::<(u64, Vec<u8>)>().prop_map(|(mount, call)| PathQuery::Store {
             mount: MountId(mount),
             call,
@@ -221,9 +221,9 @@ fn requests() -> impl Strategy<Value = NodeRequest> {
                 }
                 PathQuery::List { .. } => NodeOp::List,
                 PathQuery::Forget { .. } | PathQuery::Pending { .. } => NodeOp::Forget,
-                PathQuery::Watch { .. }
-                | PathQuery::Lease { .. }
-                | PathQuery::WatchPaths { .. } => NodeOp::Watch,
+                PathQuery::Watch(_) | PathQuery::Lease { .. } | PathQuery::WatchPaths { .. } => {
+                    NodeOp::Watch
+                }
                 PathQuery::Store { .. } | PathQuery::WriteBack { .. } => NodeOp::Store,
                 PathQuery::Manage(_) => NodeOp::Manage,
                 PathQuery::Batch(_) => NodeOp::Batch,

@@ -41,7 +41,6 @@ pub enum LogCall {
 
 /// The answer to [`LogCall::Batch`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct BatchAnswer {
     /// The refusal of each operation.
     pub refusals: Vec<Option<LogRefusal>>,

@@ -34,7 +34,6 @@ pub struct Commit {
 
 /// A commit with the knowledge that lets its records be shipped beside others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Append {
     /// The commit.
     pub commit: Commit,

@@ -17,7 +17,6 @@ pub const REPORT_LIFETIME_MS: u64 = 10_000;
 
 /// A file or directory that the store refuses, or has no room for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RefusedFile {
     /// Path below the mount.
     pub path: String,
@@ -37,7 +36,6 @@ pub struct RefusedFile {
 /// The present troubles of one node with one mount. It is a document of the call `WriteBack`, and
 /// is answered with `null`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ShipperReport {
     /// The mount.
     pub mount: MountId,

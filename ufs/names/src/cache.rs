@@ -26,7 +26,6 @@ const MAX_CHANGED_NAMES: usize = 1 << 16;
 
 /// The memory that a [`NameCache`] may take, in bytes.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct NameLimits {
     /// For single answers.
     pub answers: usize,
@@ -46,7 +45,6 @@ impl NameLimits {
 
 /// The answer to a look-up of one path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Answer<T> {
     /// The answer, in the form that the user of the cache needs.
     pub value: T,

@@ -49,7 +49,6 @@ const GROUPS: usize = 32;
 
 /// The directories in which names are looked up in vain, or files are created.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct CreateBursts(Mutex<HashMap<Box<str>, DirectoryBurst>>);
 
 /// The activity in one directory, and its groups of names.

@@ -24,7 +24,6 @@ const FREE_LOOK_UPS: u32 = 7;
 
 /// The request that a look-up of an existing name has cost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Miss {
     /// A HEAD, for a file that was known.
     Head,
@@ -34,7 +33,6 @@ pub enum Miss {
 
 /// The look-ups in one directory that the store had to answer.
 #[derive(Debug, Default, Clone, Copy)]
-#[non_exhaustive]
 pub struct Demand {
     /// Number of LIST requests since the directory was last listed completely.
     lists: u32,
@@ -74,7 +72,6 @@ impl Demand {
 
 /// The listing that the look-ups in a directory have paid for.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct EarnedListing {
     /// Most pages to list.
     pub pages: u32,

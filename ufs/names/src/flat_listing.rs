@@ -10,7 +10,6 @@ use millpond_proto::PathChange;
 use millpond_proto::change::{is_below, parent};
 use millpond_ufs::name::{find_fault, flag_of};
 use millpond_ufs::{Metadata, UfsEntry};
-use serde::{Deserialize, Serialize};
 
 use crate::key_ranges::KeyRange;
 use crate::listing::{ListingId, PageId};
@@ -50,7 +49,6 @@ struct KeyPage {
 
 /// The place of the keys of one range.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub enum PageKeys {
     /// The range has no keys.
     None,
@@ -60,12 +58,8 @@ pub enum PageKeys {
     Spilled(PageId),
 }
 
-/// The paths that have changed since a listing, as it hands them to a copy of itself.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct ChangedPaths(BTreeMap<String, ChangeReach>);
-
 /// The knowledge that a change of a path outdates.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ChangeReach {
     Attributes,
     /// Also the names in it.
@@ -76,7 +70,6 @@ enum ChangeReach {
 
 /// The reason why a flat listing has no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FlatMiss {
     /// Only the store knows, mostly because the path has changed.
     AskStore,
@@ -88,7 +81,6 @@ pub enum FlatMiss {
 
 /// A position in the listing of one directory, and the entries before it that are not handed on.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct DirectoryScan {
     /// The entries, in the order of the store.
     pub entries: Vec<UfsEntry>,
@@ -178,17 +170,6 @@ impl FlatListing {
         self.pages.insert(range.after, page);
     }
 
-    /// Returns the first page whose range begins at `from` or later.
-    pub fn page_from(&self, from: &str) -> Option<(KeyRange, PageKeys)> {
-        let mut later = self.pages.range::<str, _>((Included(from), Unbounded));
-        let (after, page) = later.next()?;
-        let range = KeyRange {
-            after: after.clone(),
-            last: page.last.clone(),
-        };
-        Some((range, page.keys.clone()))
-    }
-
     /// Records that a spilled page cannot be read back, so that its range is listed again.
     pub fn lose_page(&mut self, id: PageId) {
         self.pages.retain(|after, page| {
@@ -272,29 +253,14 @@ impl FlatListing {
                 (false, false) => ChangeReach::Entries,
                 (false, true) => ChangeReach::Attributes,
             };
-            self.mark(change.path.clone(), reach);
+            let known = self.changed.entry(change.path.clone());
+            let known = known.or_insert_with_key(|path| {
+                self.bytes += CHANGE_OVERHEAD + path.len();
+                reach
+            });
+            *known = reach.max(*known);
         }
         self.changed.len() <= MAX_CHANGES
-    }
-
-    fn mark(&mut self, path: String, reach: ChangeReach) {
-        let known = self.changed.entry(path).or_insert_with_key(|path| {
-            self.bytes += CHANGE_OVERHEAD + path.len();
-            reach
-        });
-        *known = reach.max(*known);
-    }
-
-    /// Returns the paths that have changed since the listing.
-    pub fn changed_paths(&self) -> ChangedPaths {
-        ChangedPaths(self.changed.clone())
-    }
-
-    /// Keeps the listing from answering for the `paths` that another one of the same tree has marked.
-    pub fn add_changed(&mut self, paths: ChangedPaths) {
-        for (path, reach) in paths.0 {
-            self.mark(path, reach);
-        }
     }
 
     /// Returns the largest tree at or above `path` that has changed as a whole.

@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_ufs::{SortedKeys, UfsEntry};
-use serde::{Deserialize, Serialize};
 
 use crate::page::NamesPage;
 
@@ -20,8 +19,7 @@ const PARALLEL_RANGES: usize = 16;
 const PAGES_PER_SPLIT: usize = 8;
 
 /// The keys above one text, up to and including another.
-#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct KeyRange {
     /// The keys are greater than this.
     pub after: String,
@@ -60,7 +58,6 @@ impl KeyRange {
 
 /// The request for the next page of a range.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyRequest {
     /// The part of the range that is not listed yet.
     pub range: KeyRange,

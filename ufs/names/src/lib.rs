@@ -11,7 +11,7 @@
 //! | `create_bursts`, `name_group` | [`CreateBursts`]: the absent names where many files are being created |
 //! | `demand` | [`Demand`]: decides when a listing costs less than further look-ups |
 //! | `look_up` | [`look_up()`]: the cheapest request that tells the state of one path |
-//! | `wire`, `tree_calls` | the answers of nodes to look-ups; calls about flat listings |
+//! | `wire`, `tree_calls` | the answers of nodes to look-ups; questions about flat listings |
 //! | `turns`, `unlinks` | the order of the changes of one path; names that have lost their file |
 //! | `calls` | a type for each call to a node, with its answer and its senders |
 //!
@@ -19,7 +19,6 @@
 //! answer is valid. Each answer carries the time at which the store was asked.
 
 mod cache;
-#[doc(hidden)]
 pub mod calls;
 mod create_bursts;
 mod demand;
@@ -37,18 +36,16 @@ mod wire;
 pub use cache::{Answer, ListingSummary, NameCache, NameLimits};
 pub use create_bursts::{CreateBursts, LARGEST_GROUP};
 pub use demand::{Demand, EarnedListing, LONG_LIFETIME, Miss};
-pub use flat_listing::{ChangedPaths, DirectoryScan, FlatListing, FlatMiss, PageKeys};
+pub use flat_listing::{DirectoryScan, FlatListing, FlatMiss, PageKeys};
 pub use key_ranges::{KeyRange, KeyRequest, KeysOutOfOrder, RangePlan};
 pub use listing::{Listed, ListingId, PageContent, PageId, Search};
 pub use look_up::{describe_key, is_same_state, look_up};
 pub use name_group::NameGroup;
 pub use page::NamesPage;
 pub use tree_calls::{
-    FlatProgress, HeardChanges, KeyQuestion, ListingPart, LoadedTree, TreeAnswer, TreeCall,
-    TreeQuestion, TreeSubject, WantedListing,
+    FlatProgress, HeardChanges, KeyQuestion, LoadedTree, TreeAnswer, TreeQuestion, TreeSubject,
+    WantedListing,
 };
-#[doc(hidden)]
 pub use turns::{TurnQueue, TurnRequest};
-#[doc(hidden)]
 pub use unlinks::{NameFate, Sighting, UnlinkId, UnlinkLog, UnlinkNote, UnlinkOutcome};
 pub use wire::{LookUpAnswer, NameState, SharedPage, age_in_ms, instant_before, lacks_version};

@@ -31,7 +31,6 @@ pub type PageId = (ListingId, u32);
 
 /// The place of a page's bytes.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub enum PageContent {
     /// They are in the cache.
     Resident(NamesPage),
@@ -43,7 +42,6 @@ pub enum PageContent {
 
 /// The result of a search for one name in the listings of its directory.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Search {
     /// A listing tells the state of the name.
     Listed(Listed),
@@ -57,7 +55,6 @@ pub enum Search {
 
 /// The state of a name in a listing.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Listed {
     /// The attributes, and the page that has them; `None` if a complete listing lacks the name.
     pub found: Option<(Metadata, PageId)>,

@@ -56,7 +56,6 @@ pub async fn describe_key(ufs: &dyn Ufs, path: &str) -> Option<ObjectInfo> {
 
 /// Reports whether two answers of a store show the same state of a path. Times of modification are
 /// compared in seconds, and other times not at all.
-#[doc(hidden)]
 pub fn is_same_state(a: &Metadata, b: &Metadata) -> bool {
     let state = |of: &Metadata| {
         let since = of.mtime.and_then(|at| at.duration_since(UNIX_EPOCH).ok());

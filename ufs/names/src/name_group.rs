@@ -12,7 +12,6 @@ const MOST_NAMES: usize = 1 << 12;
 /// A group as its store returned it. It tells which names are absent, and nothing about the others.
 // Some stores take a request for the attributes of each name, and a program that creates files needs none.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct NameGroup {
     start: Box<str>,
     /// The names that existed, and those that changed since.

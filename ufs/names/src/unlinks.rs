@@ -46,7 +46,6 @@ pub struct Sighting {
 /// The fate of a file's name since a [`Sighting`]. Of two answers, the greater one holds.
 // The order of the variants also numbers them in the answers of nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum NameFate {
     /// No call is known to have taken it.
     Kept,

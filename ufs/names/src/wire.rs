@@ -13,7 +13,6 @@ use crate::page::NamesPage;
 
 /// The state of a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum NameState {
     /// It exists, with these attributes.
     Present(Metadata),
@@ -58,7 +57,6 @@ pub fn lacks_version(listed: &Metadata) -> bool {
 
 /// The answer to a look-up.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LookUpAnswer {
     /// The state of the path, and the milliseconds since the store was asked for it. `None` if only
     /// the last known state was wanted, and the node has none.
@@ -82,7 +80,6 @@ impl LookUpAnswer {
 
 /// One page of a complete listing, with all that another cache needs to use it alone.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SharedPage {
     pub(crate) id: PageId,
     pub(crate) page_count: u32,

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use millpond_net::block_client::{BlockClient, VerifiedData};
 use millpond_net::control::{Routing, ViewWatch};
+use millpond_proto::wire::call::Reserved;
 use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, Member, MemberState, Mount, MountId, NodeId};
-use millpond_ufs::{Metadata, UfsContext};
+use millpond_ufs::UfsContext;
 use millpond_write_log::Expected;
 use millpond_write_log::Layout;
 use parking_lot::Mutex;
@@ -60,10 +61,9 @@ pub(crate) enum NodeCall {
     /// Answered with the entries of a directory in its last listing, or only with the named one:
     /// `Option<Vec<UfsEntry>>`, which is `None` if the directory does not exist.
     LastListing(String, Option<String>),
-    /// Tells the new state of a path that release 0.4.0 has changed without a record.
-    Changed(String, Option<Metadata>),
-    /// Stores the call's data as the only piece of a shard, and seals that. Release 0.4.0 answers
-    /// `Corrupt`.
+    /// The number of a deleted call.
+    Changed(Reserved),
+    /// Stores the call's data as the only piece of a shard, and seals that.
     Put(ShardId, Label),
     /// Answered with a `bool`: true if the node's store has this mark.
     HasMark(u64),
@@ -97,7 +97,6 @@ impl Cluster {
     }
 
     /// Returns the context in which [`millpond_ufs::open()`] calls [`lay_over`](Self::lay_over).
-    #[doc(hidden)]
     pub fn context_for(self: &Arc<Self>, mount: &Mount, context: UfsContext) -> UfsContext {
         if log_of(mount).is_none() {
             return context;
@@ -113,7 +112,6 @@ impl Cluster {
     }
 
     /// Returns the stored files that the log of `mount` renames to the path `to` or below it.
-    #[doc(hidden)]
     pub fn logged_renames(&self, mount: MountId, to: &str) -> Vec<Rename> {
         self.log(mount).read(|log| {
             let last = log.latest(to).map(|record| record.commit);

@@ -74,7 +74,6 @@ pub trait NodeHooks: Debug + Send + Sync + 'static {
     fn forget(&self, path: String, recursive: bool);
 
     /// Returns the store through which the node reaches `store`. A simulation adds its faults here.
-    #[doc(hidden)]
     fn wrap_store(&self, store: Arc<dyn Ufs>) -> Arc<dyn Ufs> {
         store
     }
@@ -141,7 +140,6 @@ impl WriteBackNode {
     }
 
     /// Returns the most bytes of a shard that the encoded `call` reads into its answer.
-    #[doc(hidden)]
     pub fn read_len(call: &[u8]) -> u32 {
         match decode(call) {
             Ok(NodeCall::Read(..)) => crate::shards::PIECE as u32,
@@ -210,10 +208,6 @@ impl WriteBackNode {
                 let entries =
                     self.with_listings(mount, |listings| listings.entries(&dir, name.as_deref()));
                 return Ok(encode(&entries.ok_or_else(Failure::not_found)?)?.into());
-            }
-            NodeCall::Changed(path, metadata) => {
-                self.cluster.log(mount).refresh().await?;
-                self.with_listings(mount, |listings| listings.set(&path, metadata));
             }
             NodeCall::Seen(sighting) => Box::pin(self.compare_listing(mount, sighting)).await?,
             NodeCall::Outdated(dir) => self.with_listings(mount, |listings| listings.outdate(&dir)),

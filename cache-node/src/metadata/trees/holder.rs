@@ -3,7 +3,6 @@
 
 mod parts;
 mod search;
-mod transfer;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -79,19 +78,19 @@ struct HeldTree {
 }
 
 /// The purpose of a listing.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct ListingUse {
-    /// True if its gaps are not listed.
-    pub(super) is_part: bool,
-    /// True if its pages outrank cached data.
-    pub(super) is_loaded: bool,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ListingUse {
+    /// It keeps the pages of walks, and its gaps are not listed.
+    Part,
+    /// A command visits the whole tree.
+    Visit,
+    /// A job loads the whole tree, so its pages outrank cached data.
+    Load,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Activity {
     Listing,
-    /// Its pages come from a node that stops.
-    Copying,
     /// No page is requested. So many questions have missed since.
     Paused(u32),
     /// The store cannot list so.
@@ -129,15 +128,12 @@ impl TreeHolder {
             WantedListing::Renewal(id) => (Some(id), u64::MAX),
             WantedListing::YoungerThan(max_age_ms)
             | WantedListing::WholeYoungerThan(max_age_ms) => (None, max_age_ms),
-            _ => (None, 0),
         };
         let mut held = self.held.lock();
         let will_do = |known: &&HeldTree| {
-            let has_tree = match usage.is_part {
-                true => {
-                    known.is_part_of(tree) && !known.usage.is_loaded && !known.has_outdated_keys
-                }
-                false => known.covers(tree) && !known.usage.is_part,
+            let has_tree = match usage {
+                ListingUse::Part => known.is_part_of(tree) && !known.has_outdated_keys,
+                _ => known.covers(tree) && !known.is_part(),
             };
             has_tree
                 && self.is_trusted(known)
@@ -150,8 +146,7 @@ impl TreeHolder {
         }
         self.evict_surplus(&mut held);
         let id = rand::random();
-        let replaces =
-            renewal.is_some() || held.iter().any(|it| it.usage.is_loaded && it.covers(tree));
+        let replaces = renewal.is_some() || held.iter().any(|it| it.is_loaded() && it.covers(tree));
         if let Some(added) = self.new_tree(id, tree, usage, replaces) {
             held.insert(0, HeldTree { renewal, ..added });
         }
@@ -180,10 +175,10 @@ impl TreeHolder {
             renewal: None,
             activity: Activity::Paused(0),
             usage,
-            rank: match (usage.is_loaded, replaces_names) {
-                (false, _) => PageRank::Cached,
-                (true, false) => PageRank::Loaded,
-                (true, true) => PageRank::Replacement,
+            rank: match usage {
+                ListingUse::Part | ListingUse::Visit => PageRank::Cached,
+                ListingUse::Load if replaces_names => PageRank::Replacement,
+                ListingUse::Load => PageRank::Loaded,
             },
             has_outdated_keys: false,
             is_awaited: false,
@@ -198,13 +193,11 @@ impl TreeHolder {
     /// Makes room for one more listing. Paused ones without pages go first, and loaded ones last.
     fn evict_surplus(&self, held: &mut Vec<HeldTree>) {
         if held.len() >= MAX_LISTINGS {
-            let is_useful = |it: &HeldTree| {
-                it.listing.has_pages()
-                    || matches!(it.activity, Activity::Listing | Activity::Copying)
-            };
+            let is_useful =
+                |it: &HeldTree| it.listing.has_pages() || it.activity == Activity::Listing;
             let least = held
                 .iter()
-                .min_by_key(|it| (is_useful(it), it.usage.is_loaded, it.used_at));
+                .min_by_key(|it| (is_useful(it), it.is_loaded(), it.used_at));
             let least = least.map(|it| it.listing.id());
             self.retain(held, |it| Some(it.listing.id()) != least);
         }
@@ -216,7 +209,7 @@ impl TreeHolder {
         let is_lost = |page| !self.names.has_spilled(page);
         let recent = held
             .iter()
-            .filter(|it| it.asked_at >= since && !it.usage.is_part);
+            .filter(|it| it.asked_at >= since && !it.is_part());
         let damaged = recent.filter(|it| it.listing.spilled_pages().any(is_lost));
         damaged.map(|it| it.tree.path.clone()).collect()
     }
@@ -255,7 +248,7 @@ impl TreeHolder {
         self.retain(&mut held, |it| {
             let mut trees = call.iter().filter(|change| change.recursive);
             it.has_outdated_keys |=
-                it.usage.is_part && trees.any(|tree| it.listing.has_any_of(&tree.path));
+                it.is_part() && trees.any(|tree| it.listing.has_any_of(&tree.path));
             let mut mark = |change| {
                 it.listing
                     .mark_changed(change, change.only_sets_times(call))
@@ -268,7 +261,7 @@ impl TreeHolder {
     pub(super) fn changed_tree<'a>(&self, at: &'a ResolvedPath) -> Option<&'a str> {
         let held = self.held.lock();
         held.iter()
-            .find(|it| it.covers(at) && !it.usage.is_part && self.is_trusted(it))?
+            .find(|it| it.covers(at) && !it.is_part() && self.is_trusted(it))?
             .listing
             .changed_tree(&at.path)
     }
@@ -319,7 +312,7 @@ impl TreeHolder {
                 self.start(held);
             }
         }
-        matches!(held.activity, Activity::Listing | Activity::Copying)
+        held.activity == Activity::Listing
     }
 
     /// Starts the task that lists the missing ranges of `held`, if it is paused.
@@ -411,8 +404,7 @@ impl TreeHolder {
         let mut emptied = Vec::new();
         if let Some(later) = from_here.next() {
             later.listing.add_page(range.clone(), keys);
-            let parts = from_here.filter(|it| it.is_part_of(&later.tree));
-            for earlier in parts.filter(|it| later.usage.is_loaded || !it.usage.is_loaded) {
+            for earlier in from_here.filter(|it| it.is_part_of(&later.tree)) {
                 for page in earlier.listing.give_way_to(&later.listing, &range) {
                     self.names.lock().lose_page(page);
                 }
@@ -433,7 +425,7 @@ impl TreeHolder {
             let finished = &mut held[place];
             finished.activity = activity;
             // Another command than a load may have been interrupted.
-            finished.is_awaited &= finished.usage.is_loaded && !finished.listing.gaps().is_empty();
+            finished.is_awaited &= finished.is_loaded() && !finished.listing.gaps().is_empty();
             if activity == Activity::Refused {
                 let empty = FlatListing::new(id, finished.tree.path.clone());
                 self.release(&std::mem::replace(&mut finished.listing, empty));
@@ -476,17 +468,22 @@ impl TreeHolder {
 millpond_proto::debug_fields!(TreeHolder as it { listings: it.held.lock().len() });
 
 impl HeldTree {
+    fn is_part(&self) -> bool {
+        self.usage == ListingUse::Part
+    }
+
+    fn is_loaded(&self) -> bool {
+        self.usage == ListingUse::Load
+    }
+
     /// Reports whether `at` lies in this tree. A mount below it hides the keys at its path.
     fn covers(&self, at: &ResolvedPath) -> bool {
         self.tree.mount == at.mount && self.listing.covers(&at.path)
     }
 
-    /// Reports whether this is a part with the root `tree`, and is not being copied.
+    /// Reports whether this is a part with the root `tree`.
     fn is_part_of(&self, tree: &ResolvedPath) -> bool {
-        self.usage.is_part
-            && self.activity != Activity::Copying
-            && self.tree.mount == tree.mount
-            && self.tree.path == tree.path
+        self.is_part() && self.tree.mount == tree.mount && self.tree.path == tree.path
     }
 
     /// Reports whether a name that the pages lack in `dir` is absent. A store whose order is not
@@ -498,7 +495,7 @@ impl HeldTree {
     /// Reports whether the pages show all entries of `dir`. A part may lack the rest of a
     /// subdirectory, since its pages end at keys that exist.
     fn has_entries_of(&self, dir: &str) -> bool {
-        if !self.usage.is_part {
+        if !self.is_part() {
             return self.listing.has_all_of(dir);
         }
         let key = dir[self.tree.path.len()..].trim_start_matches('/');
@@ -521,10 +518,8 @@ impl HeldTree {
 
     fn progress(&self) -> FlatProgress {
         match self.activity {
-            Activity::Listing | Activity::Copying if self.listing.has_pages() => {
-                FlatProgress::Running
-            }
-            Activity::Listing | Activity::Copying => FlatProgress::Starting,
+            Activity::Listing if self.listing.has_pages() => FlatProgress::Running,
+            Activity::Listing => FlatProgress::Starting,
             Activity::Paused(_) if self.listing.gaps().is_empty() => FlatProgress::Complete,
             Activity::Cut => FlatProgress::Complete,
             Activity::Paused(_) | Activity::Refused => FlatProgress::Stopped,

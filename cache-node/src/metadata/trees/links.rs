@@ -1,7 +1,6 @@
 //! Calls about trees from this node to others.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
@@ -17,12 +16,11 @@ use rand::seq::IteratorRandom as _;
 use tokio::time::timeout;
 
 use super::holder::PAGE_WAIT;
-use crate::metadata::{BackgroundTasks, ResolvedPath};
-use crate::ufs_table::UfsTable;
+use crate::metadata::BackgroundTasks;
 use crate::view::CurrentView;
 
-/// Number of nodes that may hold the flat listings of a mount. The second one has them after a
-/// restart of the first, or after a new first one has joined.
+/// Number of nodes that may hold the flat listings of a mount. The second one has them after the
+/// first has come back, or after a new first one has joined.
 const HOLDERS: usize = 2;
 
 /// Number of nodes that are asked for the loaded trees.
@@ -34,7 +32,6 @@ pub(crate) struct TreeLinks {
     pub(crate) me: NodeId,
     pub(crate) view: Arc<CurrentView>,
     pub(crate) peers: BlockClient,
-    pub(crate) stores: Arc<UfsTable>,
 }
 
 impl TreeLinks {
@@ -95,21 +92,10 @@ impl TreeLinks {
 
     /// Sends `call` to `node` once. A node that misses it is told by the next reader or recall.
     pub(super) async fn tell(&self, node: NodeId, call: &impl NodeCall<Answer = ()>) {
-        if node != self.me {
-            self.call_node(node, call.clone(), self.peers.timeouts().memory_answer())
-                .await;
+        if let Some(peer) = self.address(node).filter(|_| node != self.me) {
+            let patience = self.peers.timeouts().memory_answer();
+            let _ = self.peers.call(&peer, call.clone(), patience).await;
         }
-    }
-
-    /// Sends `call` to `node` once, and returns the outcome; `None` if there is no such node.
-    pub(super) async fn call_node<C: NodeCall>(
-        &self,
-        node: NodeId,
-        call: C,
-        patience: Duration,
-    ) -> Option<Result<C::Answer, NetError>> {
-        let peer = self.address(node)?;
-        Some(self.peers.call(&peer, call, patience).await)
     }
 
     /// Sends `call` to all other nodes once.
@@ -131,18 +117,6 @@ impl TreeLinks {
         };
         let patience = self.peers.timeouts().longest_absence();
         self.peers.call(peer, call, patience).await
-    }
-
-    /// Returns the part of `tree` that lies in its mount, with the open store.
-    pub(super) async fn resolve(&self, tree: &LoadedTree) -> Option<ResolvedPath> {
-        let mount = self.view.load().view().mounts.by_id(tree.mount)?.clone();
-        let below = mount.path.strip(&tree.path).unwrap_or_default();
-        Some(ResolvedPath {
-            path: mount.path.join(below),
-            mount: mount.id,
-            below: below.to_owned(),
-            ufs: self.stores.get(&mount).await.ok()?,
-        })
     }
 
     /// Asks some other nodes for trees with `call`. Returns `None` if there are nodes, and none answers.

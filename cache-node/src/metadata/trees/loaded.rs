@@ -7,7 +7,6 @@ use std::path::Path;
 use std::{fs, io};
 
 use millpond_names::LoadedTree;
-use millpond_proto::change::is_below;
 use millpond_proto::{MountId, PathChange};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -42,13 +41,6 @@ impl LoadedTrees {
     pub(in crate::metadata) fn covers(&self, at: &ResolvedPath) -> bool {
         let trees = self.trees.read();
         trees.iter().any(|tree| tree.covers(at.mount, &at.path))
-    }
-
-    /// Reports whether `at` lies in a loaded tree, or above one.
-    pub(super) fn overlaps(&self, at: &ResolvedPath) -> bool {
-        let is_within =
-            |tree: &LoadedTree| tree.mount == at.mount && is_below(&tree.path, &at.path);
-        self.covers(at) || self.trees.read().iter().any(is_within)
     }
 
     /// Returns the path of the tree around `at` that was listed flat.

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use super::DiskTier;
 
 /// Room for one pinned block. It is set aside until this value is dropped.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct PinRoom(Option<(DiskTier, u64)>);
 

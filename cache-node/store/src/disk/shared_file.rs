@@ -189,7 +189,6 @@ impl FileRange {
     ///
     /// # Cancel safety
     /// Like [`DiskTier::open_file`].
-    #[doc(hidden)]
     pub async fn read(&self) -> Option<Hit> {
         let start = self.start;
         let len = self.len as usize;

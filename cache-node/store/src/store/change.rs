@@ -33,7 +33,6 @@ impl BlockStore {
     }
 
     /// Counts a reader's miss of a block that is not fetched. Misses show which held blocks nobody reads any more.
-    #[doc(hidden)]
     pub fn count_miss(&self, id: &BlockId) {
         self.inner.memory.count_miss(id);
         if let Some(disk) = self.inner.disks.preferred(id) {
@@ -42,14 +41,12 @@ impl BlockStore {
     }
 
     /// Reports whether a tier would keep a block of `len` bytes with [`Policy::Hold`].
-    #[doc(hidden)]
     pub fn would_hold(&self, id: &BlockId, len: u32) -> bool {
         let disk = self.inner.disks.preferred(id);
         self.inner.memory.would_hold(id, len) || disk.is_some_and(|it| it.would_hold(len))
     }
 
     /// Returns room for a pinned block of `len` bytes, or `None` if it would evict another one from the last tier.
-    #[doc(hidden)]
     pub fn room_to_pin(&self, id: &BlockId, len: u32) -> Option<PinRoom> {
         match self.inner.disks.preferred(id) {
             Some(disk) => disk.room_to_pin(len),
@@ -71,7 +68,6 @@ impl BlockStore {
     }
 
     /// Reports whether the last tier takes a block of `len` bytes without evicting another one.
-    #[doc(hidden)]
     pub fn has_free_room(&self, len: u32) -> bool {
         // The shards of the memory tier do not fill up evenly.
         let uneven = match self.inner.disks.is_empty() {

@@ -2,7 +2,7 @@
 
 use millpond_cache_node::hand_over::HandOver;
 use millpond_proto::pinned_load::{LoadToKeep, LoadsToKeep};
-use millpond_proto::wire::manage::{BlockChange, CacheCall};
+use millpond_proto::wire::manage::{BlockChange, Change, Find};
 use millpond_store::Block;
 use millpond_test_cluster::Wait;
 use tokio_util::sync::CancellationToken;
@@ -180,7 +180,7 @@ async fn waiting_blocks_are_counted_and_found_after_many_joins_but_lost_ones_are
     let first = &tier.nodes[0];
     until(|| first.metrics.node_stats(&first.store).drain_left > BLOCKS / 2).await;
     let lost = tier.world.block(0);
-    let free = CacheCall::Change {
+    let free = Change {
         mount: MountId(0),
         blocks: vec![lost],
         change: BlockChange::Free,
@@ -188,7 +188,7 @@ async fn waiting_blocks_are_counted_and_found_after_many_joins_but_lost_ones_are
     for node in &tier.nodes {
         first
             .peers
-            .manage::<Vec<bool>>(&node.peer(), free.clone(), PATIENCE)
+            .call(&node.peer(), free.clone(), PATIENCE)
             .await
             .unwrap();
     }
@@ -209,13 +209,11 @@ async fn a_node_that_has_handed_everything_over_says_so() {
     tier.read_all(&tier.grow_to(1), 1).await;
     let (ring, first) = (tier.grow_to(2), tier.nodes[0].peer());
     let waiting = async |epoch| {
-        let call = CacheCall::Find {
+        let call = Find {
             block: tier.world.block(0),
             epoch,
         };
-        let answer = tier.nodes[1]
-            .peers
-            .manage::<(bool, Option<Vec<NodeId>>)>(&first, call, PATIENCE);
+        let answer = tier.nodes[1].peers.call(&first, call, PATIENCE);
         answer.await.unwrap().1
     };
     assert_eq!(waiting(ring.epoch()).await, None);

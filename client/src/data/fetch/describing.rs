@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use millpond_names::calls::added::FillAndDescribe;
+use millpond_names::calls::changes::FillAndDescribe;
 use millpond_ufs::object_call::ObjectInfo;
 use tokio::time::timeout;
 

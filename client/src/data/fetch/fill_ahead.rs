@@ -23,7 +23,7 @@ use crate::data::DataService;
 pub(crate) enum FillOutcome {
     Cached,
     Filled,
-    /// The owner has no room or time for unread blocks, fills this one for a reader, or is of an earlier release.
+    /// The owner has no room or time for unread blocks, or fills this one for a reader.
     Declined,
     Failed,
 }

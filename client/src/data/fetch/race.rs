@@ -364,11 +364,9 @@ impl<'a> Race<'a> {
                         bypass.ufs_overtaken();
                     }
                 }
-                let filling = match (tier, effort.busy_us) {
-                    (Tier::Memory | Tier::Disk, _) => Duration::ZERO,
-                    // Nodes of the first release give no account.
-                    (_, 0) => first / 8 * 7,
-                    (_, busy) => Duration::from_micros(busy.into()),
+                let filling = match tier {
+                    Tier::Memory | Tier::Disk => Duration::ZERO,
+                    _ => Duration::from_micros(effort.busy_us.into()),
                 };
                 record_speed(self.service, (filling, first, end.took), data.len() as u64);
                 end.peers.report_epoch(head.epoch);

@@ -10,15 +10,14 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
 use millpond_names::TurnRequest;
-use millpond_names::calls::added::{AwaitTurn, Begin};
-use millpond_names::calls::cache::Renamed;
+use millpond_names::calls::changes::{AwaitTurn, Begin};
 use millpond_names::calls::paths::{Forget, Pending};
 use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, Age as _, BootTime};
 use millpond_net::roster::{NodeProcess, RosterQuestion};
 use millpond_proto::lease::WRITER_RETRY;
 use millpond_proto::wire::call::{CallRequest, NodeCall};
-use millpond_proto::wire::manage::{Rename, split_for_calls};
+use millpond_proto::wire::manage::{Rename, Renamed, split_for_calls};
 use millpond_proto::{Epoch, ErrorKind, MountId, NodeId, PathChange};
 use tokio::time::{sleep, timeout};
 
@@ -230,7 +229,7 @@ impl Announcements {
             let sending = pin!(self.send_notice(&peer, notice, deadline));
             match count_stalls(keep_dialling(peers, node, sending), &mut stalled).await {
                 Ok(waiting) => return Some(waiting),
-                // The node is of an earlier release, or this client may not name the path.
+                // This client may not name the path, or the node cannot take the notice.
                 Err(error)
                     if matches!(
                         error.kind(),
@@ -327,9 +326,8 @@ impl Announcements {
             if let Some(peers) = self.cluster.peers.as_ref().filter(is_behind) {
                 let asking =
                     RosterQuestion::Present.ask(&peers.client, peer, epoch, deadline.into());
-                if let Some((epoch, roster)) = Box::pin(asking).await? {
-                    peers.audience.lock().learn(epoch, roster, clock::now());
-                }
+                let (epoch, roster) = Box::pin(asking).await?;
+                peers.audience.lock().learn(epoch, roster, clock::now());
             }
             Ok(waiting)
         };
@@ -339,28 +337,19 @@ impl Announcements {
     }
 
     /// Sends `notice` to `peer`. Returns the numbers of the calls that have to wait, and its epoch.
-    /// Nodes before 0.8.0 refuse requests for turns, and get the rest.
     async fn deliver(
         &self,
         peer: &PeerAddr,
         notice: &Notice,
         deadline: Instant,
     ) -> Result<(Vec<u64>, Epoch), ClientError> {
-        let knows_turns = |answer: &Result<_, ClientError>| !matches!(answer, Err(error) if error.kind() == ErrorKind::Invalid);
         let ((), epoch) = match notice {
             Notice::Forget(call) => self.call_node(peer, call.clone(), deadline).await?,
-            Notice::AwaitTurn(call) => {
-                let answer = self.call_node(peer, call.clone(), deadline).await;
-                let answer = Some(answer).filter(knows_turns);
-                return answer.unwrap_or_else(|| Ok((Vec::new(), Epoch(0))));
+            Notice::AwaitTurn(call) => return self.call_node(peer, call.clone(), deadline).await,
+            Notice::Begin(call) if !call.turns.is_empty() => {
+                return self.call_node(peer, call.clone(), deadline).await;
             }
             Notice::Begin(call) => {
-                if !call.turns.is_empty() {
-                    let answer = self.call_node(peer, call.clone(), deadline).await;
-                    if knows_turns(&answer) {
-                        return answer;
-                    }
-                }
                 let call = Pending {
                     begun: call.begun.clone(),
                     ended: call.ended.clone(),

@@ -147,13 +147,6 @@ impl SimulatedCluster {
         self.hosts.insert(id, host);
     }
 
-    /// Starts the hand-over of flat listings with which `node` stops. Returns its task.
-    pub(super) fn hand_over_trees(&mut self, node: HostId) -> JoinHandle<()> {
-        let host = self.host(node);
-        let metadata = Arc::clone(&host.node.as_ref().unwrap().0.metadata);
-        host.spawn(async move { metadata.hand_over_trees().await })
-    }
-
     pub(super) fn start_client(&mut self, id: HostId, config: ClientConfig) {
         let host = self.new_host(id);
         let registry = Mutex::default();

@@ -132,11 +132,6 @@ impl Fault {
                 active.blocked = cluster.serving().into_iter().map(direction).collect();
             }
             Self::Restart => {
-                // A node that is asked to stop may be killed at any point of its hand-over.
-                if cluster.rng.random() {
-                    cluster.hand_over_trees(node);
-                    cluster.run_ms(millis % 20);
-                }
                 cluster.hosts.remove(&node);
                 cluster.start_node(node);
             }

@@ -189,25 +189,6 @@ fn trouble_of_any_node_costs_one_listing_and_brings_no_deleted_file_back() {
 }
 
 #[test]
-fn a_rolling_restart_lists_nothing_again_and_brings_no_deleted_file_back() {
-    let mut cluster = start_loaded();
-    for node in [1, 2, 3, 3, 2, 1] {
-        let key = image(500 + node as usize + 10 * cluster.now().as_secs() as usize % 90);
-        let hand_over = cluster.hand_over_trees(node);
-        let (fs, path) = (cluster.programs[0].fs.clone(), format!("/data/{key}"));
-        let _ = cluster.call(CLIENTS[0], async move { fs.unlink(&path).await });
-        cluster.call(node, hand_over).unwrap();
-        cluster.hosts.remove(&node);
-        cluster.start_node(node);
-        cluster.run_ms(6000);
-        assert_eq!(look_up(&mut cluster, key), None);
-        take_requests(&cluster);
-        let first = cluster.now().as_secs() as usize * 5;
-        assert_eq!(epoch(&mut cluster, first..first + 20), 0, "node {node}");
-    }
-}
-
-#[test]
 fn a_second_load_of_large_directories_leaves_readers_no_gap() {
     let mut cluster = SimulatedCluster::start_with(11, &[("page_size", "200")], &small());
     let key = |file: usize| format!("set/{}/{file:04}", file / 400);
@@ -461,63 +442,4 @@ fn no_look_up_waits_for_the_listing_that_replaces_a_dead_holder() {
     }
     // The tree has 24 pages, and each lets about one look-up pass.
     assert!(take_requests(&cluster) <= 60);
-}
-
-#[test]
-fn large_directories_survive_a_rolling_restart_after_one_load() {
-    let mut cluster = SimulatedCluster::start_with(11, &[("page_size", "100")], &small());
-    let key = |file: usize| format!("set/{}/{file:04}", file / 150);
-    (0..900).for_each(|file| drop(cluster.store.put(&key(file), "x")));
-    // These lie right before and after the keys of a directory.
-    let neighbours = ["set/1.csv", "set/10"];
-    for neighbour in neighbours {
-        cluster.store.put(neighbour, "x");
-    }
-    load(&mut cluster, vec![TREE.to_owned()]);
-    let tree = millpond_names::LoadedTree {
-        mount: cluster.programs[0]
-            .fs
-            .view()
-            .mounts
-            .iter()
-            .next()
-            .unwrap()
-            .id,
-        path: TREE.to_owned(),
-        is_flat: false,
-    };
-    for node in 1..=3 {
-        let metadata = &cluster.host(node).node.as_ref().unwrap().0.metadata;
-        metadata.remember_trees(vec![tree.clone()]);
-    }
-    take_requests(&cluster);
-    for node in 1..=3 {
-        let hand_over = cluster.hand_over_trees(node);
-        cluster.call(node, hand_over).unwrap();
-        cluster.hosts.remove(&node);
-        cluster.start_node(node);
-        cluster.run_ms(6000);
-    }
-    for file in (0..900).step_by(7) {
-        assert_eq!(look_up(&mut cluster, key(file)), Some(1));
-    }
-    for neighbour in neighbours {
-        assert_eq!(look_up(&mut cluster, neighbour.to_owned()), Some(1));
-    }
-    assert!(look_up(&mut cluster, "set/3".to_owned()).is_some());
-    assert_eq!(look_up(&mut cluster, "set/3/absent".to_owned()), None);
-    assert_eq!(take_requests(&cluster), 0);
-    let fs = cluster.programs[0].fs.clone();
-    cluster.call(CLIENTS[0], async move {
-        assert_eq!(fs.list(TREE).try_concat().await.unwrap().len(), 8);
-        assert_eq!(
-            fs.list("/data/set/1").try_concat().await.unwrap().len(),
-            150
-        );
-    });
-    assert_eq!(take_requests(&cluster), 0);
-    let fs = cluster.programs[0].fs.clone();
-    let removal = async move { fs.unlink("/data/set/0/0000").await };
-    cluster.call(CLIENTS[0], removal).unwrap();
-    assert_eq!(look_up(&mut cluster, key(0)), None);
 }

@@ -8,7 +8,6 @@ use millpond_proto::store_kind::is_snapshot;
 use millpond_proto::{Finding, Mount, MountTable};
 use millpond_write_log::Layout;
 
-use crate::engine::command::WRITE_BACK_FORMAT;
 use crate::engine::write_back::writes_back;
 use crate::service::{CallFailure, ControlService};
 
@@ -21,7 +20,6 @@ impl ControlService {
         };
         let view = self.view()?;
         check_store(mount, &view.mounts).map_err(CallFailure::invalid)?;
-        self.context.check_understood(WRITE_BACK_FORMAT)?;
         let (needed, serving) = (layout.shards(), view.serving().count());
         if serving < needed {
             return Err(CallFailure::invalid(format!(
@@ -29,14 +27,7 @@ impl ControlService {
                  {serving}: start more nodes, or ask for fewer copies or shards"
             )));
         }
-        let liveness = self.context.liveness.lock();
-        match view.serving().find(|it| liveness.lacks_write_back(it.id)) {
-            Some(old) => Err(CallFailure::invalid(format!(
-                "{} runs an earlier release without write_back: upgrade all cache nodes first",
-                old.id
-            ))),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Returns the ways in which write-back on `mount` is less safe than its option suggests.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{BlockClient, PeerAddr};
 use crate::NetError;
 
-/// Time for which a node is asked for one file at a time after a batch has failed, as all do with earlier releases.
+/// Time for which a node is asked for one file at a time after a batch has failed.
 const PAUSE: Duration = Duration::from_secs(30);
 
 impl BlockClient {
@@ -26,7 +26,7 @@ impl BlockClient {
     /// of its wish.
     ///
     /// # Errors
-    /// The errors of [`fetch`](Self::fetch). A node of a release without batches answers `Invalid`.
+    /// The errors of [`fetch`](Self::fetch).
     pub async fn fetch_batch(
         &self,
         peer: &PeerAddr,

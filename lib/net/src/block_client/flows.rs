@@ -36,7 +36,6 @@ const MIN_FLOWS: usize = 2;
 
 impl BlockClient {
     /// Limits the flows to those that suit a process with `memory` bytes which reads from `nodes`.
-    #[doc(hidden)]
     pub fn limit_flows(&self, memory: u64, nodes: usize) {
         let flows = flows_per_node(memory, nodes);
         self.shared.max_flows.store(flows, Ordering::Relaxed);

@@ -312,27 +312,23 @@ impl PeerState {
 
 impl BlockClient {
     /// Returns the health of `peer`.
-    #[doc(hidden)]
     pub fn health(&self, peer: &PeerAddr) -> Arc<NodeHealth> {
         Arc::clone(&self.shared.peer(peer).health)
     }
 
     /// Reports whether `node` is [suspected](NodeHealth::is_suspect) to be frozen.
-    #[doc(hidden)]
     pub fn is_suspect(&self, node: NodeId) -> bool {
         let state = self.shared.known_peer(node);
         state.is_some_and(|state| state.health.is_suspect())
     }
 
     /// Returns the number of reads that are [in flight](NodeHealth::start_read) to `node`.
-    #[doc(hidden)]
     pub fn reads_in_flight(&self, node: NodeId) -> u32 {
         let state = self.shared.known_peer(node);
         state.map_or(0, |it| it.health.reads_in_flight.load(Ordering::Relaxed))
     }
 
     /// Reports whether this process or any node is short of CPU time.
-    #[doc(hidden)]
     pub fn is_any_starved(&self) -> bool {
         let peers: Vec<_> = self.shared.peers.lock().values().cloned().collect();
         let has_recovered =

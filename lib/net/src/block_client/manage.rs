@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
+use millpond_proto::Epoch;
 use millpond_proto::wire::call::{CallRequest, NodeCall};
-use millpond_proto::wire::frame::{NodeOp, NodeRequest, ResponseHead};
-use millpond_proto::wire::manage::CacheCall;
-use millpond_proto::wire::query::{self, MAX_ANSWER_LEN, PathQuery};
-use millpond_proto::{BlockId, Epoch, FileId, MountId};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use millpond_proto::wire::frame::{NodeRequest, ResponseHead};
+use millpond_proto::wire::query;
 use tokio::time::Instant;
 
 use super::{BlockClient, PeerAddr};
@@ -20,7 +18,6 @@ impl BlockClient {
     ///
     /// # Errors
     /// The errors of [`request`](Self::request). A node of a release without this call answers `Invalid`.
-    #[doc(hidden)]
     pub async fn call<C: NodeCall>(
         &self,
         peer: &PeerAddr,
@@ -32,83 +29,36 @@ impl BlockClient {
         Ok(sending.await?.0)
     }
 
-    /// Does the same for a caller that names its epoch, or needs the head of the answer.
+    /// Sends the request `call` to `peer`. Returns the answer with its head.
     ///
     /// # Errors
-    /// The same.
-    #[doc(hidden)]
+    /// The errors of [`call`](Self::call).
     pub async fn send_call<C: NodeCall>(
         &self,
         peer: &PeerAddr,
         call: &CallRequest<C>,
         deadline: Instant,
     ) -> Result<(C::Answer, ResponseHead), NetError> {
-        self.exchange_call(peer, call.request(), deadline).await
-    }
-
-    /// Sends `call` to `peer`, and waits at most `patience` for the answer, whose type [`CacheCall`] names.
-    ///
-    /// # Errors
-    /// The errors of [`request`](Self::request). A node of a release without these calls answers `Invalid`.
-    pub async fn manage<T: DeserializeOwned>(
-        &self,
-        peer: &PeerAddr,
-        call: CacheCall,
-        patience: Duration,
-    ) -> Result<T, NetError> {
-        self.send_untyped(peer, PathQuery::Manage(call), patience)
-            .await
-    }
-
-    /// Does the same as [`manage`](Self::manage) with a `TreeCall` of `millpond-names` about `mount`.
-    ///
-    /// # Errors
-    /// The same.
-    pub async fn manage_trees<T: DeserializeOwned>(
-        &self,
-        peer: &PeerAddr,
-        mount: MountId,
-        call: &(impl Serialize + Sync),
-        patience: Duration,
-    ) -> Result<T, NetError> {
-        let call = query::encode(call).map_err(NetError::Encode)?;
-        self.send_untyped(peer, PathQuery::Store { mount, call }, patience)
-            .await
-    }
-
-    /// Serves the two released functions above, whose callers choose the type of the answer.
-    async fn send_untyped<T: DeserializeOwned>(
-        &self,
-        peer: &PeerAddr,
-        query: PathQuery,
-        patience: Duration,
-    ) -> Result<T, NetError> {
-        let request = NodeRequest {
-            len: MAX_ANSWER_LEN,
-            query: Some(query),
-            ..NodeRequest::new(NodeOp::Manage, Epoch(0), BlockId::new(FileId([0; 16]), 0))
-        };
-        let exchange = self.exchange_call(peer, &request, Instant::now() + patience);
-        Ok(exchange.await?.0)
-    }
-
-    async fn exchange_call<T: DeserializeOwned>(
-        &self,
-        peer: &PeerAddr,
-        request: &NodeRequest,
-        deadline: Instant,
-    ) -> Result<(T, ResponseHead), NetError> {
-        // The type of this future is erased, or callers would nest deeper than the compiler follows.
-        let exchange: BoxFuture<'_, Result<_, NetError>> = Box::pin(async move {
-            let response = self.request(peer, request, deadline).await?;
-            let head = response.head;
-            Ok((response.read_data().await?, head))
-        });
-        let (data, head) = exchange.await?;
-        let answer = query::decode(&data.bytes).map_err(|source| NetError::Frame {
+        let (data, head) = self.exchange_call(peer, call.request(), deadline).await?;
+        let answer = query::decode(&data).map_err(|source| NetError::Frame {
             node: peer.id,
             source,
         })?;
         Ok((answer, head))
+    }
+
+    /// Returns the encoded answer to `request`.
+    // Boxed and without a type parameter, so that it is compiled once for all calls.
+    fn exchange_call<'a>(
+        &'a self,
+        peer: &'a PeerAddr,
+        request: &'a NodeRequest,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<(Bytes, ResponseHead), NetError>> {
+        Box::pin(async move {
+            let response = self.request(peer, request, deadline).await?;
+            let head = response.head;
+            Ok((response.read_data().await?.bytes, head))
+        })
     }
 }

@@ -103,7 +103,6 @@ impl Reply {
 
     /// Reports whether the response may have bytes that the node has not verified, because its caller
     /// does that, and tells the node about damage.
-    #[doc(hidden)]
     pub const fn takes_unverified(&self) -> bool {
         self.takes_files()
             || self.context.reports_damage && TcpMode::Unverified.takes_file(self.context.len)
@@ -161,7 +160,6 @@ impl Reply {
     ///
     /// # Errors
     /// Like [`reserve`](Self::reserve).
-    #[doc(hidden)]
     pub async fn reserve_unless_stuck(
         &mut self,
         len: u32,
@@ -181,32 +179,27 @@ impl Reply {
     }
 
     /// Reports whether the memory for a response of `len` bytes is free now.
-    #[doc(hidden)]
     pub fn has_room(&self, len: u32) -> bool {
         self.memory().has_room(len)
     }
 
     /// Reports whether the response has [reserved](Self::reserve) its memory.
-    #[doc(hidden)]
     pub fn has_memory(&self) -> bool {
         self.stream.state.reserved.lock().is_some()
     }
 
     /// Frees that memory, for a response that has to wait for something else first.
-    #[doc(hidden)]
     pub fn release_memory(&self) {
         self.stream.state.release();
     }
 
     /// Reports whether the caller takes its responses so slowly that they wait long for memory.
-    #[doc(hidden)]
     pub fn is_lagging(&self) -> bool {
         self.memory().is_lagging()
     }
 
     /// Waits until no earlier request of the calling process has the turn. Requests that hold it in
     /// a queue of the service take one place there for each caller.
-    #[doc(hidden)]
     pub fn turn(&self) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
         Arc::clone(&self.context.shares.turn).lock_owned()
     }

@@ -7,6 +7,7 @@ mod locks;
 mod membership;
 mod mounts;
 
+use std::any::Any;
 use std::error::Error as _;
 use std::fmt;
 use std::path::Path;
@@ -15,6 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use millpond_proto::backoff::{Backoff, jittered};
 use millpond_proto::credentials::CredentialScope;
@@ -74,6 +76,24 @@ where
     fn send(self, stub: C, request: Q) -> F {
         self(stub, request)
     }
+}
+
+/// A call to one coordinator. The type of its answer is erased, so that the rounds of calls are
+/// compiled once, and not for each method.
+type Attempt<'a> = dyn Fn(Connection) -> BoxFuture<'static, Result<AnyAnswer, Status>> + Sync + 'a;
+
+type AnyAnswer = Box<dyn Any + Send>;
+
+/// Returns `call` as the future of an [`Attempt`].
+fn erase<A: Send + 'static>(
+    call: impl Future<Output = Result<Response<A>, Status>> + Send + 'static,
+) -> BoxFuture<'static, Result<AnyAnswer, Status>> {
+    Box::pin(call.map_ok(|response| Box::new(response.into_inner()) as AnyAnswer))
+}
+
+/// Returns the answer of a call that was [erased](erase) with the type `A`.
+fn restore<A: 'static>(answer: AnyAnswer) -> A {
+    *answer.downcast().expect("the caller has erased this type")
 }
 
 /// The gRPC clients of all coordinators.
@@ -292,12 +312,14 @@ impl ControlClient {
             version: known.map_or(0, |(_, version)| version),
             credentials: pb::Credentials::from(credentials).into(),
         };
-        self.try_each("watch the cluster", |connection| {
+        let attempt = |connection| {
             let request = request.clone();
-            async move { control_stub(connection).watch(request).await }
-        })
-        .await
-        .map_err(|failed| failed.into_error(self, "watch the cluster", Duration::ZERO))
+            erase(async move { control_stub(connection).watch(request).await })
+        };
+        match self.try_each("watch the cluster", &attempt).await {
+            Ok((addr, views)) => Ok((addr, restore(views))),
+            Err(failed) => Err(failed.into_error(self, "watch the cluster", Duration::ZERO)),
+        }
     }
 
     /// Sends `request` by `rpc`, and repeats this until a coordinator answers or `patience` ends.
@@ -309,27 +331,25 @@ impl ControlClient {
         rpc: impl for<'s> Rpc<&'s mut Stub, Q, A>,
         request: Q,
     ) -> BoxFuture<'_, Result<A, NetError>> {
-        Box::pin(self.call_service(doing, move |connection| {
+        let attempt = move |connection| {
             let request = request.clone();
-            async move { rpc.send(&mut control_stub(connection), request).await }
-        }))
+            erase(async move { rpc.send(&mut control_stub(connection), request).await })
+        };
+        Box::pin(async move { self.repeat(doing, &attempt).await.map(restore) })
     }
 
-    /// Does the same as [`call`](Self::call) for any service of the coordinators.
-    async fn call_service<T, F>(
+    /// Makes rounds of `attempt`, until a coordinator answers or `patience` ends.
+    async fn repeat(
         &self,
         doing: &'static str,
-        attempt: impl Fn(Connection) -> F + Sync,
-    ) -> Result<T, NetError>
-    where
-        F: Future<Output = Result<Response<T>, Status>> + Send,
-    {
+        attempt: &Attempt<'_>,
+    ) -> Result<AnyAnswer, NetError> {
         let start = Instant::now();
         let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
         let (mut until, mut busy_deadline) =
             (start + self.shared.config.patience, self.busy_deadline);
         loop {
-            let failed = match self.try_each(doing, &attempt).await {
+            let failed = match self.try_each(doing, attempt).await {
                 Ok((_, response)) => return Ok(response),
                 Err(failed) => failed,
             };
@@ -379,14 +399,11 @@ impl ControlClient {
     }
 
     /// Makes a call to each coordinator in turn, until one answers.
-    async fn try_each<T, F>(
+    async fn try_each(
         &self,
         doing: &'static str,
-        call: impl Fn(Connection) -> F + Sync,
-    ) -> Result<(String, T), RoundFailure>
-    where
-        F: Future<Output = Result<Response<T>, Status>> + Send,
-    {
+        call: &Attempt<'_>,
+    ) -> Result<(String, AnyAnswer), RoundFailure> {
         let stubs = self.stubs();
         let all = &stubs.all;
         let first = self.shared.preferred.load(Ordering::Relaxed);
@@ -399,7 +416,7 @@ impl ControlClient {
             match timeout(self.shared.config.call_timeout, call(stub.clone())).await {
                 Ok(Ok(response)) => {
                     self.shared.preferred.store(index, Ordering::Relaxed);
-                    return Ok((addr.clone(), response.into_inner()));
+                    return Ok((addr.clone(), response));
                 }
                 Ok(Err(status)) => {
                     let kind = status::from_grpc(status.code());

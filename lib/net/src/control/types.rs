@@ -214,8 +214,8 @@ pub struct ClusterStatus {
     // Coordinators name a leader only after a majority has confirmed it. One that is cut off may still believe that it
     // leads.
     pub leader: String,
-    /// The clock of the coordinator that answered, in Unix milliseconds; `None` from an earlier release.
-    pub clock_ms: Option<u64>,
+    /// The clock of the coordinator that answered, in Unix milliseconds.
+    pub clock_ms: u64,
 }
 
 /// A member of the group of coordinators.
@@ -390,7 +390,7 @@ impl TryFrom<pb::StatusResponse> for ClusterStatus {
             view: view(response.view)?,
             nodes: nodes.collect(),
             leader: response.leader,
-            clock_ms: (response.clock_ms > 0).then_some(response.clock_ms),
+            clock_ms: response.clock_ms,
         })
     }
 }

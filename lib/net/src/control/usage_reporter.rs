@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use millpond_proto::MountId;
 use millpond_proto::health::{StoreComplaint, StoreErrors};
-use millpond_proto::process::{ProcessReport, ProcessState};
+use millpond_proto::process::ProcessState;
 use millpond_proto::reachability::UnreachableNode;
 use millpond_proto::usage::{Reporter, Usage, UsageKey, UsageReport};
-use millpond_proto::{ErrorKind, MountId};
 
 use super::ControlClient;
 use crate::clock::{self, Age as _};
@@ -16,8 +16,6 @@ use crate::clock::{self, Age as _};
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// Pause after a report that no coordinator took.
 const FAILURE_PAUSE: Duration = Duration::from_secs(3);
-/// Pause after a coordinator of a release without usage has answered.
-const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(60);
 /// Number of pauses after which an idle process reports anyway: to stay in the list of clients,
 /// and to find out whether a new leader needs its totals.
 const IDLE_PAUSES: u32 = 10;
@@ -47,7 +45,7 @@ pub struct UsageReporter {
     covered: Instant,
     started: Instant,
     /// A report without an answer, with its totals. It is sent again unchanged, because it may have been counted.
-    unanswered: Option<(ProcessReport, UsageTotals)>,
+    unanswered: Option<(UsageReport, UsageTotals)>,
     pause: Duration,
     skipped: u32,
     unreachable: Vec<UnreachableNode>,
@@ -58,8 +56,10 @@ impl UsageReporter {
     /// Returns the state of a process that has just started.
     pub fn new(reporter: Reporter) -> Self {
         let now = clock::now();
-        let mut state = ProcessState::default();
-        state.release = env!("CARGO_PKG_VERSION").to_owned();
+        let state = ProcessState {
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            ..ProcessState::default()
+        };
         Self {
             reporter,
             session: rand::random(),
@@ -100,13 +100,11 @@ impl UsageReporter {
 
     /// Sets the mounts whose stores have not answered lately. Take the totals first, or a first
     /// answer could be among them and still be missed here.
-    #[doc(hidden)]
     pub fn set_silent_stores(&mut self, mounts: Vec<MountId>) {
         self.state.silent_stores = mounts;
     }
 
     /// Sets whether the node is scanning its disks.
-    #[doc(hidden)]
     pub const fn set_scanning(&mut self, is_scanning: bool) {
         if is_scanning || self.state.is_scanning {
             self.skipped = IDLE_PAUSES;
@@ -115,13 +113,11 @@ impl UsageReporter {
     }
 
     /// Sets the number of reads that have failed so far.
-    #[doc(hidden)]
     pub const fn set_failed_reads(&mut self, count: u64) {
         self.state.failed_reads = count;
     }
 
     /// Sets the microseconds that programs have waited for look-ups and opens so far.
-    #[doc(hidden)]
     pub const fn set_look_up_wait_us(&mut self, total: u64) {
         // A client that only looks up is not idle.
         if total != self.state.look_up_wait_us {
@@ -162,10 +158,7 @@ impl UsageReporter {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "usage is not reported yet");
-                    return match error.kind() {
-                        ErrorKind::Unsupported => UNSUPPORTED_PAUSE,
-                        _ => FAILURE_PAUSE.max(self.pause),
-                    };
+                    return FAILURE_PAUSE.max(self.pause);
                 }
             }
         }
@@ -198,8 +191,8 @@ impl UsageReporter {
             period_ms: period.as_millis() as u64,
             growth,
             unreachable: self.unreachable.clone(),
+            state,
         };
-        let report = ProcessReport::new(report, state);
         self.unanswered = Some((report, totals.clone()));
     }
 

@@ -11,7 +11,7 @@ use tracing::warn;
 use crate::{NetError, file};
 
 /// The JSON key of the coordinators' addresses, beside the fields of the view.
-// Part of the same object as the view, so that releases without it can still read the file.
+// Part of the same object as the view, which is the whole content of older files.
 const COORDINATORS: &str = "coordinators";
 
 /// The content of the file.

@@ -134,7 +134,6 @@ impl ViewWatch {
 
     /// Returns a watch for tests. It calls no coordinator, and takes from these channels its views
     /// and whether one is connected.
-    #[doc(hidden)]
     pub fn from_channels(
         client: ControlClient,
         routing: watch::Receiver<Option<Arc<Routing>>>,
@@ -333,7 +332,7 @@ impl ViewFollower {
             return false;
         }
         self.cluster = Some(view.cluster);
-        // Coordinators of an earlier release send no addresses.
+        // An empty list would leave only the configured addresses.
         if !coordinators.is_empty() {
             self.client.update_coordinators(&coordinators);
             self.coordinators = coordinators;

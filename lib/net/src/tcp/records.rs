@@ -57,7 +57,7 @@ const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const DATA: u8 = 23;
 
-/// The handshake message that nodes of earlier releases send after the handshake.
+/// The handshake message that rustls may send after the handshake.
 const NEW_SESSION_TICKET: u8 = 4;
 
 thread_local! {

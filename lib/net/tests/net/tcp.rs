@@ -155,7 +155,6 @@ async fn a_failed_response_ends_only_its_own_connection() {
     assert!(!client.inner.is_down(NODE));
 }
 
-/// Clients of earlier releases leave their records to rustls.
 #[tokio::test]
 async fn plain_rustls_understands_the_records() {
     let ca = ca();

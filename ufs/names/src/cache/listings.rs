@@ -26,7 +26,6 @@ const REMEMBERED_EVICTIONS: usize = 256;
 
 /// The state of one listing.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct ListingSummary {
     /// The listing.
     pub id: ListingId,
@@ -141,12 +140,6 @@ impl<T> NameCache<T> {
     pub fn whole_listing(&self, dir: &str) -> Option<ListingSummary> {
         let latest = self.listings(dir).find(|it| it.pages > 0 || it.is_complete);
         latest.filter(|listing| listing.is_complete && listing.is_intact)
-    }
-
-    /// Returns the directories that a program has had listed, sorted.
-    pub fn requested_directories(&self) -> Vec<Arc<str>> {
-        let is_requested = |dir: &&Arc<str>| self.listings_of(dir).any(|it| it.is_requested);
-        self.dirs.keys().filter(is_requested).cloned().collect()
     }
 
     /// Returns the content of a page, the time of its listing, and the number of all pages if that

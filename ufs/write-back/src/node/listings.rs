@@ -142,7 +142,7 @@ impl Listings {
     }
 
     /// Notes that the store now has `metadata` at `path`. The content of a directory is unknown then.
-    pub(super) fn set(&mut self, path: &str, metadata: Option<Metadata>) {
+    fn set(&mut self, path: &str, metadata: Option<Metadata>) {
         if path.is_empty() {
             return;
         }

@@ -26,14 +26,14 @@ impl TreeHolder {
             max_age_ms,
             ..
         } = question;
-        let usage = ListingUse {
-            is_part: true,
-            is_loaded: false,
-        };
-        let id = self.open(tree, WantedListing::YoungerThan(max_age_ms), usage);
+        let id = self.open(
+            tree,
+            WantedListing::YoungerThan(max_age_ms),
+            ListingUse::Part,
+        );
         let mut parts = 0;
         self.retain(&mut self.held.lock(), |it| {
-            let is_counted = it.is_part_of(tree) && !it.usage.is_loaded;
+            let is_counted = it.is_part_of(tree);
             parts += usize::from(is_counted);
             !is_counted || parts <= MAX_PARTS_PER_TREE
         });
@@ -82,12 +82,7 @@ impl TreeHolder {
     }
 
     /// Fills the gaps that the part `id` has in `range`. The sorted `keys` include all of that range.
-    pub(in crate::metadata::trees) async fn add_keys(
-        &self,
-        id: ListingId,
-        range: KeyRange,
-        keys: &[UfsEntry],
-    ) {
+    async fn add_keys(&self, id: ListingId, range: KeyRange, keys: &[UfsEntry]) {
         let _turn = self.adding.lock().await;
         let gaps = self.with_tree(id, |held| held.listing.gaps_within(&range));
         for mut gap in gaps.unwrap_or_default() {

@@ -7,7 +7,7 @@ use millpond_names::{
 use millpond_net::clock;
 use millpond_proto::change::parent;
 
-use super::{Activity, HeldTree};
+use super::HeldTree;
 use crate::metadata::ResolvedPath;
 
 /// Most entries in one answer, as in a page of an object store.
@@ -79,8 +79,7 @@ impl<'a> TreeSearch<'a> {
                 continue;
             }
             // Another listing or the other holder may have what such a one lacks.
-            let is_part =
-                tree.usage.is_part || (tree.activity == Activity::Copying && !tree.is_awaited);
+            let is_part = tree.is_part();
             let is_young = self.scanned.is_some() || tree.is_younger_than(self.question.max_age_ms);
             let is_waiting = matches!(fallback, Step::WaitFor(_));
             // An old state is still the last known one.

@@ -23,7 +23,6 @@ const FULL_BACKOFF: Duration = Duration::from_secs(10);
 const FULL: Admission = Admission::Refused(RefusalReason::Full);
 
 /// The part of a file system that a disk tier leaves to other programs.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct DiskReserve {
     /// The share that stays free.

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use millpond_names::calls::cache::{IsVerified, Verified};
 use millpond_net::block_client::PeerAddr;
 use millpond_proto::BlockId;
-use millpond_proto::wire::manage::{MAX_CALL_BLOCKS, Verification};
+use millpond_proto::wire::manage::{IsVerified, MAX_CALL_BLOCKS, Verification, Verified};
 
 use crate::reading::file::FileHandle;
 

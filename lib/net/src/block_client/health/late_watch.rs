@@ -50,7 +50,6 @@ type ProbeAnswer = Option<Tier>;
 impl BlockClient {
     /// Begins to watch `peer`, which was asked about `block` in `epoch` at the start of `time`, and
     /// has until its end. This sends nothing unless the node is late or suspected.
-    #[doc(hidden)]
     pub fn watch_late(
         &self,
         peer: &PeerAddr,

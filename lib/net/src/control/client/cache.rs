@@ -3,43 +3,31 @@
 use futures::future::BoxFuture;
 use millpond_proto::cached::{CachedQuery, CachedReport};
 use millpond_proto::health::StoreHealth;
-use millpond_proto::job::{Job, JobId, JobList, JobSpec, LIST_WITHIN_FIELD};
-use millpond_proto::pinned_load::{FullJobList, PinnedLoad};
-use millpond_proto::process::{ClusterUsage, ProcessReport};
-use millpond_proto::usage::{UsageReceipt, UsageTables};
+use millpond_proto::job::{Job, JobId, JobList, JobSpec};
+use millpond_proto::usage::{UsageReceipt, UsageReport, UsageTables};
 use millpond_proto::wire::pb::{self, Document};
-use millpond_proto::work::{FullWorkReport, FullWorkResponse, WorkReport, WorkResponse};
+use millpond_proto::work::{WorkReport, WorkResponse};
 use millpond_proto::{ErrorKind, MountPath};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tonic::{Response, Status};
 
-use super::{Connection, ControlClient, MAX_VIEW_LEN, Rpc};
+use super::{Attempt, Connection, ControlClient, MAX_VIEW_LEN, Rpc, erase, restore};
 use crate::NetError;
 
 /// The client of the `Cache` service of one coordinator.
 type CacheStub = pb::cache_client::CacheClient<Connection>;
 
 impl ControlClient {
-    /// Records a job, which the cluster then runs.
+    /// Records a job, which the cluster then runs. If its list lies in the cluster mounts
+    /// `list_within`, it does not wait for jobs in other mounts.
     ///
     /// # Errors
     /// `Invalid` for a wrong order; `Denied` without an operator's rights; `Unavailable` when no coordinator answers.
-    pub fn submit_job(&self, spec: &JobSpec) -> BoxFuture<'_, Result<Job, NetError>> {
-        self.submit_document(spec)
-    }
-
-    /// Does the same for a job whose list lies in the cluster mounts `list_within`. It then does
-    /// not wait for jobs in other mounts.
-    ///
-    /// # Errors
-    /// The same.
-    #[doc(hidden)]
-    pub async fn submit_job_within(
+    pub fn submit_job(
         &self,
         spec: &JobSpec,
         list_within: &[MountPath],
-    ) -> Result<Job, NetError> {
+    ) -> BoxFuture<'_, Result<Job, NetError>> {
         #[derive(Serialize)]
         struct Order<'a> {
             #[serde(flatten)]
@@ -47,35 +35,14 @@ impl ControlClient {
             #[serde(skip_serializing_if = "<[_]>::is_empty")]
             list_within: &'a [MountPath],
         }
-        match self.submit_document(&Order { spec, list_within }).await {
-            // Coordinators of earlier releases refuse the field.
-            Err(NetError::Control { message, .. }) if message.contains(LIST_WITHIN_FIELD) => {
-                self.submit_job(spec).await
-            }
-            answer => answer,
-        }
-    }
-
-    /// Returns the pinned loads that the caller may see.
-    ///
-    /// # Errors
-    /// `Denied`; `Unavailable`.
-    #[doc(hidden)]
-    pub async fn pinned_loads(&self) -> Result<Vec<PinnedLoad>, NetError> {
-        let request = pb::ListJobsRequest { id: 0 };
-        let listing = self.call_cache("list pinned loads", CacheStub::list_jobs, request);
-        listing.await.map(|all: FullJobList| all.pinned_loads)
-    }
-
-    fn submit_document(&self, spec: &impl Serialize) -> BoxFuture<'_, Result<Job, NetError>> {
         let request = pb::SubmitJobRequest {
-            spec: Document::of(spec).json,
+            spec: Document::of(&Order { spec, list_within }).json,
             request_id: rand::random(),
         };
         self.call_cache("submit the job", CacheStub::submit_job, request)
     }
 
-    /// Returns the pins with all recorded jobs, or with `only` this one.
+    /// Returns the pins with all recorded jobs and pinned loads, or with `only` this job.
     ///
     /// # Errors
     /// `NotFound` if there is no such job; `Denied`; `Unavailable`.
@@ -116,7 +83,7 @@ impl ControlClient {
     /// Sends a node's report on its jobs, and returns its work. The leader answers when it has news, or after a moment.
     ///
     /// # Errors
-    /// `Unsupported` from coordinators of a release without jobs; `Denied`; `Unavailable`.
+    /// `Denied`; `Unavailable`.
     pub fn exchange_work(
         &self,
         report: &WorkReport,
@@ -125,23 +92,10 @@ impl ControlClient {
         self.call_cache("exchange work", CacheStub::exchange_work, request)
     }
 
-    /// Does the same as [`exchange_work`](Self::exchange_work) for a node that also makes the pages
-    /// of the dashboard's browser.
-    ///
-    /// # Errors
-    /// The same.
-    pub fn exchange_full_work(
-        &self,
-        report: &FullWorkReport,
-    ) -> BoxFuture<'_, Result<FullWorkResponse, NetError>> {
-        let request = Document::of(report);
-        self.call_cache("exchange work", CacheStub::exchange_work, request)
-    }
-
     /// Sends the growth of a process's counters.
     pub(crate) fn report_usage(
         &self,
-        report: &ProcessReport,
+        report: &UsageReport,
     ) -> BoxFuture<'_, Result<UsageReceipt, NetError>> {
         let request = Document::of(report);
         self.call_cache("report usage", CacheStub::report_usage, request)
@@ -156,26 +110,19 @@ impl ControlClient {
         self.call_cache("get usage", CacheStub::usage, request)
     }
 
-    /// Does the same as [`usage`](Self::usage), and also returns the state of the nodes.
-    ///
-    /// # Errors
-    /// The same.
-    #[doc(hidden)]
-    pub fn cluster_usage(&self) -> BoxFuture<'_, Result<ClusterUsage, NetError>> {
-        let request = pb::UsageRequest {};
-        self.call_cache("get usage", CacheStub::usage, request)
-    }
-
     /// Returns the state of the store of each mount that the caller may use.
     ///
     /// # Errors
-    /// `Denied` without a token or certificate; `Unavailable`; `Unsupported` from coordinators of an
-    /// earlier release.
+    /// `Denied` without a token or certificate; `Unavailable`.
     pub fn store_health(&self) -> BoxFuture<'_, Result<Vec<StoreHealth>, NetError>> {
-        self.get_document("get the health of stores", |connection| async move {
+        let attempt = |connection| {
             let stub = pb::monitor_client::MonitorClient::new(connection);
             let mut stub = stub.max_decoding_message_size(MAX_VIEW_LEN);
-            stub.stores(pb::UsageRequest {}).await
+            erase(async move { stub.stores(pb::UsageRequest {}).await })
+        };
+        Box::pin(async move {
+            self.get_document("get the health of stores", &attempt)
+                .await
         })
     }
 
@@ -241,43 +188,25 @@ impl ControlClient {
         let attempt = move |connection| {
             let mut stub = CacheStub::new(connection).max_decoding_message_size(MAX_VIEW_LEN);
             let request = request.clone();
-            async move { rpc.send(&mut stub, request).await }
+            erase(async move { rpc.send(&mut stub, request).await })
         };
-        self.get_document(doing, attempt)
+        Box::pin(async move { self.get_document(doing, &attempt).await })
     }
 
-    /// Makes the call `attempt`, and returns the value in its answer.
-    fn get_document<T: DeserializeOwned, F>(
+    /// Makes the call `attempt`, which is answered with a document. Returns the value in that.
+    async fn get_document<T: DeserializeOwned>(
         &self,
         doing: &'static str,
-        attempt: impl Fn(Connection) -> F + Send + Sync + 'static,
-    ) -> BoxFuture<'_, Result<T, NetError>>
-    where
-        F: Future<Output = Result<Response<Document>, Status>> + Send + 'static,
-    {
-        let other_release = move |message| NetError::Control {
+        attempt: &Attempt<'_>,
+    ) -> Result<T, NetError> {
+        let answer: Document = restore(self.repeat(doing, attempt).await?);
+        answer.parse().map_err(|error| NetError::Control {
             doing,
             addr: self.addrs().join(", "),
             kind: ErrorKind::Unsupported,
-            message,
-        };
-        Box::pin(async move {
-            match self.call_service(doing, attempt).await {
-                Ok(answer) => answer.parse().map_err(|error| {
-                    other_release(format!(
-                        "the answer cannot be read ({error}): use the release of the coordinators"
-                    ))
-                }),
-                // gRPC gives no message for an unknown service.
-                Err(NetError::Control {
-                    kind: ErrorKind::Unsupported,
-                    message,
-                    ..
-                }) if message.is_empty() => Err(other_release(
-                    "its release lacks this feature: upgrade the coordinators".to_owned(),
-                )),
-                Err(error) => Err(error),
-            }
+            message: format!(
+                "the answer cannot be read ({error}): use the release of the coordinators"
+            ),
         })
     }
 }

@@ -61,7 +61,7 @@ impl ControlClient {
     /// Returns the access keys that a gateway with this client's certificate accepts.
     ///
     /// # Errors
-    /// `Denied`; `Unavailable`; `Unsupported` from a coordinator of an earlier release.
+    /// `Denied`; `Unavailable`.
     pub fn access_keys(&self) -> BoxFuture<'_, Result<AccessKeyList, NetError>> {
         let request = pb::ListAccessKeysRequest {};
         let call = self.call("list access keys", Stub::list_access_keys, request);
@@ -71,7 +71,7 @@ impl ControlClient {
     /// Returns the key with which `node`, the caller, encrypts its disks.
     ///
     /// # Errors
-    /// `Denied`; `Unavailable`; `Unsupported` if a coordinator runs an earlier release.
+    /// `Denied`; `Unavailable`.
     pub fn disk_key(&self, node: NodeId) -> BoxFuture<'_, Result<Vec<u8>, NetError>> {
         let request = pb::DiskKeyRequest { node_id: node.0 };
         let call = self.call("get the disk key", Stub::disk_key, request);
