@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use millpond_net::block_client::BlockClient;
-use millpond_proto::{ClusterView, MetadataTrust, MountPath};
+use millpond_proto::{ClusterView, MetadataTrust};
 use millpond_ufs::{Abilities, Space};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -102,7 +102,6 @@ impl FileSystem {
     ///
     /// # Errors
     /// `Invalid` for wrong settings or a wrong URI; an error of the store if it cannot be opened.
-    #[doc(hidden)]
     pub fn standalone_untried<'a>(
         uri: &'a str,
         options: BTreeMap<String, String>,
@@ -139,7 +138,6 @@ impl FileSystem {
 
     /// Does the same as [`shutdown`](Self::shutdown), but the 20 s begin only when `hurry` is
     /// cancelled.
-    #[doc(hidden)]
     pub fn shutdown_after_uploads(&self, hurry: CancellationToken) -> BoxFuture<'_, ()> {
         Box::pin(async move { self.services.shutdown(&hurry).await })
     }
@@ -191,12 +189,6 @@ impl FileSystem {
     /// `Invalid` for a client without a cluster, since the coordinators keep the locks.
     pub fn cluster_locks(&self, client: &str) -> Result<ClusterLocks, ClientError> {
         self.services.cluster.cluster_locks(client)
-    }
-
-    /// Returns the paths of all mounts, in order.
-    pub fn mount_paths(&self) -> Vec<MountPath> {
-        let view = self.view();
-        view.mounts.iter().map(|mount| mount.path.clone()).collect()
     }
 
     /// Returns the figures for `statfs`.

@@ -42,6 +42,14 @@ use crate::{ClientConfig, FileSystem};
 const KIB: u64 = 1 << 10;
 pub(crate) const MIB: u64 = 1 << 20;
 
+impl FileSystem {
+    /// Reports whether `path` is known not to exist, and the answer is still fresh.
+    fn is_known_absent(&self, path: &str) -> bool {
+        let found = self.look_up_cached(path);
+        found.is_some_and(|found| found.attr.is_none())
+    }
+}
+
 /// Creates a memory store for one test, and returns it with its URI.
 pub(crate) fn fresh_store() -> (Arc<MemoryStore>, String) {
     static NEXT: AtomicU32 = AtomicU32::new(0);

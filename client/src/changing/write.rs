@@ -7,7 +7,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `draft`, `writer` | a file that is being written; a handle on it |
-//! | `content` | where each byte of a draft is: pure |
+//! | `content_map` | where each byte of a draft is: pure |
 //! | `open` | opening files for writing |
 //! | `drafts`, `overlay` | the drafts of a client, by path or inode; their place in look-ups and listings |
 //! | `draft_lock` | locks drafts while their names change |
@@ -23,7 +23,7 @@
 //! - Only the modules in `draft` see the state of a draft.
 //! - Only [`Life`](draft::life::Life) decides whether a draft is sent.
 
-mod content;
+mod content_map;
 mod draft;
 mod draft_lock;
 mod drafts;
@@ -37,7 +37,7 @@ pub(crate) mod tests;
 mod upload;
 mod writer;
 
-pub(crate) use draft::hard_links::local_inode;
+pub(crate) use draft::content::local_inode;
 pub(crate) use draft::life::Purpose;
 pub use draft::life::WriterDeath;
 pub use draft::{Draft, ResumedDraft};

@@ -42,12 +42,9 @@ impl FileSystem {
     /// Follows changes from this call on: those made known here by [`refresh`](Self::refresh) or by readers that found
     /// their file changed, and those of other clients. Changes made through this client are left out. Those in
     /// directories where it has looked up nothing come up to 0.25 s after they have returned.
-    pub fn changes(&self) -> Changes {
-        self.services.metadata.feed.follow()
-    }
-
-    /// Like [`changes`](Self::changes), for a follower that caches metadata itself. The writer of each change waits until
-    /// the follower [confirms](Changes::confirm) it. If that takes seconds, this client caches nothing meanwhile.
+    ///
+    /// The writer of each change waits until the follower [confirms](Changes::confirm) it. If that takes
+    /// seconds, this client caches nothing meanwhile.
     pub fn changes_to_confirm(&self) -> Changes {
         self.services.metadata.feed.follow_and_confirm()
     }
@@ -57,7 +54,7 @@ impl FileSystem {
         self.services.metadata.change_mark()
     }
 
-    /// Reports whether [`changes`](Self::changes) has had a change since `mark` that concerns a path. `path` is called
+    /// Reports whether [the feed](Self::changes_to_confirm) has had a change since `mark` that concerns a path. `path` is called
     /// only if there was any change; its `None` counts as concerned.
     pub fn has_changed_since(
         &self,

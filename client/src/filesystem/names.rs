@@ -83,27 +83,11 @@ impl FileSystem {
         Box::pin(self.services.changing.hard_link(from, to))
     }
 
-    /// Makes `to` a name of the file `from` again. The two were names of one file until `from` was written: a store
-    /// keeps a written file as a new one, with a single name.
-    ///
-    /// # Errors
-    /// The errors of [`hard_link`](Self::hard_link) and [`rename`](Self::rename); `to` is then another file than
-    /// `from`.
-    pub fn link_again<'a>(
-        &'a self,
-        from: &'a str,
-        to: &'a str,
-    ) -> BoxFuture<'a, Result<(), ClientError>> {
-        let linking = self.services.changing.link_over(from, to, None);
-        Box::pin(async { linking.await.map(drop) })
-    }
-
     /// Returns the inode number that the file at `path` has in its local directory now; `None` if
     /// there is no such file.
     ///
     /// # Errors
     /// The errors of the store.
-    #[doc(hidden)]
     pub fn local_inode<'a>(
         &'a self,
         path: &'a str,
@@ -113,7 +97,6 @@ impl FileSystem {
 
     /// Tells the cluster that the local file at `path` has a new version, because another of its
     /// names has changed.
-    #[doc(hidden)]
     pub fn announce_link_change<'a>(&'a self, path: &'a str) -> BoxFuture<'a, ()> {
         let changes = [crate::metadata::change_of(path)];
         Box::pin(async move { self.services.metadata.announce(&changes).await })

@@ -48,23 +48,12 @@ impl FileSystem {
         self.services.metadata.outlasts_outages(path)
     }
 
-    /// Prepares the first open of the object at `path` with one HEAD, in place of a LIST and a HEAD.
-    /// This client then takes `path` for a file even if a directory has the same name.
-    #[doc(hidden)]
-    pub fn learn_key<'a>(&'a self, path: &'a str) -> BoxFuture<'a, ()> {
-        Box::pin(async {
-            if let Ok(path) = namespace::normalize(path) {
-                self.services.metadata.learn_key(path).await;
-            }
-        })
-    }
-
-    /// Opens the object at `path` for a request with this `usage`. That includes
-    /// [`learn_key`](Self::learn_key), unless a read or the request itself tells the version.
+    /// Opens the object at `path` for a request with this `usage`. Unless a read or the request
+    /// itself tells the version, its first open takes one HEAD, in place of a LIST and a HEAD. This
+    /// client then takes `path` for a file even if a directory has the same name.
     ///
     /// # Errors
     /// The errors of [`open`](Self::open).
-    #[doc(hidden)]
     pub fn open_object<'a>(
         &'a self,
         path: &'a str,

@@ -72,12 +72,6 @@ impl FileSystem {
         self.services.changing.look_up_cached(path)
     }
 
-    /// Reports whether `path` is known not to exist, and the answer is still fresh. Never waits.
-    pub fn is_known_absent(&self, path: &str) -> bool {
-        let found = self.look_up_cached(path);
-        found.is_some_and(|found| found.attr.is_none())
-    }
-
     /// Returns the whole directory `path` if its listing is cached and still believed; shared, not copied. Never
     /// waits; may be called on any thread.
     ///
@@ -101,7 +95,7 @@ impl FileSystem {
     /// long they may be believed. The store is asked for each page once, when the first reader wants it.
     pub fn pages(&self, path: &str) -> BoxStream<'static, Result<ListingPage, ClientError>> {
         self.services.reading.note_listing(path);
-        self.services.changing.pages(path)
+        self.services.changing.pages(path, None)
     }
 
     /// Returns the names in the directory `path` with their kinds, as its store and the mount table
@@ -109,7 +103,6 @@ impl FileSystem {
     ///
     /// # Errors
     /// `NotFound`; an error of the store.
-    #[doc(hidden)]
     pub async fn stored_names(
         &self,
         path: &str,

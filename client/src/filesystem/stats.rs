@@ -89,7 +89,6 @@ pub struct MemoryUse {
 
 impl FileSystem {
     /// Counts a read as failed for which a program gets ESTALE. The client counts all other failures itself.
-    #[doc(hidden)]
     pub fn count_stale_read(&self) {
         self.services.cluster.accounts.count_stale_read();
     }

@@ -38,7 +38,6 @@ impl FileSystem {
     }
 
     /// Does the same. Roots, links and patterns that lead out of the paths `within` are like broken links.
-    #[doc(hidden)]
     pub fn find_files_within(
         &self,
         roots: Box<dyn Iterator<Item = String> + Send>,
@@ -101,7 +100,6 @@ impl FileSystem {
     ///
     /// # Errors
     /// The same.
-    #[doc(hidden)]
     pub fn share_list_file<'a>(
         &'a self,
         id: ListId,

@@ -33,7 +33,7 @@ impl FileSystem {
     /// upload, or because there is no staging directory.
     pub fn drafts_bound_to_process(&self) -> Vec<String> {
         let drafts = self.services.changing.drafts.all().into_iter();
-        let bound = drafts.filter(|draft| draft.is_bound_to_process());
+        let bound = drafts.filter(|draft| draft.io().content().is_bound_to_process());
         bound.filter_map(|draft| draft.path()).collect()
     }
 

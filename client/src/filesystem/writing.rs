@@ -41,7 +41,6 @@ impl FileSystem {
     ///
     /// # Errors
     /// The errors of [`create`](Self::create).
-    #[doc(hidden)]
     pub fn create_looked_up<'a>(
         &'a self,
         path: &'a str,
@@ -56,7 +55,6 @@ impl FileSystem {
     ///
     /// # Errors
     /// The errors of [`create`](Self::create).
-    #[doc(hidden)]
     pub fn open_made<'a>(
         &'a self,
         path: &'a str,
@@ -96,7 +94,6 @@ impl FileSystem {
     ///
     /// # Errors
     /// The errors of [`Draft::flush`].
-    #[doc(hidden)]
     pub fn flush_earlier_appends<'a>(
         &'a self,
         path: &'a str,
@@ -108,7 +105,6 @@ impl FileSystem {
     ///
     /// # Errors
     /// Refused as `ReadOnly`. `Stale` if that is another file.
-    #[doc(hidden)]
     pub fn reopen_for_writing<'a>(
         &'a self,
         path: &'a str,
@@ -116,19 +112,6 @@ impl FileSystem {
         attr: &'a Attr,
     ) -> BoxFuture<'a, Result<Writer, ClientError>> {
         Box::pin(self.services.changing.reopen(path, draft, attr))
-    }
-
-    /// Cuts the file `path` to `size`, or extends it with zeros. The store has the new size when this returns, unless
-    /// an object is open for writing: then it changes when that handle is flushed.
-    ///
-    /// # Errors
-    /// The errors of [`open_for_writing`](Self::open_for_writing) and of [`Draft::flush`].
-    pub fn truncate<'a>(
-        &'a self,
-        path: &'a str,
-        size: u64,
-    ) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(self.services.changing.truncate(path, size))
     }
 
     /// Returns the draft of `path`, if this client changed the file and the store does not have the change yet.
@@ -223,13 +206,11 @@ impl FileSystem {
     /// Returns the files of which this client, or an earlier process of its mount, has accepted bytes
     /// that their stores lack. Leaves out those that were removed or wholly written anew since.
     /// [`Unsent::kept`] may be the staging directory, and is empty if there is no copy.
-    #[doc(hidden)]
     pub fn not_stored(&self) -> Vec<Unsent> {
         self.services.changing.staging.lost.list()
     }
 
     /// Records that files of unknown names may be [not stored](Self::not_stored).
-    #[doc(hidden)]
     pub fn note_unknown_losses(&self, why: &str) {
         self.services.changing.staging.lost.add_unknown(why);
     }

@@ -12,7 +12,6 @@ use super::change_of;
 
 /// An append to a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AppendNote {
     /// The version that it continues.
     pub base: FileId,

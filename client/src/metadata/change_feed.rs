@@ -14,8 +14,7 @@ use crate::metadata::MetadataService;
 // As many as a node reports at once.
 const BEHIND: usize = 4096;
 
-/// The changes that a client learns of, from [`FileSystem::changes`](crate::FileSystem::changes) on. The client's cache
-/// forgets them before they appear here.
+/// The changes that a client learns of. Its cache forgets them before they appear here.
 #[derive(Debug)]
 pub struct Changes {
     receiver: broadcast::Receiver<PathChange>,

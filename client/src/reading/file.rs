@@ -85,7 +85,6 @@ impl FileHandle {
 
     /// Reports whether a client of the cluster has removed, renamed or replaced the file since it was
     /// opened. The version `present`, which was just found at its `path`, is then of another file.
-    #[doc(hidden)]
     pub async fn was_unlinked(&self, path: &str, present: FileId) -> bool {
         let metadata = &self.service.metadata;
         let is_same_version = present == self.file_id();
@@ -132,7 +131,6 @@ impl FileHandle {
 
     /// Does the same for bytes that the caller has passed on, and may be asked for again. Only pieces
     /// that have just come from the store leave, and only once, so the memory tier keeps them from their second read on.
-    #[doc(hidden)]
     pub fn note_passed_on(&self, offset: u64, len: u32) {
         let data = &self.service.data;
         for span in self.plan(offset, len).filter(|_| !data.reads_directly()) {
@@ -159,7 +157,6 @@ impl FileHandle {
     }
 
     /// Asks the cluster whether only attributes have changed since the file had the version `earlier`.
-    #[doc(hidden)]
     pub fn has_content_of<'a>(&'a self, earlier: &'a FileVersion) -> BoxFuture<'a, bool> {
         Box::pin(self.service.data.has_content_of(&self.file, earlier))
     }

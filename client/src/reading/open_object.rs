@@ -14,9 +14,7 @@ use crate::attr::Attr;
 use crate::error::ClientError;
 
 /// The use that a request makes of an object.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub enum ObjectUse<'a> {
     /// It reads no bytes.
     Describe,

@@ -32,7 +32,6 @@ pub struct SavedVersion<'a> {
 
 /// The time at which a handle was opened, by a clock that all processes of a host share. It is the
 /// last field of its record, because releases up to 0.7.0 neither write nor read it.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct SavedOpenTime(Option<Duration>);
 

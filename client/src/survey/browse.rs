@@ -103,7 +103,7 @@ async fn list_from(
     dir: &str,
     offset: usize,
 ) -> Result<Vec<DirEntry>, ClientError> {
-    let mut pages = files.pages(dir);
+    let mut pages = files.pages(dir, None);
     let mut entries = Vec::new();
     while entries.len() <= offset + PAGE_ENTRIES
         && let Some(page) = pages.try_next().await?
@@ -166,7 +166,7 @@ impl EntryMeter<'_> {
                 waiting.extend(commits.into_iter().rev());
                 continue;
             }
-            let mut pages = self.page.files.pages(&dir);
+            let mut pages = self.page.files.pages(&dir, None);
             let mut below = Vec::new();
             let mut is_first = true;
             while let Some(page) = pages.next().await {

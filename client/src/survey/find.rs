@@ -462,7 +462,7 @@ impl SearchedTree for PacedTree {
         if self.resolver.check_within(dir, dir).is_err() {
             return stream::empty().boxed();
         }
-        let pages = steps_of(dir.into(), self.resolver.files.pages(dir)).filter_map(|step| {
+        let pages = steps_of(dir.into(), self.resolver.files.pages(dir, None)).filter_map(|step| {
             ready(match step {
                 WalkStep::Files(page) => Some(Ok(page)),
                 WalkStep::Failed(_, error) => (!is_dead_end(&error)).then_some(Err(error)),

@@ -72,7 +72,7 @@ impl WalkedTree {
         order: WalkOrder,
     ) -> Pages {
         if !self.has_earned_flat_listing() {
-            let pages = files.pages_valid_at(dir, self.is_refreshed.then_some(self.began));
+            let pages = files.pages(dir, self.is_refreshed.then_some(self.began));
             return pages.inspect_ok(move |page| self.count(page)).boxed();
         }
         let files = Arc::clone(files);
@@ -88,7 +88,7 @@ impl WalkedTree {
                 }
             };
             let is_flat = *self.is_flat.get_or_init(begin).await;
-            files.pages_valid_at(&dir, is_flat.then_some(self.began))
+            files.pages(&dir, is_flat.then_some(self.began))
         };
         pages.flatten_stream().boxed()
     }

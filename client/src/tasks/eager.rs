@@ -30,7 +30,6 @@ impl Wake for Parked {
 /// Runs `task` on this thread until it has to wait. It continues on `runtime` when it is woken.
 // Spawning it at once would wake a thread only to find that there is nothing to do yet. The thread
 // that receives its answer is awake anyway.
-#[doc(hidden)]
 pub fn start_here(runtime: &Handle, mut task: BoxFuture<'static, ()>) {
     let parked = Arc::new(Parked {
         runtime: runtime.clone(),

@@ -291,7 +291,7 @@ async fn a_client_follows_its_coordinator_and_starts_without_it_from_the_last_vi
 
     let both = mounts(&[("/a", &uri), ("/b", &uri)]);
     coordinator.views.send_replace(view(2, both));
-    wait_for("the second mount", || fs.mount_paths().len() == 2).await;
+    wait_for("the second mount", || fs.view().mounts.iter().count() == 2).await;
     assert_eq!(fs.stat("/b/f").await.unwrap().size, 7);
 
     let key = dir.path().join("state/identity.pem");

@@ -91,7 +91,8 @@ async fn concurrent_listings_share_their_pages() {
     assert_eq!(server.counters().requests, 4);
     let directory = fs.list_cached("/d").expect("the listing is cached");
     assert_eq!(directory.entries().len(), 3500);
-    assert_eq!(directory.get("f0042").unwrap().attr.size, 1);
+    let entry = directory.entries().iter().find(|it| &*it.name == "f0042");
+    assert_eq!(entry.unwrap().attr.size, 1);
     let again = fs.list_cached("/d").unwrap();
     assert!(Arc::ptr_eq(&directory, &again), "the listing was copied");
 }

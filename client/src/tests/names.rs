@@ -454,7 +454,7 @@ async fn check_refusals(uri: &str) {
             .await
             .map(drop),
         fs.create("/n", none.clone(), false).await.map(drop),
-        fs.truncate("/f", 0).await,
+        fs.open_for_writing("/f", true).await.map(drop),
     ] {
         assert_eq!(refused.unwrap_err().refusal(), Some(Refusal::ReadOnly));
     }
@@ -475,12 +475,14 @@ async fn linking_again_gives_both_names_the_new_content() {
     std::fs::write(dir.path().join("f"), "old").unwrap();
     let fs = standalone(&format!("file://{}", dir.path().display()), small()).await;
     fs.hard_link("/f", "/g").await.unwrap();
+    let replaced = [fs.local_inode("/g").await.unwrap().unwrap()];
     let writer = fs.open_for_writing("/f", true).await.unwrap();
     writer.write(0, "new".into()).await.unwrap();
     writer.close().await.unwrap();
     // Two handles that are closed at the same time both make this call.
     for _ in 0..2 {
-        fs.link_again("/f", "/g").await.unwrap();
+        let linking = fs.services.changing.link_over("/f", "/g", &replaced);
+        assert!(linking.await.unwrap());
         assert_eq!(std::fs::read(dir.path().join("g")).unwrap(), b"new");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
     }

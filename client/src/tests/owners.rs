@@ -199,7 +199,7 @@ async fn a_reader_that_finds_its_file_replaced_informs_other_clients() {
     let file = clients[0].open("/data/f").await.unwrap();
     clients[1].stat("/data/f").await.unwrap();
     wait_for("a node to be followed", || clients[1].hears_changes()).await;
-    let mut changes = clients[1].changes();
+    let mut changes = clients[1].services.metadata.feed.follow();
     cluster.store.put("f", "new and longer content");
     let error = file.read(0, 100).await.unwrap_err();
     assert_eq!(error.kind(), millpond_proto::ErrorKind::Stale);

@@ -35,7 +35,7 @@ async fn files_of_a_hint_list_are_in_memory_before_they_are_opened() {
     let names = files(&store, 20);
     let fs = standalone(&uri, small()).await;
     let order: Vec<_> = names.iter().rev().map(String::as_str).collect();
-    fs.prefetch(HintList::parse(&order.join("\n"), "/"));
+    fs.prefetch(HintList::parse_mounted(&order.join("\n"), "/", ""));
     wait_for("the list", || fs.stats().prefetch.files == 20).await;
     for (n, name) in names.iter().enumerate() {
         assert!(is_in_memory(&fs, name).await, "{name}");
@@ -53,7 +53,7 @@ async fn a_long_list_stays_within_its_window_and_follows_its_reader() {
     let names = files(&store, 400);
     // The window is a quarter of the memory tier.
     let fs = standalone(&uri, small()).await;
-    fs.prefetch(HintList::parse(&names.join("\n"), "/"));
+    fs.prefetch(HintList::parse_mounted(&names.join("\n"), "/", ""));
     let room = fs.services.data.memory.capacity() / 4;
     let full = room / (10 * KIB);
     wait_for("the window", || fs.stats().prefetch.files == full).await;
@@ -73,7 +73,7 @@ async fn entries_that_cannot_be_fetched_are_counted_and_skipped() {
     let names = files(&store, 3);
     let fs = standalone(&uri, small()).await;
     let list = format!("{}\n/d/gone\n/d\n{}\n", names[0], names[2]);
-    fs.prefetch(HintList::parse(&list, "/"));
+    fs.prefetch(HintList::parse_mounted(&list, "/", ""));
     wait_for("the list", || !fs.stats().prefetch.running).await;
     let progress = fs.stats().prefetch;
     assert_eq!((progress.files, progress.errors), (2, 2));
@@ -85,8 +85,8 @@ async fn a_new_hint_list_replaces_the_last_one_and_an_empty_one_ends_it() {
     let (store, uri) = fresh_store();
     let names = files(&store, 2);
     let fs = standalone(&uri, small()).await;
-    fs.prefetch(HintList::parse(&"/d/gone\n".repeat(2000), "/"));
-    fs.prefetch(HintList::parse(&names[1], "/"));
+    fs.prefetch(HintList::parse_mounted(&"/d/gone\n".repeat(2000), "/", ""));
+    fs.prefetch(HintList::parse_mounted(&names[1], "/", ""));
     wait_for("the second list", || fs.stats().prefetch.files == 1).await;
     assert_eq!(fs.stats().prefetch.entries, 1);
     fs.prefetch(HintList::default());
@@ -110,7 +110,7 @@ async fn parts_of_files_are_fetched_ahead_of_their_reader() {
         .iter()
         .map(|at| format!("big\t{at}\t{}\n", 64 * KIB))
         .collect();
-    fs.prefetch(HintList::parse(&list, "/"));
+    fs.prefetch(HintList::parse_mounted(&list, "/", ""));
     let file = fs.open("/big").await.unwrap();
     for (n, at) in parts.iter().enumerate() {
         let piece = fs
@@ -184,7 +184,7 @@ async fn a_trace_is_a_hint_list_of_the_opened_files() {
     read_whole(&fs, &names[0]).await;
     let traces = fs.traces();
     assert_eq!(&*traces[0].list, "/d/0003\n/d/0001\n/d/0004\n");
-    let again = HintList::parse(&traces[0].list, "/");
+    let again = HintList::parse_mounted(&traces[0].list, "/", "");
     assert_eq!((again.len(), again.bad_lines()), (3, 0));
     fs.shutdown().await;
 }

@@ -216,7 +216,7 @@ async fn closing_a_file_does_not_cancel_fetches_for_another_reader() {
 async fn fetches_of_all_mounts_share_one_memory_limit() {
     const MEMORY: u64 = 16 * MIB;
     let (fs, gates, data) = gated(MEMORY, Duration::from_millis(1)).await;
-    let list = HintList::parse("b/f\t0\t33554432\na/f\t0\t33554432\n", "/");
+    let list = HintList::parse_mounted("b/f\t0\t33554432\na/f\t0\t33554432\n", "/", "");
     assert_eq!((list.len(), list.bad_lines()), (2, 0));
     fs.prefetch(list);
     let tasks = tokio_util::task::TaskTracker::new();

@@ -20,7 +20,6 @@ use crate::metadata::change_of;
 
 /// The kind of a directory entry that is to be made.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub enum NewEntry {
     /// An empty file.
     File,

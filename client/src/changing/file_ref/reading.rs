@@ -164,7 +164,7 @@ impl FileRef {
             // Only a listing by path shows the mounts below a directory.
             let may_have_mounts = dir.inode.is_none() && service.cluster.peers.is_some();
             if may_have_mounts || dir.cached().await?.is_some() {
-                return Ok::<_, ClientError>(service.pages(&dir.path));
+                return Ok::<_, ClientError>(service.pages(&dir.path, None));
             }
             let (place, asked_at, valid) = (dir.place().await?, clock::now(), dir.validity());
             let (listed, target) = (place.target.ufs.list(&place.address), place.target);

@@ -160,13 +160,13 @@ impl ChangeService {
     }
 
     /// Makes `to` a name of the file `from` again, after `from` was written and so became a file of its
-    /// own. If `replaced` is given, `to` must hold one of the local files with these inode numbers.
+    /// own. `to` must hold one of the local files with the inode numbers `replaced`.
     /// Reports whether the two are names of one file now.
     pub(crate) async fn link_over(
         self: &Arc<Self>,
         from: &str,
         to: &str,
-        replaced: Option<&[u64]>,
+        replaced: &[u64],
     ) -> Result<bool, ClientError> {
         let (from, to) = (namespace::normalize(from)?, namespace::normalize(to)?);
         let source = self.cluster.writable_target("link", from).await?;
@@ -181,14 +181,12 @@ impl ChangeService {
         let (temporary, id) = millpond_ufs::name::temporary_path(&target.below);
         let ufs = &target.ufs;
         let call = async {
-            if let Some(replaced) = replaced {
-                let Some(held) = local_inode_at(&target).await? else {
-                    return Ok(false);
-                };
-                let is_linked = Some(held) == local_inode_at(&source).await?;
-                if is_linked || !replaced.contains(&held) {
-                    return Ok(is_linked);
-                }
+            let Some(held) = local_inode_at(&target).await? else {
+                return Ok(false);
+            };
+            let is_linked = Some(held) == local_inode_at(&source).await?;
+            if is_linked || !replaced.contains(&held) {
+                return Ok(is_linked);
             }
             ufs.hard_link(&source.below, &temporary).await?;
             let renamed = ufs

@@ -26,7 +26,7 @@ type InodeKey = (u64, u64, usize);
 ///
 /// - The draft of an object is here by its path, while it has a handle and a name.
 /// - A path leads to at most one draft. Others that were opened there are *unlisted*: a later version has got
-///   a draft of its own, or another host has [unlinked](super::draft::identity) their file.
+///   a draft of its own, or another host has [unlinked](Draft::is_unlinked) their file.
 /// - The draft of a file that a volume has is here by its inode, so no change of names concerns it.
 #[derive(Debug, Default)]
 pub(crate) struct Drafts {
@@ -212,7 +212,7 @@ impl Drafts {
                 path: path.clone(),
                 after: limit,
             };
-            if !draft.is_recoverable() {
+            if !draft.io().content().is_recoverable() {
                 return rescue::keep_unsent(&draft, &late).await;
             }
             draft.note_not_stored(&late.to_string(), None);

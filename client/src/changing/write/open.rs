@@ -15,9 +15,8 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::metadata::cache::PathState;
 
-use super::draft::Draft;
-use super::draft::identity::OpenStart;
 use super::draft::life::Purpose;
+use super::draft::{Draft, OpenStart};
 use super::writer::Writer;
 
 /// The way in which a call that creates a file finds out whether there is one.
@@ -76,7 +75,7 @@ impl ChangeService {
         self.note_parent_exists(&target);
         let attributes = inherit(&parent, &attributes, false);
         let draft = Draft::new_file(self, &target, attributes, exclusive);
-        let draft = draft.with_purpose(purpose).opened_since(start);
+        let draft = draft.opened(purpose, start);
         self.check_draft_name(&target.path).await;
         let mut is_taken = false;
         let joined = self.drafts.join_or_insert(&target.path, draft, |there| {
@@ -140,6 +139,23 @@ impl ChangeService {
         Ok(writer)
     }
 
+    /// Opens the file `path` as a draft for reading, also on read-only mounts.
+    pub(crate) async fn follow(self: &Arc<Self>, path: &str) -> Result<Arc<Draft>, ClientError> {
+        let path = namespace::normalize(path)?;
+        let not_a_file = || ClientError::not_a_file(path);
+        let target = self
+            .cluster
+            .find_target(path)
+            .await?
+            .ok_or_else(not_a_file)?;
+        let start = self.open_start();
+        let attr = self.metadata.look_up(path).await?;
+        let writer = self
+            .open_existing(&target, attr, Purpose::Shared, start)
+            .await?;
+        Ok(Arc::clone(writer.draft()))
+    }
+
     /// Opens another handle on `draft`, whose base `path` has now, with `attr`.
     pub(crate) async fn reopen(
         &self,
@@ -180,21 +196,6 @@ impl ChangeService {
         if let Some(draft) = self.drafts.get(path) {
             draft.check_name().await;
         }
-    }
-
-    /// Cuts the file `path` to `size`, or extends it with zeros. Sends it, unless it is an object that
-    /// is open for writing.
-    pub(crate) async fn truncate(
-        self: &Arc<Self>,
-        path: &str,
-        size: u64,
-    ) -> Result<(), ClientError> {
-        let writer = self.open_for_writing(path, false).await?;
-        writer.truncate(size).await?;
-        if writer.is_shared() && writer.inode().is_none() {
-            return Ok(());
-        }
-        writer.close().await
     }
 
     /// Returns the draft of `path`, if it has changes that the store does not have.
@@ -249,7 +250,7 @@ impl ChangeService {
         let base = self.reading.open_target(target, Arc::clone(&attr))?;
         let id = base.file_id();
         let draft = Draft::with_base(self, target, base);
-        let draft = draft.with_purpose(purpose).opened_since(start);
+        let draft = draft.opened(purpose, start);
         if let Some(inode) = attr.inode_id() {
             let writer = Writer::of(self.drafts.join_inode(inode, draft));
             writer.advance(attr).await?;

@@ -86,14 +86,9 @@ impl ChangeService {
         listed.filter(|dir| !self.drafts.has_inodes() || !dir.entries().iter().any(is_drafted))
     }
 
-    /// Lists the directory `path`, drafts included.
-    pub(crate) fn pages(self: &Arc<Self>, path: &str) -> Pages {
-        self.pages_valid_at(path, None)
-    }
-
-    /// Does the same as [`pages`](Self::pages). For a walk that `began` at a given time, also takes
-    /// a listing that was valid then.
-    pub(crate) fn pages_valid_at(self: &Arc<Self>, path: &str, began: Option<Instant>) -> Pages {
+    /// Lists the directory `path`, drafts included. For a walk that `began` at a given time, also
+    /// takes a listing that was valid then.
+    pub(crate) fn pages(self: &Arc<Self>, path: &str, began: Option<Instant>) -> Pages {
         let path = match namespace::normalize(path) {
             Ok(path) => path,
             Err(error) => return stream::iter([Err(error)]).boxed(),
@@ -111,7 +106,7 @@ impl ChangeService {
         stream::once(checking).flatten().boxed()
     }
 
-    /// Does the same for a normalized `path` whose drafts have their names.
+    /// Lists a normalized `path` whose drafts have their names.
     fn pages_with_drafts(self: &Arc<Self>, path: &str, began: Option<Instant>) -> Pages {
         let drafted = self.draft_entries(path);
         let mut pages = listing::list(Arc::clone(&self.metadata), path.to_owned(), began);
@@ -152,7 +147,7 @@ impl ChangeService {
         }
     }
 
-    /// Does the same for the entries of `pages`.
+    /// Gives the entries of `pages` the attributes of their drafts in a volume.
     fn with_inode_drafts(self: &Arc<Self>, pages: Pages) -> Pages {
         if !self.drafts.has_inodes() {
             return pages;

@@ -25,7 +25,7 @@ use crate::cluster::target::Target;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
-use super::content::ByteSource;
+use super::content_map::ByteSource;
 use super::draft::Draft;
 use super::draft::life::Crash;
 use super::staging::staged::StagedFile;
@@ -233,11 +233,11 @@ impl ChangeService {
         let draft = Draft::recovered(self, &target, base, &recovered, &file);
         if recovered.whole.is_some() && self.has_all_bytes(&draft, &target).await? {
             // The file had arrived, but its client died before it heard of that.
-            draft.unlink_staging_file();
+            draft.io().unlink_staging_file();
             return Ok(RecoveryOutcome::Nothing);
         }
         if let Some(why) = crash.reason_to_keep() {
-            return rescue::complete_and_keep(&draft, &file, why)
+            return rescue::complete_and_keep(draft.io(), &file, why)
                 .await
                 .map(RecoveryOutcome::Kept);
         }
@@ -246,12 +246,12 @@ impl ChangeService {
             Err(error) if is_transient_failure(&error) => Err(error),
             // The last request of the dead client may arrive as late as this.
             Err(_) if self.has_all_bytes(&draft, &target).await? => {
-                draft.unlink_staging_file();
+                draft.io().unlink_staging_file();
                 Ok(RecoveryOutcome::Nothing)
             }
             Err(error) => {
                 let why = format!("it could not be sent: {error}");
-                rescue::complete_and_keep(&draft, &file, &why)
+                rescue::complete_and_keep(draft.io(), &file, &why)
                     .await
                     .map(RecoveryOutcome::Kept)
             }
@@ -307,7 +307,7 @@ impl ChangeService {
         if stored.attr().size != size {
             return Ok(false);
         }
-        let plan = draft.stretches();
+        let plan = draft.io().stretches();
         let is_local = |from| matches!(from, ByteSource::Staged | ByteSource::Zeros);
         for stretch in plan.into_iter().filter(|stretch| is_local(stretch.from)) {
             let mut at = stretch.range.start;
@@ -322,7 +322,7 @@ impl ChangeService {
                     Err(error) if error.kind() == ErrorKind::Stale => return Ok(false),
                     Err(error) => return Err(error),
                 };
-                if draft.read_range(at..at + u64::from(len)).await? != theirs {
+                if draft.io().read_range(at..at + u64::from(len)).await? != theirs {
                     return Ok(false);
                 }
                 at += u64::from(len);

@@ -37,11 +37,6 @@ impl Writer {
         Self::of(Arc::clone(draft))
     }
 
-    #[doc(hidden)]
-    pub fn again(draft: &Arc<Draft>) -> Self {
-        Self::reopen(draft)
-    }
-
     /// Reports whether other handles may write the file.
     pub fn is_shared(&self) -> bool {
         self.draft.life().handles() > 1
@@ -53,20 +48,10 @@ impl Writer {
         self.draft.note_left_open();
     }
 
-    /// Reports whether [`leave_open`](Self::leave_open) was called on a handle of this file.
-    pub fn is_left_open(&self) -> bool {
-        self.draft.life().is_left_open()
-    }
-
     /// Makes the file a log, until its last handle is dropped. It is then also sent every
     /// [`log_interval`](crate::ClientConfig::log_interval), and when its writer dies or its client shuts down.
     pub fn make_log(&self) {
         self.draft.make_log();
-    }
-
-    /// Reports whether the file is a [log](Self::make_log).
-    pub fn is_log(&self) -> bool {
-        self.draft.is_log()
     }
 
     /// Discards the changes that were not sent yet, for all handles. The store keeps its version.
@@ -93,7 +78,7 @@ impl Writer {
         self.draft.handle(Event::Killed(death))
     }
 
-    /// Does the same as [`close`](Self::close), but keeps the handle.
+    /// Sends the changes as [`close`](Self::close) does, and keeps the handle.
     ///
     /// # Errors
     /// The errors of [`flush`](Draft::flush).

@@ -16,8 +16,6 @@ pub(super) const ENTRY_OVERHEAD: usize = 360;
 #[derive(Debug)]
 pub struct Directory {
     entries: Box<[DirEntry]>,
-    /// Indexes into `entries`, in the order of the names.
-    by_name: Box<[usize]>,
     asked_at: Instant,
     trust: MetadataTrust,
     has_mark_or_flag: bool,
@@ -26,13 +24,10 @@ pub struct Directory {
 impl Directory {
     /// Returns the directory with `entries`, for which the store was asked at `asked_at`.
     pub(super) fn new(entries: Vec<DirEntry>, asked_at: Instant, trust: MetadataTrust) -> Self {
-        let mut by_name: Box<[usize]> = (0..entries.len()).collect();
-        by_name.sort_unstable_by_key(|place| &entries[*place].name);
         let is_of_rename = |it: &DirEntry| it.attr.is_flagged() || &*it.name == UNFINISHED_RENAME;
         Self {
             has_mark_or_flag: entries.iter().any(is_of_rename),
             entries: entries.into(),
-            by_name,
             asked_at,
             trust,
         }
@@ -48,21 +43,9 @@ impl Directory {
         self.has_mark_or_flag
     }
 
-    /// Returns the entry called `name`.
-    pub fn get(&self, name: &str) -> Option<&DirEntry> {
-        let name_at = |place: &usize| &*self.entries[*place].name;
-        let found = self.by_name.binary_search_by_key(&name, name_at);
-        Some(&self.entries[self.by_name[found.ok()?]])
-    }
-
     /// Returns how long the entries are still valid at `now`. The kernel may cache them as long.
     pub fn valid(&self, now: Instant) -> Duration {
         remaining(self.asked_at, self.trust.presence(), now)
-    }
-
-    /// Returns how long it is still valid at `now` that names which are not listed do not exist.
-    pub fn absence_valid(&self, now: Instant) -> Duration {
-        remaining(self.asked_at, self.trust.absence_from_listing(), now)
     }
 
     /// Returns the bytes that the directory takes in memory.
@@ -107,19 +90,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn exactly_the_listed_names_are_found(
+        fn entries_keep_the_order_of_the_listing(
             names in proptest::collection::hash_set("[ab/.é]{1,4}", 0..40),
-            others in proptest::collection::vec("[ab/.é]{1,4}", 0..20),
         ) {
             let listed: Vec<String> = names.iter().cloned().collect();
             let directory = directory(&listed, TRUST, Instant::now());
             prop_assert_eq!(directory.entries().len(), listed.len());
             for (entry, name) in directory.entries().iter().zip(&listed) {
                 prop_assert_eq!(&*entry.name, name.as_str());
-            }
-            for name in names.iter().chain(&others) {
-                let found = directory.get(name).map(|entry| &*entry.name);
-                prop_assert_eq!(found, names.get(name).map(String::as_str));
             }
         }
     }
@@ -131,7 +109,5 @@ mod tests {
         let later = |s| at + Duration::from_secs(s);
         assert_eq!(directory.valid(later(3)), Duration::from_secs(1));
         assert_eq!(directory.valid(later(4)), Duration::ZERO);
-        assert_eq!(directory.absence_valid(later(1)), Duration::from_secs(1));
-        assert_eq!(directory.absence_valid(later(3)), Duration::ZERO);
     }
 }

@@ -35,13 +35,8 @@ const WHOLE: Range<u64> = 0..u64::MAX;
 
 impl HintList {
     /// Parses `text`. Each path is taken as relative to the directory `root` of the namespace, with or without a
-    /// leading `/`.
-    pub fn parse(text: &str, root: &str) -> Self {
-        Self::parse_mounted(text, root, "")
-    }
-
-    /// Does the same as [`parse`](Self::parse) for a mount at the directory `dir` of this host: paths that begin with
-    /// `dir` are taken as relative to it.
+    /// leading `/`. Paths that begin with `dir`, the mount's directory on this host, are taken as
+    /// relative to that.
     pub fn parse_mounted(text: &str, root: &str, dir: &str) -> Self {
         // The root of the namespace is "" here.
         let root = root.trim_end_matches('/');
@@ -172,14 +167,17 @@ mod tests {
     #[test]
     fn paths_are_relative_to_the_root_with_and_without_a_slash() {
         let text = "a/b c\n/a/b\n./x\n\n# no\na//b\n../up\n/\nü\r\n";
-        let list = HintList::parse(text, "/data/");
+        let list = HintList::parse_mounted(text, "/data/", "");
         assert_eq!(
             paths(&list),
             ["/data/a/b c", "/data/a/b", "/data/x", "/data/ü"]
         );
         assert_eq!(list.bad_lines(), 3, "a//b, ../up and /");
         assert!(!list.has_parts());
-        assert_eq!(paths(&HintList::parse("/x\ny", "/")), ["/x", "/y"]);
+        assert_eq!(
+            paths(&HintList::parse_mounted("/x\ny", "/", "")),
+            ["/x", "/y"]
+        );
     }
 
     #[test]
@@ -192,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_part_is_an_offset_and_a_length_after_tabs() {
-        let list = HintList::parse("a\nb\t10\t5\nc\td\t1\t2\ne\tf\n", "/");
+        let list = HintList::parse_mounted("a\nb\t10\t5\nc\td\t1\t2\ne\tf\n", "/", "");
         assert_eq!(paths(&list), ["/a", "/b", "/c\td", "/e\tf"]);
         let parts: Vec<_> = (0..4).map(|i| list.part(i)).collect();
         assert_eq!(parts, [WHOLE, 10..15, 1..3, WHOLE]);
@@ -200,14 +198,14 @@ mod tests {
 
     #[test]
     fn entries_are_found_by_path_and_offset() {
-        let list = HintList::parse("a\nb\na\nb\t0\t10\nb\t10\t10\n", "/");
+        let list = HintList::parse_mounted("a\nb\na\nb\t0\t10\nb\t10\t10\n", "/", "");
         let find = |path, offset| list.find(path, offset).collect::<Vec<_>>();
         assert_eq!(find("/a", None), [0, 2]);
         assert_eq!(find("/b", None), [1]);
         assert_eq!(find("/b", Some(10)), [4]);
         assert_eq!(find("/b", Some(20)), [] as [u32; 0]);
         assert_eq!(find("/c", None), [] as [u32; 0]);
-        let list = HintList::parse("a \t\n  \nb", "/");
+        let list = HintList::parse_mounted("a \t\n  \nb", "/", "");
         assert_eq!((list.len(), list.find("/a", None).next()), (2, Some(0)));
     }
 }

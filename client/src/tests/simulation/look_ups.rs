@@ -61,7 +61,7 @@ fn a_new_key_costs_all_gateways_one_head_and_hides_no_directory_from_mounts() {
         let fs = cluster.programs[client].fs.clone();
         cluster.call(CLIENTS[client], async move {
             for path in ["/data/set/both", "/data/other/plain"] {
-                fs.learn_key(path).await;
+                fs.services.metadata.learn_key(path).await;
                 let file = fs.open_without_prefetch(path).await.unwrap();
                 fs.object_info(path, file.attr()).await.unwrap();
             }
@@ -89,7 +89,7 @@ fn an_expired_key_costs_a_gateway_one_more_head_and_a_removed_one_does_not_retur
         cluster.store.forget_requests();
         let fs = cluster.programs[0].fs.clone();
         let size = cluster.call(CLIENTS[0], async move {
-            fs.learn_key(path).await;
+            fs.services.metadata.learn_key(path).await;
             fs.open_without_prefetch(path).await.unwrap().attr().size
         });
         assert_eq!(size, content.len() as u64);

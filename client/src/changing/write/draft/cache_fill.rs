@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::changing::ChangeService;
-use crate::changing::write::content::{ByteSource, Stretch};
+use crate::changing::write::content_map::{ByteSource, Stretch};
 use crate::cluster::peers::Peers;
 use crate::cluster::snapshot::OWNERS;
 use crate::data::fetch::OpenFile;
@@ -26,7 +26,7 @@ use crate::data::memory::FetchReason;
 use crate::metrics::CacheFillOutcome;
 use crate::sources::Origin;
 
-use super::Draft;
+use super::content::io::ContentIo;
 
 /// Blocks of one file that are sent to nodes at a time.
 // Sending blocks during the upload would need a temporary name, other nodes, and a second transfer to the owners.
@@ -40,13 +40,13 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Caches `file`, the version that the store has just made of this draft. Its last piece is cached here. If the
 /// mount says so, all blocks are also sent to the nodes that own them; blocks that are no longer staged are fetched
-/// by their nodes, in the background.
-pub(super) async fn fill_cache(draft: &Draft, file: &Arc<OpenFile>) {
-    let service = &draft.service;
+/// by their nodes, in the background. `is_patch` says that a volume had the file before.
+pub(super) async fn fill_cache(io: ContentIo<'_>, file: &Arc<OpenFile>, is_patch: bool) {
+    let service = io.service;
     if service.drafts.are_ending() {
         return;
     }
-    cache_last_piece(draft, file).await;
+    cache_last_piece(io, file, is_patch).await;
     let snapshot = service.cluster.snapshot();
     let Some(peers) = &service.cluster.peers else {
         return;
@@ -55,13 +55,13 @@ pub(super) async fn fill_cache(draft: &Draft, file: &Arc<OpenFile>) {
         return;
     }
     let fill = CacheFill {
-        draft,
+        io,
         peers,
         file,
         excluded: Mutex::default(),
         failure: Mutex::default(),
     };
-    let unsent = stream::iter(blocks_with_data(draft, file.size))
+    let unsent = stream::iter(blocks_with_data(io, file.size, is_patch))
         .map(|index| fill.send_block(index))
         .buffer_unordered(PARALLEL_BLOCKS)
         .filter_map(std::future::ready);
@@ -74,22 +74,25 @@ pub(super) async fn fill_cache(draft: &Draft, file: &Arc<OpenFile>) {
         );
     }
     if !unsent.is_empty() {
-        draft.service.cluster.tasks.start(load_blocks(
-            Arc::clone(service),
-            Arc::clone(file),
-            unsent,
-        ));
+        service
+            .cluster
+            .tasks
+            .start(load_blocks(Arc::clone(service), Arc::clone(file), unsent));
     }
 }
 
 /// Returns the indexes of the blocks that are not all zeros, in order. Readers get the others from the store.
-fn blocks_with_data(draft: &Draft, size: u64) -> impl Iterator<Item = u64> + use<> {
-    let block = draft.service.data.layout.block_size().bytes();
-    let state = draft.state();
-    let data: Vec<_> = match state.patches() {
+fn blocks_with_data(
+    io: ContentIo<'_>,
+    size: u64,
+    is_patch: bool,
+) -> impl Iterator<Item = u64> + use<> {
+    let block = io.service.data.layout.block_size().bytes();
+    let content = io.content();
+    let data: Vec<_> = match is_patch {
         // The other blocks stay cached as they are, and may be holes of any length.
-        true => state.content.written().into_iter().collect(),
-        false => (state.content.plan(0..size).into_iter())
+        true => content.written().into_iter().collect(),
+        false => (content.plan(0..size).into_iter())
             .filter_map(|Stretch { range, from }| (from != ByteSource::Zeros).then_some(range))
             .collect(),
     };
@@ -102,19 +105,19 @@ fn blocks_with_data(draft: &Draft, size: u64) -> impl Iterator<Item = u64> + use
 }
 
 /// Caches the last piece of the file, which for a small file is all of it.
-async fn cache_last_piece(draft: &Draft, file: &OpenFile) {
+async fn cache_last_piece(io: ContentIo<'_>, file: &OpenFile, is_patch: bool) {
     // When a page was written in part, the kernel reads the rest of it as soon as somebody reads the page.
     let Some(last) = file.size.checked_sub(1) else {
         return;
     };
-    let service = &draft.service;
+    let service = io.service;
     let piece = service.data.layout.piece_at(file.id, file.size, last);
     // Copying a piece would cost more than a short patch itself.
-    let is_patched = draft.inode().is_some() && draft.state().content.base() > 0;
-    if is_patched || !draft.state().content.is_local(piece.range()) {
+    let is_patched = is_patch && io.content().base() > 0;
+    if is_patched || !io.content().is_local(piece.range()) {
         return;
     }
-    if let Ok(data) = draft.read_range(piece.range()).await {
+    if let Ok(data) = io.read_range(piece.range()).await {
         service
             .data
             .memory
@@ -140,7 +143,7 @@ async fn load_blocks(service: Arc<ChangeService>, file: Arc<OpenFile>, blocks: V
 
 /// A file whose blocks are being sent to the nodes.
 struct CacheFill<'a> {
-    draft: &'a Draft,
+    io: ContentIo<'a>,
     peers: &'a Peers,
     file: &'a Arc<OpenFile>,
     /// Nodes that rejected a block, and why. They are not offered further blocks.
@@ -152,18 +155,18 @@ struct CacheFill<'a> {
 impl CacheFill<'_> {
     /// Sends the block `index` to its owner. Returns the index if the owner has to fetch the block instead.
     async fn send_block(&self, index: u64) -> Option<u64> {
-        let service = &self.draft.service;
+        let service = self.io.service;
         let range = service
             .data
             .layout
             .block_size()
             .range(index, self.file.size);
-        let (outcome, unsent) = if self.draft.state().content.is_local(range.clone()) {
+        let (outcome, unsent) = if self.io.content().is_local(range.clone()) {
             let _memory = service
                 .staging
                 .memory_to_send(range.end - range.start)
                 .await;
-            match self.draft.read_range(range).await {
+            match self.io.read_range(range).await {
                 Ok(bytes) => (self.offer(index, bytes).await, None),
                 // The staging disk failed. The store has the bytes.
                 Err(_) => (CacheFillOutcome::Fetched, Some(index)),
@@ -180,7 +183,7 @@ impl CacheFill<'_> {
         // The node is asked whether it wants the block before any byte is sent. So memory is reserved first, and a busy
         // node costs only a question.
         // The next owner only replaces one that cannot be reached: a block belongs where its readers look first.
-        let snapshot = self.draft.service.cluster.snapshot();
+        let snapshot = self.io.service.cluster.snapshot();
         let name = self
             .file
             .block_name(snapshot.view().block_size, index)

@@ -9,8 +9,6 @@ use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 
 use crate::reading::file::FileHandle;
 
-use super::Draft;
-
 /// A version that this client has had the store make of a base version.
 #[derive(Debug, Clone)]
 pub(super) struct BaseCopy {
@@ -19,69 +17,50 @@ pub(super) struct BaseCopy {
     copy: Option<FileVersion>,
 }
 
-impl Draft {
-    /// Records that the store has made the version `new` of the version `old` at the draft's path.
-    pub(crate) async fn note_copy(&self, old: &FileVersion, new: Option<&FileVersion>) {
-        let Some(base) = self.state().base.clone() else {
-            return;
-        };
+impl BaseCopy {
+    /// Returns the proof that `new` is a copy of `base`, if the store has made it of `old`, and that
+    /// has the same bytes.
+    pub(super) async fn of(
+        base: &FileHandle,
+        old: &FileVersion,
+        new: Option<&FileVersion>,
+    ) -> Option<Self> {
         let version = &base.source().version;
-        if has_same_content(version, old)
-            || former_version(&base, old).await.as_ref() == Some(version)
-        {
-            self.state().base_copy = Some(Box::new(BaseCopy {
-                base: version.clone(),
-                copy: new.cloned(),
-            }));
-        }
+        let is_base = has_same_content(version, old)
+            || former_version(base, old).await.as_ref() == Some(version);
+        is_base.then(|| Self {
+            base: version.clone(),
+            copy: new.cloned(),
+        })
     }
+}
 
-    /// Makes the version at the draft's path its base, if it has the same bytes. The caller has
-    /// locked the draft.
-    pub(crate) async fn rebase_at_path(&self) {
-        let Some(path) = self.path() else { return };
-        let reading = &self.service.reading;
-        match reading.open_file(&path).await {
-            Ok((file, attr)) => self.update_base(reading.handle(file, attr)).await,
-            // The next read from the base version reports this.
-            Err(error) => {
-                tracing::debug!(path, %error, "a file is missing at its path after a change of its names")
-            }
-        }
+/// Reports whether `stored` has the same bytes as `base`, of which `copied` may tell.
+pub(super) async fn has_same_bytes(
+    base: &FileHandle,
+    copied: Option<Box<BaseCopy>>,
+    stored: &FileHandle,
+) -> bool {
+    if base.attr().size != stored.attr().size {
+        return false;
     }
-
-    /// Makes `stored` the base version, if it has the same bytes. The caller has locked the draft.
-    pub(crate) async fn update_base(&self, stored: FileHandle) {
-        let (base, copied) = {
-            let mut state = self.state();
-            (state.base.clone(), state.base_copy.take())
+    let (old, new) = (&base.source().version, &stored.source().version);
+    let copied = copied.filter(|it| it.base == *old);
+    let is_proven = |version: &FileVersion| {
+        let is_copy = |it: &BaseCopy| match &it.copy {
+            Some(copy) => copy == version,
+            None => !matches!(version, FileVersion::Local { .. }),
         };
-        let Some(base) = base.filter(|base| base.attr().size == stored.attr().size) else {
-            return;
-        };
-        let (old, new) = (&base.source().version, &stored.source().version);
-        let copied = copied.filter(|it| it.base == *old);
-        let is_proven = |version: &FileVersion| {
-            let is_copy = |it: &BaseCopy| match &it.copy {
-                Some(copy) => copy == version,
-                None => !matches!(version, FileVersion::Local { .. }),
-            };
-            has_same_content(old, version) || copied.as_deref().is_some_and(is_copy)
-        };
-        let has_same_bytes = match self.inode() {
-            Some(_) => old == new,
-            None => {
-                base.attr().size == 0
-                    || is_proven(new)
-                    || former_version(&stored, new)
-                        .await
-                        .is_some_and(|it| is_proven(&it))
-            }
-        };
-        if has_same_bytes {
-            let mut state = self.state();
-            state.shown = stored.attr().clone();
-            state.base = Some(stored.into());
+        has_same_content(old, version) || copied.as_deref().is_some_and(is_copy)
+    };
+    match base.attr().inode() {
+        Some(_) => old == new,
+        None => {
+            base.attr().size == 0
+                || is_proven(new)
+                || former_version(stored, new)
+                    .await
+                    .is_some_and(|it| is_proven(&it))
         }
     }
 }

@@ -1,33 +1,33 @@
 //! Turns a draft into a version of its file.
 //!
-//! An attempt has three steps, and only the second does I/O: [`DraftState::plan_flush`], [`run`],
-//! and [`DraftState::finish_flush`].
+//! An attempt has three steps, and only the second does I/O: the state plans it, [`run`] sends it, and
+//! the [upload](super::upload) says what follows.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use millpond_proto::{ErrorKind, Refusal};
-use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, Metadata};
+use millpond_ufs::inodes::Patched;
+use millpond_ufs::{AttributeChange, Attributes, Condition, Metadata};
 use tokio::time::{Instant, sleep};
 
 use crate::attr::Attr;
 use crate::changing::names::entry_changes;
-use crate::changing::write::recovery::note::NoteLine;
-use crate::changing::write::upload::early_upload::{EarlyUpload, UploadState};
-use crate::changing::write::upload::plan::{Edit, FlushPlan, PatchPlan, Requests};
+use crate::changing::write::recovery::note::{NoteLine, Whole};
+use crate::changing::write::upload::plan::Edit;
 use crate::changing::write::upload::run::{Stored, run};
 use crate::cluster::target::Target;
 use crate::error::ClientError;
-use crate::metadata::append_note::AppendNote;
 use crate::metadata::change_of;
 use crate::metadata::seen::SeenEntry;
 use crate::metadata::turns::Turn;
 use crate::reading::file::FileHandle;
 
-use super::appending::CaughtUp;
-use super::identity::UploadRight;
+use super::merge::{CaughtUp, Merge};
+use super::naming::UploadRight;
 use super::reading::DraftBytes;
-use super::{Draft, DraftState, SendProgress, cache_fill};
+use super::state::Maturity;
+use super::upload::{FailedUploads, Next};
+use super::{Draft, cache_fill, early_parts};
 
 /// Most times that the changes of other clients are merged while one file is sent. Each time,
 /// another client was faster.
@@ -39,355 +39,214 @@ const MAX_GROUNDLESS_REFUSALS: u32 = 8;
 /// Longest pause after a lost race, as a multiple of the time of the attempt.
 const MAX_PAUSE_FACTOR: u32 = 2;
 
-/// Most uploads of one long file.
-// A store that copies no parts needs three: one that refuses copies, one that refuses copies without checksums, and one
-// with all bytes.
-const MAX_UPLOADS: u32 = 4;
-
-/// The state of a file at its upload: finished by its program, or not.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Maturity {
-    /// A living program has closed, synced or renamed the file.
-    Finished,
-    /// Its writer was killed, or is still at work.
-    Unfinished,
-}
-
-/// The failed uploads of one flush, without the early upload of an object.
-#[derive(Debug, Default)]
-struct FailedUploads {
-    count: u32,
-    /// True if the store has refused the parts of the last one.
-    had_unfit_parts: bool,
-}
-
-impl FailedUploads {
-    /// Returns the abilities for which the next attempt is planned.
-    fn abilities(&self, target: &Target) -> Abilities {
-        if self.count == 0 {
-            return target.abilities;
-        }
-        // The store may know its limits better after the refusal. If not, equal parts without
-        // copies are accepted by every store.
-        let mut abilities = target.ufs.abilities();
-        abilities.parts.equal |= self.had_unfit_parts;
-        abilities.copy_parts &= !self.had_unfit_parts || self.count < MAX_UPLOADS - 1;
-        abilities
+/// Makes the draft the store's new version, if it has a name and there is a change. In a
+/// volume, `edit` follows its changes. The caller must have locked it.
+pub(super) async fn send_changes(
+    draft: &Draft,
+    maturity: Maturity,
+    edit: Option<Edit>,
+) -> Result<(), ClientError> {
+    let Some(path) = draft
+        .path()
+        .filter(|_| edit.is_some() || draft.is_changed())
+    else {
+        return Ok(());
+    };
+    let target = draft
+        .service
+        .cluster
+        .writable_target("write", &path)
+        .await?;
+    let inode = draft.inode_id();
+    // The same number means another file in another volume.
+    if inode.is_some_and(|(mount, _)| mount != target.mount) {
+        return Err(ClientError::Stale { path });
     }
-}
-
-/// The step that follows an attempt.
-#[derive(Debug)]
-enum Next {
-    /// The store has the draft. An early upload has given it these attributes.
-    Done(Box<Stored>, Option<Attributes>),
-    /// The store has lost the parts, or wants others.
-    SendAgain(ClientError),
-    /// The store has another version than the base: that of another client or of an earlier attempt.
-    Resolve(ClientError),
-    Fail(ClientError),
-}
-
-impl Next {
-    /// Reports whether the store has certainly not taken the attempt.
-    fn is_certain_refusal(&self) -> bool {
-        match self {
-            Self::Done(..) => false,
-            Self::SendAgain(error) | Self::Resolve(error) => {
-                !matches!(error, ClientError::Ufs(error) if error.follows_lost_answer())
-            }
-            Self::Fail(error) => error.kind() == ErrorKind::Denied,
-        }
+    // No other client need hear of an upload that is known not to happen.
+    draft.check_heard_name();
+    let was_unlinked = draft.is_unlinked();
+    if was_unlinked && Box::pin(draft.upload_right()).await? == UploadRight::None {
+        return Ok(());
     }
-}
-
-impl DraftState {
-    /// Returns the note for the readers of an object, if only bytes behind its base version were changed.
-    pub(super) fn append_note(&self) -> Option<AppendNote> {
-        let base = self.base.as_ref().filter(|_| self.base_inode().is_none())?;
-        let bytes = base.attr().size..self.content.size();
-        let is_append = !bytes.is_empty() && self.content.is_clean(&(0..bytes.start));
-        is_append.then(|| AppendNote {
-            base: base.file_id(),
-            bytes,
-        })
+    let metadata = &draft.service.metadata;
+    // Without a base version there is no note, and readers would take the append for a replacement.
+    if draft.below().is_none()
+        && Box::pin(Merge::new(draft, &target).follow_other_writers()).await? == CaughtUp::Stored
+    {
+        metadata.forget_here(&[change_of(&target.path)]);
+        return Ok(());
     }
-
-    /// Reports whether the file was emptied since its base version, and is being saved anew.
-    pub(super) fn is_first_save(&self) -> bool {
-        self.others.is_emptied() && !self.only_appends() && !self.patches()
+    let mut changes = entry_changes(&target);
+    if draft.below().is_some() {
+        changes.truncate(1);
     }
-
-    /// Returns the condition of an upload, which replaces only what the draft has seen. A finished
-    /// first save owes nothing to that, and a volume merges patches itself.
-    pub(super) fn condition(&self, maturity: Maturity) -> Condition {
-        let is_free = self.patches() || (self.is_first_save() && maturity == Maturity::Finished);
-        match is_free && !self.exclusive && !self.others.is_always_conditional() {
-            true => Condition::Any,
-            false => self.base_condition(),
-        }
+    if let Some(note) = draft.state().append_note() {
+        changes.insert(0, note.to_change(&target.path));
     }
-
-    /// Returns the condition that the store still has the base version, or still no file.
-    fn base_condition(&self) -> Condition {
-        match &self.base {
-            Some(base) => Condition::Version(base.source().version.clone()),
-            None => Condition::Absent,
-        }
+    let seen = metadata.seen(&target.path);
+    let mut flush = Flush {
+        draft,
+        target: &target,
+        maturity,
+        edit,
+        attributes_set: Ok(()),
+        is_dated: true,
+    };
+    let sending = flush.send(seen, path);
+    let begun = metadata.coherence.seq();
+    draft.state().upload.on_flush();
+    let turn = Turn::of_upload(&draft.state().condition(maturity));
+    let change = Box::pin(async {
+        let sent = metadata.change(&changes, turn, Box::pin(sending)).await;
+        let known_change = metadata.coherence.seq();
+        let mut state = draft.state();
+        state.upload.on_idle();
+        state.others.on_known_change(known_change);
+        sent
+    });
+    // Another client may have moved or removed the directory since the file was opened.
+    let sent = draft.service.with_new_parents(&target, change).await;
+    // A new file in a volume has got its inode.
+    if draft.inode_id() != inode
+        && let Some(shared) = draft.shared_ref()
+    {
+        draft.service.drafts.insert(&target.path, &shared);
     }
-
-    /// Plans an attempt to store the draft, and in a volume then `edit`. No part may be in flight.
-    fn plan_flush(
-        &mut self,
-        abilities: &Abilities,
-        condition: Condition,
-        edit: Option<&Edit>,
-    ) -> FlushPlan {
-        let keeps_holes = self.keeps_holes();
-        // The file may have been locked since its early upload began. Released bytes exist only in
-        // that upload, so it has to be continued then.
-        let is_unfit = |early: &EarlyUpload| !early.fits_condition(&condition);
-        if self.upload.running().is_some_and(is_unfit) && !self.content.has_released() {
-            self.upload.abort();
-        }
-        let requests = if let Some((inode, _)) = self.base_inode() {
-            let modified = edit.map_or(self.modified, |_| SystemTime::now());
-            Requests::Patch(PatchPlan::new(
-                (inode, self.shown.size),
-                &self.content,
-                edit,
-                (modified, self.change.clone()),
-                self.upload.running(),
-            ))
-        } else if let Some(early) = self.upload.running_mut() {
-            early.plan_rest(&self.content, keeps_holes)
+    if let Some(attr) = sent? {
+        draft.service.note_written(&target, &attr);
+        if flush.is_dated {
+            metadata.cache_written(&target.path, attr, begun);
         } else {
-            Requests::whole(&self.content, abilities, keeps_holes)
-        };
-        FlushPlan {
-            size: self.content.size(),
-            condition,
-            base: self.base.as_ref().map(Arc::clone),
-            requests,
+            // Only a program that asks for the attributes waits for the store's time.
+            let (metadata, path) = (Arc::clone(metadata), target.path.clone());
+            let dating = async move { drop(metadata.look_up(&path).await) };
+            draft.service.cluster.tasks.start(dating);
         }
     }
-
-    /// Records the `outcome` of the attempt with these `requests`, and returns what follows.
-    fn finish_flush(
-        &mut self,
-        requests: &Requests,
-        outcome: Result<Stored, ClientError>,
-        failed: &mut FailedUploads,
-    ) -> Next {
-        let error = match outcome {
-            Ok(stored) => {
-                let early = self.upload.running_mut();
-                return Next::Done(Box::new(stored), early.map(EarlyUpload::mark_completed));
-            }
-            Err(error) => error,
-        };
-        let has_unfit_parts = error.kind() == ErrorKind::Unsupported;
-        let needs_new_upload = has_unfit_parts || error.refusal() == Some(Refusal::InUse);
-        let may_send_again = match requests {
-            Requests::Put => false,
-            // Released bytes exist only in this upload, so it has to be continued.
-            Requests::Rest { .. } if self.content.has_released() => false,
-            Requests::Rest { .. } => {
-                self.upload = UploadState::Failed;
-                true
-            }
-            Requests::Parts(_) => {
-                (failed.count, failed.had_unfit_parts) = (failed.count + 1, has_unfit_parts);
-                failed.count < MAX_UPLOADS
-            }
-            Requests::Patch(_) if needs_new_upload && failed.count == 0 => {
-                failed.count += 1;
-                self.upload.abort();
-                true
-            }
-            Requests::Patch(_) => return Next::Fail(error),
-        };
-        let is_conflict = error.refusal() == Some(Refusal::Exists)
-            || matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound);
-        match (needs_new_upload && may_send_again, is_conflict) {
-            (true, _) => Next::SendAgain(error),
-            (false, true) => Next::Resolve(error),
-            (false, false) => Next::Fail(error),
-        }
+    if was_unlinked || draft.shows_former_file() {
+        // A kernel has seen these writes go to another file than that of the path.
+        Box::pin(metadata.publish_and_wait(change_of(&target.path))).await;
     }
+    flush.attributes_set
 }
 
-impl Draft {
-    /// Makes the draft the store's new version, if it has a name and there is a change. In a
-    /// volume, `edit` follows its changes. The caller must have locked it.
-    pub(super) async fn send_changes(
-        &self,
-        maturity: Maturity,
-        edit: Option<Edit>,
-    ) -> Result<(), ClientError> {
-        let Some(path) = self.path().filter(|_| edit.is_some() || self.is_changed()) else {
-            return Ok(());
-        };
-        let target = self.service.cluster.writable_target("write", &path).await?;
-        let inode = self.inode_id();
-        // The same number means another file in another volume.
-        if inode.is_some_and(|(mount, _)| mount != target.mount) {
-            return Err(ClientError::Stale { path });
-        }
-        // No other client need hear of an upload that is known not to happen.
-        self.check_heard_name();
-        let was_unlinked = self.is_unlinked();
-        if was_unlinked && Box::pin(self.upload_right()).await? == UploadRight::None {
-            return Ok(());
-        }
-        let metadata = &self.service.metadata;
-        // Without a base version there is no note, and readers would take the append for a replacement.
-        if self.below().is_none()
-            && Box::pin(self.follow_other_writers(&target)).await? == CaughtUp::Stored
-        {
-            metadata.forget_here(&[change_of(&target.path)]);
-            return Ok(());
-        }
-        let mut changes = entry_changes(&target);
-        if self.state().base.is_some() {
-            changes.truncate(1);
-        }
-        if let Some(note) = self.state().append_note() {
-            changes.insert(0, note.to_change(&target.path));
-        }
-        let seen = metadata.seen(&target.path);
-        let mut is_dated = true;
-        // The content can be stored although its attributes are not.
-        let mut attributes_set = Ok(());
-        let sending = async {
-            let has_edit = edit.is_some();
-            match (self.store(&target, seen, maturity, edit, &mut attributes_set)).await {
-                Ok(Some(Stored::Object(mut metadata))) => {
-                    is_dated = metadata.mtime.is_some();
-                    metadata.mtime.get_or_insert_with(|| self.state().modified);
-                    let (attr, version) = self.open_stored(&target, metadata)?;
-                    self.adopt_version(version).await;
-                    Ok(Some(attr))
-                }
-                Ok(Some(Stored::Patch(patched))) => {
-                    Box::pin(self.adopt_patch(&target, patched, has_edit)).await
-                }
-                Ok(None) => Ok(None),
-                Err(error) => Err(self.handle_failure(path, error).await),
+/// The work of one flush during its turn.
+struct Flush<'a> {
+    draft: &'a Draft,
+    target: &'a Target,
+    maturity: Maturity,
+    edit: Option<Edit>,
+    /// The content can be stored although its attributes are not.
+    attributes_set: Result<(), ClientError>,
+    /// False if the store has not told the time of the new version.
+    is_dated: bool,
+}
+
+impl Flush<'_> {
+    /// Stores the draft, whose file is at `path`, and makes the new version its base. Returns the
+    /// attributes that the target has got.
+    async fn send(
+        &mut self,
+        seen: Option<SeenEntry<'_>>,
+        path: String,
+    ) -> Result<Option<Arc<Attr>>, ClientError> {
+        match self.store(seen).await {
+            Ok(Some(Stored::Object(mut metadata))) => {
+                self.is_dated = metadata.mtime.is_some();
+                (metadata.mtime).get_or_insert_with(|| self.draft.state().attributes.modified());
+                let (attr, version) = self.open_stored(metadata)?;
+                self.adopt_version(version).await;
+                Ok(Some(attr))
             }
-        };
-        let begun = metadata.coherence.seq();
-        self.state().progress.begin();
-        let turn = Turn::of_upload(&self.state().condition(maturity));
-        let change = Box::pin(async {
-            let sent = metadata.change(&changes, turn, Box::pin(sending)).await;
-            let known_change = metadata.coherence.seq();
-            let mut state = self.state();
-            state.progress.end();
-            state.known_change = known_change;
-            sent
-        });
-        // Another client may have moved or removed the directory since the file was opened.
-        let sent = self.service.with_new_parents(&target, change).await;
-        // A new file in a volume has got its inode.
-        if self.inode_id() != inode
-            && let Some(shared) = self.shared_ref()
-        {
-            self.service.drafts.insert(&target.path, &shared);
+            Ok(Some(Stored::Patch(patched))) => Box::pin(self.adopt_patch(patched)).await,
+            Ok(None) => Ok(None),
+            Err(error) => Err(self.handle_failure(path, error).await),
         }
-        if let Some(attr) = sent? {
-            self.service.note_written(&target, &attr);
-            if is_dated {
-                metadata.cache_written(&target.path, attr, begun);
-            } else {
-                // Only a program that asks for the attributes waits for the store's time.
-                let (metadata, path) = (Arc::clone(metadata), target.path.clone());
-                let dating = async move { drop(metadata.look_up(&path).await) };
-                self.service.cluster.tasks.start(dating);
-            }
-        }
-        if was_unlinked || self.shows_former_file() {
-            // A kernel has seen these writes go to another file than that of the path.
-            Box::pin(metadata.publish_and_wait(change_of(&target.path))).await;
-        }
-        attributes_set
     }
 
     /// Makes attempts until the store has the draft. If other clients share the file and were
     /// faster, merges their changes. Returns `None` if their version has everything, or they have
     /// removed the file.
     async fn store(
-        &self,
-        target: &Target,
+        &mut self,
         mut seen: Option<SeenEntry<'_>>,
-        maturity: Maturity,
-        mut edit: Option<Edit>,
-        attributes_set: &mut Result<(), ClientError>,
     ) -> Result<Option<Stored>, ClientError> {
-        let right = Box::pin(self.upload_right()).await?;
+        let (draft, target) = (self.draft, self.target);
+        let merge = Merge::new(draft, target);
+        let right = Box::pin(draft.upload_right()).await?;
         if right == UploadRight::None {
             return Ok(None);
         }
         // A patch extends the file to the end of its ranges.
         if let (Some(Edit::Punch(hole)), Some(volume), Some(inode)) =
-            (&mut edit, target.ufs.inodes(), self.inode())
+            (&mut self.edit, target.ufs.inodes(), draft.inode())
         {
             hole.end = hole.end.min(volume.stat_inode(inode).await?.size);
         }
         let (mut failed, mut merges) = (FailedUploads::default(), 0);
         let mut groundless = 0;
-        let had_base = self.below().is_some();
-        let mut noted_base = self.below();
-        if Box::pin(self.follow_other_writers(target)).await? == CaughtUp::Stored {
+        let had_base = draft.below().is_some();
+        let mut noted_base = draft.below();
+        if Box::pin(merge.follow_other_writers()).await? == CaughtUp::Stored {
             return Ok(None);
         }
         loop {
             // An append that continues another version by now needs another note.
-            let note = self.state().append_note();
+            let note = draft.state().append_note();
             if let Some(note) = note.filter(|note| Some(note.base) != noted_base) {
                 let changes = [note.to_change(&target.path), change_of(&target.path)];
-                Box::pin(self.service.metadata.announce(&changes)).await;
+                Box::pin(draft.service.metadata.announce(&changes)).await;
                 noted_base = Some(note.base);
             }
             let began = Instant::now();
             // After a refusal, the store is asked.
             let seen = seen.take();
             let present = seen.as_ref().and_then(SeenEntry::current);
-            let attributes = self.attributes_to_send(target, present).await?;
-            self.note_complete().await;
-            self.finish_early_parts(&target.below).await;
-            let abilities = failed.abilities(target);
-            let only_appends = self.state().only_appends();
-            let condition = match right {
-                UploadRight::OverBase => self.state().base_condition(),
-                _ => self.state().condition(maturity),
+            let attributes = draft.attributes_to_send(target, present).await?;
+            // The next client may send a file that the note calls complete.
+            let whole = {
+                let state = draft.state();
+                let (initial, change) = state.attributes.unsent();
+                Whole::new(state.content.size(), initial, change)
             };
-            let plan = self
+            draft.io().note(NoteLine::Whole(whole)).await;
+            early_parts::finish(draft, &target.below).await;
+            let abilities = failed.abilities(target);
+            let only_appends = draft.state().only_appends();
+            let condition = match right {
+                UploadRight::OverBase => draft.state().base_condition(),
+                _ => draft.state().condition(self.maturity),
+            };
+            let plan = draft
                 .state()
-                .plan_flush(&abilities, condition, edit.as_ref());
+                .plan_flush(&abilities, condition, self.edit.as_ref());
             // A lone host that only makes a file spares the store its trial.
             let is_alone = only_appends && plan.base.is_none() && merges == 0;
-            if plan.condition != Condition::Any && self.inode().is_none() && !is_alone {
-                self.service.cluster.test_conditions(target).await;
+            if plan.condition != Condition::Any && draft.inode().is_none() && !is_alone {
+                draft.service.cluster.test_conditions(target).await;
             }
-            let adds_doubt = only_appends && self.state().others.on_upload(plan.size);
-            let bytes = DraftBytes(self);
-            let outcome = run(&self.service.staging, target, &plan, &attributes, &bytes).await;
-            let next = (self.state()).finish_flush(&plan.requests, outcome, &mut failed);
+            let adds_doubt = only_appends && draft.state().others.on_upload(plan.size);
+            let bytes = DraftBytes(draft);
+            let outcome = run(&draft.service.staging, target, &plan, &attributes, &bytes).await;
+            let next = {
+                let mut state = draft.state();
+                let has_released = state.content.has_released();
+                (state.upload).finish_attempt(has_released, &plan.requests, outcome, &mut failed)
+            };
             match next.is_certain_refusal() {
-                true if adds_doubt => self.state().others.on_refusal(),
+                true if adds_doubt => draft.state().others.on_refusal(),
                 true => {}
                 false if matches!(next, Next::Done(..)) => {}
-                false => self.state().note_unanswered_upload(),
+                false => draft.state().note_unanswered_upload(),
             }
             match next {
                 Next::Done(mut stored, begun_with) => {
                     // The file was removed meanwhile, so its name is a new one.
                     if had_base && plan.base.is_none() {
-                        Box::pin(self.service.metadata.announce(&entry_changes(target))).await;
+                        Box::pin(draft.service.metadata.announce(&entry_changes(target))).await;
                     }
                     if let Stored::Object(metadata) = &mut *stored {
-                        *attributes_set =
+                        self.attributes_set =
                             set_late_attributes(target, begun_with, &attributes, metadata).await;
                     }
                     return Ok(Some(*stored));
@@ -400,40 +259,40 @@ impl Draft {
                         && only_appends
                         && target.abilities.local_files
                         && groundless < MAX_GROUNDLESS_REFUSALS
-                        && self.state().content.has_written() =>
+                        && draft.state().content.has_written() =>
                 {
-                    Box::pin(self.restore_parents(target)).await?;
+                    Box::pin(self.restore_parents()).await?;
                     groundless += 1;
                 }
                 Next::Resolve(error) => {
-                    let may_be_stored = matches!(self.state().progress, SendProgress::Uncertain);
+                    let may_be_stored = draft.state().upload.is_uncertain();
                     if may_be_stored
                         && !only_appends
-                        && self.service.has_all_bytes(self, target).await?
+                        && draft.service.has_all_bytes(draft, target).await?
                     {
                         return Ok(Some(Stored::Object(target.ufs.stat(&target.below).await?)));
                     }
                     if right == UploadRight::OverBase {
-                        self.strand();
-                        return match Box::pin(self.upload_right()).await? {
+                        draft.strand();
+                        return match Box::pin(draft.upload_right()).await? {
                             UploadRight::None => Ok(None),
                             _ => Err(error),
                         };
                     }
-                    let may_merge = merges < MAX_MERGES && self.can_be_merged(&error);
+                    let may_merge = merges < MAX_MERGES && draft.state().can_be_merged(&error);
                     if !may_merge || groundless == MAX_GROUNDLESS_REFUSALS {
                         return Err(error);
                     }
                     // Those who have lost together must not come back together.
                     let longest = began.elapsed() * merges.min(MAX_PAUSE_FACTOR);
                     sleep(longest.mul_f64(rand::random())).await;
-                    let refused = self.below();
-                    match self.merge(target).await? {
+                    let refused = draft.below();
+                    match merge.run().await? {
                         Some(CaughtUp::ToSend) => {}
                         Some(CaughtUp::Stored) => return Ok(None),
                         None => return Err(error),
                     }
-                    groundless += u32::from(self.below() == refused);
+                    groundless += u32::from(draft.below() == refused);
                     (failed, merges) = (FailedUploads::default(), merges + 1);
                 }
                 Next::Fail(error) => return Err(error),
@@ -441,18 +300,36 @@ impl Draft {
         }
     }
 
+    /// Makes the directories above the target again, as an upload to an object store does.
+    async fn restore_parents(&self) -> Result<(), ClientError> {
+        let target = self.target;
+        for (end, _) in target.below.match_indices('/') {
+            let dir = &target.below[..end];
+            match target.ufs.create_dir(dir, &Attributes::default()).await {
+                Err(error) if error.refusal() == Some(Refusal::Exists) => continue,
+                made => made?,
+            }
+            self.draft
+                .service
+                .metadata
+                .announce(&[change_of(&target.path_of(dir))])
+                .await;
+        }
+        Ok(())
+    }
+
     /// Brings the draft and its note into the right state after it could not be sent because of
     /// `error`. Returns the error for the caller.
     async fn handle_failure(&self, path: String, error: ClientError) -> ClientError {
         let was_created_by_other = error.refusal() == Some(Refusal::Exists);
-        if was_created_by_other && self.state().exclusive {
+        if was_created_by_other && self.draft.state().identity.is_exclusive() {
             // The file may be a lock. It must not appear later, after the other client has removed
             // its own.
-            self.note_name_taken();
+            self.draft.note_name_taken();
             return error;
         }
         // The caller learns that the call failed. So the next client must not send the file.
-        self.note(NoteLine::Changing).await;
+        self.draft.io().note(NoteLine::Changing).await;
         match was_created_by_other {
             // For the caller that is the same as if its base version had been replaced.
             true => ClientError::Stale { path },
@@ -460,40 +337,58 @@ impl Draft {
         }
     }
 
-    /// Opens the version with this `metadata` that the store has at `target`.
-    pub(super) fn open_stored(
-        &self,
-        target: &Target,
-        metadata: Metadata,
-    ) -> Result<(Arc<Attr>, FileHandle), ClientError> {
-        let (attr, reading) = (Arc::new(target.attr(metadata)), &self.service.reading);
-        Ok((Arc::clone(&attr), reading.open_target(target, attr)?))
+    /// Opens the version with this `metadata` that the store has at the target.
+    fn open_stored(&self, metadata: Metadata) -> Result<(Arc<Attr>, FileHandle), ClientError> {
+        let attr = Arc::new(self.target.attr(metadata));
+        let reading = &self.draft.service.reading;
+        Ok((Arc::clone(&attr), reading.open_target(self.target, attr)?))
     }
 
     /// Makes `version`, which has exactly the draft's content, the base. So open handles keep
     /// reading the same bytes without the staging file.
-    pub(super) async fn adopt_version(&self, version: FileHandle) {
+    async fn adopt_version(&self, version: FileHandle) {
         let version = Arc::new(version);
-        self.state().progress = SendProgress::Stored(Arc::clone(&version));
-        self.note(NoteLine::Stored).await;
+        self.draft.state().upload.on_stored(Arc::clone(&version));
+        self.draft.io().note(NoteLine::Stored).await;
         // The blocks are sent while this client still shows the draft.
-        cache_fill::fill_cache(self, version.source()).await;
-        let mut state = self.state();
-        state.shown = version.attr().clone();
-        state.note_base_replaced();
-        state.base = Some(version);
-        state.content.mark_committed();
-        state.progress = SendProgress::Committed;
-        state.attributes = Attributes::default();
-        state.change = AttributeChange::default();
-        state.exclusive = false;
-        state.is_just_made = false;
-        state.others.on_stored();
-        state.original = None;
-        state.pages.on_stored();
-        state.upload = UploadState::None;
-        drop(state);
-        self.regain_name();
+        let is_patch = self.draft.state().patches();
+        cache_fill::fill_cache(self.draft.io(), version.source(), is_patch).await;
+        self.draft.state().commit(version);
+        self.draft.regain_name();
+    }
+
+    /// Makes the version that a patch has made the base. Returns the new attributes if the target
+    /// is still a name of the file.
+    async fn adopt_patch(
+        &self,
+        Patched { metadata, path }: Patched,
+    ) -> Result<Option<Arc<Attr>>, ClientError> {
+        let version = metadata.version.as_ref().and_then(|it| it.inode());
+        let base = self.draft.state().attributes.base_inode();
+        let is_foreign = version != base.map(|(inode, generation)| (inode, generation + 1));
+        let (attr, version) = self.open_stored(metadata)?;
+        if !is_foreign && self.edit.is_none() {
+            self.adopt_version(version).await;
+        } else {
+            let unneeded = self.draft.state().finish_patch(version, is_foreign);
+            if let Some(file) = unneeded {
+                let noting = move || file.append_to_note(Some(NoteLine::Stored));
+                self.draft
+                    .io()
+                    .blocking("write the note of", noting)
+                    .await?;
+            }
+        }
+        let Some(below) = path else { return Ok(None) };
+        if below == self.target.below {
+            return Ok(Some(attr));
+        }
+        // The file was renamed, so other clients know it by another path.
+        let path = self.target.path_of(&below);
+        self.draft.set_last_path(path.clone());
+        let changes = [change_of(&path)];
+        Box::pin(self.draft.service.metadata.announce(&changes)).await;
+        Ok(None)
     }
 }
 

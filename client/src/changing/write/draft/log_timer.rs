@@ -63,7 +63,7 @@ async fn send(draft: &Draft, interval: Duration) -> Duration {
             "an open log could not be sent; this is tried again"
         );
     }
-    let copies = draft.state().abilities.copy_parts;
+    let copies = draft.state().upload.abilities().copy_parts;
     let rewritten = if draft.inode().is_some() {
         0
     } else {

@@ -8,14 +8,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use rangemap::RangeMap;
+use rangemap::{RangeMap, RangeSet};
 
 use crate::error::ClientError;
 
+use super::content::io::ContentIo;
+use super::content::{range, usize_of};
 use super::old_bytes::OldBytes;
-use super::other_writers::Placement;
 use super::overlap::may_undo_others;
-use super::{Draft, DraftState, range, usize_of};
 
 /// A draft's knowledge of the pages that the kernel has of it.
 #[derive(Debug, Default)]
@@ -40,12 +40,9 @@ impl PartialEq for PageContent {
 
 impl Eq for PageContent {}
 
-/// The pages of one write, with the draft's bytes in place of outdated ones.
-struct MergedPages {
-    data: Bytes,
-    /// The ranges in which the kernel's pages differ from `data`.
-    outdated: Vec<(Range<u64>, PageContent)>,
-}
+/// Ranges in which the kernel's pages may differ from the draft, with the bytes that they have.
+#[derive(Debug, Default)]
+pub(super) struct OutdatedPages(Vec<(Range<u64>, PageContent)>);
 
 impl KernelPages {
     pub(super) const fn is_mapped(&self) -> bool {
@@ -54,6 +51,36 @@ impl KernelPages {
 
     pub(super) const fn has_unsent(&self) -> bool {
         self.has_unsent
+    }
+
+    /// Records that a program has mapped the file for writing.
+    pub(super) const fn on_mapped(&mut self) {
+        self.is_mapped = true;
+    }
+
+    /// Records that a mapping has written pages, which still have the `outdated` bytes.
+    pub(super) fn on_written(&mut self, outdated: OutdatedPages) {
+        self.has_unsent = true;
+        self.outdated.extend(outdated.0);
+    }
+
+    /// Records that all but the `written` bytes, which are `old`, are about to be another version's.
+    pub(super) fn on_rebase(&mut self, written: &RangeSet<u64>, old: OldBytes) {
+        let content = PageContent(Arc::new(old));
+        for unwritten in written.gaps(&(0..u64::MAX)) {
+            for range in Vec::from_iter(self.outdated.gaps(&unwritten)) {
+                self.outdated.insert(range, content.clone());
+            }
+        }
+    }
+
+    pub(super) fn outdated_in(&self, range: &Range<u64>) -> OutdatedPages {
+        let outdated = self.outdated.overlapping(range);
+        OutdatedPages(
+            outdated
+                .map(|(range, content)| (range.clone(), content.clone()))
+                .collect(),
+        )
     }
 
     pub(super) const fn on_stored(&mut self) {
@@ -68,113 +95,40 @@ impl KernelPages {
     }
 }
 
-impl DraftState {
-    /// Records that the bytes which the draft has not written are about to be another version's.
-    pub(super) fn outdate_pages(&mut self) {
-        let content = PageContent(Arc::new(OldBytes::of_left_base(self)));
-        for unwritten in self.content.written().gaps(&(0..u64::MAX)) {
-            for range in Vec::from_iter(self.pages.outdated.gaps(&unwritten)) {
-                self.pages.outdated.insert(range, content.clone());
-            }
-        }
-    }
-}
-
-impl Draft {
-    /// Records that a program has mapped the file for writing. If the base version is gone, reads
-    /// then follow what other clients write in place.
-    pub fn note_mapping(&self) {
-        self.state().pages.is_mapped = true;
-    }
-
-    /// Does the same as [`try_read`](Self::try_read) for pages of the kernel.
-    pub fn try_read_pages(&self, offset: u64, len: u32) -> Option<Bytes> {
-        self.begin_fill(offset, len);
-        self.try_read(offset, len)
-    }
-
-    /// Does the same as [`read`](Self::read) for pages of the kernel.
-    ///
-    /// # Errors
-    /// The errors of [`read`](Self::read).
-    pub async fn read_pages(&self, offset: u64, len: u32) -> Result<Bytes, ClientError> {
-        loop {
-            let stamp = self.begin_fill(offset, len);
-            let data = self.read(offset, len).await?;
-            if self.state().stamp == stamp {
-                return Ok(data);
-            }
-        }
-    }
-
-    /// Records that the kernel fills these pages, and returns the draft's stamp.
-    fn begin_fill(&self, offset: u64, len: u32) -> u64 {
-        let mut state = self.state();
-        state.pages.on_current(range(offset, len.into()));
-        state.stamp
-    }
-
-    /// Writes what a program has changed in the mapped `pages` at `offset`.
-    ///
-    /// # Errors
-    /// `Stale` if that cannot be told from the changes of another client; the errors of
-    /// [`write`](Self::write).
-    pub async fn write_pages(&self, offset: u64, pages: Bytes) -> Result<(), ClientError> {
-        let _lock = self.lock().await;
-        self.note_mapping();
-        let merged = loop {
-            match Box::pin(self.merge_pages(offset, &pages)).await {
-                Err(error) if self.can_be_merged(&error) => self.merge_locked().await?,
-                merged => break merged?,
-            }
-        };
-        self.write_locked(offset, merged.data, Placement::Fixed)
-            .await?;
-        let mut state = self.state();
-        state.pages.has_unsent = true;
-        state.pages.outdated.extend(merged.outdated);
-        Ok(())
-    }
-
-    /// Replaces the outdated bytes that `pages` at `offset` carry along.
-    async fn merge_pages(&self, offset: u64, pages: &Bytes) -> Result<MergedPages, ClientError> {
+impl OutdatedPages {
+    /// Returns `pages`, which lie at `offset`, with the draft's bytes in place of the outdated ones
+    /// that they carry along. Also returns where the kernel's pages differ from the result.
+    pub(super) async fn merge(
+        self,
+        io: ContentIo<'_>,
+        offset: u64,
+        pages: &Bytes,
+    ) -> Result<(Bytes, Self), ClientError> {
         let written = range(offset, pages.len() as u64);
-        let mut merged = MergedPages {
-            data: pages.clone(),
-            outdated: Vec::new(),
-        };
-        if written.is_empty() || !self.is_edited_in_place(&self.state()) {
-            return Ok(merged);
-        }
-        self.check_changeable()?;
-        // It may merge, so it comes before the comparison.
-        self.copy_up(&written, u64::MAX).await?;
-        self.keep_uploaded(&written).await?;
-        let outdated: Vec<_> = (self.state().pages.outdated.overlapping(&written))
-            .map(|(range, content)| (range.clone(), Arc::clone(&content.0)))
-            .collect();
-        for (range, old_bytes) in outdated {
+        let mut merged = pages.clone();
+        let mut outdated = Vec::new();
+        for (range, PageContent(old_bytes)) in self.0 {
             for step in old_bytes.steps(range.start.max(written.start)..range.end.min(written.end))
             {
                 let within = usize_of(step.start - offset)..usize_of(step.end - offset);
                 let ours = &pages[within.clone()];
-                let present = self.read_exact(step.clone()).await?;
-                let old = match old_bytes.read(self, &step, &present).await? {
+                let present = io.read_exact(step.clone()).await?;
+                let old = match old_bytes.read(io, &step, &present).await? {
                     Some(old) if old != present => old,
-                    None if may_undo_others(ours, &present) => return Err(self.stale()),
+                    None if may_undo_others(ours, &present) => return Err(io.stale()),
                     _ => continue,
                 };
-                let mut data = BytesMut::from(merged.data);
+                let mut data = BytesMut::from(merged);
                 for ((byte, old), present) in data[within].iter_mut().zip(&*old).zip(&*present) {
                     if byte == old {
                         *byte = *present;
                     }
                 }
-                merged.data = data.freeze();
-                let content = OldBytes::of_bytes(self, step.start, ours);
-                merged.outdated.push((step, PageContent(Arc::new(content))));
+                merged = data.freeze();
+                let content = OldBytes::of_bytes(&io.service.staging, step.start, ours);
+                outdated.push((step, PageContent(Arc::new(content))));
             }
         }
-        Ok(merged)
+        Ok((merged, Self(outdated)))
     }
 }

@@ -12,23 +12,26 @@ use millpond_proto::checksum::crc32c;
 use millpond_proto::{ErrorKind, FileId};
 use rangemap::RangeMap;
 
-use crate::changing::write::staging::StagedBytes;
 use crate::changing::write::staging::staged::StagedFile;
+use crate::changing::write::staging::{StagedBytes, Staging};
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
-use super::appending::steps;
-use super::{Draft, DraftState, usize_of};
+use super::content::io::ContentIo;
+use super::content::{COPIED_UP, Content, steps, usize_of};
 
 /// Bytes at each end of a mapped write that another host's range may share: a page.
 const EDGE: u64 = 4 << 10;
 
 /// Bytes of a base version, as they were before the draft wrote over them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Original {
-    version: FileId,
+    version: Option<FileId>,
     kept: RangeMap<u64, Kept>,
 }
+
+/// Ranges of a base version that were read for an [`Original`].
+pub(super) struct OldRanges(Vec<(Range<u64>, Kept)>);
 
 /// The form in which a range of old bytes is kept.
 #[derive(Debug, Clone)]
@@ -77,24 +80,21 @@ pub(super) struct OldBytes {
 }
 
 impl OldBytes {
-    /// Returns the base version of a draft.
-    pub(super) fn of_base(state: &DraftState) -> Self {
+    /// Returns the base version of `content`.
+    pub(super) fn of_base(content: &Content, original: &Original) -> Self {
         Self {
-            version: state.base.clone(),
-            len: state.content.base(),
-            kept: state
-                .original()
-                .map(|it| it.kept.clone())
-                .unwrap_or_default(),
+            version: content.base_file().cloned(),
+            len: content.base(),
+            kept: original.of(content).cloned().unwrap_or_default(),
         }
     }
 
-    /// Returns the same for a draft that is about to get another base version.
-    pub(super) fn of_left_base(state: &DraftState) -> Self {
-        let mut old = Self::of_base(state);
+    /// Returns the base version of a `content` that is about to get another one.
+    pub(super) fn of_left_base(content: &Content, original: &Original) -> Self {
+        let mut old = Self::of_base(content, original);
         // The next write copies a short version over the staged bytes.
-        if let Some(file) = state.staged.file().filter(|_| old.len > Draft::COPIED_UP) {
-            for clean in state.content.clean_staged(&(0..old.len)) {
+        if let Some(file) = content.file().filter(|_| old.len > COPIED_UP) {
+            for clean in content.clean_staged(&(0..old.len)) {
                 for gap in Vec::from_iter(old.kept.gaps(&clean)) {
                     old.kept.insert(gap, Kept::Staged(Arc::downgrade(file)));
                 }
@@ -103,10 +103,10 @@ impl OldBytes {
         old
     }
 
-    /// Returns a state of which only `bytes` at `offset` are known, if `draft` has memory for them.
-    pub(super) fn of_bytes(draft: &Draft, offset: u64, bytes: &[u8]) -> Self {
+    /// Returns a state of which only `bytes` at `offset` are known, if there is memory for them.
+    pub(super) fn of_bytes(staging: &Arc<Staging>, offset: u64, bytes: &[u8]) -> Self {
         let range = offset..offset + bytes.len() as u64;
-        let kept = draft.copy_to_keep(offset, bytes).map(|kept| (range, kept));
+        let kept = copy_to_keep(staging, offset, bytes).map(|kept| (range, kept));
         Self {
             version: None,
             len: u64::MAX,
@@ -137,7 +137,7 @@ impl OldBytes {
     /// are those of a later state, which may be the same.
     pub(super) async fn read(
         &self,
-        draft: &Draft,
+        io: ContentIo<'_>,
         step: &Range<u64>,
         later: &Bytes,
     ) -> Result<Option<Bytes>, ClientError> {
@@ -153,7 +153,7 @@ impl OldBytes {
             }
             (Some(Kept::Staged(file)), _) if let Some(file) = file.upgrade() => {
                 let step = step.clone();
-                let read = draft.blocking("read", move || file.read(step));
+                let read = io.blocking("read", move || file.read(step));
                 Ok(Some(read.await?.into()))
             }
             (_, Some(version)) => match version.read(step.start, len as u32).await {
@@ -167,65 +167,64 @@ impl OldBytes {
     }
 }
 
-impl DraftState {
-    fn original(&self) -> Option<&Original> {
-        let version = self.base.as_ref()?.file_id();
-        self.original.as_deref().filter(|it| it.version == version)
+impl Original {
+    /// Returns the kept bytes, if they are those of the base version of `content`.
+    fn of(&self, content: &Content) -> Option<&RangeMap<u64, Kept>> {
+        (self.version.is_some() && self.version == content.base_id()).then_some(&self.kept)
     }
 
-    /// Adds `kept` to what is known of `range` of the base version.
-    fn add_original(&mut self, range: Range<u64>, kept: Kept) {
-        let Some(version) = self.base.as_ref().map(|base| base.file_id()) else {
+    /// Reports whether a write to `range` is the first one over the base version of `content`.
+    pub(super) fn lacks(&self, content: &Content, range: &Range<u64>) -> bool {
+        range.start < range.end.min(content.base())
+            && !content.has_written()
+            && self.of(content).is_none()
+    }
+
+    /// Returns the parts of `range` that an earlier upload has stored, and that are not kept.
+    pub(super) fn unkept_uploads(&self, content: &Content, range: &Range<u64>) -> Vec<Range<u64>> {
+        let clean = content.clean_staged(range);
+        match self.of(content) {
+            Some(kept) => (clean.flat_map(|part| Vec::from_iter(kept.gaps(&part)))).collect(),
+            None => clean.collect(),
+        }
+    }
+
+    /// Adds `ranges` to what is known of the base version `version`.
+    pub(super) fn add(&mut self, version: Option<FileId>, ranges: OldRanges) {
+        if version.is_none() || ranges.0.is_empty() {
             return;
-        };
-        self.original.take_if(|it| it.version != version);
-        let original = self.original.get_or_insert_with(|| {
-            let kept = RangeMap::new();
-            Box::new(Original { version, kept })
-        });
-        original.kept.insert(range, kept);
+        }
+        if self.version != version {
+            self.version = version;
+            self.kept.clear();
+        }
+        self.kept.extend(ranges.0);
     }
 }
 
-impl Draft {
-    /// Reports whether a write to `range` is the first one over the base version, and may have to
-    /// be merged.
-    pub(super) fn lacks_original(&self, range: &Range<u64>) -> bool {
-        let state = self.state();
-        range.start < range.end.min(state.content.base())
-            && !state.content.has_written()
-            && state.original().is_none()
-            && self.is_edited_in_place(&state)
+impl OldRanges {
+    /// Reads what the first write, to `range`, needs of the base version, if there is memory for it.
+    pub(super) async fn before_first_write(
+        io: ContentIo<'_>,
+        range: &Range<u64>,
+    ) -> Result<Self, ClientError> {
+        let range = match io.content().base() {
+            size @ ..=COPIED_UP => 0..size,
+            size => range.start..range.end.min(range.start + COPIED_UP).min(size),
+        };
+        let bytes = io.read_range(range.clone()).await?;
+        let kept = copy_to_keep(&io.service.staging, range.start, &bytes);
+        Ok(Self(Vec::from_iter(kept.map(|kept| (range, kept)))))
     }
 
-    /// Keeps bytes of the base version before `range` is written, if there is memory for them.
-    pub(super) async fn keep_original(&self, range: &Range<u64>) -> Result<(), ClientError> {
-        if !self.lacks_original(range) {
-            return Ok(());
-        }
-        let range = match self.state().content.base() {
-            size @ ..=Self::COPIED_UP => 0..size,
-            size => range.start..range.end.min(range.start + Self::COPIED_UP).min(size),
-        };
-        let bytes = self.read_range(range.clone()).await?;
-        if let Some(kept) = self.copy_to_keep(range.start, &bytes) {
-            self.state().add_original(range, kept);
-        }
-        Ok(())
-    }
-
-    /// Keeps what an earlier upload has stored in `range`, before a mapping writes there again. No
-    /// cache has that. Checksums stand for the bytes between the edges.
-    pub(super) async fn keep_uploaded(&self, range: &Range<u64>) -> Result<(), ClientError> {
-        let unkept: Vec<_> = {
-            let state = self.state();
-            let clean = state.content.clean_staged(range);
-            match state.original() {
-                Some(it) => (clean.flat_map(|part| Vec::from_iter(it.kept.gaps(&part)))).collect(),
-                None => clean.collect(),
-            }
-        };
-        for part in unkept {
+    /// Reads the `parts` that an earlier upload has stored, before a mapping writes there again. No
+    /// cache has them. Checksums stand for the bytes between the edges.
+    pub(super) async fn of_uploads(
+        io: ContentIo<'_>,
+        parts: Vec<Range<u64>>,
+    ) -> Result<Self, ClientError> {
+        let mut ranges = Vec::new();
+        for part in parts {
             let inner_start = part.end.min(part.start + EDGE);
             let inner = inner_start..inner_start.max(part.end.saturating_sub(EDGE));
             let edges = [part.start..inner.start, inner.end..part.end].into_iter();
@@ -233,27 +232,27 @@ impl Draft {
                 .filter(|edge| !edge.is_empty())
                 .map(|edge| (edge, true));
             for (step, is_edge) in Vec::from_iter(edges.chain(steps(inner).map(|it| (it, false)))) {
-                let bytes = self.read_range(step.clone()).await?;
+                let bytes = io.read_range(step.clone()).await?;
                 let whole = is_edge
-                    .then(|| self.copy_to_keep(step.start, &bytes))
+                    .then(|| copy_to_keep(&io.service.staging, step.start, &bytes))
                     .flatten();
                 let kept = whole.unwrap_or_else(|| Kept::Checksum(step.clone(), crc32c(&bytes)));
-                self.state().add_original(step, kept);
+                ranges.push((step, kept));
             }
         }
-        Ok(())
+        Ok(Self(ranges))
     }
+}
 
-    /// Returns a copy of the `bytes` at `offset`, if there is memory for it.
-    // A slice would hold on to a whole cached block.
-    fn copy_to_keep(&self, offset: u64, bytes: &[u8]) -> Option<Kept> {
-        let memory = StagedBytes::in_memory(&self.service.staging);
-        memory.set(bytes.len() as u64).then(|| {
-            let counted = CountedBytes {
-                bytes: bytes.to_vec(),
-                _memory: memory,
-            };
-            Kept::Bytes(offset, Bytes::from_owner(counted))
-        })
-    }
+/// Returns a copy of the `bytes` at `offset`, if there is memory for it.
+// A slice would hold on to a whole cached block.
+fn copy_to_keep(staging: &Arc<Staging>, offset: u64, bytes: &[u8]) -> Option<Kept> {
+    let memory = StagedBytes::in_memory(staging);
+    memory.set(bytes.len() as u64).then(|| {
+        let counted = CountedBytes {
+            bytes: bytes.to_vec(),
+            _memory: memory,
+        };
+        Kept::Bytes(offset, Bytes::from_owner(counted))
+    })
 }

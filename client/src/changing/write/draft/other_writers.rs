@@ -1,5 +1,5 @@
-//! Decides what a draft does about other clients that write its file. Pure: the draft says what
-//! has happened and what the store has, and does what is returned.
+//! Decides what a draft does about other clients that write its file. The draft says what has
+//! happened and what the store has, and does what is returned.
 //!
 //! | the draft | if the store has another version than its base |
 //! |---|---|
@@ -11,18 +11,28 @@
 //!
 //! Whatever would store a byte twice, or mix two files, fails with `Stale` and keeps the data.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
+
+use crate::{ClusterLocks, LockLease};
 
 /// Most uploads without an answer that are remembered.
 const MAX_UNANSWERED: usize = 64;
 
 /// The state from which a draft resolves conflicts with other writers of its file.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 pub(super) struct OtherWriters {
     /// True if a version of another client must not be replaced.
     is_strict: bool,
+    /// True if a cluster tells what becomes of the file's name.
+    has_cluster: bool,
+    /// The number of the last change in the cluster when the file was opened or sent.
+    known_change: u64,
     /// True once the file was locked between hosts.
     is_locked: bool,
+    /// The lease under which the file was last locked.
+    lease: Option<HeldLock>,
     /// `Some` if the file was only created or appended to since the base version.
     appends: Option<Appends>,
     /// True if a program has emptied the file since the base version.
@@ -39,6 +49,13 @@ pub(super) struct OtherWriters {
     has_foreign_changes: bool,
     /// The length to which others have extended the draft since that was last asked, or 0.
     foreign_end: u64,
+}
+
+/// The lease under which a file was locked.
+#[derive(Debug)]
+pub(super) enum HeldLock {
+    Cluster(Box<ClusterLocks>, u64),
+    Until(Arc<LockLease>),
 }
 
 /// The state of a draft whose unsent changes are all appends.
@@ -84,9 +101,11 @@ pub(super) enum AppendAction {
 
 impl OtherWriters {
     /// Returns the state of a new draft. With `is_strict`, it replaces no version of another client.
-    pub(super) fn new(is_strict: bool) -> Self {
+    pub(super) fn new(is_strict: bool, has_cluster: bool, known_change: u64) -> Self {
         Self {
             is_strict,
+            has_cluster,
+            known_change,
             ..Self::default()
         }
     }
@@ -96,6 +115,21 @@ impl OtherWriters {
         self.appends = appends;
         self.is_locked = is_locked;
         self.has_readers = true;
+    }
+
+    /// Records that a crashed client has left the draft. It may replace only its base version.
+    pub(super) fn on_recovered(&mut self) {
+        self.is_strict = true;
+        self.appends = None;
+    }
+
+    pub(super) const fn known_change(&self) -> u64 {
+        self.known_change
+    }
+
+    /// Records that the base version has the cluster's changes up to the number `change`.
+    pub(super) const fn on_known_change(&mut self, change: u64) {
+        self.known_change = change;
     }
 
     pub(super) const fn appends(&self) -> Option<&Appends> {
@@ -172,6 +206,21 @@ impl OtherWriters {
         self.is_locked = true;
     }
 
+    /// Records the `lease` under which the file is written.
+    pub(super) fn on_lease(&mut self, lease: HeldLock) {
+        self.lease = Some(lease);
+    }
+
+    /// Reports whether the file is written under a lock, and others cannot hold that by now.
+    pub(super) fn holds_lock(&self) -> bool {
+        let is_lost = match &self.lease {
+            Some(HeldLock::Cluster(locks, lease)) => locks.is_over(*lease),
+            Some(HeldLock::Until(lease)) => lease.is_over(),
+            None => false,
+        };
+        self.is_locked && !is_lost
+    }
+
     /// Reports whether even a whole save may replace only the base version.
     pub(super) const fn is_always_conditional(&self) -> bool {
         self.is_locked || self.is_strict
@@ -179,8 +228,8 @@ impl OtherWriters {
 
     /// Reports whether ranges that were written without a lock may be laid over another version.
     /// Only a cluster tells whether that is the same file. Without one, it may be the draft's own.
-    pub(super) const fn may_lay_over(&self, has_cluster: bool) -> bool {
-        (has_cluster || self.is_in_doubt) && !self.is_always_conditional() && !self.is_emptied
+    pub(super) const fn may_lay_over(&self) -> bool {
+        (self.has_cluster || self.is_in_doubt) && !self.is_always_conditional() && !self.is_emptied
     }
 
     /// Records that `size` bytes are about to be uploaded. Returns `false` unless that puts more
@@ -257,7 +306,7 @@ impl OtherWriters {
         self.on_resized(from, to);
     }
 
-    /// Does the same for changes whose [effect on the length](Self::on_resized) is recorded.
+    /// Records changes of others whose [effect on the length](Self::on_resized) is recorded.
     pub(super) const fn on_foreign_changes(&mut self) {
         self.has_foreign_changes = true;
     }
@@ -293,7 +342,7 @@ mod tests {
 
     #[test]
     fn only_a_version_that_makes_the_draft_longer_counts_as_growth() {
-        let mut others = OtherWriters::new(false);
+        let mut others = OtherWriters::default();
         others.on_rebased(40, 40);
         assert!(others.take_foreign_changes());
         assert_eq!(others.take_foreign_end(), 0);

@@ -10,52 +10,49 @@ use std::ops::Range;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
-use super::Draft;
+use super::content::io::ContentIo;
 use super::old_bytes::OldBytes;
 
-impl Draft {
-    /// Reports whether the written ranges can be laid over `other` without undoing a change of it.
-    /// Then they no longer include bytes that a mapping has only carried along.
-    pub(super) async fn fit_over(&self, other: &FileHandle) -> Result<bool, ClientError> {
-        let other_len = other.attr().size;
-        if other_len < self.state().content.base() {
-            return Ok(false);
-        }
-        let written = self.state().content.written();
-        let old_bytes = OldBytes::of_base(&self.state());
-        let is_mapped = self.state().pages.has_unsent();
-        let mut may_be_cached = true;
-        let mut carried = Vec::new();
-        for range in written {
-            for step in old_bytes.steps(range.start..range.end.min(other_len)) {
-                if !is_mapped && !may_be_cached && old_bytes.needs_version(&step) {
-                    continue;
+/// Returns the written ranges that a mapping has only carried along, and that `other` has changed.
+/// Returns `None` if the written bytes cannot be laid over `other` without undoing a change of it.
+pub(super) async fn carried_ranges(
+    io: ContentIo<'_>,
+    old_bytes: OldBytes,
+    is_mapped: bool,
+    other: &FileHandle,
+) -> Result<Option<Vec<Range<u64>>>, ClientError> {
+    let other_len = other.attr().size;
+    if other_len < io.content().base() {
+        return Ok(None);
+    }
+    let written = io.content().written();
+    let mut may_be_cached = true;
+    let mut carried = Vec::new();
+    for range in written {
+        for step in old_bytes.steps(range.start..range.end.min(other_len)) {
+            if !is_mapped && !may_be_cached && old_bytes.needs_version(&step) {
+                continue;
+            }
+            let theirs = other
+                .read(step.start, (step.end - step.start) as u32)
+                .await?;
+            let old = old_bytes.read(io, &step, &theirs).await?;
+            may_be_cached &= old.is_some();
+            if old.as_ref() == Some(&theirs) {
+                continue;
+            }
+            let ours = io.read_range(step.clone()).await?;
+            match old.map(|old| left_to_other(&old, &ours, &theirs)) {
+                None if !is_mapped || !may_undo_others(&ours, &theirs) => {}
+                Some(Some(left)) if is_mapped || left.is_empty() => {
+                    let at = |index: usize| step.start + index as u64;
+                    carried.extend(left.into_iter().map(|it| at(it.start)..at(it.end)));
                 }
-                let theirs = other
-                    .read(step.start, (step.end - step.start) as u32)
-                    .await?;
-                let old = old_bytes.read(self, &step, &theirs).await?;
-                may_be_cached &= old.is_some();
-                if old.as_ref() == Some(&theirs) {
-                    continue;
-                }
-                let ours = self.read_range(step.clone()).await?;
-                match old.map(|old| left_to_other(&old, &ours, &theirs)) {
-                    None if !is_mapped || !may_undo_others(&ours, &theirs) => {}
-                    Some(Some(left)) if is_mapped || left.is_empty() => {
-                        let at = |index: usize| step.start + index as u64;
-                        carried.extend(left.into_iter().map(|it| at(it.start)..at(it.end)));
-                    }
-                    _ => return Ok(false),
-                }
+                _ => return Ok(None),
             }
         }
-        let mut state = self.state();
-        for range in carried {
-            state.content.unstage(range);
-        }
-        Ok(true)
     }
+    Ok(Some(carried))
 }
 
 /// Reports whether mapped pages with the bytes `ours` may erase data of another client, who has left

@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use crate::LockLease;
 use crate::changing::ChangeService;
 use crate::changing::names::entry_changes;
-use crate::changing::write::content::ContentMap;
+use crate::changing::write::content_map::ContentMap;
 use crate::changing::write::recovery::abort_uploads;
 use crate::changing::write::recovery::lost::LostFile;
 use crate::changing::write::recovery::note::{self, NoteLine};
@@ -23,11 +23,12 @@ use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 use crate::records::{RecordId, RecordKind, SharedRecords};
 
-use super::identity::Identity;
+use super::content::Content;
 use super::life::{Life, SavedLife};
+use super::other_writers::HeldLock;
 use super::retained;
-use super::saved::{DraftRecord, SavedDraft, SendProgress};
-use super::sharing::HeldLock;
+use super::saved::{DraftRecord, SavedDraft};
+use super::state::DraftState;
 use super::{Draft, log_timer};
 
 /// A draft of an earlier process that this one continues.
@@ -42,7 +43,7 @@ pub struct ResumedDraft {
 }
 
 /// The staged bytes of a draft, and the place of each byte.
-type Content = (Staged, ContentMap);
+type StagedContent = (Staged, ContentMap);
 
 impl ChangeService {
     /// Continues the drafts in the records. Those that cannot be continued are recorded as lost.
@@ -84,7 +85,8 @@ impl ChangeService {
         let mut resumed = Vec::with_capacity(found.len());
         for (id, saved, target, base) in found {
             let (life_id, life) = lives.get(&saved.number).copied().unzip();
-            let record = DraftRecord::adopt(records, (id, life_id), &saved);
+            let version = base.as_ref().map(FileHandle::file_id);
+            let record = DraftRecord::adopt(records, (id, life_id), &saved, version);
             let life = Life::resume(life.unwrap_or_default(), saved.has_name);
             let (target, content) =
                 match self.resume_content(&saved, records, target, base.as_ref()) {
@@ -143,7 +145,7 @@ impl ChangeService {
         records: &SharedRecords,
         target: Option<Target>,
         base: Option<&FileHandle>,
-    ) -> io::Result<(Target, Content)> {
+    ) -> io::Result<(Target, StagedContent)> {
         let target = target.filter(|_| base.is_some() == saved.base.is_some());
         let target = target.ok_or_else(|| io::Error::other("no mount holds its path any more"))?;
         let content = match saved.bytes {
@@ -163,46 +165,43 @@ impl ChangeService {
         (record, life): (DraftRecord, Life),
         target: &Target,
         base: Option<FileHandle>,
-        (staged, content): Content,
+        (staged, map): StagedContent,
     ) -> Arc<Draft> {
-        let mut draft = match base {
-            Some(base) => Draft::with_base(self, target, base),
-            None => Draft::new_file(self, target, Default::default(), false),
-        };
-        let _ = draft.number.set(saved.number);
-        let state = draft.state.get_mut();
-        (state.staged, state.content) = (staged, content);
-        state.path.take_if(|_| !saved.has_name);
-        state.attributes = saved.attributes.clone().into_owned();
-        state.change = saved.change.clone().into_owned();
-        state.modified = saved.modified;
+        let content = Content::new(map, staged, base.map(Arc::new));
+        let mut state = DraftState::new(self, target, content);
+        let sharing = &saved.sharing;
+        if !saved.has_name {
+            state.identity.set_path(None);
+        }
+        state.identity.set_exclusive(saved.exclusive);
+        let version = state.content.base_id();
+        (state.identity).resume(version, sharing.named_at.time(), sharing.unlinked);
+        let initial = saved.attributes.clone().into_owned();
+        (state.attributes).resume(initial, saved.change.clone().into_owned(), saved.modified);
         state.life = life;
-        state.exclusive = saved.exclusive;
-        let version = state.base.as_ref().map(|base| base.file_id());
-        state.identity = Identity::resume(&saved.sharing, version);
         if saved.may_be_stored || state.others.has_unanswered() {
             state.note_unanswered_upload();
         }
         if saved.shared && state.content.is_changed() && !state.patches() {
             // The coordinators' locks have ended with the earlier process.
-            state.lock_lease = Some(HeldLock::Until(Arc::new(LockLease::until(Duration::ZERO))));
+            state
+                .others
+                .on_lease(HeldLock::Until(Arc::new(LockLease::until(Duration::ZERO))));
         }
-        let appends = (saved.sharing.unsent.clone()).filter(|_| !saved.sharing.keeps_offsets);
+        let appends = (sharing.unsent.clone()).filter(|_| !sharing.keeps_offsets);
         state.others.resume(appends, saved.shared);
-        if state.is_cut() && state.content.base() == 0 {
+        if state.content.is_cut() && state.content.base() == 0 {
             state.others.on_emptied();
         }
-        state.former = saved.sharing.former_size.map(|size| {
-            Draft::nameless(self, target, ContentMap::of_base(size), state.shown.clone()).shared()
+        state.former = sharing.former_size.map(|size| {
+            let content = Content::new(ContentMap::of_base(size), Staged::new(), None);
+            Draft::nameless(self, target, content, state.attributes.stored())
         });
         if saved.may_be_stored {
-            state.progress = SendProgress::Uncertain;
+            state.upload.on_doubt();
         }
-        let retained = state.base.as_ref().zip(saved.retained_note.as_deref());
-        let mut record = Box::new(record);
-        record.retained = retained.map(|(base, note)| (base.file_id(), note.into()));
-        state.record = Some(record);
-        let draft = draft.shared();
+        let draft = Draft::new(self, state, Some(record)).shared();
+        let _ = draft.number.set(saved.number);
         if life.is_log() {
             draft.state().log_timer = log_timer::start(&draft);
         }
@@ -211,7 +210,7 @@ impl ChangeService {
                 self.drafts.unlist(&saved.path, &draft)
             }
             true => self.drafts.insert(&saved.path, &draft),
-            false => draft.disown_staging_file(),
+            false => draft.io().disown_staging_file(),
         }
         draft
     }
@@ -222,7 +221,7 @@ impl ChangeService {
         saved: &SavedDraft<'_>,
         records: &SharedRecords,
         (id, len): (Option<RecordId>, usize),
-    ) -> io::Result<Content> {
+    ) -> io::Result<StagedContent> {
         if let Some(note) = &saved.note
             && let Some((unfinished, _)) = StagedFile::resume(&self.staging, note)?
         {
@@ -251,7 +250,7 @@ impl ChangeService {
         saved: &SavedDraft<'_>,
         target: &Target,
         base: Option<&FileHandle>,
-    ) -> io::Result<Content> {
+    ) -> io::Result<StagedContent> {
         let found = match &saved.note {
             Some(note) => StagedFile::resume(&self.staging, note)?,
             None => None,
@@ -311,24 +310,4 @@ async fn remove_unfinished_copies(target: &Target) {
     };
     let copies = page.into_iter().filter(|copy| copy.path == target.below);
     abort_uploads(target, &copies.map(|copy| copy.id).collect::<Vec<_>>()).await;
-}
-
-impl DraftRecord {
-    /// Takes ownership of the record `id`, which has the value `saved`, and of that of its life.
-    fn adopt(
-        records: &Arc<SharedRecords>,
-        (id, life_id): (RecordId, Option<RecordId>),
-        saved: &SavedDraft<'_>,
-    ) -> Self {
-        Self {
-            records: Arc::clone(records),
-            number: saved.number,
-            id: Some(id),
-            life_id,
-            bytes_id: saved.bytes.and_then(|(id, _)| id),
-            last_path: (*saved.path).into(),
-            next_note: None,
-            retained: None,
-        }
-    }
 }

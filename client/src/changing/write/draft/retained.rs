@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use millpond_proto::Refusal;
 use tokio::time::timeout;
 
@@ -19,7 +18,7 @@ use crate::data::fetch::retained::RetainedVersion;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
-use super::Draft;
+use super::content::io::ContentIo;
 
 /// Bytes that are copied at a time.
 const STEP: u32 = 1 << 20;
@@ -64,92 +63,73 @@ pub(crate) fn resume(staging: &Arc<Staging>, version: &FileHandle, name: &str) -
     Ok(())
 }
 
-impl Draft {
-    /// Retains the base version if the draft needs it. Called before the store loses that version.
-    ///
-    /// # Errors
-    /// Refused as `NoSpace` if the staging directory has no room for it; `Timeout` if it cannot be fetched in half of a
-    /// call's time; errors of reading.
-    pub fn keep(&self) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move {
-            let below = {
-                let state = self.state();
-                // A volume keeps the versions that are open.
-                let needed = state.content.needs_base() && !state.patches();
-                state.base.as_ref().filter(|_| needed).map(Arc::clone)
-            };
-            let Some(below) = below.filter(|below| below.source().retained.get().is_none()) else {
-                return Ok(());
-            };
-            let retained = match timeout(
-                self.service.cluster.config.deadline / 2,
-                self.retain(&below),
-            )
-            .await
-            {
-                Ok(retained) => retained?,
-                Err(_) => {
-                    return Err(self
-                        .service
-                        .cluster
-                        .timeout_error("keeping", &below.source().path));
-                }
-            };
-            // If another caller retained the version at the same time, it has the same bytes.
-            let retained = Arc::new(retained);
-            if below
-                .source()
-                .retained
-                .set(Arc::clone(&retained) as _)
-                .is_ok()
-                && let RetainedFile::Copy(copy) = &*retained
-            {
-                self.state().save_retained(below.file_id(), copy);
-            }
-            Ok(())
-        })
+/// Lets `version` be read after its store has lost it. `is_saved` says that another process may
+/// continue the draft. Returns the copy that this call has made in the staging directory, if any.
+pub(super) async fn keep(
+    io: ContentIo<'_>,
+    version: &FileHandle,
+    is_saved: bool,
+) -> Result<Option<Arc<StagedFile>>, ClientError> {
+    let (cluster, source) = (&io.service.cluster, version.source());
+    if source.retained.get().is_some() {
+        return Ok(None);
     }
+    let retained = timeout(cluster.config.deadline / 2, retain(io, version, is_saved)).await;
+    let retained = Arc::new(retained.map_err(|_| cluster.timeout_error("keeping", &source.path))??);
+    // If another caller retained the version at the same time, it has the same bytes.
+    let is_first = source.retained.set(Arc::clone(&retained) as _).is_ok();
+    Ok(match &*retained {
+        RetainedFile::Copy(copy) if is_first => Some(Arc::clone(copy)),
+        _ => None,
+    })
+}
 
-    /// Returns the bytes of the version `below` for good: opens the store's own file if it is on this machine, and
-    /// otherwise copies the version to the staging directory.
-    async fn retain(&self, below: &FileHandle) -> Result<RetainedFile, ClientError> {
-        let file = below.source();
-        if file.ufs.abilities().local_files {
-            let opened = file.ufs.open_local(&file.below, &file.version).await;
-            let opened = opened.map_err(|error| ClientError::of_ufs(error, &file.path))?;
-            if let Some(opened) = opened
-                && let Ok(modified) = opened.metadata().and_then(|metadata| metadata.modified())
+/// Returns the bytes of the version `below` for good: opens the store's own file if it is on this machine, and
+/// otherwise copies the version to the staging directory.
+async fn retain(
+    io: ContentIo<'_>,
+    below: &FileHandle,
+    is_saved: bool,
+) -> Result<RetainedFile, ClientError> {
+    let file = below.source();
+    if file.ufs.abilities().local_files {
+        let opened = file.ufs.open_local(&file.below, &file.version).await;
+        let opened = opened.map_err(|error| ClientError::of_ufs(error, &file.path))?;
+        if let Some(opened) = opened
+            && let Ok(modified) = opened.metadata().and_then(|metadata| metadata.modified())
+        {
+            if is_saved
+                && file.size <= MOST_COPIED_LOCAL
+                && let Ok(copy) = copy_to_staging(io, below).await
             {
-                if self.number().is_some()
-                    && file.size <= MOST_COPIED_LOCAL
-                    && let Ok(copy) = self.copy_to_staging(below).await
-                {
-                    return Ok(copy);
-                }
-                return Ok(RetainedFile::InStore(opened, modified));
+                return Ok(copy);
             }
+            return Ok(RetainedFile::InStore(opened, modified));
         }
-        self.copy_to_staging(below).await
     }
+    copy_to_staging(io, below).await
+}
 
-    /// Copies the version `below` to the staging directory.
-    async fn copy_to_staging(&self, below: &FileHandle) -> Result<RetainedFile, ClientError> {
-        let file = below.source();
-        let staging = Arc::clone(&self.service.staging);
-        let making = self.blocking("keep", move || StagedFile::for_copy(&staging));
-        let copy = Arc::new(making.await?);
-        while !copy.held.set(file.size) {
-            if !self.free_unsent().await? {
-                return Err(self.refusal_error("keep", Refusal::NoSpace));
-            }
+/// Copies the version `below` to the staging directory.
+async fn copy_to_staging(
+    io: ContentIo<'_>,
+    below: &FileHandle,
+) -> Result<RetainedFile, ClientError> {
+    let file = below.source();
+    let staging = Arc::clone(&io.service.staging);
+    let making = io.blocking("keep", move || StagedFile::for_copy(&staging));
+    let copy = Arc::new(making.await?);
+    while !copy.held.set(file.size) {
+        if !io.free_unsent().await? {
+            return Err(io.refusal_error("keep", Refusal::NoSpace));
         }
-        let mut at = 0;
-        while at < file.size {
-            let data = below.read(at, STEP).await?;
-            let (next, into) = (at + data.len() as u64, Arc::clone(&copy));
-            self.blocking("keep", move || into.write(at, &data)).await?;
-            at = next;
-        }
-        Ok(RetainedFile::Copy(copy))
     }
+    let mut at = 0;
+    while at < file.size {
+        let data = below.read(at, STEP).await?;
+        let (next, into) = (at + data.len() as u64, Arc::clone(&copy));
+        io.blocking("keep", move || into.write(at, &data)).await?;
+        at = next;
+    }
+    Ok(RetainedFile::Copy(copy))
 }

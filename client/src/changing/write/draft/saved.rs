@@ -10,20 +10,19 @@ use std::time::SystemTime;
 
 use millpond_proto::FileId;
 use millpond_ufs::{AttributeChange, Attributes};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use crate::changing::write::content::ContentMap;
-use crate::changing::write::staging::staged::{NotePhase, Staged, StagedFile};
-use crate::changing::write::upload::early_upload::UploadState;
-use crate::reading::file::FileHandle;
+use crate::changing::write::content_map::ContentMap;
+use crate::changing::write::staging::staged::StagedFile;
 use crate::reading::saved_version::{SavedOpenTime, SavedVersion};
 use crate::records::{RecordId, RecordKind, SharedRecords, read_if_there, saved_time};
 
+use super::content::Content;
+use super::content::io::ContentOwner;
 use super::identity::Unlinked;
-use super::life::Event;
 use super::other_writers::Appends;
-use super::{Draft, DraftState};
+use super::state::DraftState;
 
 /// Most separate ranges of a draft in memory. All are saved at each write, so a draft with more moves to a file.
 const MOST_RANGES: usize = 256;
@@ -98,79 +97,66 @@ impl SavedSharing {
     }
 }
 
-/// The steps of a flush that are done. The next process must not take a version that this one sent for another's.
-#[derive(Debug)]
-pub(super) enum SendProgress {
-    /// No flush is in progress.
-    Idle,
-    /// The store may have the draft.
-    Sending,
-    /// An earlier attempt has ended without an answer, so the store may have the draft.
-    Uncertain,
-    /// The store has the draft as this version, which is not the base yet.
-    Stored(Arc<FileHandle>),
-    /// The new version is the base, but other clients have not heard of it.
-    Committed,
-}
-
-impl SendProgress {
-    /// Records that a flush begins.
-    pub(super) fn begin(&mut self) {
-        if !matches!(self, Self::Uncertain) {
-            *self = Self::Sending;
-        }
-    }
-
-    /// Records that no flush is in progress.
-    pub(super) fn end(&mut self) {
-        if !matches!(self, Self::Uncertain) {
-            *self = Self::Idle;
-        }
-    }
-}
-
 /// The records of one draft. They are removed when this is dropped.
 #[derive(Debug)]
 pub(super) struct DraftRecord {
-    pub(super) records: Arc<SharedRecords>,
-    pub(super) number: u64,
-    pub(super) id: Option<RecordId>,
-    pub(super) bytes_id: Option<RecordId>,
+    records: Arc<SharedRecords>,
+    number: u64,
+    id: Option<RecordId>,
+    bytes_id: Option<RecordId>,
     /// The record of the draft's life, which exists only if that is not the default.
-    pub(super) life_id: Option<RecordId>,
+    life_id: Option<RecordId>,
     /// The last path that the draft had.
-    pub(super) last_path: Box<str>,
+    last_path: Box<str>,
     /// The note of a staging file that is being made.
-    pub(super) next_note: Option<Box<str>>,
+    next_note: Option<Box<str>>,
     /// A version, and the note of the staging file that has a copy of it.
-    pub(super) retained: Option<(FileId, Box<str>)>,
+    retained: Option<(FileId, Box<str>)>,
 }
 
 /// The lock around the state of a draft. It saves the state after each change, so that no caller can forget that.
 #[derive(Debug)]
-pub(super) struct SavingLock(Mutex<DraftState>);
+pub(super) struct SavingLock(Mutex<RecordedState>);
 
-/// The locked state of a draft.
+#[derive(Debug)]
+struct RecordedState {
+    state: DraftState,
+    /// The draft's place in the shared records, if it is saved there.
+    record: Option<Box<DraftRecord>>,
+}
+
+/// The locked state of a draft. Any mutable access saves it when this is dropped.
 pub(super) struct StateGuard<'a> {
-    state: MutexGuard<'a, DraftState>,
+    locked: MutexGuard<'a, RecordedState>,
     is_changed: bool,
 }
 
 impl SavingLock {
-    pub(super) const fn new(state: DraftState) -> Self {
-        Self(Mutex::new(state))
+    pub(super) fn new(state: DraftState, record: Option<DraftRecord>) -> Self {
+        let record = record.map(Box::new);
+        Self(Mutex::new(RecordedState { state, record }))
     }
 
     pub(super) fn lock(&self) -> StateGuard<'_> {
         StateGuard {
-            state: self.0.lock(),
+            locked: self.0.lock(),
             is_changed: false,
         }
     }
 
     /// Returns the state of a draft that is being built. Changes are not saved.
     pub(super) fn get_mut(&mut self) -> &mut DraftState {
-        self.0.get_mut()
+        &mut self.0.get_mut().state
+    }
+}
+
+impl ContentOwner for SavingLock {
+    fn content(&self) -> MappedMutexGuard<'_, Content> {
+        MutexGuard::map(self.0.lock(), |locked| &mut locked.state.content)
+    }
+
+    fn path(&self) -> Option<String> {
+        self.lock().identity.path().map(str::to_owned)
     }
 }
 
@@ -178,107 +164,110 @@ impl Deref for StateGuard<'_> {
     type Target = DraftState;
 
     fn deref(&self) -> &DraftState {
-        &self.state
+        &self.locked.state
     }
 }
 
 impl DerefMut for StateGuard<'_> {
     fn deref_mut(&mut self) -> &mut DraftState {
         self.is_changed = true;
-        &mut self.state
+        &mut self.locked.state
     }
 }
 
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
-        if self.is_changed
-            && let Some(mut record) = self.state.record.take()
-        {
-            record.save(&mut self.state);
-            self.state.record = Some(record);
+        let RecordedState { state, record } = &mut *self.locked;
+        if let Some(record) = record.as_mut().filter(|_| self.is_changed) {
+            record.save(state);
         }
     }
 }
 
-impl Draft {
-    /// Returns the number by which [`ResumedDraft`](super::ResumedDraft) names this draft in the next process; `None`
-    /// if drafts are not saved.
-    pub fn number(&self) -> Option<u64> {
-        self.number.get().copied()
+impl StateGuard<'_> {
+    fn record(&mut self) -> &mut Option<Box<DraftRecord>> {
+        self.is_changed = true;
+        &mut self.locked.record
     }
 
-    /// Counts a handle that may write. With the first one, the draft is saved.
-    pub(crate) fn add_writer(&self) {
-        // Not earlier: the next process sends a changed draft without writers, and a new one counts as changed.
-        let mut state = self.state();
-        state.note(Event::Opened);
-        if self.number.get().is_none()
-            && let Some(records) = self.service.staging.records()
-        {
-            state.record = Some(Box::new(DraftRecord {
-                records: Arc::clone(records),
-                number: *self.number.get_or_init(|| records.unique_number()),
-                id: None,
-                bytes_id: None,
-                life_id: None,
-                last_path: Box::default(),
-                next_note: None,
-                retained: None,
-            }));
-        }
+    /// Saves the draft in `records` from now on, under `number`.
+    pub(super) fn start_saving(&mut self, records: &Arc<SharedRecords>, number: u64) {
+        *self.record() = Some(Box::new(DraftRecord {
+            records: Arc::clone(records),
+            number,
+            id: None,
+            bytes_id: None,
+            life_id: None,
+            last_path: Box::default(),
+            next_note: None,
+            retained: None,
+        }));
     }
 
     /// Removes the draft from the records for good. Its handles fail with EIO in the next process.
-    pub(super) fn stop_saving(&self) {
-        self.state().record = None;
+    pub(super) fn stop_saving(&mut self) {
+        *self.record() = None;
     }
 
-    /// Reports whether the draft has changes that would be lost with this process.
-    pub(crate) fn is_bound_to_process(&self) -> bool {
-        let state = self.state();
-        let is_unnamed = |file: &Arc<StagedFile>| file.phase() == NotePhase::Gone;
-        state.content.is_changed()
-            && (state.content.has_released() || state.staged.file().is_some_and(is_unnamed))
-    }
-}
-
-impl DraftState {
     /// Reports whether saving the draft at each write would cost too much.
     pub(super) fn is_too_scattered_to_save(&self) -> bool {
-        self.record.is_some() && self.content.has_more_ranges_than(MOST_RANGES)
+        self.locked.record.is_some() && self.content.has_more_ranges_than(MOST_RANGES)
     }
 
     /// Names `file`, which is about to get the staged bytes, so that the next process deletes it if it has not yet.
     pub(super) fn save_note_name(&mut self, file: &StagedFile) {
-        if let Some(record) = &mut self.record {
+        if let Some(record) = self.record() {
             record.next_note = file.note_name().map(Into::into);
         }
     }
 
     /// Names `copy` as the file that has the bytes of `version`.
     pub(super) fn save_retained(&mut self, version: FileId, copy: &StagedFile) {
-        if let Some(record) = &mut self.record {
+        if let Some(record) = self.record() {
             record.retained = copy.note_name().map(|name| (version, name.into()));
         }
     }
 }
 
 impl DraftRecord {
+    /// Takes ownership of the record `id`, which has the value `saved`, and of that of its life.
+    pub(super) fn adopt(
+        records: &Arc<SharedRecords>,
+        (id, life_id): (RecordId, Option<RecordId>),
+        saved: &SavedDraft<'_>,
+        base: Option<FileId>,
+    ) -> Self {
+        Self {
+            records: Arc::clone(records),
+            number: saved.number,
+            id: Some(id),
+            life_id,
+            bytes_id: saved.bytes.and_then(|(id, _)| id),
+            last_path: (*saved.path).into(),
+            next_note: None,
+            retained: base.zip(saved.retained_note.as_deref().map(Into::into)),
+        }
+    }
+
     /// Saves `state` and its bytes in one transaction.
     fn save(&mut self, state: &mut DraftState) {
-        if let Some(path) = state.path.as_ref().filter(|path| **path != self.last_path) {
-            self.last_path.clone_from(path);
+        if let Some(path) = state
+            .identity
+            .path()
+            .filter(|path| **path != *self.last_path)
+        {
+            self.last_path = path.into();
         }
         let mut transaction = self.records.begin();
-        let bytes = match &mut state.staged {
-            Staged::Memory { bytes, .. } => {
-                match bytes.take_changes() {
-                    ([], _) => transaction.remove(self.bytes_id.take()),
-                    (all, changed) => transaction.save_bytes(&mut self.bytes_id, all, changed),
+        let bytes = match state.content.take_memory_changes() {
+            Some((all, changed)) => {
+                match all.is_empty() {
+                    true => transaction.remove(self.bytes_id.take()),
+                    false => transaction.save_bytes(&mut self.bytes_id, all, changed),
                 }
-                Some((self.bytes_id, bytes.len()))
+                Some((self.bytes_id, all.len()))
             }
-            Staged::File(_) => {
+            None => {
                 transaction.remove(self.bytes_id.take());
                 self.next_note = None;
                 None
@@ -303,31 +292,27 @@ impl DraftRecord {
         state: &'a DraftState,
         bytes: Option<(Option<RecordId>, usize)>,
     ) -> SavedDraft<'a> {
-        let is_base = |(version, _): &&(FileId, Box<str>)| {
-            (state.base.as_ref()).is_some_and(|base| base.file_id() == *version)
-        };
+        let is_base =
+            |(version, _): &&(FileId, Box<str>)| state.content.base_id() == Some(*version);
+        let (attributes, change) = state.attributes.unsent();
         let retained = self.retained.as_ref().filter(is_base);
-        let note = state.staged.file().and_then(|file| file.note_name());
+        let note = state.content.file().and_then(|file| file.note_name());
         let mut saved = SavedDraft {
             number: self.number,
             path: Cow::Borrowed(&self.last_path),
-            has_name: state.path.is_some(),
-            base: state.base.as_ref().map(|base| base.saved_version()),
+            has_name: state.identity.path().is_some(),
+            base: state.content.base_file().map(|base| base.saved_version()),
             retained_note: retained.map(|(_, note)| Cow::Borrowed(&**note)),
-            attributes: Cow::Borrowed(&state.attributes),
-            change: Cow::Borrowed(&state.change),
-            modified: state.modified,
-            exclusive: state.exclusive,
+            attributes: Cow::Borrowed(attributes),
+            change: Cow::Borrowed(change),
+            modified: state.attributes.modified(),
+            exclusive: state.identity.is_exclusive(),
             shared: state.others.is_locked(),
             is_open: state.life.handles() > 0 || state.life.is_left_open(),
-            may_be_stored: matches!(state.upload, UploadState::Starting)
-                || matches!(
-                    state.progress,
-                    SendProgress::Sending | SendProgress::Uncertain
-                ),
-            is_unannounced: matches!(state.progress, SendProgress::Committed),
+            may_be_stored: state.upload.may_be_stored(),
+            is_unannounced: state.upload.is_unannounced(),
             content: match bytes {
-                Some(_) => Some(Cow::Borrowed(&state.content)),
+                Some(_) => Some(Cow::Borrowed(&*state.content)),
                 None if state.content.is_changed() => None,
                 None => Some(Cow::Owned(state.content.copy_for_note())),
             },
@@ -341,8 +326,8 @@ impl DraftRecord {
                 unlinked: state.identity.unlinked(),
             },
         };
-        if let SendProgress::Stored(version) = &state.progress {
-            let mut content = state.content.clone();
+        if let Some(version) = state.upload.stored() {
+            let mut content = ContentMap::clone(&state.content);
             content.mark_committed();
             saved.content = Some(Cow::Owned(content.copy_for_note()));
             saved.base = Some(version.saved_version());

@@ -12,7 +12,7 @@ use millpond_proto::FileVersion;
 use millpond_ufs::{AttributeChange, Attributes};
 use serde::{Deserialize, Serialize};
 
-use crate::changing::write::content::ContentMap;
+use crate::changing::write::content_map::ContentMap;
 
 /// A line of a note.
 // The serialized names of the variants and fields are on users' disks.

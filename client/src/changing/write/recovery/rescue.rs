@@ -10,8 +10,9 @@ use std::sync::Arc;
 use millpond_proto::ErrorKind;
 use millpond_proto::error::error_chain;
 
-use crate::changing::write::content::{ByteSource, Stretch};
+use crate::changing::write::content_map::{ByteSource, Stretch};
 use crate::changing::write::draft::Draft;
+use crate::changing::write::draft::content::io::ContentIo;
 use crate::changing::write::staging::create_private;
 use crate::changing::write::staging::staged::StagedFile;
 use crate::error::ClientError;
@@ -23,9 +24,10 @@ const STEP: u64 = 4 << 20;
 
 /// Copies the file, which could not be sent because of `error`, to the directory of unsent files. Logs where it is.
 pub(crate) async fn keep_unsent(draft: &Draft, error: &ClientError) {
+    let io = draft.io();
     let path = draft.path().unwrap_or_default();
-    let kept = match draft.service.staging.unsent() {
-        Some(dir) => copy_to(draft, &dir, &path, error).await.map(Some),
+    let kept = match io.service.staging.unsent() {
+        Some(dir) => copy_to(io, &dir, &path, error).await.map(Some),
         None => Ok(None),
     };
     let copy = kept.as_ref().ok().and_then(Option::as_deref);
@@ -33,7 +35,7 @@ pub(crate) async fn keep_unsent(draft: &Draft, error: &ClientError) {
     let error = error as &dyn std::error::Error;
     match kept {
         Ok(Some(kept)) => {
-            draft.unlink_staging_file();
+            io.unlink_staging_file();
             tracing::error!(
                 path,
                 error,
@@ -46,7 +48,7 @@ pub(crate) async fn keep_unsent(draft: &Draft, error: &ClientError) {
             error,
             "what was written is lost: a file could not be sent, and there is no --staging-dir to keep it in"
         ),
-        Err(why) if draft.is_recoverable() => tracing::error!(
+        Err(why) if io.content().is_recoverable() => tracing::error!(
             path,
             error,
             %why,
@@ -63,19 +65,19 @@ pub(crate) async fn keep_unsent(draft: &Draft, error: &ClientError) {
 
 /// Copies the file to `dir`, with a description that names `path` and `error`. Returns the path of the copy.
 async fn copy_to(
-    draft: &Draft,
+    io: ContentIo<'_>,
     dir: &UnsentDir,
     path: &str,
     error: &ClientError,
 ) -> Result<PathBuf, ClientError> {
     // It is not moved, since other handles may have it open.
     let (at, name) = (dir.clone(), path.to_owned());
-    let making = draft.blocking("make", move || {
+    let making = io.blocking("make", move || {
         let kept = at.unused_path(&name)?;
         Ok((create_private(&kept)?, kept))
     });
     let (copy, kept) = making.await?;
-    let filled = fill_copy(draft, dir, Arc::new(copy), &kept, path, error).await;
+    let filled = fill_copy(io, dir, Arc::new(copy), &kept, path, error).await;
     if filled.is_err() {
         // A part without a description is of no use, and would keep the disk full.
         let _ = std::fs::remove_file(&kept);
@@ -85,17 +87,18 @@ async fn copy_to(
 
 /// Writes the file into `copy`, which is open at `kept`, and then its description.
 async fn fill_copy(
-    draft: &Draft,
+    io: ContentIo<'_>,
     dir: &UnsentDir,
     copy: Arc<File>,
     kept: &Path,
     path: &str,
     error: &ClientError,
 ) -> Result<(), ClientError> {
-    let (size, plan) = (draft.size(), draft.stretches());
-    let missing = copy_stretches(draft, plan, |range, data| {
+    let size = io.content().size();
+    let plan = io.stretches();
+    let missing = copy_stretches(io, plan, |range, data| {
         let copy = Arc::clone(&copy);
-        draft.blocking("keep", move || copy.write_all_at(&data, range.start))
+        io.blocking("keep", move || copy.write_all_at(&data, range.start))
     })
     .await?;
     let unsent = Unsent {
@@ -104,34 +107,33 @@ async fn fill_copy(
         why: error_chain(error),
         missing,
     };
-    let (dir, staging) = (dir.clone(), Arc::clone(&draft.service.staging));
-    draft
-        .blocking("keep", move || {
-            copy.set_len(size)?;
-            // This copy has to survive a power failure: the staging file is removed next, and no store is known to have
-            // the bytes.
-            copy.sync_all()?;
-            dir.write_description(&unsent)?;
-            staging.count_unsent();
-            Ok(())
-        })
-        .await
+    let (dir, staging) = (dir.clone(), Arc::clone(&io.service.staging));
+    io.blocking("keep", move || {
+        copy.set_len(size)?;
+        // This copy has to survive a power failure: the staging file is removed next, and no store is known to have
+        // the bytes.
+        copy.sync_all()?;
+        dir.write_description(&unsent)?;
+        staging.count_unsent();
+        Ok(())
+    })
+    .await
 }
 
 /// Moves the staging file `file`, which no program has open, to the directory of unsent files. Before that, bytes
 /// that are not staged are added from the base version, as far as they are available and there is room.
 pub(crate) async fn complete_and_keep(
-    draft: &Draft,
+    io: ContentIo<'_>,
     file: &Arc<StagedFile>,
     why: &str,
 ) -> Result<Unsent, ClientError> {
-    let plan = draft
+    let plan = io
         .stretches()
         .into_iter()
         .filter(|it| it.from != ByteSource::Staged);
-    let missing = copy_stretches(draft, plan.collect(), |range, data| {
+    let missing = copy_stretches(io, plan.collect(), |range, data| {
         let file = Arc::clone(file);
-        draft.blocking("complete", move || {
+        io.blocking("complete", move || {
             let before = file.held.bytes();
             if !file.held.set(before + data.len() as u64) {
                 return Err(io::ErrorKind::StorageFull.into());
@@ -140,31 +142,32 @@ pub(crate) async fn complete_and_keep(
         })
     })
     .await?;
-    keep_file(draft, file, why, missing).await
+    keep_file(io, file, why, missing).await
 }
 
 /// Moves the staging file `file` to the directory of unsent files as it is. Bytes that are not staged are missing.
 pub(crate) async fn keep_staged(
-    draft: &Draft,
+    io: ContentIo<'_>,
     file: &Arc<StagedFile>,
     why: &str,
 ) -> Result<Unsent, ClientError> {
-    let plan = draft.stretches().into_iter();
+    let plan = io.stretches().into_iter();
     let missing = plan.filter(|it| matches!(it.from, ByteSource::Base | ByteSource::Released));
-    keep_file(draft, file, why, missing.map(|it| it.range).collect()).await
+    keep_file(io, file, why, missing.map(|it| it.range).collect()).await
 }
 
 /// Moves the staging file `file`, which lacks the ranges `missing`, to the directory of unsent files.
 async fn keep_file(
-    draft: &Draft,
+    io: ContentIo<'_>,
     file: &Arc<StagedFile>,
     why: &str,
     missing: Vec<Range<u64>>,
 ) -> Result<Unsent, ClientError> {
-    let (path, size) = (draft.path().unwrap_or_default(), draft.size());
+    let path = io.path().unwrap_or_default();
+    let size = io.content().size();
     let (file, why) = (Arc::clone(file), why.to_owned());
-    let staging = Arc::clone(&draft.service.staging);
-    let keeping = draft.blocking("keep", move || {
+    let staging = Arc::clone(&io.service.staging);
+    let keeping = io.blocking("keep", move || {
         file.resize(size)?;
         move_to_unsent(&staging, &file, &path, &why, missing)
     });
@@ -174,7 +177,7 @@ async fn keep_file(
 /// Passes all bytes of `plan` to `write`, a few at a time. Returns the ranges that are not available, or for which
 /// there is no room.
 async fn copy_stretches<W>(
-    draft: &Draft,
+    io: ContentIo<'_>,
     plan: Vec<Stretch>,
     write: impl Fn(Range<u64>, bytes::Bytes) -> W,
 ) -> Result<Vec<Range<u64>>, ClientError>
@@ -189,7 +192,7 @@ where
         let mut at = range.start;
         while at < range.end {
             let step = at..range.end.min(at + STEP);
-            let copied = match draft.read_range(step.clone()).await {
+            let copied = match io.read_range(step.clone()).await {
                 Ok(data) => write(step.clone(), data).await,
                 Err(error) => Err(error),
             };

@@ -16,5 +16,5 @@ pub(crate) async fn die(fs: FileSystem, writers: impl IntoIterator<Item = Writer
 
 /// Reports whether the next client would find the bytes that `writer` has written.
 pub(crate) fn is_on_disk(writer: &Writer) -> bool {
-    writer.has_staging_file()
+    writer.io().content().file().is_some()
 }

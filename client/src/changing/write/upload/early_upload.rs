@@ -10,7 +10,7 @@ use millpond_ufs::window::TransferWindow;
 use millpond_ufs::{Attributes, Condition, Upload};
 
 use crate::changing::ChangeService;
-use crate::changing::write::content::ContentMap;
+use crate::changing::write::content_map::ContentMap;
 use crate::changing::write::staging::part_buffers::BufferUser;
 use crate::cluster::target::Target;
 use crate::error::ClientError;
@@ -18,44 +18,6 @@ use crate::tasks::Tasks;
 
 use super::plan::Requests;
 use super::{holes, parts_in};
-
-/// The state of the early upload of a draft.
-#[derive(Debug, Default)]
-pub(crate) enum UploadState {
-    /// None has begun.
-    #[default]
-    None,
-    /// The store is being asked for one.
-    Starting,
-    Running(Box<EarlyUpload>),
-    /// One has failed, so the file is sent only when it is flushed.
-    Failed,
-}
-
-impl UploadState {
-    /// Returns the upload if it is running.
-    pub(crate) fn running(&self) -> Option<&EarlyUpload> {
-        match self {
-            Self::Running(upload) => Some(upload),
-            _ => None,
-        }
-    }
-
-    /// Does the same as [`running`](Self::running) for a caller that changes the upload.
-    pub(crate) fn running_mut(&mut self) -> Option<&mut EarlyUpload> {
-        match self {
-            Self::Running(upload) => Some(upload),
-            _ => None,
-        }
-    }
-
-    /// Aborts the upload if it is running. Another one may begin.
-    pub(crate) fn abort(&mut self) {
-        if let Self::Running(_) = self {
-            *self = Self::None;
-        }
-    }
-}
 
 /// An upload of a file that is still being written. Dropping it aborts the upload, unless it was
 /// [completed](Self::mark_completed).

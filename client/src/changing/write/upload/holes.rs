@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use millpond_ufs::parts::{PartLayout, UploadPart};
 
-use crate::changing::write::content::{ByteSource, ContentMap, Stretch};
+use crate::changing::write::content_map::{ByteSource, ContentMap, Stretch};
 
 use super::early_upload::{EarlyUpload, PartState};
 

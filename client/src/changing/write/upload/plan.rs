@@ -9,7 +9,7 @@ use millpond_ufs::parts::{self, UploadPart};
 use millpond_ufs::{Abilities, AttributeChange, Condition, Upload};
 use rangemap::RangeSet;
 
-use crate::changing::write::content::ContentMap;
+use crate::changing::write::content_map::ContentMap;
 use crate::error::ClientError;
 use crate::reading::file::FileHandle;
 
@@ -142,7 +142,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::changing::write::content::model::{Model, steps};
+    use crate::changing::write::content_map::model::{Model, steps};
 
     /// A byte of the model stands for this many bytes of the file, so that files have several parts.
     const UNIT: u64 = 1 << 20;

@@ -110,7 +110,9 @@ async fn a_changed_file_keeps_its_headers() {
         check("appending to a file");
         write(&fs, "/f", 1, b"x").await;
         check("changing a file");
-        fs.truncate("/f", 5).await.unwrap();
+        let writer = fs.open_for_writing("/f", false).await.unwrap();
+        writer.truncate(5).await.unwrap();
+        writer.close().await.unwrap();
         check("cutting a file");
         let writer = fs.open_for_writing("/f", true).await.unwrap();
         let data = Bytes::from(pattern(4, len));

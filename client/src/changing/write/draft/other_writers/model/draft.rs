@@ -22,7 +22,7 @@ pub(super) struct ModelDraft {
 impl ModelDraft {
     pub(super) fn open(host: &Host, path: &'static str) -> Self {
         let mut draft = Self {
-            others: OtherWriters::new(false),
+            others: OtherWriters::default(),
             host: host.clone(),
             path,
             base: None,
