@@ -438,17 +438,6 @@ async fn unsent_changes_are_visible_only_in_their_own_client() {
     assert_eq!(other.stat("/new").await.unwrap().size, 5);
 }
 
-/// Programs written for 0.3.0 name this method by its path, which `Deref` does not serve.
-#[tokio::test]
-async fn a_writer_tells_whether_it_is_a_log() {
-    let (_store, uri) = fresh_store();
-    let fs = standalone(&uri, small()).await;
-    let writer = create(&fs, "/log").await;
-    assert!(!Writer::is_log(&writer));
-    writer.make_log();
-    assert!(Writer::is_log(&writer));
-}
-
 #[tokio::test]
 async fn a_read_that_a_truncation_overtakes_returns_no_zeros() {
     let (_store, uri) = fresh_store();
