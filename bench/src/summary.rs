@@ -213,7 +213,7 @@ mod tests {
         let mut row = Row::unmeasured("s", "c", "f", Status::Failed, "broken");
         row.detail.errors = 2;
         row.proof.mismatches = Some(3);
-        let text = figures(&[&row]).to_string();
+        let text = figures(&[row]).to_string();
         assert!(text.contains("FAILED") && text.contains('3'), "{text}");
     }
 }
