@@ -215,7 +215,11 @@ async fn write(fs: &FileSystem, path: &str, data: &[u8]) -> Result<(), ClientErr
 async fn make(fs: &FileSystem, put: &dyn Fn(&str, &[u8]), step: &Step) -> Result<(), ClientError> {
     match step {
         Step::Write(path, data) => write(fs, PATHS[*path], data).await,
-        Step::Truncate(path, size) => fs.truncate(PATHS[*path], u64::from(*size)).await,
+        Step::Truncate(path, size) => {
+            let writer = fs.open_for_writing(PATHS[*path], false).await?;
+            writer.truncate(u64::from(*size)).await?;
+            writer.close().await
+        }
         Step::Mkdir(path) => {
             let made = fs.mkdir(PATHS[*path], &Attributes::default()).await;
             made.map(drop)
