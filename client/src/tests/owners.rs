@@ -165,7 +165,10 @@ async fn a_refresh_through_one_client_is_seen_by_the_others() {
         assert_eq!(listed_names(fs, "/data/d").await, ["f"]);
         assert!(fs.is_known_absent("/data/d/g"));
     }
-    let mut changes: Vec<_> = clients.iter().map(FileSystem::changes).collect();
+    let mut changes: Vec<_> = clients
+        .iter()
+        .map(|fs| fs.services.metadata.feed.follow())
+        .collect();
     // A client that does not follow a node yet would only hear that it missed changes.
     for fs in &clients {
         wait_for("a node to be followed", || fs.hears_changes()).await;
@@ -265,7 +268,11 @@ async fn write_and_read(cluster: &TestCluster, fs: &FileSystem, path: &str, data
     written.unwrap();
     writer.close().await.unwrap();
     let reader = cluster.client().await;
-    let blocks = reader.locate(path, 0..u64::MAX).await.unwrap().blocks;
+    let blocks = reader
+        .location_report(path, 0..u64::MAX)
+        .await
+        .unwrap()
+        .blocks;
     let file = reader.open(path).await.unwrap();
     let read = file.read(0, data.len() as u32).await.unwrap();
     assert!(read == data, "{path}");
