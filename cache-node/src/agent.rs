@@ -26,7 +26,7 @@ use crate::data_dir::NodeDataDir;
 use crate::error::NodeError;
 
 pub(crate) use self::capacity::AnnouncedCapacity;
-pub use self::join::{JoinGrant, NodeDescription};
+pub(crate) use self::join::{JoinGrant, NodeDescription};
 
 /// Longest time that one coordinator may take to answer a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,7 +39,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The node as its agent sees it: answers the agent's questions and acts on what coordinators say.
-pub trait AgentHost: Send + Sync {
+pub(crate) trait AgentHost: Send + Sync {
     /// Returns the counters that heartbeats carry.
     fn stats(&self) -> NodeStats;
 
@@ -94,7 +94,7 @@ impl LeaveNotice {
 
 /// Sends the result of a store trial to the coordinator that asked for it.
 #[derive(Debug)]
-pub struct TrialReporter {
+pub(crate) struct TrialReporter {
     control: ControlClient,
     node: NodeId,
     incarnation: u64,
@@ -103,7 +103,7 @@ pub struct TrialReporter {
 
 impl TrialReporter {
     /// Sends the findings. If no coordinator answers, only logs that.
-    pub async fn send(self, findings: Vec<Finding>) {
+    pub(crate) async fn send(self, findings: Vec<Finding>) {
         let control = &self.control;
         let report = control.report_trial(self.node, self.incarnation, self.trial, findings);
         if let Err(error) = report.await {
@@ -114,7 +114,7 @@ impl TrialReporter {
 
 /// The agent of one node.
 #[derive(Debug)]
-pub struct Agent {
+pub(crate) struct Agent {
     control: ControlClient,
     about: NodeDescription,
     key: KeyRequest,
@@ -129,7 +129,7 @@ impl Agent {
     ///
     /// # Errors
     /// [`NodeError::Net`] for a malformed coordinator address.
-    pub fn new(
+    pub(crate) fn new(
         about: NodeDescription,
         data_dir: NodeDataDir,
         readiness: Readiness,
@@ -163,17 +163,17 @@ impl Agent {
     }
 
     /// Returns the client for calls to the coordinators.
-    pub fn control(&self) -> &ControlClient {
+    pub(crate) fn control(&self) -> &ControlClient {
         &self.control
     }
 
     /// Returns the address at which the node answers block requests.
-    pub fn listen(&self) -> SocketAddr {
+    pub(crate) fn listen(&self) -> SocketAddr {
         self.about.listen
     }
 
     /// Prepares the announcement that this agent's node is about to leave. `node` is its number.
-    pub fn leave_notice(&self, node: NodeId) -> LeaveNotice {
+    pub(crate) fn leave_notice(&self, node: NodeId) -> LeaveNotice {
         LeaveNotice {
             control: self.control.clone(),
             node,
@@ -182,7 +182,7 @@ impl Agent {
     }
 
     /// Returns the node's data directory.
-    pub fn data_dir(&self) -> &NodeDataDir {
+    pub(crate) fn data_dir(&self) -> &NodeDataDir {
         &self.data_dir
     }
 
@@ -190,7 +190,10 @@ impl Agent {
     ///
     /// # Errors
     /// Fails when the cluster refuses the node, or the data directory cannot be written.
-    pub async fn join(&mut self, stop: &CancellationToken) -> Result<Option<JoinGrant>, NodeError> {
+    pub(crate) async fn join(
+        &mut self,
+        stop: &CancellationToken,
+    ) -> Result<Option<JoinGrant>, NodeError> {
         let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
         let mut logged = false;
         loop {
@@ -221,7 +224,7 @@ impl Agent {
     ///
     /// # Errors
     /// As [`Agent::join`].
-    pub async fn try_join(
+    pub(crate) async fn try_join(
         &mut self,
         stop: &CancellationToken,
     ) -> Result<Option<JoinGrant>, NodeError> {
@@ -251,7 +254,7 @@ impl Agent {
     /// # Errors
     /// Fails when the cluster refuses a node that has not joined since the process started. Later refusals are only
     /// logged, and the node goes on serving.
-    pub async fn stay_joined(
+    pub(crate) async fn stay_joined(
         &mut self,
         grant: Option<&JoinGrant>,
         host: &dyn AgentHost,
@@ -379,7 +382,7 @@ impl Agent {
     }
 
     /// Tells the cluster that the node leaves, if it has ever joined. Gives up after a few seconds.
-    pub async fn leave(&self) {
+    pub(crate) async fn leave(&self) {
         let Some(member) = self.data_dir.member() else {
             return;
         };

@@ -174,7 +174,7 @@ impl FileCatalog {
     }
 
     /// Returns the mount and the length of `block`, or `None` if its file is not known.
-    pub fn block_mount(&self, block: &BlockId, size: BlockSize) -> Option<(MountId, u32)> {
+    pub(crate) fn block_mount(&self, block: &BlockId, size: BlockSize) -> Option<(MountId, u32)> {
         let file = self.get(block.file)?;
         Some((file.mount, size.block_len(block.index, file.size)))
     }
@@ -253,17 +253,12 @@ impl FileCatalog {
         }
     }
 
-    /// Adds the files that are saved in the data directory `dir`.
+    /// Adds the files that are saved in the data directory `dir`, until `stop` is cancelled. Beyond
+    /// `max_bytes` of memory it adds only pinned files.
     ///
     /// # Errors
     /// The saved files are damaged or cannot be read. A missing file counts as empty.
-    pub fn load(&self, dir: &Path) -> io::Result<()> {
-        self.load_within(dir, u64::MAX, &CancellationToken::new())
-    }
-
-    /// Does the same as [`load`](Self::load) until `stop` is cancelled. Beyond `max_bytes` of
-    /// memory it adds only pinned files.
-    pub(crate) fn load_within(
+    pub(crate) fn load(
         &self,
         dir: &Path,
         max_bytes: u64,
@@ -483,7 +478,9 @@ mod tests {
         catalog.save(dir.path()).unwrap();
         assert!(dir.path().join(FILE).metadata().unwrap().len() > READ_LEN as u64);
         let restarted = FileCatalog::default();
-        restarted.load(dir.path()).unwrap();
+        restarted
+            .load(dir.path(), u64::MAX, &CancellationToken::new())
+            .unwrap();
         let mut sorted = Vec::from_iter(model);
         sorted.sort_by_key(|(file, entry)| (Arc::clone(&entry.below), *file));
         for catalog in [catalog, restarted] {
@@ -511,7 +508,9 @@ mod tests {
         catalog.set_loading(true);
         catalog.record(file, || read.clone());
         catalog.save(dir.path()).unwrap();
-        catalog.load(dir.path()).unwrap_err();
+        catalog
+            .load(dir.path(), u64::MAX, &CancellationToken::new())
+            .unwrap_err();
         read.rule = Some(Policy::Pin);
         assert_eq!(entries(&catalog), [(file, read)]);
     }
@@ -526,7 +525,9 @@ mod tests {
         )
         .unwrap();
         let catalog = FileCatalog::default();
-        catalog.load(dir.path()).unwrap();
+        catalog
+            .load(dir.path(), u64::MAX, &CancellationToken::new())
+            .unwrap();
         let mount = catalog.block_mount(&BlockId::new(file, 0), BlockSize::DEFAULT);
         assert_eq!(mount, Some((MountId(3), 100)));
         assert!(!catalog.touch(file));
@@ -538,7 +539,9 @@ mod tests {
         catalog.save(dir.path()).unwrap();
 
         let restarted = FileCatalog::default();
-        restarted.load(dir.path()).unwrap();
+        restarted
+            .load(dir.path(), u64::MAX, &CancellationToken::new())
+            .unwrap();
         assert_eq!(entries(&restarted), entries(&catalog));
     }
 
@@ -562,7 +565,9 @@ mod tests {
             .collect();
         std::fs::write(dir.path().join(UNVERSIONED_FILE), saved).unwrap();
         let catalog = FileCatalog::default();
-        catalog.load(dir.path()).unwrap();
+        catalog
+            .load(dir.path(), u64::MAX, &CancellationToken::new())
+            .unwrap();
         let at = |path, depth| {
             Vec::from_iter(
                 catalog

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use millpond_net::address::all_addresses;
 use millpond_net::block_client::Transport;
@@ -211,16 +211,16 @@ millpond_process::settings! {
     /// from OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, value_name = "URL")]
     otlp_endpoint: Option<String> => Option<String> = None,
+    /// Print the settings in effect as TOML and exit
+    #[arg(long)]
+    #[serde(skip)]
+    print_config: bool,
     /// Percentage of each disk that the cache leaves free, from 0 to 90 [default: none]
     ///
     /// The node evicts blocks when other programs need the space. Without --disk-capacity, the
     /// cache takes all other free space.
     #[arg(long, value_name = "PERCENT", value_parser = parse_reserve)]
     disk_reserve: Option<u8> => #[serde(deserialize_with = "reserve_in_file")] Option<u8> = None,
-    /// Print the settings in effect as TOML and exit
-    #[arg(long)]
-    #[serde(skip)]
-    print_config: bool,
     #[allow(missing_docs, reason = "a doc comment here would become help text")]
     #[command(flatten)]
     log: LogArgs => LogConfig = LogConfig::default(),
@@ -316,7 +316,7 @@ impl NodeSettings {
     ///
     /// # Errors
     /// [`ConfigError`] for a file that cannot be read, an unknown key, or a malformed value.
-    pub fn load(args: &NodeArgs) -> Result<Self, ConfigError> {
+    pub(crate) fn load(args: &NodeArgs) -> Result<Self, ConfigError> {
         load(args.config.as_deref(), ENV_PREFIX, args)
     }
 
@@ -324,7 +324,7 @@ impl NodeSettings {
     ///
     /// # Errors
     /// [`UsageError`] that names the setting, the mistake and the remedy.
-    pub fn validate(self) -> Result<NodeConfig, UsageError> {
+    pub(crate) fn validate(self) -> Result<NodeConfig, UsageError> {
         if self.join.is_empty() {
             return Err(UsageError::new(
                 "no coordinator to join; name at least one with --join HOST:7000",

@@ -16,7 +16,7 @@ use crate::error::NodeError;
 
 /// A data directory that this process has locked. Dropping it unlocks the directory.
 #[derive(Debug)]
-pub struct NodeDataDir {
+pub(crate) struct NodeDataDir {
     path: PathBuf,
     _lock: LockableFile,
     id: [u8; 16],
@@ -25,7 +25,7 @@ pub struct NodeDataDir {
 
 /// A node's place in a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Membership {
+pub(crate) struct Membership {
     /// The cluster.
     pub cluster: ClusterId,
     /// The node.
@@ -49,7 +49,7 @@ impl NodeDataDir {
     /// # Errors
     /// [`NodeError::InUse`] if another process has locked it, [`NodeError::Damaged`] if `node.json` is malformed,
     /// [`NodeError::Io`] if it cannot be read or written.
-    pub fn open(path: &Path) -> Result<Self, NodeError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, NodeError> {
         let failed = |doing| NodeError::io(path, doing);
         fs::create_dir_all(path).map_err(failed("create the data directory"))?;
         let lock = lock(path)?;
@@ -75,17 +75,17 @@ impl NodeDataDir {
     }
 
     /// Returns the path of the directory.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns the random id that the directory got when it was created.
-    pub const fn id(&self) -> [u8; 16] {
+    pub(crate) const fn id(&self) -> [u8; 16] {
         self.id
     }
 
     /// Returns the node that the directory belongs to, or `None` before the first join.
-    pub fn member(&self) -> Option<Membership> {
+    pub(crate) fn member(&self) -> Option<Membership> {
         self.member
     }
 
@@ -93,12 +93,12 @@ impl NodeDataDir {
     ///
     /// # Errors
     /// Fails when the file cannot be read or is damaged.
-    pub fn identity(&self) -> Result<Option<TlsIdentity>, NodeError> {
+    pub(crate) fn identity(&self) -> Result<Option<TlsIdentity>, NodeError> {
         Ok(TlsIdentity::load(&self.path)?)
     }
 
     /// Returns the path at which the last cluster view is kept.
-    pub fn view_file(&self) -> PathBuf {
+    pub(crate) fn view_file(&self) -> PathBuf {
         self.path.join("view.json")
     }
 
@@ -107,7 +107,7 @@ impl NodeDataDir {
     /// # Errors
     /// [`NodeError::OtherCluster`] if the directory belongs to another cluster. [`NodeError::Io`] if it cannot be
     /// written.
-    pub fn save_join(
+    pub(crate) fn save_join(
         &mut self,
         member: Membership,
         identity: &TlsIdentity,

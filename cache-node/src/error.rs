@@ -9,7 +9,7 @@ use millpond_proto::{ClusterId, ErrorKind};
 
 /// The reason why a node cannot start or go on.
 #[derive(Debug, thiserror::Error)]
-pub enum NodeError {
+pub(crate) enum NodeError {
     /// Another process has locked the data directory.
     #[error(
         "data directory {path} is in use by another cache-node{}; stop it, or give this one a \
@@ -111,7 +111,7 @@ impl NodeError {
     }
 
     /// Returns the error's kind, which tells the caller what to do.
-    pub fn kind(&self) -> ErrorKind {
+    pub(crate) fn kind(&self) -> ErrorKind {
         match self {
             Self::InUse { .. } => ErrorKind::Busy,
             Self::OtherCluster { .. } | Self::Damaged { .. } | Self::OnlyIpv6 { .. } => {

@@ -218,7 +218,7 @@ impl Fills {
     }
 
     /// Returns a reader of the block's fill, or `None` unless that fill is reading from the UFS.
-    pub fn join_ufs_read(&self, block: &BlockId) -> Option<FillReader> {
+    pub(crate) fn join_ufs_read(&self, block: &BlockId) -> Option<FillReader> {
         let in_flight = self.inner.in_flight.lock();
         let fill = in_flight.get(block)?;
         // A fill that still asks other nodes is not joined. It may be asking the very node that called here, and both

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use millpond_net::block_client::{BlockClient, BlockClientConfig};
 use millpond_net::ca::ClusterCa;
-use millpond_net::quic::client_endpoint;
+use millpond_net::quic::QuicEndpoint;
 use millpond_net::tls::PeerRole;
 use millpond_proto::timeouts::Timeouts;
 use millpond_proto::wire::manage::Rename;
@@ -104,7 +104,9 @@ async fn lone_node(uri: String) -> (NodeService, BlockClient) {
     let ring = Arc::new(Ring::new(first.epoch, &first.members));
     let view = Arc::new(CurrentView::new(first, ring));
     let authority = ClusterCa::create(&cluster).unwrap();
-    let endpoint = client_endpoint(&authority.issue(PeerRole::Node(me)).unwrap()).unwrap();
+    let endpoint = QuicEndpoint::client(&authority.issue(PeerRole::Node(me)).unwrap())
+        .unwrap()
+        .quinn;
     let peers = BlockClient::new(endpoint, BlockClientConfig::default(), Arc::default());
     let store = BlockStore::open(StoreConfig::new(16 << 20, None, None));
     let store = store.await.unwrap();

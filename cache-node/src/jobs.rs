@@ -33,6 +33,6 @@ mod tally;
 mod worker;
 
 pub(crate) use self::nodes::JobNodes;
-pub use lists::ListStore;
+pub(crate) use lists::ListStore;
 pub(crate) use run::JobHost;
 pub(crate) use worker::JobWorker;

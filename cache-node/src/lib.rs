@@ -4,24 +4,24 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | [`config`] | the settings: flags, environment and file |
+//! | `config` | the settings: flags, environment and file |
 //! | [`node`] | the start and the orderly shutdown of a node |
-//! | [`agent`] | joins the cluster, sends heartbeats, leaves |
+//! | `agent` | joins the cluster, sends heartbeats, leaves |
 //! | [`server`], `refusal` | answers requests of clients and other nodes; the reasons for which it does not |
 //! | `cached_blocks` | changes cached blocks in tiers, fills and quotas together |
 //! | [`fill`] | reads a missing block into the store, once for all callers |
 //! | [`metadata`] | caches attributes and listings for all clients, and reports changes |
 //! | [`peers`] | reads blocks that other nodes hold |
 //! | [`view`] | the cluster view in use, and the previous owners of blocks |
-//! | [`quotas`] | limits what one mount may keep in the tiers |
-//! | [`jobs`] | runs the jobs that load, free, pin and unpin files |
-//! | [`catalog`], [`pins`], `hub_pins`, `namesakes`, `retention` | the paths of cached files; pinned paths, also in other revisions and snapshots; applies pins and idle times to cached blocks |
-//! | [`reconcile`], `suspects` | releases the blocks of deleted and replaced files; the paths that it is to check |
-//! | [`renames`], `transfer` | lets blocks follow renames; sends a block to its owner |
-//! | [`usage`] | counts and reports reads |
+//! | `quotas` | limits what one mount may keep in the tiers |
+//! | `jobs` | runs the jobs that load, free, pin and unpin files |
+//! | `catalog`, `pins`, `hub_pins`, `namesakes`, `retention` | the paths of cached files; pinned paths, also in other revisions and snapshots; applies pins and idle times to cached blocks |
+//! | `reconcile`, `suspects` | releases the blocks of deleted and replaced files; the paths that it is to check |
+//! | `renames`, `transfer` | lets blocks follow renames; sends a block to its owner |
+//! | `usage` | counts and reports reads |
 //! | `own_client` | the clients of the cluster in this process |
 //! | [`ufs_table`] | the open UFS of each mount |
-//! | [`data_dir`] | the node's identity across restarts |
+//! | `data_dir` | the node's identity across restarts |
 //! | [`drain`], `priority` | hands blocks over before the node leaves; their order |
 //! | [`hand_over`] | moves blocks to their new owners after a change of the ring |
 //! | `gateway` | the S3 gateway of `--s3-listen` |
@@ -30,12 +30,12 @@
 //!
 //! No two of these modules import each other, also not through others. A task gets the parts that it uses.
 
-pub mod agent;
+mod agent;
 mod cached_blocks;
-pub mod catalog;
+mod catalog;
 mod census;
-pub mod config;
-pub mod data_dir;
+mod config;
+mod data_dir;
 pub mod drain;
 mod error;
 pub mod fill;
@@ -44,7 +44,7 @@ mod fixture;
 mod gateway;
 pub mod hand_over;
 mod hub_pins;
-pub mod jobs;
+mod jobs;
 pub mod memory;
 pub mod metadata;
 pub mod metrics;
@@ -52,22 +52,23 @@ mod namesakes;
 pub mod node;
 mod own_client;
 pub mod peers;
-pub mod pins;
+mod pins;
 mod priority;
-pub mod quotas;
-pub mod reconcile;
+mod quotas;
+mod reconcile;
 mod refusal;
-pub mod renames;
+mod renames;
 mod retention;
 pub mod server;
 mod suspects;
 mod transfer;
 pub mod ufs_table;
-pub mod usage;
+mod usage;
 pub mod view;
 
-pub use config::{NodeArgs, NodeConfig, NodeSettings};
-pub use error::NodeError;
+pub use config::NodeArgs;
+
+use config::NodeSettings;
 
 use std::io::Write;
 use std::net::SocketAddr;

@@ -18,7 +18,7 @@ pub(crate) const BESIDE_MEMORY: u64 = 32 << 20;
 pub const MIN_MEMORY: Size = Size::mib(64);
 
 /// Number of blocks of the cluster's size that `--memory` must have room for.
-pub const MIN_BLOCKS: u64 = 16;
+pub(crate) const MIN_BLOCKS: u64 = 16;
 
 /// Bytes that the index of the disk tier takes for a block.
 const DISK_ENTRY: u64 = 82;
@@ -76,7 +76,7 @@ impl MemoryPlan {
     ///
     /// # Errors
     /// [`UsageError`] that names the smallest sufficient memory.
-    pub fn check_block_size(memory: Size, block_size: BlockSize) -> Result<(), UsageError> {
+    pub(crate) fn check_block_size(memory: Size, block_size: BlockSize) -> Result<(), UsageError> {
         let least = Size(block_size.bytes() * MIN_BLOCKS).max(MIN_MEMORY);
         if memory >= least {
             return Ok(());
@@ -126,18 +126,8 @@ fn scale_to_entries(capacity: u64, bytes: u64, files: u64) -> u64 {
 }
 
 /// Shrinks the memory tier of `store` while the host or a control group is short of memory, and lets it grow to `most`
-/// bytes afterwards. Leaves room for the indexes of many blocks. Runs until it is dropped.
-pub async fn shrink_under_pressure(store: BlockStore, most: u64) {
-    let store = ShrinkableStore {
-        store,
-        quotas: Arc::default(),
-        names: || 0,
-    };
-    watch(store, most / 4, most).await;
-}
-
-/// Does the same as [`shrink_under_pressure`], and also leaves room for the catalog, for `quotas`,
-/// and for the bytes that `names` have beyond their own part of the memory.
+/// bytes afterwards. Leaves room for the indexes of many blocks, for the catalog, for `quotas`, and
+/// for the bytes that `names` have beyond their own part of the memory. Runs until it is dropped.
 pub(crate) async fn share_memory(
     store: BlockStore,
     quotas: Arc<Quotas>,

@@ -78,12 +78,12 @@ impl NodeMetrics {
     }
 
     /// Counts an answer about the attributes of a path.
-    pub fn count_stat(&self, from: AnswerSource) {
+    pub(crate) fn count_stat(&self, from: AnswerSource) {
         self.count_metadata("stat", from);
     }
 
     /// Counts an answer with a page of a directory.
-    pub fn count_list(&self, from: AnswerSource) {
+    pub(crate) fn count_list(&self, from: AnswerSource) {
         self.count_metadata("list", from);
     }
 
@@ -94,12 +94,12 @@ impl NodeMetrics {
     }
 
     /// Counts a block request that was answered from `tier`.
-    pub fn count_served(&self, tier: Tier) {
+    pub(crate) fn count_served(&self, tier: Tier) {
         self.reads(tier, CallOutcome::Ok).inc();
     }
 
     /// Counts a block request that was answered with an error.
-    pub fn count_failed(&self, kind: ErrorKind) {
+    pub(crate) fn count_failed(&self, kind: ErrorKind) {
         self.reads(Tier::None, kind.into()).inc();
     }
 
@@ -124,7 +124,7 @@ impl NodeMetrics {
     }
 
     /// Counts the outcome of a block that was offered to this node.
-    pub fn count_put(&self, outcome: PutOutcome) {
+    pub(crate) fn count_put(&self, outcome: PutOutcome) {
         self.puts.get_or_create(&PutLabels { outcome }).inc();
     }
 
@@ -134,7 +134,7 @@ impl NodeMetrics {
     }
 
     /// Returns the number of block requests answered from `tier`.
-    pub fn served_count(&self, tier: Tier) -> u64 {
+    pub(crate) fn served_count(&self, tier: Tier) -> u64 {
         self.reads(tier, CallOutcome::Ok).get()
     }
 
@@ -146,14 +146,14 @@ impl NodeMetrics {
 
     /// Adds to the number of blocks that are to be handed over. The returned value counts them down, and subtracts the
     /// rest when it is dropped.
-    pub fn start_drain(&self, blocks: usize) -> DrainProgress<'_> {
+    pub(crate) fn start_drain(&self, blocks: usize) -> DrainProgress<'_> {
         let blocks = i64::try_from(blocks).unwrap_or(i64::MAX);
         self.drain_left.inc_by(blocks);
         DrainProgress(&self.drain_left, AtomicI64::new(blocks))
     }
 
     /// Counts the outcome of a block that this node offered to its new owner.
-    pub fn count_drained(&self, outcome: PutOutcome) {
+    pub(crate) fn count_drained(&self, outcome: PutOutcome) {
         let labels = PutLabels { outcome };
         self.drained.get_or_create(&labels).inc();
     }
@@ -214,7 +214,7 @@ pub struct DrainProgress<'a>(&'a Gauge, AtomicI64);
 
 impl DrainProgress<'_> {
     /// Subtracts one block.
-    pub fn finish_one(&self) {
+    pub(crate) fn finish_one(&self) {
         self.0.dec();
         self.1.fetch_sub(1, Ordering::Relaxed);
     }

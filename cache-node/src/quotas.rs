@@ -280,7 +280,7 @@ impl Allowance {
             {
                 return false;
             }
-            account.admit_for(demand, block, len, policy, self.bytes)
+            account.admit(demand, block, len, policy, self.bytes)
         };
         let Some(evicted) = evicted else {
             return false;

@@ -34,7 +34,6 @@ use crate::jobs::JobNodes;
 use crate::metadata::NodeMetadata;
 use crate::pins::Pins;
 use crate::renames::Renames;
-pub use crate::suspects::Suspects;
 use crate::ufs_table::UfsTable;
 
 /// Time after its last read for which a file that is gone stays, unless its room is needed. A

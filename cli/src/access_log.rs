@@ -156,9 +156,7 @@ fn explain(error: io::Error) -> anyhow::Error {
             "only root and the user who mounted may read the access log"
         }
         io::ErrorKind::ResourceBusy => "the access log has too many readers: end one of them",
-        io::ErrorKind::NotFound => {
-            "the mount has no access log: it was unmounted, or runs an older release"
-        }
+        io::ErrorKind::NotFound => "the mount has no access log: it was unmounted",
         _ => "cannot read the access log",
     };
     anyhow::Error::new(error).context(why)

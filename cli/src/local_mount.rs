@@ -29,7 +29,7 @@ pub(crate) struct LocalMount {
     dir: PathBuf,
 }
 
-/// The stores about which a mount has something to say. One of an earlier release lacks these fields.
+/// The stores about which a mount has something to say.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub(crate) struct StoreFindings {
@@ -174,13 +174,8 @@ impl LocalMount {
         }
         line.push(b'\n');
         let control_file = File::open(self.dir.join(DIRECTORY).join("config"));
-        match control_file.and_then(|file| request_refresh(&file, &line)) {
-            // A mount of an earlier release has only the pipe.
-            Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => {
-                self.write("refresh", &line)
-            }
-            sent => sent.with_context(|| format!("cannot ask the mount at {}", self.dir.display())),
-        }
+        let sent = control_file.and_then(|file| request_refresh(&file, &line));
+        sent.with_context(|| format!("cannot ask the mount at {}", self.dir.display()))
     }
 
     /// Writes `text` to the control pipe `name`.
@@ -190,8 +185,7 @@ impl LocalMount {
         let path = self.dir.join(DIRECTORY).join(name);
         let no_reader = || {
             format!(
-                "the mount at {} does not accept requests: it needs CAP_SYS_ADMIN (mount as root), \
-                 and may run an older release",
+                "the mount at {} does not accept requests: it needs CAP_SYS_ADMIN (mount as root)",
                 self.dir.display()
             )
         };
@@ -211,7 +205,6 @@ impl LocalMount {
         let path = self.dir.join(DIRECTORY).join(name);
         let file = File::open(&path).map_err(|error| {
             let advice = match error.kind() {
-                io::ErrorKind::NotFound => ": the mount may run an older release",
                 io::ErrorKind::PermissionDenied => {
                     ": run this command as the user who made the mount"
                 }

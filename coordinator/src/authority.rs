@@ -14,7 +14,7 @@ use millpond_proto::{ClusterId, ErrorKind};
 
 /// The authority that signs the certificates of all cluster members.
 #[derive(Debug)]
-pub struct Authority {
+pub(crate) struct Authority {
     ca: ClusterCa,
 }
 
@@ -23,7 +23,7 @@ impl Authority {
     ///
     /// # Errors
     /// [`AuthorityError::Ca`] when the key or the certificate is damaged.
-    pub fn from_recorded(cert_pem: &str, key_pem: &str) -> Result<Self, AuthorityError> {
+    pub(crate) fn from_recorded(cert_pem: &str, key_pem: &str) -> Result<Self, AuthorityError> {
         let ca = ClusterCa::from_pem(cert_pem.to_owned(), key_pem.to_owned())?;
         Ok(Self { ca })
     }
@@ -33,7 +33,7 @@ impl Authority {
     ///
     /// # Errors
     /// [`AuthorityError`] when the state has a certificate, and its key is missing in `dir` or differs.
-    pub fn load_or_create(
+    pub(crate) fn load_or_create(
         dir: &Path,
         cluster: &ClusterId,
         known: Option<&str>,
@@ -51,7 +51,7 @@ impl Authority {
     }
 
     /// Removes the key file of an earlier release from `dir`. Call it once the key is in the replicated state.
-    pub fn remove_old_file(dir: &Path) {
+    pub(crate) fn remove_old_file(dir: &Path) {
         let path = dir.join(ClusterCa::FILE);
         match std::fs::remove_file(&path) {
             Ok(()) => {
@@ -65,12 +65,12 @@ impl Authority {
     }
 
     /// Returns the private key as PEM, for the replicated state.
-    pub fn key_pem(&self) -> &str {
+    pub(crate) fn key_pem(&self) -> &str {
         self.ca.key_pem()
     }
 
     /// Returns the certificate that every member trusts, as PEM.
-    pub fn cert_pem(&self) -> &str {
+    pub(crate) fn cert_pem(&self) -> &str {
         self.ca.cert_pem()
     }
 
@@ -78,7 +78,7 @@ impl Authority {
     ///
     /// # Errors
     /// Fails when the system gives no random numbers.
-    pub fn issue_identity(&self) -> Result<TlsIdentity, NetError> {
+    pub(crate) fn issue_identity(&self) -> Result<TlsIdentity, NetError> {
         self.ca.issue(PeerRole::Coordinator)
     }
 
@@ -86,7 +86,7 @@ impl Authority {
     ///
     /// # Errors
     /// `Invalid` when `csr_pem` is not a certificate request.
-    pub fn certify(
+    pub(crate) fn certify(
         &self,
         csr_pem: &str,
         holder: &PeerIdentity,

@@ -206,7 +206,7 @@ impl Coordinator {
     }
 
     /// Returns the address for metrics and health, with the real port; `None` if they are turned off.
-    pub fn admin_addr(&self) -> Option<SocketAddr> {
+    pub(crate) fn admin_addr(&self) -> Option<SocketAddr> {
         self.admin.as_ref().map(AdminServer::addr)
     }
 

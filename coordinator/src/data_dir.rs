@@ -12,7 +12,7 @@ const LOCK_FILE: &str = "lock";
 
 /// A data directory that this process has locked. The lock ends when the value is dropped, or when the process dies.
 #[derive(Debug)]
-pub struct CoordinatorDataDir {
+pub(crate) struct CoordinatorDataDir {
     path: PathBuf,
     // The file is never removed. Otherwise one process could hold the lock on the removed file, and another one the
     // lock on a new file with the same name.
@@ -24,7 +24,7 @@ impl CoordinatorDataDir {
     ///
     /// # Errors
     /// [`DataDirError::InUse`] when another coordinator has locked it.
-    pub fn open(path: &Path) -> Result<Self, DataDirError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, DataDirError> {
         let failed = |source| DataDirError::Io {
             path: path.to_owned(),
             source,
@@ -49,7 +49,7 @@ impl CoordinatorDataDir {
     }
 
     /// Returns the path of the directory.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }

@@ -26,30 +26,30 @@
 //! in `service/validation.rs`, before a command is proposed. A format number that this release does not know is an
 //! error, never a guess.
 
-pub mod audit;
-pub mod backup;
-pub mod certificates;
-pub mod command;
-pub mod jobs;
-pub mod locks;
-pub mod members;
+pub(crate) mod audit;
+pub(crate) mod backup;
+pub(crate) mod certificates;
+pub(crate) mod command;
+pub(crate) mod jobs;
+pub(crate) mod locks;
+pub(crate) mod members;
 mod mounts;
 mod operator_settings;
-pub mod outcome;
-pub mod state;
+pub(crate) mod outcome;
+pub(crate) mod state;
 #[cfg(test)]
 mod tests;
-pub mod tokens;
-pub mod weights;
-pub mod write_back;
+pub(crate) mod tokens;
+pub(crate) mod weights;
+pub(crate) mod write_back;
 
-pub use audit::{AuditTrail, CommandOrigin};
-pub use command::{
+pub(crate) use audit::{AuditTrail, CommandOrigin};
+pub(crate) use command::{
     AccessKeyRecord, ClusterCommand, ClusterOp, MountChange, NewMount, NewToken, NodeJoin,
     OperatorChange, SecretText, TokenRole,
 };
-pub use locks::LockRegistry;
-pub use members::is_live;
-pub use outcome::{AppliedCommand, CommandAnswer, CommandRefused, Effect};
-pub use state::ClusterState;
-pub use weights::RequestedWeights;
+pub(crate) use locks::LockRegistry;
+pub(crate) use members::is_live;
+pub(crate) use outcome::{AppliedCommand, CommandAnswer, CommandRefused, Effect};
+pub(crate) use state::ClusterState;
+pub(crate) use weights::RequestedWeights;

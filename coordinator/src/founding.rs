@@ -27,13 +27,13 @@ const RETRY: Duration = Duration::from_millis(500);
 const LOG_AFTER: Duration = Duration::from_secs(2);
 
 /// The remedy for a group that has lost its majority, as part of log messages.
-pub const MAJORITY_LOST_REMEDY: &str = "start the missing coordinators again. If the disks of a majority are lost for \
+pub(crate) const MAJORITY_LOST_REMEDY: &str = "start the missing coordinators again. If the disks of a majority are lost for \
     good, stop the coordinator that still has its log, run it once with --recover, and start it again as before: \
     it goes on alone, and the others enter by themselves";
 
 /// A coordinator's answer to the question who it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Introduction {
+pub(crate) struct Introduction {
     /// Its id in its group.
     pub id: u64,
     /// Its knowledge of a group: none, one with a leader, or one without.
@@ -45,7 +45,7 @@ pub struct Introduction {
 }
 
 /// The calls to other coordinators that work before a coordinator is in a group.
-pub trait GroupSearch: Sync {
+pub(crate) trait GroupSearch: Sync {
     /// Asks the coordinator at `addr` for its id, its group and its `--peers`.
     fn introduce(&self, addr: &str)
     -> impl Future<Output = Result<Introduction, PeerError>> + Send;
@@ -72,7 +72,7 @@ enum FoundingStep {
 
 /// A coordinator that looks for its group.
 #[derive(Debug, Clone, Copy)]
-pub struct GroupSeeker<'a> {
+pub(crate) struct GroupSeeker<'a> {
     /// Its address, as the others know it.
     pub own: &'a str,
     /// The addresses of all coordinators in `--peers`, its own included, sorted.
@@ -85,7 +85,7 @@ impl<'a> GroupSeeker<'a> {
     ///
     /// # Errors
     /// [`ConsensusError`] when the consensus has stopped.
-    pub async fn find_or_found_group(
+    pub(crate) async fn find_or_found_group(
         self,
         consensus: &Consensus,
         others: &impl GroupSearch,

@@ -26,7 +26,7 @@ const MAX_DEATHS: usize = 3;
 
 /// The reports of the nodes since this coordinator began to lead.
 #[derive(Debug, Default)]
-pub struct JobBoard {
+pub(crate) struct JobBoard {
     /// The Raft term in which this coordinator has made sure that it knows the whole log.
     pub caught_up_in: Option<u64>,
     leads_since: Option<Instant>,
@@ -60,7 +60,7 @@ impl JobBoard {
     }
 
     /// Records a node's report.
-    pub fn record(&mut self, report: &WorkReport, table: &JobTable, now: Instant) {
+    pub(crate) fn record(&mut self, report: &WorkReport, table: &JobTable, now: Instant) {
         self.last_exchange.insert(report.node, now);
         for reported in &report.jobs {
             if table
@@ -74,7 +74,7 @@ impl JobBoard {
     }
 
     /// Reports whether `job` ran before this coordinator led, and its node will report its progress in a moment.
-    pub fn awaits_progress(&self, job: &Job, now: Instant) -> bool {
+    pub(crate) fn awaits_progress(&self, job: &Job, now: Instant) -> bool {
         let is_new_leader = self
             .leads_since
             .is_none_or(|since| now.saturating_duration_since(since) < READY_FOR);
@@ -82,7 +82,7 @@ impl JobBoard {
     }
 
     /// Returns `job` with its latest progress, and the reason for a wait.
-    pub fn current(&self, job: &Job) -> Job {
+    pub(crate) fn current(&self, job: &Job) -> Job {
         let mut job = job.clone();
         if let Some((_, progress)) = self
             .progress
@@ -139,7 +139,12 @@ impl JobBoard {
     }
 
     /// Returns the assignments that are due at `now`.
-    pub fn plan(&mut self, table: &JobTable, view: &ClusterView, now: Instant) -> Vec<JobOp> {
+    pub(crate) fn plan(
+        &mut self,
+        table: &JobTable,
+        view: &ClusterView,
+        now: Instant,
+    ) -> Vec<JobOp> {
         let leads_since = *self.leads_since.get_or_insert(now);
         self.progress.retain(|id, _| {
             table

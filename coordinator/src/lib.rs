@@ -3,46 +3,46 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`config`] | [`CoordinatorArgs`], [`CoordinatorConfig`]: flags, configuration file, environment |
-//! | [`run`] | [`run_command`]: the body of the `coordinator` process |
-//! | [`coordinator`] | [`Coordinator`]: starts and stops all parts, and runs the background tasks |
-//! | [`founding`] | finds or founds the group of a coordinator whose log is empty |
-//! | [`engine`] | the cluster's state as a pure state machine |
-//! | [`raft`] | the engine behind a replicated log on disk |
-//! | [`liveness`] | the heartbeats of cache nodes, and which nodes are dead |
-//! | [`lock_leases`] | the leases of clients that hold file locks |
-//! | [`store_trials`] | requests to cache nodes to try a store before it is mounted |
-//! | [`job_board`], [`measurements`] | the progress of cache jobs and which node runs them; requests to measure what is cached |
-//! | [`usage_ledger`] | the sums of the usage that clients and nodes report |
+//! | `config` | [`CoordinatorArgs`], [`CoordinatorConfig`]: flags, configuration file, environment |
+//! | `run` | [`run_command`]: the body of the `coordinator` process |
+//! | `coordinator` | [`Coordinator`]: starts and stops all parts, and runs the background tasks |
+//! | `founding` | finds or founds the group of a coordinator whose log is empty |
+//! | `engine` | the cluster's state as a pure state machine |
+//! | `raft` | the engine behind a replicated log on disk |
+//! | `liveness` | the heartbeats of cache nodes, and which nodes are dead |
+//! | `lock_leases` | the leases of clients that hold file locks |
+//! | `store_trials` | requests to cache nodes to try a store before it is mounted |
+//! | `job_board`, `measurements` | the progress of cache jobs and which node runs them; requests to measure what is cached |
+//! | `usage_ledger` | the sums of the usage that clients and nodes report |
 //! | `web` | the dashboard and the REST API |
-//! | [`authority`] | the cluster's certificate authority |
-//! | [`service`] | the gRPC services: calls of nodes, clients, the CLI and other coordinators |
+//! | `authority` | the cluster's certificate authority |
+//! | `service` | the gRPC services: calls of nodes, clients, the CLI and other coordinators |
 //! | [`group`] | connections from and to the other coordinators |
 //! | [`secret`] | the secret that the coordinators of a group share, and the keys derived from it |
-//! | [`data_dir`] | the data directory, locked by one process |
-//! | [`metrics`] | Prometheus metrics |
+//! | `data_dir` | the data directory, locked by one process |
+//! | `metrics` | Prometheus metrics |
 //!
 //! A change goes from `service` to `raft`, which writes it to the disks of a majority, then to `engine`, which applies
 //! it, and from there to every watcher.
 
-pub mod authority;
-pub mod config;
-pub mod coordinator;
-pub mod data_dir;
-pub mod engine;
-pub mod founding;
+mod authority;
+mod config;
+mod coordinator;
+mod data_dir;
+mod engine;
+mod founding;
 pub mod group;
-pub mod job_board;
-pub mod liveness;
-pub mod lock_leases;
-pub mod measurements;
-pub mod metrics;
-pub mod raft;
-pub mod run;
+mod job_board;
+mod liveness;
+mod lock_leases;
+mod measurements;
+mod metrics;
+mod raft;
+mod run;
 pub mod secret;
-pub mod service;
-pub mod store_trials;
-pub mod usage_ledger;
+mod service;
+mod store_trials;
+mod usage_ledger;
 mod web;
 
 pub use config::{CoordinatorArgs, CoordinatorConfig, FirstStart};

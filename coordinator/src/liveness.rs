@@ -31,7 +31,7 @@ const STARVED_PERMILLE: u64 = 600;
 /// - Listening begins anew when this process was stopped or starved for longer than half the death timeout: it cannot
 ///   tell whether the nodes fell silent or whether it did not hear them.
 #[derive(Debug)]
-pub struct NodeLiveness {
+pub(crate) struct NodeLiveness {
     death_timeout: Duration,
     last_heartbeats: HashMap<NodeId, LastHeartbeat>,
     /// The release that each node runs.
@@ -46,7 +46,7 @@ pub struct NodeLiveness {
 
 /// The last sign of life of a node: a join or a heartbeat.
 #[derive(Debug, Clone, Copy)]
-pub struct LastHeartbeat {
+pub(crate) struct LastHeartbeat {
     /// The incarnation of the process that sent it.
     pub incarnation: u64,
     /// The time at which it arrived.
@@ -57,7 +57,7 @@ pub struct LastHeartbeat {
 
 impl NodeLiveness {
     /// Returns a record without any heartbeat. A node is dead after `death_timeout` of silence.
-    pub fn new(death_timeout: Duration) -> Self {
+    pub(crate) fn new(death_timeout: Duration) -> Self {
         Self {
             death_timeout,
             last_heartbeats: HashMap::new(),
@@ -75,13 +75,13 @@ impl NodeLiveness {
 
     /// Returns the time after the start of listening in which no node is declared dead. Nodes that lost their
     /// connection to a restarted coordinator reconnect with a backoff, so they need longer than the death timeout.
-    pub fn grace_period(&self) -> Duration {
+    pub(crate) fn grace_period(&self) -> Duration {
         self.death_timeout * 2
     }
 
     /// Records a sign of life of the process `incarnation` of `node`. One of an earlier process is ignored. `stats` is
     /// `None` for a join; the last statistics of the same process are then kept.
-    pub fn record_heartbeat(
+    pub(crate) fn record_heartbeat(
         &mut self,
         node: NodeId,
         incarnation: u64,
@@ -105,7 +105,7 @@ impl NodeLiveness {
     }
 
     /// Records the release that `node` runs.
-    pub fn record_release(&mut self, node: NodeId, release: &str) {
+    pub(crate) fn record_release(&mut self, node: NodeId, release: &str) {
         // Every heartbeat comes through here, and only a new release is worth a copy.
         if self
             .releases
@@ -117,27 +117,27 @@ impl NodeLiveness {
     }
 
     /// Returns the release that `node` runs; empty if the node did not say.
-    pub fn release(&self, node: NodeId) -> &str {
+    pub(crate) fn release(&self, node: NodeId) -> &str {
         self.releases.get(&node).map_or("", String::as_str)
     }
 
     /// Records by how many milliseconds the clock of `node` is ahead of this coordinator's.
-    pub fn record_clock(&mut self, node: NodeId, ahead_ms: i64) {
+    pub(crate) fn record_clock(&mut self, node: NodeId, ahead_ms: i64) {
         self.clocks.insert(node, ahead_ms);
     }
 
     /// Returns by how many milliseconds the clock of `node` is ahead; `None` if the node did not say.
-    pub fn clock_ahead_ms(&self, node: NodeId) -> Option<i64> {
+    pub(crate) fn clock_ahead_ms(&self, node: NodeId) -> Option<i64> {
         self.clocks.get(&node).copied()
     }
 
     /// Returns the last sign of life of `node`.
-    pub fn last_heartbeat(&self, node: NodeId) -> Option<&LastHeartbeat> {
+    pub(crate) fn last_heartbeat(&self, node: NodeId) -> Option<&LastHeartbeat> {
         self.last_heartbeats.get(&node)
     }
 
     /// Forgets everything. Called while this coordinator does not lead, because nodes then report to the leader.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.listening_since = None;
         self.last_sweep = None;
         self.last_heartbeats.clear();
@@ -146,19 +146,19 @@ impl NodeLiveness {
     }
 
     /// Counts a death of `node`, which was declared dead at `now`.
-    pub fn record_death(&mut self, node: NodeId, now: Instant) {
+    pub(crate) fn record_death(&mut self, node: NodeId, now: Instant) {
         self.deaths.record_death(node, now);
     }
 
     /// Returns how long `node`, which is back, must still wait before it owns blocks. Zero unless it died repeatedly.
-    pub fn rejoin_delay(&mut self, node: NodeId, now: Instant) -> Duration {
+    pub(crate) fn rejoin_delay(&mut self, node: NodeId, now: Instant) -> Duration {
         self.deaths.rejoin_delay(node, self.death_timeout, now)
     }
 
     /// Returns the live members of `view` that are overdue, with the incarnation of the silent process. Nodes that are
     /// not in the view are forgotten. Call it at intervals well below half the death timeout while this coordinator
     /// leads.
-    pub fn sweep(&mut self, view: &ClusterView, now: Instant) -> Vec<(NodeId, u64)> {
+    pub(crate) fn sweep(&mut self, view: &ClusterView, now: Instant) -> Vec<(NodeId, u64)> {
         let late = |last: Instant| now.saturating_duration_since(last) > self.death_timeout / 2;
         if self.last_sweep.is_none_or(late) {
             self.listening_since = Some(now);
@@ -187,7 +187,7 @@ impl NodeLiveness {
     /// Reports whether the silence of the overdue `node` may be due to overload: it is not long, and
     /// most nodes are late too, or this one was starved at its last heartbeat. Such nodes still
     /// deliver, and without them their clients would turn to the store.
-    pub fn may_be_overloaded(&self, view: &ClusterView, node: NodeId, now: Instant) -> bool {
+    pub(crate) fn may_be_overloaded(&self, view: &ClusterView, node: NodeId, now: Instant) -> bool {
         let silence =
             |node| Some(now.saturating_duration_since(self.last_heartbeats.get(&node)?.at));
         let live = || view.members.iter().filter(|member| is_live(member.state));

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// - Listening begins anew when this process was stopped or starved, and when another coordinator led in between: the
 ///   client may have renewed its lease there.
 #[derive(Debug, Default)]
-pub struct LockLeases {
+pub(crate) struct LockLeases {
     heard: HashMap<u64, Instant>,
     /// The time since which this coordinator leads and listens. `None` while it does not lead.
     listening_since: Option<Instant>,
@@ -29,19 +29,24 @@ const STALLED_AFTER: Duration = Duration::from_secs(2);
 
 impl LockLeases {
     /// Renews the lease of `session`, whose client called at `now`.
-    pub fn renew(&mut self, session: u64, now: Instant) {
+    pub(crate) fn renew(&mut self, session: u64, now: Instant) {
         self.heard.insert(session, now);
     }
 
     /// Forgets all leases. Called while this coordinator does not lead, because clients then renew at the leader.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Self::default();
     }
 
     /// Returns the sessions whose lease has expired. `leases` gives the length of every open session's lease; sessions
     /// that are not in it are forgotten. Call it at intervals well below two seconds while this coordinator leads in
     /// `term`.
-    pub fn sweep(&mut self, leases: &HashMap<u64, Duration>, term: u64, now: Instant) -> Vec<u64> {
+    pub(crate) fn sweep(
+        &mut self,
+        leases: &HashMap<u64, Duration>,
+        term: u64,
+        now: Instant,
+    ) -> Vec<u64> {
         let missed = |(last, last_term): (Instant, u64)| {
             last_term != term || now.saturating_duration_since(last) > STALLED_AFTER
         };

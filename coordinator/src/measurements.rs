@@ -21,7 +21,7 @@ const ASK_ANOTHER_AFTER: Duration = Duration::from_secs(5);
 
 /// The requests of both kinds. They have separate limits, so that long measurements hold up no page.
 #[derive(Debug, Default)]
-pub struct Measurements {
+pub(crate) struct Measurements {
     /// The requests to measure a path.
     pub(crate) paths: NodeRequests<CachedQuery, Measured>,
     /// The requests for pages of the dashboard's browser.

@@ -17,14 +17,6 @@ use crate::engine::jobs::JobTable;
 /// The state of a node that keeps its share although its host is about to go.
 const LEAVING: &str = "leaving";
 
-/// Escapes the value of a label in text that is written by hand. A registry escapes its own.
-pub fn escape_label(value: &str) -> String {
-    value
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
-}
-
 millpond_proto::metrics! {
     /// The metrics of one coordinator.
     pub struct CoordinatorMetrics {
@@ -116,17 +108,13 @@ type PathLabel = [(&'static str, String); 1];
 
 impl CoordinatorMetrics {
     /// Creates the metrics and registers them with `registry`.
-    pub fn new(registry: &mut Registry) -> Self {
+    pub(crate) fn new(registry: &mut Registry) -> Self {
         Self::register(registry.sub_registry_with_prefix("millpond_coordinator"))
     }
 
     /// Sets the gauges of epoch, version, mounts and members to the values of `view`.
-    pub fn set_view(&self, view: &ClusterView) {
-        self.set_view_with(view, &BTreeSet::new());
-    }
-
-    /// Does the same, but counts the active nodes among `leaving` under that name.
-    pub(crate) fn set_view_with(&self, view: &ClusterView, leaving: &BTreeSet<NodeId>) {
+    /// The active nodes among `leaving` count under that name.
+    pub(crate) fn set_view(&self, view: &ClusterView, leaving: &BTreeSet<NodeId>) {
         self.epoch.set(view.epoch.0 as i64);
         self.view_version.set(view.version as i64);
         self.mounts.set(view.mounts.iter().len() as i64);
@@ -174,7 +162,7 @@ impl CoordinatorMetrics {
     }
 
     /// Sets the gauges of the cache jobs.
-    pub fn set_jobs(&self, table: &JobTable) {
+    pub(crate) fn set_jobs(&self, table: &JobTable) {
         for state in JobState::ALL {
             let count = table.jobs().filter(|job| job.state == state).count();
             self.jobs
@@ -184,7 +172,7 @@ impl CoordinatorMetrics {
     }
 
     /// Counts a call that took `took`. `error` is the kind of its error, or `None` if it succeeded.
-    pub fn record_call(&self, rpc: ControlRpc, error: Option<ErrorKind>, took: Duration) {
+    pub(crate) fn record_call(&self, rpc: ControlRpc, error: Option<ErrorKind>, took: Duration) {
         let rpc = ("rpc", rpc.name());
         let outcome = ("outcome", error.map_or("ok", ErrorKind::label));
         self.rpcs.get_or_create(&[rpc, outcome]).inc();

@@ -57,11 +57,11 @@ use crate::engine::{AppliedCommand, ClusterCommand, CommandRefused, LockRegistry
 use crate::secret::Sealer;
 
 pub(crate) use contact::Unfit;
-pub use db::DbError;
-pub use membership::{GroupError, GroupMember, GroupStanding};
-pub use network::{PeerError, RaftTransport};
-pub use recovery::recover;
-pub use state_machine::PublishedState;
+pub(crate) use db::DbError;
+pub(crate) use membership::{GroupError, GroupMember, GroupStanding};
+pub(crate) use network::{PeerError, RaftTransport};
+pub(crate) use recovery::recover;
+pub(crate) use state_machine::PublishedState;
 
 openraft::declare_raft_types!(
     /// The type parameters of openraft: commands go into the log, and their results come back.
@@ -75,7 +75,7 @@ type Vote = VoteOf<RaftTypes>;
 type Snapshot = SnapshotOf<RaftTypes, Vec<u8>>;
 
 /// Least number of log entries after which a new snapshot is made.
-pub const SNAPSHOT_EVERY: u64 = 256;
+pub(crate) const SNAPSHOT_EVERY: u64 = 256;
 
 /// Write-back records for which snapshots are one more entry apart. An entry's share of the work
 /// for snapshots then does not grow with the state.
@@ -112,14 +112,14 @@ const IMPLICIT_ID: u64 = 1;
 
 /// Range of new ids for coordinators that may found a group. It is large enough that no id is drawn twice, and leaves
 /// out the small ids that earlier releases derived from the position in `--peers`.
-pub const FOUNDER_IDS: Range<u64> = 1_000_000..500_000_000;
+pub(crate) const FOUNDER_IDS: Range<u64> = 1_000_000..500_000_000;
 
 /// Range of new ids for coordinators that enter a running group. Lists are sorted by id, so they show them after the
 /// founders.
-pub const NEWCOMER_IDS: Range<u64> = 500_000_000..1_000_000_000;
+pub(crate) const NEWCOMER_IDS: Range<u64> = 500_000_000..1_000_000_000;
 
 /// This coordinator's part in the consensus.
-pub struct Consensus {
+pub(crate) struct Consensus {
     id: u64,
     pub(crate) timeouts: Timeouts,
     raft: Raft,
@@ -157,7 +157,7 @@ impl Consensus {
     /// # Errors
     /// [`ConsensusError::Open`] when the database cannot be opened, [`ConsensusError::Start`] when openraft cannot
     /// continue from it.
-    pub async fn open(
+    pub(crate) async fn open(
         dir: &Path,
         new_ids: Range<u64>,
         sealers: (Sealer, Option<Sealer>),
@@ -235,7 +235,7 @@ impl Consensus {
     }
 
     /// Returns this coordinator's id in its group.
-    pub const fn id(&self) -> u64 {
+    pub(crate) const fn id(&self) -> u64 {
         self.id
     }
 
@@ -243,7 +243,7 @@ impl Consensus {
     ///
     /// # Errors
     /// Fails when the message cannot be decoded.
-    pub async fn receive(
+    pub(crate) async fn receive(
         &self,
         kind: ConsensusKind,
         body: &[u8],
@@ -315,7 +315,7 @@ impl Consensus {
     ///
     /// # Cancel safety
     /// If the call is dropped, the command may or may not be applied.
-    pub async fn propose(
+    pub(crate) async fn propose(
         &self,
         command: impl Into<ClusterCommand>,
     ) -> Result<AppliedCommand, CommitError> {
@@ -368,7 +368,7 @@ impl Consensus {
     ///
     /// # Errors
     /// [`CommitError`] when it does not lead, or no majority answers.
-    pub async fn catch_up(&self) -> Result<(), CommitError> {
+    pub(crate) async fn catch_up(&self) -> Result<(), CommitError> {
         let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         let confirmed = tokio::time::timeout(self.proposal_deadline(), confirmed).await;
         let leader = match confirmed.map_err(|_| CommitError::Timeout)? {
@@ -383,17 +383,17 @@ impl Consensus {
     }
 
     /// Records that this process has founded the cluster.
-    pub fn note_founding(&self) {
+    pub(crate) fn note_founding(&self) {
         self.has_founded.store(true, Ordering::Relaxed);
     }
 
     /// Reports whether this process has founded the cluster. Only then can its log not come from a backup.
-    pub fn has_founded_cluster(&self) -> bool {
+    pub(crate) fn has_founded_cluster(&self) -> bool {
         self.has_founded.load(Ordering::Relaxed)
     }
 
     /// Subscribes to the state. The receiver keeps only the latest value, so a slow reader skips some.
-    pub fn published(&self) -> watch::Receiver<PublishedState> {
+    pub(crate) fn published(&self) -> watch::Receiver<PublishedState> {
         self.published.clone()
     }
 
@@ -403,12 +403,12 @@ impl Consensus {
     }
 
     /// Subscribes to the file locks. The receiver keeps only the latest value.
-    pub fn locks(&self) -> watch::Receiver<Arc<LockRegistry>> {
+    pub(crate) fn locks(&self) -> watch::Receiver<Arc<LockRegistry>> {
         self.locks.clone()
     }
 
     /// Subscribes to the write-back logs. A borrowed value blocks the state machine.
-    pub fn write_logs(&self) -> watch::Receiver<WriteLogs> {
+    pub(crate) fn write_logs(&self) -> watch::Receiver<WriteLogs> {
         self.write_logs.clone()
     }
 
@@ -416,13 +416,13 @@ impl Consensus {
     ///
     /// # Errors
     /// [`CommandRefused::NotBootstrapped`] before the cluster has an id.
-    pub fn view(&self) -> Result<Arc<ClusterView>, CommandRefused> {
+    pub(crate) fn view(&self) -> Result<Arc<ClusterView>, CommandRefused> {
         let view = self.published.borrow().view.clone();
         view.ok_or(CommandRefused::NotBootstrapped)
     }
 
     /// Returns the index of the last applied log entry.
-    pub fn last_applied_index(&self) -> u64 {
+    pub(crate) fn last_applied_index(&self) -> u64 {
         let metrics = self.raft.metrics();
         let applied = metrics.borrow_watched().last_applied;
         applied.map_or(0, |id| id.index)
@@ -430,7 +430,7 @@ impl Consensus {
 
     /// Waits until the consensus fails for good, for example because of the disk, and returns the reason. The process
     /// should end then, so that a supervisor restarts it.
-    pub async fn failed(&self) -> String {
+    pub(crate) async fn failed(&self) -> String {
         let mut metrics = self.raft.metrics();
         let failed = metrics.wait_until(|m| m.running_state.is_err()).await;
         match failed {
@@ -443,7 +443,7 @@ impl Consensus {
     }
 
     /// Stops the consensus and closes the database. Every acknowledged change is on disk already.
-    pub async fn shutdown(&self) {
+    pub(crate) async fn shutdown(&self) {
         // openraft logs an error for each call after its end.
         self.timer_task.abort();
         self.contact_task.abort();

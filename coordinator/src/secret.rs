@@ -60,7 +60,7 @@ impl GroupSecret {
     ///
     /// # Errors
     /// As for [`read`](Self::read).
-    pub fn read_with_byte_order_mark(path: &Path) -> Result<Option<Self>, SecretError> {
+    pub(crate) fn read_with_byte_order_mark(path: &Path) -> Result<Option<Self>, SecretError> {
         let text = Self::read_text(path)?;
         // Read again, because decoding the text has removed the mark.
         let has_mark =
@@ -102,7 +102,7 @@ impl GroupSecret {
     ///
     /// # Errors
     /// As for [`read`](Self::read).
-    pub fn read_or_create(dir: &Path) -> Result<Self, SecretError> {
+    pub(crate) fn read_or_create(dir: &Path) -> Result<Self, SecretError> {
         let path = dir.join(SECRET_FILE);
         // The data directory is locked, so no other process can create the file after this check.
         if !path.exists() {
@@ -135,7 +135,7 @@ impl GroupSecret {
     }
 
     /// Returns the seed of the key that signs the coordinators' own certificates.
-    pub fn authority_seed(&self) -> [u8; 32] {
+    pub(crate) fn authority_seed(&self) -> [u8; 32] {
         let mut seed = [0; 32];
         self.key
             .expand(&[b"authority"], AuthoritySeed)
@@ -201,7 +201,7 @@ impl Sealer {
 
     /// Returns the value sealed with this key, if `stored` was sealed with `old`. `None` means that it needs no change,
     /// or that neither key opens it.
-    pub fn reseal(&self, old: &Self, stored: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn reseal(&self, old: &Self, stored: &[u8]) -> Option<Vec<u8>> {
         match self.open(stored) {
             Some(_) => None,
             None => old.open(stored).map(|plain| self.seal(&plain)),

@@ -71,11 +71,10 @@ use tracing::Instrument;
 use crate::authority::Authority;
 use crate::metrics::ControlRpc;
 
-pub use context::{CoordinatorContext, ProposalError};
+pub(crate) use context::{CoordinatorContext, ProposalError};
 use failure::CallFailure;
-pub use group_service::GroupService;
-pub use watch::LatestViewChange;
-pub use write_back::LogQueue;
+pub(crate) use group_service::GroupService;
+pub(crate) use watch::LatestViewChange;
 
 /// Largest number of watch streams. Further ones are refused as busy.
 const MAX_WATCHERS: usize = 20_000;
@@ -88,14 +87,14 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 /// The `Control` service. Clones share everything.
 #[derive(Debug, Clone)]
-pub struct ControlService {
+pub(crate) struct ControlService {
     context: Arc<CoordinatorContext>,
     watchers: Arc<Semaphore>,
 }
 
 impl ControlService {
     /// Creates the service.
-    pub fn new(context: Arc<CoordinatorContext>) -> Self {
+    pub(crate) fn new(context: Arc<CoordinatorContext>) -> Self {
         Self {
             context,
             watchers: Arc::new(Semaphore::new(MAX_WATCHERS)),
@@ -103,12 +102,12 @@ impl ControlService {
     }
 
     /// Returns the service for the gRPC server.
-    pub fn into_server(self) -> ControlServer<Self> {
+    pub(crate) fn into_server(self) -> ControlServer<Self> {
         ControlServer::new(self).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
     /// Returns the `Cache` service for the gRPC server.
-    pub fn into_cache_server(self) -> CacheServer<Self> {
+    pub(crate) fn into_cache_server(self) -> CacheServer<Self> {
         // A node's report has the first failures of each of its jobs, and a backup all mounts.
         CacheServer::new(self).max_decoding_message_size(16 * MAX_REQUEST_BYTES)
     }

@@ -16,11 +16,11 @@ use tokio::sync::oneshot;
 const ASK_ANOTHER_AFTER: Duration = Duration::from_secs(10);
 
 /// The node that tried a store, and its findings.
-pub type TrialResult = (NodeId, Vec<Finding>);
+pub(crate) type TrialResult = (NodeId, Vec<Finding>);
 
 /// The requests whose result somebody waits for.
 #[derive(Debug, Default)]
-pub struct StoreTrials(Mutex<TrialQueue>);
+pub(crate) struct StoreTrials(Mutex<TrialQueue>);
 
 /// The open requests by id, and the last id.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ struct PendingTrial {
 impl StoreTrials {
     /// Asks the next node that sends a heartbeat to try the store at `ufs` with `options`. The receiver gets the
     /// result.
-    pub fn request(
+    pub(crate) fn request(
         &self,
         ufs: String,
         options: BTreeMap<String, String>,
@@ -65,7 +65,7 @@ impl StoreTrials {
     }
 
     /// Returns the stores that `node` is to try. Called when its heartbeat arrives, at `now`.
-    pub fn due_for_node(&self, node: NodeId, now: Instant) -> Vec<pb::Trial> {
+    pub(crate) fn due_for_node(&self, node: NodeId, now: Instant) -> Vec<pb::Trial> {
         let mut state = self.0.lock();
         if state.open.is_empty() {
             return Vec::new();
@@ -87,7 +87,7 @@ impl StoreTrials {
 
     /// Passes the findings of `node` on to the caller that waits for them. A second result for the same request is
     /// dropped.
-    pub fn report(&self, node: NodeId, trial: u64, findings: Vec<Finding>) {
+    pub(crate) fn report(&self, node: NodeId, trial: u64, findings: Vec<Finding>) {
         if let Some(open) = self.0.lock().open.remove(&trial) {
             // The caller may have given up, and dropped the receiver.
             let _ = open.result_sender.send((node, findings));

@@ -25,8 +25,8 @@ use millpond_proto::usage::{
 };
 use millpond_proto::{ClusterView, MountId, MountTable, NodeId};
 
-pub use self::metrics::UsageCollector;
-pub use self::reachability::Reachability;
+pub(crate) use self::metrics::UsageCollector;
+pub(crate) use self::reachability::Reachability;
 
 use self::history::RecentUsage;
 use self::stores::{HeardComplaint, StoreStates};
@@ -47,7 +47,7 @@ const NO_MOUNT: MountId = MountId(0);
 
 /// The sums of one leader.
 #[derive(Debug)]
-pub struct UsageLedger {
+pub(crate) struct UsageLedger {
     id: u64,
     since_ms: u64,
     totals: Tables,
@@ -81,7 +81,7 @@ struct Tables {
 
 impl UsageLedger {
     /// Returns an empty ledger that begins at `now_ms`.
-    pub fn new(now_ms: u64) -> Self {
+    pub(crate) fn new(now_ms: u64) -> Self {
         Self {
             id: rand::random(),
             since_ms: now_ms,
@@ -96,7 +96,7 @@ impl UsageLedger {
     }
 
     /// Takes the paths and prices of the present mounts.
-    pub fn update_mounts(&mut self, mounts: &MountTable) {
+    pub(crate) fn update_mounts(&mut self, mounts: &MountTable) {
         for mount in mounts.iter() {
             self.mounts.insert(
                 mount.id,
@@ -109,7 +109,7 @@ impl UsageLedger {
     }
 
     /// Counts `report`, unless it was counted before or continues another ledger.
-    pub fn record(
+    pub(crate) fn record(
         &mut self,
         report: UsageReport,
         mounts: &MountTable,
@@ -173,7 +173,7 @@ impl UsageLedger {
     }
 
     /// Forgets processes that have long been silent, and counts those that report.
-    pub fn sweep(&mut self, now: Instant) {
+    pub(crate) fn sweep(&mut self, now: Instant) {
         self.sessions
             .retain(|_, session| now.saturating_duration_since(session.at) < SESSION_TIME);
         self.reporters = self.current_reports(now).count() as u64;
@@ -181,7 +181,7 @@ impl UsageLedger {
     }
 
     /// Finds the nodes of `view` that recent reports name as unreachable.
-    pub fn update_reachability(&mut self, view: &ClusterView, now: Instant) {
+    pub(crate) fn update_reachability(&mut self, view: &ClusterView, now: Instant) {
         let valid = COMPLAINT_PAUSES * self.pause();
         let recent = self
             .sessions
@@ -253,7 +253,7 @@ impl UsageLedger {
     }
 
     /// Returns the sums, with their present rates and their prices.
-    pub fn tables(&self, now: Instant) -> UsageTables {
+    pub(crate) fn tables(&self, now: Instant) -> UsageTables {
         let mut rates = Tables::default();
         for report in self.current_reports(now) {
             let per_minute = |count: u64, _| {

@@ -21,13 +21,6 @@ pub struct BrowseQuery {
     pub offset: usize,
 }
 
-impl BrowseQuery {
-    /// Returns the request for the entries of `path` after the first `offset`.
-    pub const fn new(path: MountPath, offset: usize) -> Self {
-        Self { path, offset }
-    }
-}
-
 /// Up to 100 entries of a directory, in the order of its store.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -84,7 +84,7 @@ pub fn error_chain(error: &dyn Error) -> String {
 }
 
 /// Appends the messages of the causes of `error` to `text`, as [`error_chain`] does.
-pub fn append_causes(mut text: String, error: &dyn Error) -> String {
+pub(crate) fn append_causes(mut text: String, error: &dyn Error) -> String {
     let mut source = error.source();
     while let Some(cause) = source {
         let message = cause.to_string();

@@ -13,7 +13,7 @@ use crate::pinned_load::PinnedLoad;
 /// Most paths that a job names itself. More go into a [list](ListId), which cache nodes keep.
 pub const MAX_JOB_PATHS: usize = 64;
 /// Most bytes of all paths that a job names itself.
-pub const MAX_JOB_PATH_BYTES: usize = 16 << 10;
+pub(crate) const MAX_JOB_PATH_BYTES: usize = 16 << 10;
 /// Most pinned paths of a cluster. A job that adds or removes pins may name as many.
 pub const MAX_PINS: usize = 1000;
 /// Most bytes of all paths that such a job names.

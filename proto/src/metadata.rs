@@ -222,7 +222,7 @@ impl MetadataTrust {
 }
 
 /// Ten years: longer than any process runs, and short enough that adding it to a clock never overflows.
-pub const FOREVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+pub(crate) const FOREVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// Parses a whole number with a unit (ms, s, m, h or d); `0` needs no unit.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {

@@ -14,7 +14,7 @@ use crate::id::{BlockId, Epoch, NodeId};
 /// Points on the ring of a member of normal weight.
 // With this many points the fullest node has less than 1.10 times the mean at 10 nodes, and 1.25 at 100.
 // `tests/proto/ring.rs` measures it.
-pub const VNODES: u32 = 512;
+pub(crate) const VNODES: u32 = 512;
 
 /// The weight of an ordinary member. A member of weight 200 owns twice as many blocks.
 pub const NORMAL_WEIGHT: u32 = 100;

@@ -15,7 +15,7 @@ use super::address::{admin_url, advertised_address};
 
 /// The description that a node gives of itself when it joins.
 #[derive(Debug, Clone)]
-pub struct NodeDescription {
+pub(crate) struct NodeDescription {
     /// Coordinators as `host:port`.
     pub coordinators: Vec<String>,
     /// File with a token that admits the node. `None` if it needs none.
@@ -38,7 +38,7 @@ pub struct NodeDescription {
 
 /// The answer to a successful join: the node's number, certificate and first cluster view.
 #[derive(Debug, Clone)]
-pub struct JoinGrant {
+pub(crate) struct JoinGrant {
     /// The cluster and the node's number in it.
     pub member: Membership,
     /// The node's key and certificate.

@@ -243,7 +243,7 @@ impl FillReader {
     }
 
     /// Reports whether this reader's request started the fill, and the fill reads the store. One reader of a fill does so.
-    pub fn caused_store_read(&self) -> bool {
+    pub(crate) fn caused_store_read(&self) -> bool {
         self.is_starter && self.fill.reads_ufs()
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::{ConstantBuilder, Retryable as _};
 use futures::future::BoxFuture;
 use millpond_client::{ClientError, FileSystem};
 use millpond_net::block_client::BlockClient;
@@ -369,14 +370,16 @@ impl JobWorker {
             };
             view.wait_for(VIEW_PATIENCE, is_current).await;
             let started = clock::now();
-            let files = loop {
-                match client.open().await {
-                    Ok(files) => break files,
-                    // The coordinators may be electing a leader.
-                    Err(_) if started.age() < CLIENT_PATIENCE => sleep(FAILURE_PAUSE).await,
-                    Err(error) => return Err(format!("the node cannot list files: {error:#}")),
-                }
-            };
+            // The coordinators may be electing a leader.
+            let files = (|| client.open())
+                .retry(
+                    ConstantBuilder::new()
+                        .with_delay(FAILURE_PAUSE)
+                        .without_max_times(),
+                )
+                .when(|_| started.age() < CLIENT_PATIENCE)
+                .await
+                .map_err(|error| format!("the node cannot list files: {error:#}"))?;
             let (wanted, since) = (view.load().view().version, clock::now());
             while files.view().version < wanted && since.age() < VIEW_PATIENCE {
                 sleep(Duration::from_millis(10)).await;

@@ -23,7 +23,7 @@ impl TestNode {
     async fn new(uri: &str, memory: u64, blocks: Option<BlockStore>) -> Self {
         let metrics = NodeMetrics::new(&mut Registry::default());
         let ufs = millpond_ufs::open(uri, &BTreeMap::new(), UfsContext::detached()).await;
-        let metadata = NodeMetadata::with_limits(memory, 0, blocks, metrics, Timeouts::USUAL);
+        let metadata = NodeMetadata::new(memory, 0, blocks, metrics, Timeouts::USUAL);
         let ufs = ufs.unwrap();
         Self { metadata, ufs }
     }

@@ -1,5 +1,5 @@
 //! Assembles a node that answers requests and follows the views. The program and tests both start
-//! theirs here. Only Millpond's own packages may use this.
+//! theirs here.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,6 +33,7 @@ use crate::view::{CurrentView, is_joining, serves_blocks};
 
 /// The open resources and the settings of a node.
 #[derive(Debug)]
+#[allow(missing_docs, reason = "the types describe the fields")]
 pub struct NodeParts {
     pub me: NodeId,
     /// True if an earlier process of this node may have granted leases that still hold.
@@ -57,6 +58,7 @@ pub struct NodeParts {
 /// A running node, without the tasks that need a coordinator or keep its blocks in order.
 #[derive(Debug)]
 pub struct ServingNode {
+    /// The service that answers the requests.
     pub service: Arc<NodeService>,
     server: BlockServer,
     tasks: TaskTracker,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use backon::{ConstantBuilder, Retryable as _};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -26,8 +27,10 @@ use crate::quotas::Quotas;
 
 use super::disk_dirs::{self, DiskTierDir};
 
-/// Pause between attempts to get the key of the disks.
-const KEY_RETRY: Duration = Duration::from_secs(2);
+/// Attempts to get the key of the disks.
+const KEY_RETRIES: ConstantBuilder = ConstantBuilder::new()
+    .with_delay(Duration::from_secs(2))
+    .without_max_times();
 
 /// Longest wait for the scan and the catalog before a node serves. Few files need no more.
 const WARM_UP_WAIT: Duration = Duration::from_secs(1);
@@ -192,15 +195,13 @@ pub(super) async fn disk_key(
     if !config.encrypt_disks {
         return Ok(None);
     }
-    loop {
-        match agent.control().disk_key(node).await {
-            Err(error) if error.kind().is_transient() => {
-                warn!(%error, "waiting for a coordinator, because only they have the key of the disk cache");
-                tokio::time::sleep(KEY_RETRY).await;
-            }
-            key => return Ok(Some(DiskKey::new(&key?))),
-        }
-    }
+    let key = (|| agent.control().disk_key(node))
+        .retry(KEY_RETRIES)
+        .when(|error| error.kind().is_transient())
+        .notify(|error, _| {
+            warn!(%error, "waiting for a coordinator, because only they have the key of the disk cache");
+        });
+    Ok(Some(DiskKey::new(&key.await?)))
 }
 
 /// Opens the block store for the blocks of `cluster`, and starts the scan of its disks.
@@ -259,7 +260,7 @@ fn listen(
         count => (config.listen, count.into()),
     };
     let bound = || {
-        let (incoming, tcp) = tcp::listen_with_reports(addr, &identity, config.encryption)?;
+        let (incoming, tcp) = tcp::listen(addr, &identity, config.encryption)?;
         let outgoing = match count {
             1 => incoming.clone(),
             _ => quic::QuicEndpoint::client(&identity)?.spread(count)?,
@@ -288,7 +289,7 @@ pub(super) fn load_catalog(dir: std::path::PathBuf, stop: CancellationToken) -> 
     let loading = Arc::clone(&quotas);
     tokio::task::spawn_blocking(move || {
         let (_, max_bytes) = limits_at_start();
-        if let Err(error) = loading.catalog.load_within(&dir, max_bytes, &stop) {
+        if let Err(error) = loading.catalog.load(&dir, max_bytes, &stop) {
             warn!(%error, "cannot load the catalog of cached files: quotas, pins and idle times find their blocks only when they are read");
         }
         // A part of the catalog must not replace the saved one.

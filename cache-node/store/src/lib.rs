@@ -9,7 +9,6 @@
 //! | [`block`] | [`Block`] and [`Hit`]: bytes with a checksum per page |
 //! | [`memory`] | [`MemoryTier`]: whole blocks in memory, weighed in bytes |
 //! | [`disk`] | [`DiskTier`]: one plain file per block, in one directory |
-//! | [`tier`] | [`BlockTier`]: the operations that the tiers and the store have in common |
 //! | [`policy`] | [`Policy`]: how a full tier treats a block |
 //! | [`quota`] | [`Quota`]: the blocks that one mount may keep |
 //! | [`store`] | [`BlockStore`]: memory first, then the directories of the disk tier |
@@ -28,7 +27,6 @@ pub mod quota;
 mod slot_table;
 pub mod stats;
 pub mod store;
-pub mod tier;
 
 pub use admission::{Admission, InsertOutcome, RefusalReason};
 pub use block::{Block, Hit};
@@ -42,4 +40,3 @@ pub use quota::Quota;
 pub use slot_table::SlotTable;
 pub use stats::{DiskHealth, TierStats};
 pub use store::{BlockStore, StoreConfig};
-pub use tier::BlockTier;

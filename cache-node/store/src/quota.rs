@@ -22,23 +22,12 @@ impl Default for Quota {
 }
 
 impl Quota {
-    /// Adds a block of `len` bytes. Returns the blocks that the caller must remove for it, or `None` if the block must
-    /// not be stored.
+    /// Adds a block of `len` bytes that comes by `demand`. Returns the blocks that the caller must
+    /// remove for it, or `None` if the block must not be stored.
     ///
     /// `room` is the quota in bytes. Under [`Policy::Hold`] a block is refused while readers still return to all the
     /// others.
     pub fn admit(
-        &mut self,
-        block: BlockId,
-        len: u32,
-        policy: Policy,
-        room: u64,
-    ) -> Option<Vec<BlockId>> {
-        self.admit_for(Demand::Read, block, len, policy, room)
-    }
-
-    /// Does the same as [`admit`](Self::admit) for a block that comes by `demand`.
-    pub fn admit_for(
         &mut self,
         demand: Demand,
         block: BlockId,
@@ -167,7 +156,7 @@ mod tests {
             let mut quota = Quota::default();
             let mut store: Vec<u64> = Vec::new();
             for index in [0, 1, 2, 0, 3, 4] {
-                if let Some(gone) = quota.admit(id(index), 10, policy, 30) {
+                if let Some(gone) = quota.admit(Demand::Read, id(index), 10, policy, 30) {
                     store.retain(|index| !gone.contains(&id(*index)));
                     store.extend((!store.contains(&index)).then_some(index));
                 }
@@ -188,7 +177,7 @@ mod tests {
             for (index, len, hold) in requests {
                 let len = *store.get(&id(index).index).unwrap_or(&len);
                 let policy = if hold { Policy::Hold } else { Policy::Pin };
-                if let Some(gone) = quota.admit(id(index), len, policy, room) {
+                if let Some(gone) = quota.admit(Demand::Read, id(index), len, policy, room) {
                     for block in gone {
                         prop_assert!(store.remove(&block.index).is_some());
                     }

@@ -20,4 +20,5 @@ mod store {
     mod sharing;
     mod start;
     mod support;
+    mod tier;
 }

@@ -60,6 +60,7 @@ impl OneNode {
         let identity = ca.issue(PeerRole::Node(NODE)).unwrap();
         let any = "127.0.0.1:0".parse().unwrap();
         let (endpoint, tcp) = tcp::listen(any, &identity, Encryption::Off).unwrap();
+        let endpoint = endpoint.quinn;
         let addr = endpoint.local_addr().unwrap().to_string();
         let peers = BlockClient::new(
             endpoint.clone(),
@@ -78,7 +79,7 @@ impl OneNode {
             Arc::new(BlockServerMetrics::default()),
         );
         let identity = ca.issue(PeerRole::Client).unwrap();
-        let endpoint = quic::client_endpoint(&identity).unwrap();
+        let endpoint = quic::QuicEndpoint::client(&identity).unwrap().quinn;
         let metrics = Arc::new(BlockClientMetrics::default());
         let client = BlockClient::new(endpoint, config, Arc::clone(&metrics));
         client.replace_identity(&identity).unwrap();

@@ -85,7 +85,9 @@ impl Node {
     ) -> Self {
         let id = NodeId(id);
         let identity = ca.issue(PeerRole::Node(id)).unwrap();
-        let endpoint = quic::server_endpoint("127.0.0.1:0".parse().unwrap(), &identity).unwrap();
+        let endpoint = quic::QuicEndpoint::server("127.0.0.1:0".parse().unwrap(), &identity)
+            .unwrap()
+            .quinn;
         let addr = endpoint.local_addr().unwrap().to_string();
         let first = view(1, &[], mounts);
         let peers = client(endpoint.clone());
@@ -181,7 +183,7 @@ impl World {
         let ca = ClusterCa::create(&CLUSTER).unwrap();
         let identity = ca.issue(PeerRole::Client).unwrap();
         Self {
-            client: client(quic::client_endpoint(&identity).unwrap()),
+            client: client(quic::QuicEndpoint::client(&identity).unwrap().quinn),
             mounts: MountTable::standalone(
                 uri,
                 mount_options
@@ -208,7 +210,7 @@ impl World {
         let key = KeyRequest::generate().unwrap();
         let signed = self.ca.sign_csr(&key.csr_pem, holder, 10 * PATIENCE);
         let identity = key.certified(self.ca.cert_pem().to_owned(), signed.unwrap());
-        let client = client(quic::client_endpoint(&identity).unwrap());
+        let client = client(quic::QuicEndpoint::client(&identity).unwrap().quinn);
         let deadline = Instant::now() + Duration::from_secs(30);
         let peer = node.peer();
         let answer = client.request(&peer, request, deadline.into());
@@ -559,7 +561,7 @@ async fn blocks_are_accepted_only_from_clients_and_with_cache_writes() {
     let node = world.node(1).await;
     world.join_all(2, &[&node]);
     let other = world.ca.issue(PeerRole::Node(NodeId(2))).unwrap();
-    let other = client(quic::client_endpoint(&other).unwrap());
+    let other = client(quic::QuicEndpoint::client(&other).unwrap().quinn);
     let request = world.request(NodeOp::Put, 0);
     let deadline = Instant::now() + Duration::from_secs(30);
     let (peer, block) = (node.peer(), world.written(0));

@@ -26,8 +26,7 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for a mount's answer, which follows the kernel's earlier requests.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The byte that says that the mount is gone, and that a list of files will follow. Volumes up to
-/// release 0.8.0 send 0, and no list.
+/// The byte that says that the mount is gone, and that a list of files will follow.
 const UNMOUNTED: u8 = 1;
 
 /// Connections that can wait. Each failed attempt to unmount leaves one until the mount's end.
@@ -143,9 +142,6 @@ impl EndWaiter {
         }
         self.0.set_read_timeout(None)?;
         let _ = self.0.read_to_end(&mut list);
-        if first != [UNMOUNTED] {
-            return Ok(());
-        }
         let not_stored: Vec<Unsent> = serde_json::from_slice(&list).ok().context(
             "the mount's process has ended before its last uploads; mount again to finish them",
         )?;

@@ -93,8 +93,6 @@ fn lines(config: &Config) -> Vec<(&'static str, String)> {
     };
     let page_cache = match &config.page_cache_because {
         Some(why) => format!("{}: {why}", config.page_cache),
-        // A mount of an earlier release does not tell.
-        None if config.page_cache.is_empty() => "always".to_owned(),
         None => config.page_cache.clone(),
     };
     let transports = NodeTransport::of_mount(config).into_iter();
@@ -173,7 +171,6 @@ fn describe_unsent(file: &Unsent) -> String {
 
 /// Returns the number of cache nodes, and names those that are bypassed.
 fn describe_nodes(nodes: &[ConfigNode]) -> String {
-    // The mount may run an older release, which does not print `bypassed`.
     let slow = nodes.iter().filter(|node| node.gone_round);
     let slow: Vec<&str> = slow.map(|node| node.node.as_str()).collect();
     match slow.as_slice() {

@@ -83,11 +83,12 @@ impl ClusterService {
 
     /// Returns the health of the store of such a `mount`, unless that was removed.
     pub(crate) fn slow_store(&self, mount: MountId) -> Option<StoreHealth> {
-        let mut health = StoreHealth::default();
-        health.mount = self.snapshot().view().mounts.by_id(mount)?.path.to_string();
-        health.state = StoreState::Ok;
-        health.slow_opens = true;
-        Some(health)
+        Some(StoreHealth {
+            mount: self.snapshot().view().mounts.by_id(mount)?.path.to_string(),
+            state: StoreState::Ok,
+            slow_opens: true,
+            ..StoreHealth::default()
+        })
     }
 
     fn has_short_ttl(&self, mount: MountId) -> bool {

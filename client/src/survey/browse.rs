@@ -75,8 +75,10 @@ pub(crate) async fn browse(
         Some(commits) => entries_for(&dir, commits.iter().skip(offset)),
         None => list_from(files, &dir, offset).await?,
     };
-    let mut page = BrowsedPage::default();
-    page.has_more = entries.len() > PAGE_ENTRIES;
+    let mut page = BrowsedPage {
+        has_more: entries.len() > PAGE_ENTRIES,
+        ..BrowsedPage::default()
+    };
     entries.truncate(PAGE_ENTRIES);
 
     let directories = entries.iter().filter(|entry| is_directory(&entry.attr));
@@ -146,13 +148,14 @@ impl PageMaker<'_> {
         meter.ask(rest).await;
         let silent = self.silent.lock().iter().copied().collect();
 
-        let mut browsed = BrowsedEntry::default();
-        browsed.name = entry.name.to_string();
-        browsed.kind = entry.attr.kind.to_string();
-        browsed.size = (entry.attr.kind == FileKind::File).then_some(entry.attr.size);
-        browsed.cached = meter.tally.finish(path, silent, ended.is_err());
-        browsed.cached.nodes.clear();
-        browsed
+        let mut cached = meter.tally.finish(path, silent, ended.is_err());
+        cached.nodes.clear();
+        BrowsedEntry {
+            name: entry.name.to_string(),
+            kind: entry.attr.kind.to_string(),
+            size: (entry.attr.kind == FileKind::File).then_some(entry.attr.size),
+            cached,
+        }
     }
 }
 

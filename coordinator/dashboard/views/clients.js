@@ -13,7 +13,7 @@ const table = new Table("Clients", ({ name, release }) => `${release} ${name}`, 
 /** @type {Column<ClientGroup>[]} */
 const COLUMNS = [
   { title: "Name", cell: ({ name }) => name, order: ({ name }) => name },
-  { title: "Release", cell: ({ release }) => release || "earlier", order: ({ release }) => release },
+  { title: "Release", cell: ({ release }) => release, order: ({ release }) => release },
   numberColumn("Processes", ({ processes }) => processes, format.number),
   numberColumn("Reads now", ({ bytes_per_second }) => bytes_per_second, format.rate),
 ];

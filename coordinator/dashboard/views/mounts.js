@@ -36,7 +36,7 @@ export const mounts = {
     // If the user leaves meanwhile, this object is closed, and measures nothing.
     const ofThisVisit = measurements;
     const [all, usage, pins, jobs] = await Promise.all([get("mounts"), get("usage"), get("pins"), get("jobs")]);
-    // A leader of an earlier release does not know the health of stores.
+    // The list is worth showing without the health of stores.
     const stores = await get("stores").catch(() => []);
     const backlogs = all.some((mount) => "write_back" in mount.options) ? await get("write-back") : [];
     const hasNodes = cluster.serving_nodes > 0;

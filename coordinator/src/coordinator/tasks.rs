@@ -161,7 +161,7 @@ pub(super) async fn update_gauges(context: Arc<CoordinatorContext>) {
         let view = published.borrow_and_update().view.clone();
         if let Some(view) = view {
             let leaving = context.job_board.lock().leaving.nodes();
-            metrics.set_view_with(&view, &leaving);
+            metrics.set_view(&view, &leaving);
         }
         // Cloned first: a borrowed value blocks the state machine, which sends the next one.
         let file_locks = Arc::clone(&locks.borrow());

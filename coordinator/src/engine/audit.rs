@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 use super::state::ClusterState;
 
 /// Largest number of changes in the audit. The log output of the coordinator that led at the time has all of them.
-pub const MAX_AUDIT_ENTRIES: usize = 1000;
+pub(crate) const MAX_AUDIT_ENTRIES: usize = 1000;
 
 /// The latest changes, oldest first.
-pub type AuditTrail = VecDeque<AuditEntry>;
+pub(crate) type AuditTrail = VecDeque<AuditEntry>;
 
 /// The author of a command, and a description of it. The proposer writes the description into the log, so that all
 /// releases show the same text for an old entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CommandOrigin {
+pub(crate) struct CommandOrigin {
     /// The caller's name and address.
     pub by: String,
     /// The time at the proposer, in Unix milliseconds.
@@ -27,7 +27,7 @@ pub struct CommandOrigin {
 
 /// One entry of the audit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuditEntry {
+pub(crate) struct AuditEntry {
     /// The author, time and description.
     #[serde(flatten)]
     pub origin: CommandOrigin,
@@ -48,7 +48,7 @@ impl ClusterState {
     }
 
     /// Returns the latest changes, oldest first.
-    pub const fn audit(&self) -> &AuditTrail {
+    pub(crate) const fn audit(&self) -> &AuditTrail {
         &self.audit
     }
 }

@@ -20,7 +20,7 @@ const SKIPPED_NODE_NUMBERS: u64 = 10_000;
 
 /// The lasting part of a cluster's state. New fields need a default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backup {
+pub(crate) struct Backup {
     cluster: ClusterConstants,
     /// The certificate of the cluster's authority.
     pub ca_pem: String,
@@ -54,7 +54,7 @@ impl Backup {
     ///
     /// # Errors
     /// `present` is another cluster, which is in use.
-    pub fn changes_from(&self, present: &Self) -> Result<Vec<String>, CommandRefused> {
+    pub(crate) fn changes_from(&self, present: &Self) -> Result<Vec<String>, CommandRefused> {
         let takeover = self.replaces(present)?.then(|| {
             let (id, nodes, tokens) = (self.cluster.id, self.members.len(), self.tokens.len());
             format!(
@@ -150,7 +150,7 @@ impl RestoreStep<'_> {
 
 impl ClusterState {
     /// Returns the lasting part of the state; `None` before the cluster has an id and an authority.
-    pub fn backup(&self) -> Option<Backup> {
+    pub(crate) fn backup(&self) -> Option<Backup> {
         Some(Backup {
             cluster: self.cluster?,
             ca_pem: self.ca_pem.clone()?,

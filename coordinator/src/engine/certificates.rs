@@ -7,13 +7,13 @@ use super::outcome::{CommandAnswer, CommandRefused, Effect};
 use super::state::ClusterState;
 
 /// Largest number of certificate holders in the list of revocations. Beyond it, the oldest revocation is dropped.
-pub const MAX_REVOKED_HOLDERS: usize = 10_000;
+pub(crate) const MAX_REVOKED_HOLDERS: usize = 10_000;
 
 /// Prefix of a client's certificate name. The id of the token that admitted the client follows.
 const TOKEN_CLIENT_PREFIX: &str = "client-";
 
 /// Returns the name in the certificates of clients that the token `id` admitted.
-pub fn client_name(id: &str) -> String {
+pub(crate) fn client_name(id: &str) -> String {
     format!("{TOKEN_CLIENT_PREFIX}{id}")
 }
 

@@ -20,7 +20,7 @@ const FORMAT: u32 = 9;
 pub(crate) const COMMON_FORMAT: u32 = 9;
 
 /// First format with the logs of write-back mounts.
-pub const WRITE_BACK_FORMAT: u32 = 5;
+pub(crate) const WRITE_BACK_FORMAT: u32 = 5;
 
 /// Environment variable that makes a debug build behave like the next release: its format is one higher, and
 /// `UpdateMount` needs that format. A test upgrades a running group with it (`cli/tests/cli/cluster/upgrade.rs`). Release
@@ -28,7 +28,7 @@ pub const WRITE_BACK_FORMAT: u32 = 5;
 const NEXT_RELEASE: &str = "MILLPOND_TEST_NEXT_RELEASE";
 
 /// Returns the latest format of commands and snapshots that this process reads and writes.
-pub fn latest_format() -> u32 {
+pub(crate) fn latest_format() -> u32 {
     FORMAT + u32::from(simulates_next_release())
 }
 
@@ -40,14 +40,14 @@ fn simulates_next_release() -> bool {
 
 /// One command in the replicated log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterCommand {
+pub(crate) struct ClusterCommand {
     /// The format that a coordinator must know to read the command. Reading a command with a format above
     /// [`latest_format`] fails.
     #[serde(rename = "v", deserialize_with = "known_format")]
     format: u32,
     /// The change to make.
     pub op: ClusterOp,
-    /// A change that is made in place of `op`, whose type is released and cannot grow.
+    /// A change that is made in place of `op`. Stored commands of format 9 have this form.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) order: Option<Box<OrderOp>>,
     /// The author. `None` keeps the command out of the audit.
@@ -64,7 +64,7 @@ impl fmt::Display for ClusterCommand {
 
 impl ClusterCommand {
     /// Wraps `op` with the earliest format that has it, so that earlier releases can read as many commands as possible.
-    pub fn new(op: ClusterOp) -> Self {
+    pub(crate) fn new(op: ClusterOp) -> Self {
         Self {
             format: op.first_format(),
             op,
@@ -74,13 +74,13 @@ impl ClusterCommand {
     }
 
     /// Returns the format that a coordinator must know to read the command.
-    pub const fn format(&self) -> u32 {
+    pub(crate) const fn format(&self) -> u32 {
         self.format
     }
 
     /// Adds the author, which puts the command into the audit.
     #[must_use]
-    pub fn with_origin(mut self, origin: CommandOrigin) -> Self {
+    pub(crate) fn with_origin(mut self, origin: CommandOrigin) -> Self {
         self.origin = Some(origin);
         self
     }
@@ -118,7 +118,7 @@ pub(super) fn known_format<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D:
 /// A change of the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ClusterOp {
+pub(crate) enum ClusterOp {
     /// Gives the cluster its id and its block size. Only the first one has an effect.
     Bootstrap {
         /// A random id, drawn by the proposer.
@@ -321,7 +321,7 @@ impl ClusterOp {
 /// A setting that an operator makes for a node. It holds until an operator changes it, also when the node restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum OperatorChange {
+pub(crate) enum OperatorChange {
     /// The node owns no blocks, and serves those that it holds.
     Cordon,
     /// As `Cordon`; the node also hands over the blocks that it holds, and leaves.
@@ -351,7 +351,7 @@ impl fmt::Display for OperatorChange {
 
 /// A token to be added. Except for an access key, it has only the hash of its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewToken {
+pub(crate) struct NewToken {
     /// The token's id, drawn by the proposer.
     pub id: String,
     /// The SHA-256 of its secret, in hexadecimal.
@@ -378,7 +378,7 @@ pub struct NewToken {
 
 /// The data that only tokens for the role `s3` have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessKeyRecord {
+pub(crate) struct AccessKeyRecord {
     /// The secret key.
     // A hash would not do: gateways need the secret itself to verify a signature.
     pub secret: SecretText,
@@ -424,7 +424,7 @@ impl std::str::FromStr for TokenRole {
 /// A secret text. It is written to the sealed log; its `Debug` output is `***`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct SecretText(pub String);
+pub(crate) struct SecretText(pub String);
 
 impl fmt::Debug for SecretText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -434,7 +434,7 @@ impl fmt::Debug for SecretText {
 
 /// The data of a node that joins or comes back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeJoin {
+pub(crate) struct NodeJoin {
     /// The identity in the node's data directory. `None` if the node never was in a cluster.
     #[serde(default)]
     pub identity: Option<JoinIdentity>,
@@ -460,7 +460,7 @@ pub struct NodeJoin {
 
 /// The cluster and the id that a node's data directory names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JoinIdentity {
+pub(crate) struct JoinIdentity {
     /// The cluster that gave the id.
     pub cluster: ClusterId,
     /// The node's id.
@@ -469,7 +469,7 @@ pub struct JoinIdentity {
 
 /// A mount to be added. Its `Debug` output hides secret options.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewMount {
+pub(crate) struct NewMount {
     /// The path in the namespace.
     pub path: MountPath,
     /// The URI of the store.
@@ -483,7 +483,7 @@ millpond_proto::debug_fields!(NewMount as it { path, ufs, options: RedactedOptio
 
 /// A change of a mount's options. Its `Debug` output hides secret options.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MountChange {
+pub(crate) struct MountChange {
     /// The path of the mount.
     pub path: MountPath,
     /// The options to set.

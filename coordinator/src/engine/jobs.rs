@@ -13,16 +13,16 @@ use super::outcome::{CommandAnswer, CommandRefused, Effect};
 use super::state::ClusterState;
 
 /// Largest number of queued and running jobs.
-pub const MAX_ACTIVE_JOBS: usize = 500;
+pub(crate) const MAX_ACTIVE_JOBS: usize = 500;
 /// Largest number of ended jobs that are remembered.
-pub const MAX_ENDED_JOBS: usize = 200;
+pub(crate) const MAX_ENDED_JOBS: usize = 200;
 /// Largest number of pinned paths.
-pub const MAX_PINS: usize = millpond_proto::job::MAX_PINS;
+pub(crate) const MAX_PINS: usize = millpond_proto::job::MAX_PINS;
 
 /// A change of the jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum JobOp {
+pub(crate) enum JobOp {
     /// Queues a job, and makes its change to the pins.
     Submit(NewJob),
     /// Gives an active job to a node, as its next attempt.
@@ -67,7 +67,7 @@ pub enum JobOp {
 
 /// A job to be queued.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewJob {
+pub(crate) struct NewJob {
     /// The order.
     pub spec: JobSpec,
     /// Its author.
@@ -82,7 +82,7 @@ pub struct NewJob {
 
 /// All jobs and pins.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobTable {
+pub(crate) struct JobTable {
     /// Grows with every change.
     pub version: u64,
     last_id: u64,
@@ -111,7 +111,7 @@ struct JobRecord {
 
 impl JobTable {
     /// Returns all jobs, oldest first.
-    pub fn jobs(&self) -> impl Iterator<Item = &Job> {
+    pub(crate) fn jobs(&self) -> impl Iterator<Item = &Job> {
         self.records.values().map(|record| &record.job)
     }
 
@@ -119,7 +119,7 @@ impl JobTable {
     ///
     /// # Errors
     /// There is no such job.
-    pub fn job(&self, id: JobId) -> Result<&Job, CommandRefused> {
+    pub(crate) fn job(&self, id: JobId) -> Result<&Job, CommandRefused> {
         self.records
             .get(&id)
             .map(|record| &record.job)
@@ -408,7 +408,7 @@ impl ClusterState {
     }
 
     /// Returns all jobs and pins.
-    pub const fn jobs(&self) -> &JobTable {
+    pub(crate) const fn jobs(&self) -> &JobTable {
         &self.jobs
     }
 }

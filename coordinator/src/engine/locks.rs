@@ -19,18 +19,18 @@ use releases::LockReleases;
 use table::{ClusterLockOwner, FileLockTable, GrantedLock};
 
 /// Largest number of locks of one client, held and queued.
-pub const MAX_LOCKS_PER_CLIENT: usize = 4096;
+pub(crate) const MAX_LOCKS_PER_CLIENT: usize = 4096;
 
 /// Largest number of locks of all clients.
-pub const MAX_LOCKS: usize = 20_000;
+pub(crate) const MAX_LOCKS: usize = 20_000;
 
 /// Largest number of clients that use locks.
-pub const MAX_SESSIONS: usize = 10_000;
+pub(crate) const MAX_SESSIONS: usize = 10_000;
 
 /// All file locks of the cluster, held and queued.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct LockRegistry {
+pub(crate) struct LockRegistry {
     sessions: BTreeMap<u64, LockSession>,
     /// Locks taken with `flock`, by path. Files without locks are not in the map.
     flock: BTreeMap<String, FileLockTable>,
@@ -43,7 +43,7 @@ pub struct LockRegistry {
 
 /// The lock session of one client. It stays open while the client renews its lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LockSession {
+pub(crate) struct LockSession {
     /// The client's name in lists of locks.
     pub client: String,
     /// The length of the client's lease, in milliseconds.
@@ -75,7 +75,7 @@ struct QueuedLock {
 
 /// One row of the list of locks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LockListEntry<'a> {
+pub(crate) struct LockListEntry<'a> {
     /// The lock.
     pub lock: Lock,
     /// The name of its client.
@@ -147,42 +147,37 @@ impl ClusterState {
     }
 
     /// Returns all file locks.
-    pub const fn locks(&self) -> &LockRegistry {
+    pub(crate) const fn locks(&self) -> &LockRegistry {
         &self.locks
     }
 }
 
 impl LockRegistry {
     /// Returns the open lock sessions by id.
-    pub const fn sessions(&self) -> &BTreeMap<u64, LockSession> {
+    pub(crate) const fn sessions(&self) -> &BTreeMap<u64, LockSession> {
         &self.sessions
     }
 
     /// Returns the length of every open session's lease.
-    pub fn leases(&self) -> HashMap<u64, Duration> {
+    pub(crate) fn leases(&self) -> HashMap<u64, Duration> {
         let lease = |session: &LockSession| Duration::from_millis(session.lease_ms);
         let sessions = self.sessions.iter();
         sessions.map(|(id, known)| (*id, lease(known))).collect()
     }
 
     /// Returns the number of locks, held and queued.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.sessions
             .values()
             .map(|session| session.lock_count)
             .sum()
     }
 
-    /// Reports whether there are no locks.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     /// Returns those of `tickets` whose request no longer waits: it got its lock, or was given up.
     ///
     /// # Errors
     /// [`CommandRefused::LocksEnded`] when the session is not open.
-    pub fn settled_tickets(
+    pub(crate) fn settled_tickets(
         &self,
         session: u64,
         tickets: &[u64],
@@ -193,7 +188,7 @@ impl LockRegistry {
     }
 
     /// Lists all locks: the held ones by family and path, then the queued ones in order.
-    pub fn list(&self) -> impl Iterator<Item = LockListEntry<'_>> {
+    pub(crate) fn list(&self) -> impl Iterator<Item = LockListEntry<'_>> {
         let held = [
             (LockFamily::Flock, &self.flock),
             (LockFamily::Fcntl, &self.fcntl),

@@ -20,7 +20,7 @@ use super::state::{ClusterState, MemberRecord};
 
 /// Largest number of members, including dead ones and those that left. When it is reached, the one that has been gone
 /// for the longest time is removed. It can still come back under its id.
-pub const MAX_MEMBERS: usize = 4096;
+pub(crate) const MAX_MEMBERS: usize = 4096;
 
 impl ClusterState {
     /// Adds a node, or updates one that is back. A process that started earlier than the known one is refused.
@@ -240,7 +240,7 @@ impl MemberRecord {
 }
 
 /// Reports whether a member in this state is expected to send heartbeats.
-pub const fn is_live(state: MemberState) -> bool {
+pub(crate) const fn is_live(state: MemberState) -> bool {
     match state {
         MemberState::Joining | MemberState::Active | MemberState::Draining => true,
         MemberState::Left | MemberState::Dead => false,
@@ -251,7 +251,10 @@ pub const fn is_live(state: MemberState) -> bool {
 ///
 /// # Errors
 /// [`CommandRefused::Superseded`] when a later process has joined, [`CommandRefused::NotJoined`] when this one has not.
-pub const fn check_incarnation(member: &Member, incarnation: u64) -> Result<(), CommandRefused> {
+pub(crate) const fn check_incarnation(
+    member: &Member,
+    incarnation: u64,
+) -> Result<(), CommandRefused> {
     let node = member.id;
     if incarnation < member.incarnation {
         return Err(CommandRefused::Superseded {
@@ -267,7 +270,7 @@ pub const fn check_incarnation(member: &Member, incarnation: u64) -> Result<(), 
 }
 
 /// Returns the refusal of a request that only a live member may make.
-pub fn not_live_refusal(member: &Member) -> CommandRefused {
+pub(crate) fn not_live_refusal(member: &Member) -> CommandRefused {
     CommandRefused::NotLive {
         node: member.id,
         state: state_name(member.state).to_owned(),
@@ -275,7 +278,7 @@ pub fn not_live_refusal(member: &Member) -> CommandRefused {
 }
 
 /// Returns the name of a member's state in messages, logs and metrics.
-pub const fn state_name(state: MemberState) -> &'static str {
+pub(crate) const fn state_name(state: MemberState) -> &'static str {
     state.name()
 }
 

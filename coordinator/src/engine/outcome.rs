@@ -11,7 +11,7 @@ use super::tokens::MAX_TOKENS;
 
 /// The result of one command. A refused command has changed nothing, and has no effects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AppliedCommand {
+pub(crate) struct AppliedCommand {
     /// The answer for the caller.
     pub result: Result<CommandAnswer, CommandRefused>,
     /// Events that follow from the command, in order. The service logs and counts them.
@@ -20,7 +20,7 @@ pub struct AppliedCommand {
 
 impl AppliedCommand {
     /// Returns the result of a log entry that changes nothing.
-    pub const fn unchanged() -> Self {
+    pub(crate) const fn unchanged() -> Self {
         Self {
             result: Ok(CommandAnswer::Done),
             effects: Vec::new(),
@@ -31,7 +31,7 @@ impl AppliedCommand {
 /// The answer to a command that was carried out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum CommandAnswer {
+pub(crate) enum CommandAnswer {
     /// The state is as the command wants it. It may have been so before.
     Done,
     /// The node is a member with this id.
@@ -49,7 +49,7 @@ pub enum CommandAnswer {
 /// An event that follows from a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Effect {
+pub(crate) enum Effect {
     /// A member has a new state or a new process.
     Member {
         /// The member.
@@ -90,7 +90,7 @@ pub enum Effect {
 
 impl Effect {
     /// Reports whether the event changes the cluster view, so that watchers get a new version.
-    pub const fn changes_view(&self) -> bool {
+    pub(crate) const fn changes_view(&self) -> bool {
         !matches!(
             self,
             Self::Tokens | Self::OutsideView | Self::Locks | Self::WriteBack

@@ -23,7 +23,7 @@ use super::write_back::WriteLogs;
 ///   nodes, or of the address, weight or zone of one.
 /// - No two members have the same data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterState {
+pub(crate) struct ClusterState {
     #[serde(rename = "v", deserialize_with = "known_format")]
     format: u32,
     pub(super) cluster: Option<ClusterConstants>,
@@ -58,7 +58,7 @@ pub struct ClusterState {
 
 /// The properties of a cluster that are fixed at its first start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterConstants {
+pub(crate) struct ClusterConstants {
     /// The cluster's id.
     pub id: ClusterId,
     /// The size of every block.
@@ -106,7 +106,7 @@ impl Default for ClusterState {
 impl ClusterState {
     /// Applies `command`, in whole or not at all. Advances the epoch if the serving nodes change, and records the change
     /// for the audit.
-    pub fn apply(&mut self, command: &ClusterCommand) -> AppliedCommand {
+    pub(crate) fn apply(&mut self, command: &ClusterCommand) -> AppliedCommand {
         // A snapshot needs the latest format among the commands that made it, and no later one: earlier releases can
         // read it as long as possible.
         self.format = self.format.max(command.format());
@@ -257,7 +257,7 @@ impl ClusterState {
     }
 
     /// Returns the latest format among the commands that were applied.
-    pub const fn format(&self) -> u32 {
+    pub(crate) const fn format(&self) -> u32 {
         self.format
     }
 
@@ -265,27 +265,27 @@ impl ClusterState {
     ///
     /// # Errors
     /// [`CommandRefused::NotBootstrapped`] before the cluster has them.
-    pub fn constants(&self) -> Result<ClusterConstants, CommandRefused> {
+    pub(crate) fn constants(&self) -> Result<ClusterConstants, CommandRefused> {
         self.cluster.ok_or(CommandRefused::NotBootstrapped)
     }
 
     /// Returns the certificate of the cluster's authority. `None` before it is recorded.
-    pub fn ca_pem(&self) -> Option<&str> {
+    pub(crate) fn ca_pem(&self) -> Option<&str> {
         self.ca_pem.as_deref()
     }
 
     /// Returns the key of the cluster's authority. `None` before it is recorded.
-    pub fn ca_key_pem(&self) -> Option<&str> {
+    pub(crate) fn ca_key_pem(&self) -> Option<&str> {
         self.ca_key_pem.as_ref().map(|key| key.0.as_str())
     }
 
     /// Returns the secret behind the keys of the nodes' disks. `None` before a node has asked for its key.
-    pub const fn disk_secret(&self) -> Option<&SecretText> {
+    pub(crate) const fn disk_secret(&self) -> Option<&SecretText> {
         self.disk_secret.as_ref()
     }
 
     /// Returns the view of the cluster for nodes and clients. `None` before the cluster has an id.
-    pub fn view(&self) -> Option<ClusterView> {
+    pub(crate) fn view(&self) -> Option<ClusterView> {
         let constants = self.cluster?;
         Some(ClusterView {
             cluster: constants.id,
@@ -299,7 +299,7 @@ impl ClusterState {
     }
 
     /// Returns the nodes that are to hand over their blocks, and to leave.
-    pub fn draining(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn draining(&self) -> BTreeSet<NodeId> {
         let records = self.members.values();
         let draining = records.filter(|record| record.operator_settings.drains());
         draining.map(|record| record.member.id).collect()

@@ -11,13 +11,13 @@ use super::outcome::{CommandAnswer, CommandRefused, Effect};
 use super::state::ClusterState;
 
 /// Largest number of valid tokens.
-pub const MAX_TOKENS: usize = 1000;
+pub(crate) const MAX_TOKENS: usize = 1000;
 
 /// The name of the role of a client token that may also run jobs in its mounts.
 pub(crate) const TEAM_ROLE: &str = "team";
 
-/// The digits that stand before the usual eight in the id of a team's token. The id carries the right
-/// because released types cannot grow. Earlier releases so see an ordinary client token.
+/// The digits that stand before the usual eight in the id of a team's token. Stored tokens have
+/// the role of a client, and only the id carries the right.
 const TEAM_ID_PREFIX: &str = "7ea3";
 
 /// Returns the id of a team's token, from the `id` of an ordinary one.
@@ -44,7 +44,7 @@ pub(super) type TokenTable = BTreeMap<String, TokenRecord>;
 
 /// A token. Only an access key has its secret here.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokenRecord {
+pub(crate) struct TokenRecord {
     /// The SHA-256 of its secret, in hexadecimal.
     pub secret_sha256: String,
     /// The role that it gives to a process.
@@ -70,21 +70,21 @@ pub struct TokenRecord {
 
 impl TokenRecord {
     /// Returns how many more processes may use the token. `None` means any number.
-    pub fn uses_left(&self) -> Option<u32> {
+    pub(crate) fn uses_left(&self) -> Option<u32> {
         let used = u32::try_from(self.used_by.len()).unwrap_or(u32::MAX);
         self.uses.map(|uses| uses.saturating_sub(used))
     }
 
     /// Reports whether the token admits a process that shows a secret with this hash and asks for `role`, at `now_ms`.
     /// The limit of uses is not checked.
-    pub fn admits(&self, secret_sha256: &str, role: TokenRole, now_ms: u64) -> bool {
+    pub(crate) fn admits(&self, secret_sha256: &str, role: TokenRole, now_ms: u64) -> bool {
         self.secret_sha256 == secret_sha256 && self.role == role && now_ms < self.expires_ms
     }
 }
 
 /// Explains why the token `id`, shown with a secret of this hash, does not admit a process as `role`, and names the
 /// remedy.
-pub fn explain_refusal(
+pub(crate) fn explain_refusal(
     tokens: &BTreeMap<String, TokenRecord>,
     (id, secret_sha256): (&str, &str),
     role: TokenRole,
@@ -187,12 +187,12 @@ impl ClusterState {
     }
 
     /// Reports whether the cluster has ever had a token for the role `s3`.
-    pub const fn had_access_key(&self) -> bool {
+    pub(crate) const fn had_access_key(&self) -> bool {
         self.had_access_key
     }
 
     /// Returns the tokens by id, including expired ones.
-    pub fn tokens(&self) -> &BTreeMap<String, TokenRecord> {
+    pub(crate) fn tokens(&self) -> &BTreeMap<String, TokenRecord> {
         &self.tokens
     }
 }

@@ -15,7 +15,7 @@ const UNCHANGED_WITHIN: u32 = 20;
 
 /// The weight that each node requests, and its capacity.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RequestedWeights(BTreeMap<NodeId, RequestedWeight>);
+pub(crate) struct RequestedWeights(BTreeMap<NodeId, RequestedWeight>);
 
 /// The requested weight and the capacity of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ struct RequestedWeight {
 
 impl ClusterState {
     /// Returns the weights that the nodes request, without those that operators set.
-    pub fn requested_weights(&self) -> RequestedWeights {
+    pub(crate) fn requested_weights(&self) -> RequestedWeights {
         let requested = |record: &MemberRecord| {
             let weight = record.operator_settings.requested_weight(&record.member);
             let capacity = record.member.capacity;
@@ -40,7 +40,7 @@ impl ClusterState {
 impl RequestedWeights {
     /// Returns the weight for a node with `capacity` bytes. `node` is its id if it was a member before. `first` is the
     /// capacity that gets the normal weight while there is no other node to compare with.
-    pub fn fair_weight(&self, node: Option<NodeId>, capacity: u64, first: u64) -> u32 {
+    pub(crate) fn fair_weight(&self, node: Option<NodeId>, capacity: u64, first: u64) -> u32 {
         if capacity == 0 {
             return NORMAL_WEIGHT;
         }

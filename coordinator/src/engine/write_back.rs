@@ -10,11 +10,11 @@ use super::command::WRITE_BACK_FORMAT;
 use super::{ClusterState, CommandAnswer, CommandRefused, Effect};
 
 /// The log of each mount that has ever used write-back.
-pub type WriteLogs = BTreeMap<MountId, WriteLog>;
+pub(crate) type WriteLogs = BTreeMap<MountId, WriteLog>;
 
 /// A change of one log. The first one creates the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogChange {
+pub(crate) struct LogChange {
     /// The log's mount.
     pub mount: MountId,
     /// The state of the caller's copy, which may show that the log has lost changes.
@@ -25,7 +25,7 @@ pub struct LogChange {
 
 impl LogChange {
     /// Returns the first format of the Raft log that has this change.
-    pub fn first_format(&self) -> u32 {
+    pub(crate) fn first_format(&self) -> u32 {
         match &self.op {
             Some(op) if op.needs_format_8() => 8,
             Some(op) if op.needs_format_6() => 6,
@@ -35,13 +35,13 @@ impl LogChange {
 }
 
 /// Reports whether `mount` has write-back turned on.
-pub fn writes_back(mount: &Mount) -> bool {
+pub(crate) fn writes_back(mount: &Mount) -> bool {
     matches!(Layout::from_options(&mount.options), Ok(Some(_)))
 }
 
 impl ClusterState {
     /// Returns the write-back logs.
-    pub const fn write_logs(&self) -> &WriteLogs {
+    pub(crate) const fn write_logs(&self) -> &WriteLogs {
         &self.write_back
     }
 

@@ -52,7 +52,7 @@ pub struct Caller {
 
 impl Caller {
     /// Reports whether the caller has proved to be a coordinator of this group.
-    pub fn is_coordinator(&self) -> bool {
+    pub(crate) fn is_coordinator(&self) -> bool {
         self.role() == Some(PeerRole::GroupMember)
     }
 

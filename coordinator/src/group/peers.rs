@@ -100,7 +100,7 @@ impl CoordinatorPeers {
     ///
     /// # Errors
     /// Fails when the certificate cannot be used.
-    pub fn serve_cluster(&self, own: &tls::TlsIdentity) -> Result<(), NetError> {
+    pub(crate) fn serve_cluster(&self, own: &tls::TlsIdentity) -> Result<(), NetError> {
         let server_tls = ServerTls {
             tls: Arc::new(tls::grpc_server_config(own, true)?),
             authority: Some(own.ca_pem.as_str().into()),
@@ -110,7 +110,7 @@ impl CoordinatorPeers {
     }
 
     /// Returns the certificate of the authority that signed the one that nodes and clients are shown.
-    pub fn served_authority(&self) -> Option<Arc<str>> {
+    pub(crate) fn served_authority(&self) -> Option<Arc<str>> {
         self.cluster.load().as_ref()?.authority.clone()
     }
 
@@ -154,7 +154,7 @@ impl CoordinatorPeers {
     }
 
     /// Reports whether the coordinator `id` has said that it can read commands of `format`.
-    pub fn understands(&self, id: u64, format: u32) -> bool {
+    pub(crate) fn understands(&self, id: u64, format: u32) -> bool {
         // A coordinator that has not answered yet counts as too old. An entry that it cannot read would keep it from
         // applying all later ones, and the log cannot take the entry back.
         let formats = self.formats.lock();
@@ -162,7 +162,7 @@ impl CoordinatorPeers {
     }
 
     /// Records the latest formats of commands that coordinators read, by their ids.
-    pub fn record_formats(&self, formats: impl IntoIterator<Item = (u64, u32)>) {
+    pub(crate) fn record_formats(&self, formats: impl IntoIterator<Item = (u64, u32)>) {
         self.formats.lock().extend(formats);
     }
 
@@ -170,7 +170,7 @@ impl CoordinatorPeers {
     ///
     /// # Errors
     /// [`PeerError`] when it does not answer, or did not win.
-    pub async fn request_lead(&self, addr: &str) -> Result<(), PeerError> {
+    pub(crate) async fn request_lead(&self, addr: &str) -> Result<(), PeerError> {
         let mut client = self.group_client(addr)?;
         call_within(ENTER_TIMEOUT, addr, client.lead(pb::LeadRequest {})).await?;
         Ok(())
@@ -280,19 +280,28 @@ pub(crate) async fn call_within<T>(
 ) -> Result<T, PeerError> {
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
-        Ok(Err(status)) => Err(PeerError::Failed {
-            addr: addr.to_owned(),
-            // gRPC gives a broken connection the code `Unknown`. Callers must try again, as after a refused one.
-            kind: match std::error::Error::source(&status) {
-                Some(_) => millpond_proto::ErrorKind::Unavailable,
-                None => status::from_grpc(status.code()),
-            },
-            why: status::failure_text(&status),
-        }),
-        Err(_) => Err(PeerError::Failed {
-            addr: addr.to_owned(),
-            kind: millpond_proto::ErrorKind::Timeout,
-            why: format!("no answer within {limit:?}"),
-        }),
+        Ok(Err(status)) => Err(failure(addr, &status)),
+        Err(_) => Err(no_answer(addr, limit)),
+    }
+}
+
+fn failure(addr: &str, status: &tonic::Status) -> PeerError {
+    PeerError::Failed {
+        addr: addr.to_owned(),
+        // gRPC gives a broken connection the code `Unknown`. Callers must try again, as after a
+        // refused one.
+        kind: match std::error::Error::source(status) {
+            Some(_) => millpond_proto::ErrorKind::Unavailable,
+            None => status::from_grpc(status.code()),
+        },
+        why: status::failure_text(status),
+    }
+}
+
+fn no_answer(addr: &str, limit: Duration) -> PeerError {
+    PeerError::Failed {
+        addr: addr.to_owned(),
+        kind: millpond_proto::ErrorKind::Timeout,
+        why: format!("no answer within {limit:?}"),
     }
 }

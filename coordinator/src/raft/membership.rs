@@ -28,7 +28,7 @@ const ELECTION_DEADLINE: Duration = Duration::from_secs(12);
 
 /// A coordinator of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupMember {
+pub(crate) struct GroupMember {
     /// Its id.
     pub id: u64,
     /// The address at which the others reach it.
@@ -43,7 +43,7 @@ pub struct GroupMember {
 
 /// The relation of this coordinator to the group that its log names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum GroupStanding {
+pub(crate) enum GroupStanding {
     /// The log is empty, and names no group.
     NoGroup,
     /// It receives the log, and does not vote yet.
@@ -87,7 +87,7 @@ impl Consensus {
     ///
     /// # Errors
     /// [`ConsensusError::Start`] when the consensus has stopped.
-    pub async fn standing(&self) -> Result<GroupStanding, ConsensusError> {
+    pub(crate) async fn standing(&self) -> Result<GroupStanding, ConsensusError> {
         let (id, entering) = (self.id, self.entering.load(Ordering::Relaxed));
         // openraft's metrics are empty for a moment after a start, so they are not used here.
         let standing = self.raft.with_raft_state(move |state| {
@@ -100,7 +100,7 @@ impl Consensus {
     ///
     /// # Errors
     /// [`ConsensusError::Start`] when the disk fails.
-    pub async fn record_entered(&self) -> Result<(), ConsensusError> {
+    pub(crate) async fn record_entered(&self) -> Result<(), ConsensusError> {
         if self.entering.swap(false, Ordering::Relaxed) {
             let sealer = self.db.sealer();
             let noted = self
@@ -116,7 +116,10 @@ impl Consensus {
     ///
     /// # Errors
     /// [`ConsensusError::Start`] when the consensus has stopped.
-    pub async fn found_group(&self, members: BTreeMap<u64, String>) -> Result<(), ConsensusError> {
+    pub(crate) async fn found_group(
+        &self,
+        members: BTreeMap<u64, String>,
+    ) -> Result<(), ConsensusError> {
         let initialized = self.raft.is_initialized().await;
         if initialized.map_err(ConsensusError::start)? {
             return Ok(());
@@ -133,7 +136,7 @@ impl Consensus {
     }
 
     /// Returns the members of the group, as far as this coordinator knows.
-    pub fn group_members(&self) -> Vec<GroupMember> {
+    pub(crate) fn group_members(&self) -> Vec<GroupMember> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
@@ -155,7 +158,7 @@ impl Consensus {
     }
 
     /// Returns the id and address of the leader. `None` if this coordinator knows of none.
-    pub fn leader(&self) -> Option<(u64, String)> {
+    pub(crate) fn leader(&self) -> Option<(u64, String)> {
         // The log of an unfit coordinator may name a leader that was replaced long ago.
         if self.contact.unfit().is_some()
             && let Some(other) = self.contact.other_leader()
@@ -171,7 +174,7 @@ impl Consensus {
 
     /// Reports whether this coordinator leads, has heard from a majority within three election timeouts, and can be
     /// called. A leader that was cut off, or whose disk hangs, does not know that another one leads by now.
-    pub fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         if matches!(self.contact.unfit(), Some(Unfit::ShutOut | Unfit::Stuck)) {
             return false;
         }
@@ -195,12 +198,12 @@ impl Consensus {
     }
 
     /// Returns the latest Raft term that this coordinator knows.
-    pub fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         self.raft.metrics().borrow_watched().current_term
     }
 
     /// Reports whether the group has a leader, as far as this coordinator knows.
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         match self.leader() {
             Some((leader, _)) if leader == self.id => self.is_leader(),
             leader => leader.is_some(),
@@ -213,7 +216,7 @@ impl Consensus {
     ///
     /// # Errors
     /// [`GroupError`]. A second call continues where the first one stopped.
-    pub async fn add_member(&self, id: u64, addr: &str) -> Result<(), GroupError> {
+    pub(crate) async fn add_member(&self, id: u64, addr: &str) -> Result<(), GroupError> {
         let known = self
             .group_members()
             .into_iter()
@@ -288,7 +291,7 @@ impl Consensus {
     ///
     /// # Errors
     /// [`GroupError::Unknown`], [`GroupError::Last`], or as for [`add_member`](Self::add_member).
-    pub async fn remove_member(&self, id: u64) -> Result<(), GroupError> {
+    pub(crate) async fn remove_member(&self, id: u64) -> Result<(), GroupError> {
         // Locked until the change is made. Two removals at the same time could each count on the voter that the other
         // one removes.
         let _guard = self.membership_change.lock().await;
@@ -309,7 +312,7 @@ impl Consensus {
     }
 
     /// Sends no heartbeats as the leader while `other` runs, so that another coordinator can win an election.
-    pub async fn pause_heartbeats_during<T>(&self, other: impl Future<Output = T>) -> T {
+    pub(crate) async fn pause_heartbeats_during<T>(&self, other: impl Future<Output = T>) -> T {
         self.is_muted.store(true, Ordering::Relaxed);
         let _pause = HeartbeatPause(self);
         other.await
@@ -344,7 +347,7 @@ impl Consensus {
     ///
     /// # Errors
     /// [`GroupError::Late`] when it does not lead in time.
-    pub async fn stand_for_election(&self) -> Result<(), GroupError> {
+    pub(crate) async fn stand_for_election(&self) -> Result<(), GroupError> {
         let limit = self.timeouts.scale(ELECTION_DEADLINE).min(ENTRY_DEADLINE);
         let mut metrics = self.raft.metrics();
         tokio::select! {
@@ -392,7 +395,7 @@ fn membership_error(error: RaftError<RaftTypes, ClientWriteError<RaftTypes>>) ->
 
 /// The reason why the group was not changed.
 #[derive(Debug, thiserror::Error)]
-pub enum GroupError {
+pub(crate) enum GroupError {
     /// No member has this id.
     #[error("there is no coordinator {0} in the group; millpond coordinators ls shows them")]
     Unknown(u64),
@@ -412,7 +415,7 @@ pub enum GroupError {
 
 impl GroupError {
     /// Returns the kind of the error, which tells the caller whether to retry.
-    pub const fn kind(&self) -> ErrorKind {
+    pub(crate) const fn kind(&self) -> ErrorKind {
         match self {
             Self::Unknown(_) => ErrorKind::NotFound,
             Self::Last(_) => ErrorKind::Invalid,

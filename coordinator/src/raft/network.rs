@@ -24,7 +24,7 @@ const LONG_MESSAGE_BYTES: usize = 16 << 10;
 
 /// A transport for Raft messages to other coordinators. Tests use a simulated network.
 #[tonic::async_trait]
-pub trait RaftTransport: Send + Sync + 'static {
+pub(crate) trait RaftTransport: Send + Sync + 'static {
     /// Sends one message to the coordinator `target` at `addr`, and returns its answer if that arrives within `limit`.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ use crate::secret::Sealer;
 ///
 /// # Errors
 /// [`ConsensusError`]: the log is empty, or cannot be read or written.
-pub async fn recover(
+pub(crate) async fn recover(
     dir: &Path,
     sealers: (Sealer, Option<Sealer>),
     addr: &str,

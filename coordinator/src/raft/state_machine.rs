@@ -36,7 +36,7 @@ type ClusterSnapshotMeta = SnapshotMetaOf<RaftTypes>;
 /// The parts of the state that the rest of the process reads. It is replaced as a whole after every batch of applied
 /// entries.
 #[derive(Debug, Clone, Default)]
-pub struct PublishedState {
+pub(crate) struct PublishedState {
     /// The cluster view. `None` before the cluster has an id.
     pub view: Option<Arc<ClusterView>>,
     /// The certificate of the cluster's authority. `None` before it is recorded.

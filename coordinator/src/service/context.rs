@@ -28,7 +28,7 @@ use crate::usage_ledger::UsageLedger;
 
 /// The parts of a running coordinator that its calls and background tasks share.
 #[derive(Debug)]
-pub struct CoordinatorContext {
+pub(crate) struct CoordinatorContext {
     /// The replicated state.
     pub consensus: Consensus,
     /// Connections to the other coordinators.
@@ -91,7 +91,7 @@ impl CoordinatorContext {
     }
 
     /// Returns the certificate and the key of the authority; `None` until the replicated state has them.
-    pub fn recorded_authority(&self) -> Option<(Arc<str>, Arc<SecretText>)> {
+    pub(crate) fn recorded_authority(&self) -> Option<(Arc<str>, Arc<SecretText>)> {
         let state = self.consensus.state();
         state.ca_pem.clone().zip(state.ca_key.clone())
     }
@@ -100,7 +100,7 @@ impl CoordinatorContext {
     ///
     /// # Errors
     /// [`ProposalError`]: the engine refused the command, or it was not committed.
-    pub async fn propose(
+    pub(crate) async fn propose(
         &self,
         command: impl Into<ClusterCommand>,
     ) -> Result<CommandAnswer, ProposalError> {
@@ -122,8 +122,8 @@ impl CoordinatorContext {
     /// Checks that all coordinators of the group can read a command of `format`. One that cannot read an entry of the
     /// log can apply no later one either.
     pub(super) fn check_understood(&self, format: u32) -> Result<(), ProposalError> {
-        // A format that the log has already is no new hurdle. A coordinator that does not lead gets a clearer error from the
-        // consensus.
+        // A format that the log has already is no new hurdle. A coordinator that does not lead gets
+        // a clearer error from the consensus.
         let in_log = self.consensus.state().format.max(COMMON_FORMAT);
         if format <= in_log || !self.consensus.is_leader() {
             return Ok(());
@@ -172,7 +172,7 @@ impl CoordinatorContext {
 
 /// The reason why a command was not carried out.
 #[derive(Debug, thiserror::Error)]
-pub enum ProposalError {
+pub(crate) enum ProposalError {
     /// The engine refused it.
     #[error(transparent)]
     Refused(#[from] CommandRefused),
@@ -194,7 +194,7 @@ pub enum ProposalError {
 
 impl ProposalError {
     /// Returns the kind of the error, which tells the caller whether to retry.
-    pub const fn kind(&self) -> ErrorKind {
+    pub(crate) const fn kind(&self) -> ErrorKind {
         match self {
             Self::Refused(refused) => refused.kind(),
             Self::NotCommitted(error) => error.kind(),

@@ -21,13 +21,13 @@ pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// The `Group` service. It serves only coordinators of the same group.
 #[derive(Debug)]
-pub struct GroupService {
+pub(crate) struct GroupService {
     context: Arc<CoordinatorContext>,
 }
 
 impl GroupService {
     /// Returns the service for the gRPC server.
-    pub fn new_server(context: Arc<CoordinatorContext>) -> GroupServer<Self> {
+    pub(crate) fn new_server(context: Arc<CoordinatorContext>) -> GroupServer<Self> {
         GroupServer::new(Self { context })
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE)

@@ -74,17 +74,27 @@ impl ControlService {
         request: &Request<T>,
         right: Right,
     ) -> Result<Grant, CallFailure> {
-        let Some(caller) = request.extensions().get::<Caller>() else {
-            return Err(CallFailure::internal("a call without a connection"));
-        };
+        match request.extensions().get::<Caller>() {
+            Some(caller) => self.authorize_caller(caller, bearer(request), right),
+            None => Err(CallFailure::internal("a call without a connection")),
+        }
+    }
+
+    /// Checks that `caller` has `right`, by its connection or by the token in `bearer`.
+    fn authorize_caller(
+        &self,
+        caller: &Caller,
+        bearer: Option<&str>,
+        right: Right,
+    ) -> Result<Grant, CallFailure> {
         // The coordinator that forwards a call has checked everything but the token.
-        if caller.is_coordinator() && bearer(request).is_none() {
+        if caller.is_coordinator() && bearer.is_none() {
             return Ok(Grant::Unconditional);
         }
         if !caller.uses_tls {
             return self.authorize_without_tls(caller, right);
         }
-        let holder = self.certified_holder(request);
+        let holder = self.unrevoked_holder(caller);
         match (holder.map(|holder| holder.role), right) {
             (Some(PeerRole::Node(own)), Right::JoinAsNode(node) | Right::ActAsNode(node))
                 if own == node =>
@@ -102,7 +112,7 @@ impl ControlService {
             ) => return Ok(Grant::Unconditional),
             _ => {}
         }
-        let shown = shown_token(request);
+        let shown = bearer.and_then(JoinToken::from_bearer);
         let stands_for = |role| shown.is_some_and(|(id, secret)| self.admits(id, secret, role));
         match (shown, right) {
             _ if stands_for(TokenRole::Operator) => Ok(Grant::Unconditional),
@@ -162,7 +172,10 @@ impl ControlService {
         &self,
         request: &'r Request<T>,
     ) -> Option<&'r PeerIdentity> {
-        let caller = request.extensions().get::<Caller>()?;
+        self.unrevoked_holder(request.extensions().get()?)
+    }
+
+    fn unrevoked_holder<'c>(&self, caller: &'c Caller) -> Option<&'c PeerIdentity> {
         let revoked = is_revoked(&self.context.consensus.state(), caller);
         caller.holder.as_deref().filter(|_| !revoked)
     }

@@ -28,7 +28,7 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// The latest change of the view, encoded once for all watchers, because most of them have the previous view.
 #[derive(Debug, Default)]
-pub struct LatestViewChange(Mutex<Option<EncodedViewChange>>);
+pub(crate) struct LatestViewChange(Mutex<Option<EncodedViewChange>>);
 
 /// A change of the view between two versions, as it is sent.
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl LatestViewChange {
 /// - It ends when the coordinator stops or is unfit, or when the watcher's certificate is revoked.
 /// - It leaves out the mounts that the watcher may not use, and the credentials that it does not get.
 /// - The first view is complete. Watchers that support it then get only the changes.
-pub struct ViewStream {
+pub(crate) struct ViewStream {
     states: WatchStream<PublishedState>,
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
     unfit: WatchStream<Option<Unfit>>,

@@ -26,7 +26,7 @@ use crate::engine::write_back::{LogChange, writes_back};
 use crate::engine::{ClusterCommand, ClusterOp, CommandAnswer, is_live};
 
 pub(crate) use metrics::BacklogCollector;
-pub use queue::LogQueue;
+pub(crate) use queue::LogQueue;
 pub(crate) use queue::maintain_logs;
 
 /// Longest time for which a call waits for a log to change.
@@ -100,7 +100,7 @@ impl ControlService {
                 });
                 let refusals = self.change_log_often(request, changes.collect()).await?;
                 let answer = self.await_news(mount, known, Duration::ZERO).await;
-                encode(answer.delta.is_whole(), BatchAnswer::new(refusals, answer)).await
+                encode(answer.delta.is_whole(), BatchAnswer { refusals, answer }).await
             }
         }
     }
@@ -220,10 +220,12 @@ impl CoordinatorContext {
         let reports = self.log_queue.reports.lock();
         mounts
             .map(|mount| {
-                logs.borrow()
-                    .get(&mount.id)
-                    .unwrap_or(&unused)
-                    .reported_status(mount, is_running, &reports, now_ms())
+                logs.borrow().get(&mount.id).unwrap_or(&unused).status(
+                    mount,
+                    is_running,
+                    &reports,
+                    now_ms(),
+                )
             })
             .collect()
     }

@@ -66,11 +66,11 @@ impl RecentUsage {
         let ended = elapsed_ms.saturating_sub(delay.as_millis() as u64) / STEP_MS;
         let count = ended.saturating_sub(self.first) as usize;
         let shown = self.steps.range(count.saturating_sub(SHOWN_STEPS)..count);
-        let mut history = History::default();
-        history.step_ms = STEP_MS;
-        history.end_ms = now_ms.saturating_sub(elapsed_ms - ended * STEP_MS);
-        history.steps = shown.copied().collect();
-        history
+        History {
+            step_ms: STEP_MS,
+            end_ms: now_ms.saturating_sub(elapsed_ms - ended * STEP_MS),
+            steps: shown.copied().collect(),
+        }
     }
 }
 
@@ -79,9 +79,10 @@ mod tests {
     use super::*;
 
     fn loaded(bytes: u64) -> HistoryStep {
-        let mut step = HistoryStep::default();
-        step.loaded_bytes = bytes;
-        step
+        HistoryStep {
+            loaded_bytes: bytes,
+            ..HistoryStep::default()
+        }
     }
 
     fn shown(recent: &mut RecentUsage, now: Instant) -> Vec<u64> {

@@ -43,7 +43,7 @@ const COLUMNS: [Column; 6] = [
 
 /// Exports a ledger. Only the leader's has rows.
 #[derive(Debug)]
-pub struct UsageCollector(pub Arc<Mutex<UsageLedger>>);
+pub(crate) struct UsageCollector(pub Arc<Mutex<UsageLedger>>);
 
 impl Collector for UsageCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {

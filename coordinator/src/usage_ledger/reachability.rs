@@ -8,7 +8,7 @@ use millpond_proto::{ClusterView, MemberState, NodeId};
 
 /// The failures to reach each active or draining node, by their reporters.
 #[derive(Debug, Default)]
-pub struct Reachability(BTreeMap<NodeId, BTreeMap<Reporter, UnreachableNode>>);
+pub(crate) struct Reachability(BTreeMap<NodeId, BTreeMap<Reporter, UnreachableNode>>);
 
 impl Reachability {
     /// Replaces the failures by those in `reports`, and logs the new ones.
@@ -55,7 +55,7 @@ impl Reachability {
 
     /// Says who cannot reach `node`, and why. Clients are only counted, because everybody may see
     /// the status, but not their names.
-    pub fn describe(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn describe(&self, node: NodeId) -> Option<String> {
         let failures = self.0.get(&node)?;
         // Nodes sort after clients.
         let (last, failure) = failures.last_key_value()?;
@@ -78,7 +78,7 @@ impl Reachability {
     }
 
     /// Names a node that holds up the jobs of `runner`, as the words after "waits for".
-    pub fn obstacle_of(&self, runner: NodeId) -> Option<String> {
+    pub(crate) fn obstacle_of(&self, runner: NodeId) -> Option<String> {
         let reporter = Reporter::Node(runner);
         let failure = self.0.values().find_map(|it| it.get(&reporter))?;
         Some(format!("{failure}, which {runner} cannot reach"))

@@ -216,8 +216,10 @@ mod tests {
         busy.usage.wait_us = 25_000_000;
         busy.failed_reads = 3;
         busy.look_up_wait_us = 5_000_000;
-        let mut history = History::default();
-        history.step_ms = 10_000;
+        let mut history = History {
+            step_ms: 10_000,
+            ..History::default()
+        };
         assert!(draw_all(&history).is_ok());
 
         history.steps = vec![busy, HistoryStep::default(), busy];

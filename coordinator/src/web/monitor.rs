@@ -37,7 +37,10 @@ pub(super) async fn clients(caller: WebCaller) -> ApiResult {
 /// `GET /browse?path=PATH&offset=N`: returns one page of a directory.
 pub(super) async fn browse(caller: WebCaller, uri: Uri) -> ApiResult {
     let offset = number_parameter(&uri, "offset")?.unwrap_or(0);
-    let query = BrowseQuery::new(path_parameter(&uri)?, offset);
+    let query = BrowseQuery {
+        path: path_parameter(&uri)?,
+        offset,
+    };
     let request = caller.inspect(Document::of(&query))?;
     relay(caller.service.browse(request).await?)
 }

@@ -49,7 +49,6 @@ use crate::{NetError, quic, tls};
 pub use choice::{Transport, TransportChoice};
 pub use depth::QUEUED_ROUND_TRIPS;
 #[doc(inline)]
-pub use health::{LONGEST_STALL, Presence, SignsOfLife};
 use local::LocalSockets;
 pub use local::direct::{BlockPart, LocalCopy};
 pub use local::mapping::BlockMapping;
@@ -80,7 +79,7 @@ pub struct BlockClientConfig {
     /// Longest time to establish a connection, name lookup included.
     pub connect_timeout: Duration,
     /// Longest silence of a peer that owes an answer. After it, the peer counts as dead. Acknowledgements of packets
-    /// end a silence. A peer that is [stalled](Presence::Stalled) gets [`LONGEST_STALL`], also to connect.
+    /// end a silence. A peer that is stalled gets [`Timeouts::longest_stall`], also to connect.
     pub silence_timeout: Duration,
     /// Longest gap between two chunks of a response.
     pub stall_timeout: Duration,

@@ -234,16 +234,6 @@ impl From<Endpoint> for QuicEndpoint {
     }
 }
 
-/// Creates an endpoint as [`QuicEndpoint::server`] does, with the same errors, for callers that need no reports.
-pub fn server_endpoint(addr: SocketAddr, identity: &TlsIdentity) -> Result<Endpoint, NetError> {
-    Ok(QuicEndpoint::server(addr, identity)?.quinn)
-}
-
-/// Creates an endpoint as [`QuicEndpoint::client`] does, with the same errors, for callers that need no reports.
-pub fn client_endpoint(identity: &TlsIdentity) -> Result<Endpoint, NetError> {
-    Ok(QuicEndpoint::client(identity)?.quinn)
-}
-
 /// Makes a listening endpoint use `identity` for connections that it accepts from here on.
 ///
 /// # Errors

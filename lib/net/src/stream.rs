@@ -146,7 +146,7 @@ impl ReceiveHalf {
     /// Reports whether a node may send an answer of `len` bytes without verifying them.
     pub(crate) const fn may_be_unverified(&self, len: u32) -> bool {
         match self {
-            Self::Quic(_) => TcpMode::Unverified.takes_file(len),
+            Self::Quic(_) => TcpMode::Encrypted.takes_file(len),
             Self::Tcp(receiving) => receiving.mode().takes_file(len),
         }
     }

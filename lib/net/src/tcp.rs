@@ -29,8 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use millpond_proto::wire::frame::{CLEAR_ALPN, NodeOp, UNVERIFIED_ALPN};
-use quinn::Endpoint;
+use millpond_proto::wire::frame::{CLEAR_ALPN, NodeOp};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -41,11 +40,6 @@ use crate::tls::{self, TlsIdentity};
 
 pub(crate) use connection::{TcpConnection, TcpReceiveHalf, TcpSendHalf};
 pub(crate) use handshake::{accept, connect};
-
-/// The protocols that are [`UNVERIFIED_ALPN`] and [`CLEAR_ALPN`] with pipelining. Nodes that do not
-/// know them would take an early request for the end of the connection.
-pub(crate) const PIPELINED_ALPN: &[u8] = b"millpond/1-pipelined";
-const PIPELINED_CLEAR_ALPN: &[u8] = b"millpond/1-pipelined-clear";
 
 /// Number of ports that are tried until one is free for both QUIC and TCP.
 const PORT_TRIES: u32 = 20;
@@ -83,10 +77,8 @@ pub(crate) const fn may_be_clear(op: NodeOp) -> bool {
 /// The way in which a connection carries data, as agreed in its handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TcpMode {
-    /// Encrypted, and verified by the node.
-    Verified,
-    /// Encrypted, and only the client verifies long ranges.
-    Unverified,
+    /// Encrypted. Only the client verifies long ranges.
+    Encrypted,
     /// Not encrypted.
     Clear,
 }
@@ -95,9 +87,8 @@ impl TcpMode {
     /// Returns the mode that the selected application `protocol` stands for.
     fn of(protocol: Option<&[u8]>) -> Self {
         match protocol {
-            Some(CLEAR_ALPN | PIPELINED_CLEAR_ALPN) => Self::Clear,
-            Some(UNVERIFIED_ALPN | PIPELINED_ALPN) => Self::Unverified,
-            _ => Self::Verified,
+            Some(CLEAR_ALPN) => Self::Clear,
+            _ => Self::Encrypted,
         }
     }
 
@@ -105,8 +96,7 @@ impl TcpMode {
     /// to the client. With encryption that saves time only for long ranges.
     pub(crate) const fn takes_file(self, len: u32) -> bool {
         match self {
-            Self::Verified => false,
-            Self::Unverified => len >= 256 << 10,
+            Self::Encrypted => len >= 256 << 10,
             Self::Clear => true,
         }
     }
@@ -129,18 +119,8 @@ pub struct TcpIdentity {
 /// Listens on `addr` for QUIC and for TCP. Port 0 chooses one that is free for both. Needs a tokio runtime.
 ///
 /// # Errors
-/// The errors of [`quic::server_endpoint`] and [`TcpEndpoint::bind`].
+/// The errors of [`quic::QuicEndpoint::server`] and [`TcpEndpoint::bind`].
 pub fn listen(
-    addr: SocketAddr,
-    identity: &TlsIdentity,
-    encryption: Encryption,
-) -> Result<(Endpoint, TcpEndpoint), NetError> {
-    let (endpoint, tcp) = listen_with_reports(addr, identity, encryption)?;
-    Ok((endpoint.quinn, tcp))
-}
-
-/// Listens as [`listen`] does, with the same errors. The endpoint for QUIC also reports peers whose process has ended.
-pub fn listen_with_reports(
     addr: SocketAddr,
     identity: &TlsIdentity,
     encryption: Encryption,
@@ -210,14 +190,9 @@ fn server_settings(
     encryption: Encryption,
 ) -> Result<rustls::ServerConfig, NetError> {
     let mut config = tls::tcp_server_config(identity)?;
-    // In the first place, because the server's order decides among those that a client offers.
-    config
-        .alpn_protocols
-        .splice(..0, [PIPELINED_ALPN, UNVERIFIED_ALPN].map(Vec::from));
     if encryption == Encryption::Off {
-        config
-            .alpn_protocols
-            .splice(..0, [PIPELINED_CLEAR_ALPN, CLEAR_ALPN].map(Vec::from));
+        // In the first place, because the server's order decides among those that a client offers.
+        config.alpn_protocols.insert(0, CLEAR_ALPN.to_vec());
     }
     Ok(config)
 }
@@ -225,10 +200,8 @@ fn server_settings(
 /// Returns the TLS settings for a connection on which the client wants to read without encryption.
 pub(crate) fn ask_for_clear(config: &rustls::ClientConfig) -> rustls::ClientConfig {
     let mut config = config.clone();
-    // Beside the usual protocol, which a node selects that demands encryption, or is older.
-    config
-        .alpn_protocols
-        .splice(..0, [PIPELINED_CLEAR_ALPN, CLEAR_ALPN].map(Vec::from));
+    // Beside the usual protocol, which a node selects that demands encryption.
+    config.alpn_protocols.insert(0, CLEAR_ALPN.to_vec());
     config
 }
 

@@ -3,7 +3,7 @@
 //! Every process of a cluster has a key and a certificate that the cluster's own authority signed (see
 //! [`ca`](crate::ca)). The certificate's only DNS name is the role of the process: `node-7`, `client` or `coordinator`.
 //! [`PeerIdentity`] describes what else it contains. Connections use TLS 1.3 with certificates on both sides, and ALPN
-//! [`ALPN`].
+//! [`QUIC_ALPN`] or [`TCP_ALPN`].
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hasher};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use millpond_proto::NodeId;
-use millpond_proto::wire::frame::{ALPN, UNVERIFIED_ALPN};
+use millpond_proto::wire::frame::{QUIC_ALPN, TCP_ALPN};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::pki_types::pem::PemObject;
@@ -37,10 +37,6 @@ use pinned::PinnedVerifier;
 // The steps that errors name.
 const LISTENING: &str = "set up TLS for listening";
 const CONNECTING: &str = "set up TLS for connecting";
-
-/// The protocol that says over QUIC what [`UNVERIFIED_ALPN`] says over TCP. Clients of earlier
-/// releases offer that one over QUIC too, without meaning it.
-const QUIC_UNVERIFIED_ALPN: &[u8] = b"millpond/1-quic-unverified";
 
 /// The role of a process, as its certificate states it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -230,32 +226,24 @@ millpond_proto::debug_fields!(KeyRequest {});
 ///
 /// # Errors
 /// `Invalid` if key, certificate and authority do not belong together.
-pub fn server_config(identity: &TlsIdentity) -> Result<QuicServerConfig, NetError> {
+pub(crate) fn server_config(identity: &TlsIdentity) -> Result<QuicServerConfig, NetError> {
     let mut tls = tcp_server_config(identity)?;
-    tls.alpn_protocols.insert(0, QUIC_UNVERIFIED_ALPN.to_vec());
+    tls.alpn_protocols = vec![QUIC_ALPN.to_vec()];
     QuicServerConfig::try_from(tls).map_err(|e| tls_error(LISTENING, e))
-}
-
-/// Reports whether the caller on `connection` tells the node about damaged pages.
-pub(crate) fn reports_damage(connection: &quinn::Connection) -> bool {
-    let handshake = connection.handshake_data();
-    let agreed =
-        handshake.and_then(|it| it.downcast::<quinn::crypto::rustls::HandshakeData>().ok());
-    agreed.is_some_and(|it| it.protocol.as_deref() == Some(QUIC_UNVERIFIED_ALPN))
 }
 
 /// Returns the TLS settings for accepting TCP connections, with the same rules as [`server_config`].
 ///
 /// # Errors
 /// Like [`server_config`].
-pub fn tcp_server_config(identity: &TlsIdentity) -> Result<rustls::ServerConfig, NetError> {
+pub(crate) fn tcp_server_config(identity: &TlsIdentity) -> Result<rustls::ServerConfig, NetError> {
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots(identity)?), provider())
             .build()
             .map_err(|e| tls_error(LISTENING, e))?;
     let (chain, key) = chain_and_key(identity)?;
     let mut tls = server_tls(verifier, chain, key)?;
-    tls.alpn_protocols = vec![ALPN.to_vec()];
+    tls.alpn_protocols = vec![TCP_ALPN.to_vec()];
     // The node's order of ciphers counts, whatever a client prefers.
     tls.ignore_client_order = true;
     tls.enable_secret_extraction = true;
@@ -283,7 +271,7 @@ fn server_tls(
 /// `Invalid` if key, certificate and authority do not belong together.
 pub fn client_config(identity: &TlsIdentity) -> Result<QuicClientConfig, NetError> {
     let mut tls = tcp_client_config(identity)?;
-    tls.alpn_protocols.push(QUIC_UNVERIFIED_ALPN.to_vec());
+    tls.alpn_protocols = vec![QUIC_ALPN.to_vec()];
     QuicClientConfig::try_from(tls).map_err(|e| tls_error(CONNECTING, e))
 }
 
@@ -292,9 +280,7 @@ pub fn client_config(identity: &TlsIdentity) -> Result<QuicClientConfig, NetErro
 /// # Errors
 /// Like [`client_config`].
 pub fn tcp_client_config(identity: &TlsIdentity) -> Result<rustls::ClientConfig, NetError> {
-    let mut tls = client_config_for(identity, ALPN)?;
-    tls.alpn_protocols
-        .extend([UNVERIFIED_ALPN, crate::tcp::PIPELINED_ALPN].map(Vec::from));
+    let mut tls = client_config_for(identity, TCP_ALPN)?;
     tls.enable_secret_extraction = true;
     Ok(tls)
 }
@@ -340,7 +326,7 @@ pub fn grpc_server_config(
 ///
 /// # Errors
 /// `Invalid` if key, certificate and authority do not belong together.
-pub fn grpc_client_config(identity: &TlsIdentity) -> Result<rustls::ClientConfig, NetError> {
+pub(crate) fn grpc_client_config(identity: &TlsIdentity) -> Result<rustls::ClientConfig, NetError> {
     client_config_for(identity, b"h2")
 }
 
@@ -349,7 +335,7 @@ pub fn grpc_client_config(identity: &TlsIdentity) -> Result<rustls::ClientConfig
 ///
 /// # Errors
 /// An error of the library; none is known to occur.
-pub fn grpc_pinned_config(fingerprint: [u8; 32]) -> Result<rustls::ClientConfig, NetError> {
+pub(crate) fn grpc_pinned_config(fingerprint: [u8; 32]) -> Result<rustls::ClientConfig, NetError> {
     let mut tls = client_tls()?
         // rustls calls every custom verifier dangerous. This one checks the whole chain up to the authority with the
         // fingerprint.
@@ -389,7 +375,7 @@ pub fn identity_in_chain(chain: Option<&[CertificateDer<'_>]>) -> Result<PeerIde
 ///
 /// # Errors
 /// `Denied` if its certificate gives no role.
-pub fn connection_peer(connection: &quinn::Connection) -> Result<PeerIdentity, NetError> {
+pub(crate) fn connection_peer(connection: &quinn::Connection) -> Result<PeerIdentity, NetError> {
     identity_in_chain(peer_chain(connection).as_deref()).map_err(|why| NetError::Denied {
         addr: connection.remote_address(),
         why,

@@ -1,7 +1,7 @@
 //! The frames of the data plane: requests to cache nodes, and their responses.
 //!
 //! Each request has a bidirectional QUIC stream of its own, or a TCP connection while it lasts. The protocol is called
-//! [`ALPN`]. All integers are little-endian.
+//! [`QUIC_ALPN`] or [`TCP_ALPN`]. All integers are little-endian.
 //!
 //! ```text
 //! request   0  magic "MP"         response  0  magic "MP"
@@ -47,16 +47,17 @@ use crate::version::FileVersion;
 use crate::wire::query::{self, PathQuery};
 use crate::wire::status;
 
-/// The application protocol that both ends must offer in the TLS handshake.
-pub const ALPN: &[u8] = b"millpond/1";
+/// The application protocol of the TLS handshake over QUIC. The client verifies long ranges, and
+/// tells the node about damaged pages.
+pub const QUIC_ALPN: &[u8] = b"millpond/1-quic-unverified";
 
-/// The protocol that a client offers beside [`ALPN`] to read without encryption. If the node selects it, both ends
-/// leave TLS after the handshake, and the same frames follow on the plain TCP connection.
-pub const CLEAR_ALPN: &[u8] = b"millpond/1-clear";
+/// The same over TCP, where a client may send a read before it has the last answer.
+pub const TCP_ALPN: &[u8] = b"millpond/1-pipelined";
 
-/// The protocol that a client offers beside [`ALPN`] over TCP, to say that it tells the node about
-/// damaged pages. A node that selects it sends long ranges without verifying them.
-pub const UNVERIFIED_ALPN: &[u8] = b"millpond/1-unverified";
+/// The protocol that a client offers beside [`TCP_ALPN`] to read without encryption. If the node
+/// selects it, both ends leave TLS after the handshake, and the same frames follow on the plain TCP
+/// connection.
+pub const CLEAR_ALPN: &[u8] = b"millpond/1-pipelined-clear";
 
 /// The frame version that this release sends and accepts.
 pub const VERSION: u8 = 1;
@@ -443,7 +444,7 @@ impl ResponseHead {
 
 impl NodeOp {
     /// Reports whether the request's body is a [`PathQuery`] instead of a [`BlockSource`].
-    pub const fn is_about_paths(self) -> bool {
+    pub(crate) const fn is_about_paths(self) -> bool {
         match self {
             Self::Stat
             | Self::List

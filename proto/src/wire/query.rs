@@ -205,7 +205,6 @@ pub struct ListAnswer {
     /// one.
     pub end: bool,
     /// Names and their attributes, in the order of the listing.
-    // The last field, so that nodes can keep a page encoded and put a fresh head in front of it.
     pub entries: Vec<(String, PathAttr)>,
 }
 
@@ -310,60 +309,13 @@ pub fn split<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), FrameError
     Ok((value, rest.len()))
 }
 
-/// Encodes a [`ListAnswer`] whose entries are encoded already, as one `Vec`.
-///
-/// # Errors
-/// As [`encode`].
-pub fn encode_page(
-    listing: u64,
-    age: Duration,
-    end: bool,
-    entries: &[u8],
-) -> Result<Vec<u8>, FrameError> {
-    // A struct is its fields one after the other, without a frame of its own.
-    let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-    let mut out = encode(&(listing, age_ms, end))?;
-    out.extend_from_slice(entries);
-    Ok(out)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
 
-    fn attrs() -> impl Strategy<Value = PathAttr> {
-        let optional = proptest::option::of(any::<u32>());
-        let time = proptest::option::of((any::<i64>(), 0..1_000_000_000_u32));
-        (any::<u64>(), optional, time, ".{0,20}").prop_map(|(size, number, mtime, tag)| PathAttr {
-            kind: PathKind::File,
-            size,
-            version: Some(FileVersion::ETag(tag.into())),
-            mtime,
-            mode: number,
-            uid: None,
-            gid: number,
-            nlink: Some(1),
-        })
-    }
-
     proptest! {
-        #[test]
-        fn a_page_of_encoded_entries_decodes_like_one_encoded_whole(
-            entries in proptest::collection::vec((".{1,20}", attrs()), 0..10),
-            listing in any::<u64>(),
-            age_ms in 0..u64::MAX / 2,
-            end in any::<bool>(),
-        ) {
-            let encoded = encode(&entries).unwrap();
-            let age = Duration::from_millis(age_ms);
-            let bytes = encode_page(listing, age, end, &encoded).unwrap();
-            let answer = ListAnswer { listing, age_ms, end, entries };
-            prop_assert_eq!(&bytes, &encode(&answer).unwrap());
-            prop_assert_eq!(decode::<ListAnswer>(&bytes), Ok(answer));
-        }
-
         #[test]
         fn a_time_unpacks_to_what_was_packed(
             seconds in -4_000_000_000_i64..4_000_000_000,

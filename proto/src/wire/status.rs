@@ -5,7 +5,7 @@ use tonic::{Code, Status};
 use crate::error::{ErrorKind, append_causes};
 
 /// Returns the gRPC code for `kind`.
-pub const fn to_grpc(kind: ErrorKind) -> Code {
+pub(crate) const fn to_grpc(kind: ErrorKind) -> Code {
     match kind {
         ErrorKind::NotFound => Code::NotFound,
         ErrorKind::Invalid => Code::InvalidArgument,

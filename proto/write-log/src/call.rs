@@ -48,13 +48,6 @@ pub struct BatchAnswer {
     pub answer: LogAnswer,
 }
 
-impl BatchAnswer {
-    /// Returns the answer with these fields.
-    pub const fn new(refusals: Vec<Option<LogRefusal>>, answer: LogAnswer) -> Self {
-        Self { refusals, answer }
-    }
-}
-
 /// The answer to [`LogCall::Sync`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogAnswer {
@@ -110,17 +103,8 @@ pub struct OldestRecord {
 
 impl WriteLog {
     /// Sums up this log of `mount`. `is_running` tells which nodes answer.
+    /// Shards that these have reported as lost count as missing.
     pub fn status(
-        &self,
-        mount: &Mount,
-        is_running: impl Fn(NodeId) -> bool,
-        now_ms: u64,
-    ) -> LogStatus {
-        self.reported_status(mount, is_running, &ShipperReports::default(), now_ms)
-    }
-
-    /// Does the same, and also counts the shards that running nodes have reported as lost.
-    pub fn reported_status(
         &self,
         mount: &Mount,
         is_running: impl Fn(NodeId) -> bool,

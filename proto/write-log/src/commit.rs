@@ -48,18 +48,6 @@ pub struct Append {
     pub keeps_old_names: bool,
 }
 
-impl Append {
-    /// Returns the operation with these fields.
-    pub const fn new(commit: Commit, began: u64, steps: Vec<usize>) -> Self {
-        Self {
-            commit,
-            began,
-            steps,
-            keeps_old_names: false,
-        }
-    }
-}
-
 /// The fields of a [`Record`] that its writer gives.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewRecord {

@@ -46,7 +46,7 @@ pub struct Record {
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_direct: bool,
     /// True if an earlier record of its path, or of a directory above, has ended in a conflict.
-    /// Only shippers up to release 0.5.0 act on it.
+    /// Stored logs have it, but no shipper acts on it.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_contested: bool,
     /// The number that it got at its commit, if a refusal has moved it to the end of the log since.
@@ -117,8 +117,8 @@ pub enum Expected {
     Version(FileVersion),
     /// There is a directory or link, which has no version.
     Unversioned,
-    /// There is nothing, or an object from before this time. Writers up to release 0.5.0 use it if
-    /// they have not asked the store. With the time 0 it stands for an unknown state.
+    /// There is nothing, or an object from before this time. Old records have it if their
+    /// writer did not ask the store. With the time 0 it stands for an unknown state.
     OlderThan(u64),
     /// The state that the path's earlier records leave.
     Earlier,

@@ -56,7 +56,12 @@ impl Demand {
 
     /// Returns how many pages are worth listing at `now`. `known_pages` is the length of the
     /// directory's last complete listing. Such a directory is listed whole or not at all.
-    pub fn earned_pages(&self, known_pages: Option<u32>, lifetime: Duration, now: Instant) -> u32 {
+    pub(crate) fn earned_pages(
+        &self,
+        known_pages: Option<u32>,
+        lifetime: Duration,
+        now: Instant,
+    ) -> u32 {
         if let Some(pages) = known_pages {
             let is_recent = self.since.is_some_and(|since| now - since <= lifetime);
             let has_paid = is_recent && self.spent >= LIST_PRICE.saturating_mul(pages + 1);

@@ -126,7 +126,7 @@ impl NamesPage {
     }
 
     /// Calls `visit` with each name, in the order of the store.
-    pub fn for_each_name(&self, mut visit: impl FnMut(&str)) {
+    pub(crate) fn for_each_name(&self, mut visit: impl FnMut(&str)) {
         let mut cursor = Cursor::at(self.parts().2);
         while cursor.advance().is_some() {
             visit(&String::from_utf8_lossy(&cursor.name));

@@ -67,11 +67,7 @@ pub struct LookUpAnswer {
 
 impl LookUpAnswer {
     /// Returns the answer with a state and the time at which the store was asked for it.
-    pub fn new(known: Option<(NameState, Instant)>, page: Option<SharedPage>) -> Self {
-        Self::at(Instant::now(), known, page)
-    }
-
-    /// Does the same as [`new`](Self::new) for an answer that is sent at `now`.
+    /// The answer is sent at `now`.
     pub fn at(now: Instant, known: Option<(NameState, Instant)>, page: Option<SharedPage>) -> Self {
         let known = known.map(|(state, asked_at)| (state, age_in_ms(asked_at, now)));
         Self { known, page }

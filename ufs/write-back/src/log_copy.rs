@@ -238,21 +238,7 @@ impl LogCopy {
         {
             return refusal.map_or(Ok(()), |refusal| Err(refusal.into()));
         }
-        match self.sync(Some(op.clone()), 0, asked).await {
-            Err(error) if self.lacks_format_6(&error) => match in_format_5(op) {
-                Some(op) => self.sync(Some(op), 0, asked).await,
-                None => Err(error),
-            },
-            changed => changed,
-        }
-    }
-
-    /// Reports whether `error` may mean that a coordinator runs a release with format 5.
-    pub(crate) fn lacks_format_6(&self, error: &Failure) -> bool {
-        matches!(
-            error,
-            Failure::Other(ErrorKind::Invalid | ErrorKind::Unsupported, _)
-        ) && !self.read(|log| log.header().is_format_6)
+        self.sync(Some(op), 0, asked).await
     }
 
     /// Sends `op` with all that arrive during one call, so that they share an answer with the log's
@@ -411,14 +397,5 @@ fn is_frequent(op: &LogOp) -> bool {
         LogOp::Append(append) => append.commit.records.len() <= 2,
         LogOp::Claim { .. } | LogOp::Shipped { .. } => true,
         _ => false,
-    }
-}
-
-/// Returns the operation of format 5 that comes closest to `op`.
-fn in_format_5(op: LogOp) -> Option<LogOp> {
-    match op {
-        LogOp::Append(append) => Some(LogOp::Commit(append.commit)),
-        LogOp::GiveUp { number, cause, .. } => cause.map(|cause| LogOp::Failed { number, cause }),
-        _ => None,
     }
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use millpond_proto::wire::frame::Tier;
 use millpond_store::{
-    Admission, BlockStore, BlockTier, DiskConfig, DiskTier, MemoryTier, Policy, RefusalReason,
-    StoreConfig,
+    Admission, BlockStore, DiskConfig, DiskTier, MemoryTier, Policy, RefusalReason, StoreConfig,
 };
 
 use super::support::{assert_right, block, id};
+use super::tier::BlockTier;
 
 const ROOM: u64 = 1 << 20;
 

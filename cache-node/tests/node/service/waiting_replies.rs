@@ -51,7 +51,9 @@ async fn node_with_replies(
 ) -> (Node, Arc<Blocked>, Arc<BlockServerMetrics>) {
     let mut node = world.node(1).await;
     let identity = world.ca.issue(PeerRole::Node(node.id)).unwrap();
-    let endpoint = quic::server_endpoint("127.0.0.1:0".parse().unwrap(), &identity).unwrap();
+    let endpoint = quic::QuicEndpoint::server("127.0.0.1:0".parse().unwrap(), &identity)
+        .unwrap()
+        .quinn;
     node.addr = endpoint.local_addr().unwrap().to_string();
     let blocked = Arc::new(Blocked {
         service: Arc::clone(&node.service),
@@ -148,7 +150,7 @@ async fn a_caller_that_has_stopped_leaves_memory_for_the_cold_reads_of_others() 
     let (node, blocked, metrics) = node_with_replies(&world, 4 * BLOCK).await;
     let identity = world.ca.issue(PeerRole::Client).unwrap();
     let (stopped, peer) = (
-        client(quic::client_endpoint(&identity).unwrap()),
+        client(quic::QuicEndpoint::client(&identity).unwrap().quinn),
         node.peer(),
     );
     let ask = async |op, index| {

@@ -377,8 +377,7 @@ mod tests {
         let entries: Vec<_> = (0..62).map(entry).collect();
         // The window begins at the first sample, or at the directory of all samples.
         for start in ["set/00", "set"] {
-            let mut range = KeyRange::default();
-            range.last = Some("set/15/1".to_owned());
+            let range = KeyRange::new(String::new(), Some("set/15/1".to_owned()));
             let mut window = KeyWindow::new("/m", range, &entries, now, 0);
             window.set_successor("/m", start, &entries);
             let mut walk = Walk::new(now);

@@ -16,7 +16,7 @@ use crate::service::audit::token_of_author;
 /// First format with an [`OrderOp`].
 pub(crate) const ORDER_FORMAT: u32 = 9;
 
-/// A change of the jobs that [`JobOp`](super::JobOp) lacks, which is released and cannot grow.
+/// A change of the jobs that [`JobOp`](super::JobOp) lacks. Format 9 stores it beside that.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OrderOp {

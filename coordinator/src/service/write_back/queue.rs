@@ -31,7 +31,7 @@ type Reply = oneshot::Sender<Result<Option<LogRefusal>, CallFailure>>;
 /// The changes of write-back logs that wait for their Raft entry, and all else about these logs
 /// that only the leader knows.
 #[derive(Debug, Default)]
-pub struct LogQueue {
+pub(crate) struct LogQueue {
     waiting: Mutex<Waiting>,
     arrived: Notify,
     pub(super) held_commits: HeldCommits,

@@ -1,5 +1,4 @@
-//! The health of each node, as one record from which all waits for that node follow. Apart from
-//! [`Presence`] and what belongs to it, only Millpond's own packages may use this.
+//! The health of each node, as one record from which all waits for that node follow.
 //!
 //! | module | holds |
 //! |---|---|
@@ -38,11 +37,6 @@ pub use late_watch::{LateEvent, LateWatch};
 use patience::Observation;
 pub use patience::{CallKind, Caller, NextSource};
 use record::HealthRecord;
-
-/// Longest time for which a stalled peer is waited for. After it, the coordinators call a node silent, too.
-/// A process that is [short of CPU time](crate::cpu_shortage) waits longer, and so does one whose
-/// peer has lately come back from a stall.
-pub const LONGEST_STALL: Duration = Timeouts::USUAL.longest_stall();
 
 /// Shortest time between two probes of one port.
 const PORT_PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -255,7 +249,7 @@ impl NodeHealth {
         }
     }
 
-    /// Runs an attempt to connect, and fails it after `limit`. A stalled peer gets [`LONGEST_STALL`] more.
+    /// Runs an attempt to connect, and fails it after `limit`. A stalled peer gets `longest_stall` more.
     /// The last third of `limit` begins again if this process has stood still, so that no peer is blamed for that.
     pub(super) async fn connect_within<T>(
         &self,
@@ -336,35 +330,10 @@ impl BlockClient {
         cpu_shortage::is_short() || peers.iter().any(has_recovered)
     }
 
-    /// Returns the count with which [`presence`](Self::presence) later tells whether `node` has sent anything.
+    /// For tests: returns a count that grows whenever `node` sends anything.
     pub fn signs_of_life(&self, node: NodeId) -> SignsOfLife {
         let state = self.shared.known_peer(node);
         state.map_or_else(SignsOfLife::default, |state| state.signs_of_life())
-    }
-
-    /// Waits for `future`, and meanwhile finds out whether the port of `peer` accepts connections.
-    pub async fn knock_during<T>(&self, peer: &PeerAddr, future: impl Future<Output = T>) -> T {
-        self.shared
-            .peer(peer)
-            .health
-            .probe_port_during(future)
-            .await
-    }
-
-    /// Returns the state of `node` since it had sent `before`. It is stalled only if somebody has
-    /// [knocked](Self::knock_during) meanwhile.
-    pub fn presence(&self, node: NodeId, before: SignsOfLife) -> Presence {
-        let state = self.shared.known_peer(node);
-        state.map_or(Presence::Absent, |it| {
-            it.health.presence(before, it.signs_of_life())
-        })
-    }
-
-    /// Reports whether `node` has sent bytes of any block, or reported a backlog, within the last
-    /// [`LONGEST_STALL`].
-    pub fn is_delivering(&self, node: NodeId) -> bool {
-        let state = self.shared.known_peer(node);
-        state.is_some_and(|state| state.health.is_delivering())
     }
 }
 

@@ -99,12 +99,12 @@ impl TcpPool {
         }
     }
 
-    /// Takes an idle connection out of the pool for good, if the peer allows pipelining on it.
+    /// Takes an idle connection out of the pool for good, for pipelined reads.
     pub(super) fn take_for_pipeline(&self) -> Option<(TcpConnection, OwnedSemaphorePermit)> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
         let connection = self.take()?;
         // Other requests wait for permits, which a pipeline keeps while it is idle too.
-        if connection.may_pipeline && self.permits.available_permits() >= MAX_CONNECTIONS / 2 {
+        if self.permits.available_permits() >= MAX_CONNECTIONS / 2 {
             return Some((connection, permit));
         }
         self.add(connection);

@@ -59,7 +59,6 @@ pub(super) async fn run<S: BlockService>(
         tls::peer_hash(&connection),
     );
     let shares = shared.capacity.shares_of(key);
-    let reports_damage = tls::reports_damage(&connection);
     let own = Arc::new(Semaphore::new(2 * shared.limits.requests_per_connection));
     let block_requests = Arc::new(Semaphore::new(shared.limits.requests_per_connection));
     let closed = Arc::new(CancellationToken::new());
@@ -80,7 +79,6 @@ pub(super) async fn run<S: BlockService>(
                     closed: Arc::clone(&closed),
                     permit: Arc::clone(&own).try_acquire_owned().ok(),
                     block_requests: Some(Arc::clone(&block_requests)),
-                    reports_damage,
                 };
                 let (send, recv) = (SendHalf::Quic(send), ReceiveHalf::Quic(recv));
                 shared.tasks.spawn(stream.run(send, recv));
@@ -115,8 +113,6 @@ pub(super) struct RequestStream<S> {
     pub(super) permit: Option<OwnedSemaphorePermit>,
     /// The part of that limit which data and fills may take; `None` if requests come one by one.
     pub(super) block_requests: Option<Arc<Semaphore>>,
-    /// True for a caller over QUIC that tells the node about damaged pages.
-    pub(super) reports_damage: bool,
 }
 
 impl<S: BlockService> RequestStream<S> {
@@ -201,7 +197,6 @@ impl<S: BlockService> RequestStream<S> {
             epoch: self.shared.service.epoch(),
             owners: 0,
             closed: Arc::clone(&self.closed),
-            reports_damage: self.reports_damage,
             deadline: arrived + wait,
             slow_reader_timeout: limits.slow_reader_timeout,
             longest_wait: limits.longest_wait,

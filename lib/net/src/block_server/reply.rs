@@ -53,8 +53,6 @@ pub(super) struct ReplyContext {
     pub(super) owners: u8,
     /// Cancelled when the caller's connection has ended.
     pub(super) closed: Arc<CancellationToken>,
-    /// True for a caller over QUIC that tells the node about damaged pages.
-    pub(super) reports_damage: bool,
     /// The time at which the request was read.
     pub(super) arrived: Instant,
     /// The service's account of the request. The busy time is added when the head is sent.
@@ -104,8 +102,7 @@ impl Reply {
     /// Reports whether the response may have bytes that the node has not verified, because its caller
     /// does that, and tells the node about damage.
     pub const fn takes_unverified(&self) -> bool {
-        self.takes_files()
-            || self.context.reports_damage && TcpMode::Unverified.takes_file(self.context.len)
+        self.takes_files() || TcpMode::Encrypted.takes_file(self.context.len)
     }
 
     /// Reports whether the kernel sends a file by itself, which costs less than sending from memory.

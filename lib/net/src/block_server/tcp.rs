@@ -130,7 +130,6 @@ async fn run<S: BlockService>(
             closed: Arc::clone(&closed),
             permit: Arc::clone(&own).try_acquire_owned().ok(),
             block_requests: None,
-            reports_damage: false,
         };
         stream
             .run(SendHalf::Tcp(send), ReceiveHalf::Tcp(recv))

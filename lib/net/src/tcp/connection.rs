@@ -33,8 +33,6 @@ pub(crate) struct TcpConnection {
     /// Set when a request did not read or write all its bytes. The next request could not find its beginning then.
     broken: Arc<AtomicBool>,
     mode: TcpMode,
-    /// True if a client may send a request before it has read the last answer.
-    pub(crate) may_pipeline: bool,
     /// A client's connection counts towards the bound of its process until it is closed.
     pub(crate) share: Option<super::budget::SocketShare>,
 }
@@ -55,7 +53,6 @@ impl TcpConnection {
             writing: Arc::new(Mutex::new(writer)),
             broken: Arc::default(),
             mode,
-            may_pipeline: false,
             share: None,
         }
     }

@@ -15,10 +15,10 @@ use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerCon
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use super::TcpMode;
 use super::connection::TcpConnection;
 use super::records::{HEADER_LEN, RecordKey, RecordReader, RecordSealer, body_len};
 use super::socket::{SocketReader, SocketWriter};
-use super::{PIPELINED_ALPN, PIPELINED_CLEAR_ALPN, TcpMode};
 use crate::tls::{PeerIdentity, chain_hash, identity_in_chain};
 
 /// The last encrypted byte of a connection that leaves TLS.
@@ -37,17 +37,11 @@ pub(crate) async fn connect(
     let mut tls = ClientConnection::new(config, name).map_err(invalid)?.into();
     shake_hands(&mut tls, &mut socket).await?;
     let mode = TcpMode::of(tls.alpn_protocol());
-    let may_pipeline = matches!(
-        tls.alpn_protocol(),
-        Some(PIPELINED_ALPN | PIPELINED_CLEAR_ALPN)
-    );
     let (reader, writer) = encrypted_halves(tls, socket)?;
-    let mut connection = match mode {
-        TcpMode::Clear => leave_tls_after_node(reader, writer).await?,
-        TcpMode::Verified | TcpMode::Unverified => TcpConnection::new(reader, writer, mode),
-    };
-    connection.may_pipeline = may_pipeline;
-    Ok(connection)
+    match mode {
+        TcpMode::Clear => leave_tls_after_node(reader, writer).await,
+        TcpMode::Encrypted => Ok(TcpConnection::new(reader, writer, mode)),
+    }
 }
 
 /// Waits for the node's last encrypted byte, and returns the connection without encryption.

@@ -122,7 +122,7 @@ async fn an_expired_certificate_is_refused() {
         holder.since -= signed_before.as_secs();
         let signed = ca.sign_csr(&key.csr_pem, &holder, lifetime).unwrap();
         let identity = key.certified(ca.cert_pem().to_owned(), signed);
-        let endpoint = quic::client_endpoint(&identity).unwrap();
+        let endpoint = quic::QuicEndpoint::client(&identity).unwrap().quinn;
         let metrics = Arc::new(BlockClientMetrics::default());
         let client = BlockClient::new(endpoint, BlockClientConfig::default(), metrics);
         let (peer, range) = (node.peer(), read(0, 10));
@@ -147,7 +147,7 @@ async fn a_certificate_of_another_cluster_is_refused() {
     // A client that would trust the server, but that the server does not trust.
     let mut identity = other.issue(PeerRole::Client).unwrap();
     identity.ca_pem = ca.cert_pem().to_owned();
-    let endpoint = quic::client_endpoint(&identity).unwrap();
+    let endpoint = quic::QuicEndpoint::client(&identity).unwrap().quinn;
     let metrics = Arc::new(BlockClientMetrics::default());
     let client = BlockClient::new(endpoint, BlockClientConfig::default(), metrics);
     let error = client
@@ -184,9 +184,11 @@ async fn a_client_certificate_cannot_be_used_by_a_server() {
     let ca = ca();
     // The name is right, the purpose is not: no `serverAuth` in it.
     let client = ca.issue(PeerRole::Client).unwrap();
-    let endpoint = quic::server_endpoint("127.0.0.1:0".parse().unwrap(), &client).unwrap();
+    let endpoint = quic::QuicEndpoint::server("127.0.0.1:0".parse().unwrap(), &client)
+        .unwrap()
+        .quinn;
     let addr = endpoint.local_addr().unwrap();
-    let dialler = quic::client_endpoint(&client).unwrap();
+    let dialler = quic::QuicEndpoint::client(&client).unwrap().quinn;
     let accepting = async {
         if let Some(incoming) = endpoint.accept().await {
             let _ = incoming.await;

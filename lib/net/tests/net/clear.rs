@@ -11,7 +11,7 @@ use millpond_net::metrics::{DataTransport, TransportLabels};
 use millpond_net::tcp::Encryption;
 use millpond_net::tls::{self, PeerRole, TlsIdentity};
 use millpond_proto::wire::frame::{
-    ALPN, CLEAR_ALPN, NodeOp, NodeRequest, RESPONSE_HEADER_LEN, ResponseHead, Tier,
+    CLEAR_ALPN, NodeOp, NodeRequest, RESPONSE_HEADER_LEN, ResponseHead, Tier,
 };
 use millpond_proto::{ClusterId, ErrorKind};
 use parking_lot::Mutex;
@@ -179,26 +179,6 @@ async fn plain_socket(ca: &ClusterCa, node: &Node) -> TcpStream {
     let mut stream = connecting.await.unwrap();
     stream.read_u8().await.unwrap();
     stream.into_inner().0
-}
-
-#[tokio::test]
-async fn an_older_client_gets_only_data_that_the_node_has_verified() {
-    let ca = ca();
-    let node = permitting(&ca, INTACT);
-    let now = tls::tcp_client_config(&ca.issue(PeerRole::Client).unwrap()).unwrap();
-    let mut older = now.clone();
-    older.alpn_protocols = vec![ALPN.to_vec()];
-    for (settings, tier) in [(now, Tier::Disk), (older, Tier::Memory)] {
-        let socket = TcpStream::connect(node.addr).await.unwrap();
-        let name = ServerName::try_from(NODE.to_string()).unwrap();
-        let connecting = TlsConnector::from(Arc::new(settings)).connect(name, socket);
-        let mut stream = connecting.await.unwrap();
-        let request = read(0, 256 << 10).encode().unwrap();
-        stream.write_all(&request).await.unwrap();
-        let mut head = [0; RESPONSE_HEADER_LEN];
-        stream.read_exact(&mut head).await.unwrap();
-        assert_eq!(ResponseHead::decode(&head).unwrap().tier, tier);
-    }
 }
 
 #[tokio::test]

@@ -28,7 +28,9 @@ async fn raw_connection(
     ca: &millpond_net::ca::ClusterCa,
     node: &Node,
 ) -> (quinn::Endpoint, Connection) {
-    let endpoint = quic::client_endpoint(&ca.issue(PeerRole::Client).unwrap()).unwrap();
+    let endpoint = quic::QuicEndpoint::client(&ca.issue(PeerRole::Client).unwrap())
+        .unwrap()
+        .quinn;
     let connecting = endpoint.connect(node.addr, &NODE.to_string()).unwrap();
     (endpoint, connecting.await.unwrap())
 }

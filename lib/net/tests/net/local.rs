@@ -132,7 +132,7 @@ impl LocalNode {
         });
         let any = "127.0.0.1:0".parse().unwrap();
         let identity = ca.issue(PeerRole::Node(NODE)).unwrap();
-        let endpoint = quic::server_endpoint(any, &identity).unwrap();
+        let endpoint = quic::QuicEndpoint::server(any, &identity).unwrap().quinn;
         let addr = endpoint.local_addr().unwrap().to_string();
         let socket = has_socket.then(|| LocalSocket::bind(NODE, Vec::new()).unwrap());
         let served = Arc::new(BlockServerMetrics::default());
@@ -148,7 +148,9 @@ impl LocalNode {
             local: true,
             ..BlockClientConfig::default()
         };
-        let endpoint = quic::client_endpoint(&ca.issue(PeerRole::Client).unwrap()).unwrap();
+        let endpoint = quic::QuicEndpoint::client(&ca.issue(PeerRole::Client).unwrap())
+            .unwrap()
+            .quinn;
         Self {
             service,
             server,

@@ -290,7 +290,7 @@ impl Node {
         endpoints: usize,
     ) -> Self {
         let identity = ca.issue(PeerRole::Node(NODE)).unwrap();
-        let (endpoint, tcp) = tcp::listen_with_reports(addr, &identity, encryption).unwrap();
+        let (endpoint, tcp) = tcp::listen(addr, &identity, encryption).unwrap();
         let addr = endpoint.quinn.local_addr().unwrap();
         let endpoint = endpoint.spread(endpoints).unwrap();
         let service = Arc::new(Service {
@@ -342,7 +342,7 @@ impl TestClient {
     }
 
     pub(crate) fn with_identity(identity: &TlsIdentity, config: BlockClientConfig) -> Self {
-        let endpoint = quic::client_endpoint(identity).unwrap();
+        let endpoint = quic::QuicEndpoint::client(identity).unwrap().quinn;
         let metrics = Arc::new(BlockClientMetrics::default());
         let client = BlockClient::new(endpoint, config, Arc::clone(&metrics));
         client.replace_identity(identity).unwrap();

@@ -14,7 +14,12 @@ fn new_log() -> WriteLog {
 
 /// Commits `records` for a writer who began at the head `began`.
 fn append(log: &mut WriteLog, began: u64, records: Vec<NewRecord>, steps: &[usize]) {
-    let append = Append::new(begin(log, records), began, steps.to_vec());
+    let append = Append {
+        commit: begin(log, records),
+        began,
+        steps: steps.to_vec(),
+        keeps_old_names: false,
+    };
     log.apply(&LogOp::Append(append), 0).unwrap();
 }
 
@@ -247,5 +252,8 @@ fn the_bytes_of_a_file_that_waits_under_two_names_count_once() {
         ufs: String::new(),
         options: [].into(),
     };
-    assert_eq!(log.status(&mount, |_| true, 0).bytes, 1 + 2);
+    assert_eq!(
+        log.status(&mount, |_| true, &Default::default(), 0).bytes,
+        1 + 2
+    );
 }

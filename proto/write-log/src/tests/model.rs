@@ -28,7 +28,7 @@ struct Intent {
 
 struct World {
     rng: StdRng,
-    /// False for a cluster of release 0.4.0, which kept a weaker order.
+    /// False for a log of format 5, which keeps a weaker order.
     is_format_6: bool,
     now_ms: u64,
     log: WriteLog,
@@ -172,7 +172,12 @@ impl World {
         };
         let steps = vec![2; 2 * usize::from(kind == 5 && self.rng.random())];
         self.intents.push(Intent {
-            append: Append::new(commit, head, steps),
+            append: Append {
+                commit,
+                began: head,
+                steps,
+                keeps_old_names: false,
+            },
             began,
             is_acknowledged: false,
         });
@@ -202,7 +207,12 @@ impl World {
             .unwrap();
         self.acknowledge(&commit);
         self.intents.push(Intent {
-            append: Append::new(commit, self.log.header().head, Vec::new()),
+            append: Append {
+                commit,
+                began: self.log.header().head,
+                steps: Vec::new(),
+                keeps_old_names: false,
+            },
             began: self.model.len(),
             is_acknowledged: true,
         });

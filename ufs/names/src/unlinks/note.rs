@@ -3,7 +3,7 @@
 use millpond_proto::{FileId, PathChange};
 use millpond_ufs::name::UNFINISHED;
 
-/// The directories of first and of second notes. Release 0.8.0 knows only the first.
+/// The directories of first and of second notes.
 const BEGUN: &str = "unlink";
 const ENDED: &str = "unlinked";
 

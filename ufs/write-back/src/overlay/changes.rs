@@ -82,10 +82,10 @@ impl WriteBackUfs {
     pub(super) async fn commit<'a>(
         &self,
         kind: CommitKind<'_>,
-        plan: impl Fn() -> BoxFuture<'a, Result<Plan>>,
+        plan: impl Fn() -> BoxFuture<'a, Result<Plan>> + Sync,
     ) -> Result<()> {
         self.check_writable()?;
-        self.commit_begun(&self.log.begin().await?, kind, plan)
+        self.commit_begun(&self.log.begin().await?, kind, &plan)
             .await
     }
 
@@ -94,7 +94,7 @@ impl WriteBackUfs {
         &self,
         begun: &Begun<'_>,
         kind: CommitKind<'_>,
-        plan: impl Fn() -> BoxFuture<'a, Result<Plan>>,
+        plan: &(dyn Fn() -> BoxFuture<'a, Result<Plan>> + Sync),
     ) -> Result<()> {
         let (id, mut absent_until) = (ambient::random(), None);
         Box::pin(self.check_share()).await?;
@@ -134,11 +134,12 @@ impl WriteBackUfs {
             };
             let op = match kind {
                 CommitKind::Note => LogOp::Note(commit),
-                _ => {
-                    let mut append = Append::new(commit, begun.head, steps);
-                    append.keeps_old_names = keeps_old_names;
-                    LogOp::Append(append)
-                }
+                _ => LogOp::Append(Append {
+                    commit,
+                    began: begun.head,
+                    steps,
+                    keeps_old_names,
+                }),
             };
             begun.gather().await;
             let refusal = match self.log.change(op).await {

@@ -68,14 +68,14 @@ impl WriteBackUfs {
 
     /// Notes the state that `paths` have in the store now.
     async fn note(&self, paths: &[&str]) -> Result<()> {
-        let noted = self.commit(CommitKind::Note, || {
+        self.commit(CommitKind::Note, || {
             let mut notes = Vec::new();
             for path in paths.iter().filter(|path| !path.is_empty()) {
                 notes.push(self.stored_state(path));
             }
             Box::pin(async { Ok(join_all(notes).await.into()) })
-        });
-        self.unless_format_5(noted.await)
+        })
+        .await
     }
 
     /// Notes that only the store knows what is at `paths`.
@@ -84,18 +84,10 @@ impl WriteBackUfs {
         for path in paths.iter().filter(|path| !path.is_empty()) {
             notes.push(NewRecord::unknown(path));
         }
-        let noted = self.commit(CommitKind::Note, || {
+        self.commit(CommitKind::Note, || {
             Box::pin(ready(Ok(notes.clone().into())))
-        });
-        self.unless_format_5(noted.await)
-    }
-
-    /// Forgives the failure of a note with coordinators that know none.
-    fn unless_format_5(&self, noted: Result<()>) -> Result<()> {
-        match noted {
-            Err(error) if self.log.lacks_format_6(&error) => Ok(()),
-            noted => noted,
-        }
+        })
+        .await
     }
 
     async fn stored_state(&self, path: &str) -> NewRecord {

@@ -208,7 +208,6 @@ impl WriteBackUfs {
         });
         match committed.await {
             Err(Failure::Log(LogRefusal::Closed)) => Ok(false),
-            Err(error) if self.log.lacks_format_6(&error) => Ok(false),
             committed => committed.map(|()| true),
         }
     }

@@ -185,7 +185,7 @@ impl NewFile {
         });
         let kind = label.as_ref().map_or(CommitKind::Plain, CommitKind::Shards);
         let committed = ufs
-            .commit_begun(begun, kind, || {
+            .commit_begun(begun, kind, &|| {
                 Box::pin(async {
                     let found = self.replaced(condition).await?;
                     Ok(vec![found.then(path, change.clone(), text.clone())].into())

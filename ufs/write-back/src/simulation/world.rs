@@ -230,7 +230,7 @@ impl World {
     pub(super) fn status(&self) -> LogStatus {
         let is_running = |node| self.nodes.lock().contains_key(&node);
         let log = self.log.borrow();
-        log.reported_status(&self.mount, is_running, &self.reports.lock(), now_ms())
+        log.status(&self.mount, is_running, &self.reports.lock(), now_ms())
     }
 
     /// Ends the store's trouble, and returns its state once it has all changes.
@@ -334,7 +334,10 @@ impl LeaderLink for Link {
         };
         let world = self.travel_if_led().await?;
         let refusals = ops.iter().map(|op| world.apply(op)).collect();
-        let answer = BatchAnswer::new(refusals, world.answer(*known, None));
+        let answer = BatchAnswer {
+            refusals,
+            answer: world.answer(*known, None),
+        };
         self.travel_if_led().await.map(|_| answer)
     }
 

@@ -5,16 +5,11 @@ use std::fmt::Debug;
 use async_trait::async_trait;
 use millpond_proto::BlockId;
 use millpond_proto::wire::frame::Tier;
+use millpond_store::{Admission, Block, BlockStore, DiskTier, Hit, MemoryTier};
 
-use crate::admission::Admission;
-use crate::block::{Block, Hit};
-use crate::disk::DiskTier;
-use crate::memory::MemoryTier;
-use crate::store::BlockStore;
-
-/// A cache of blocks. `tests/store/conformance.rs` tests the rules for every implementation.
+/// A cache of blocks. `conformance.rs` tests the rules for every implementation.
 #[async_trait]
-pub trait BlockTier: Debug + Send + Sync {
+pub(crate) trait BlockTier: Debug + Send + Sync {
     /// Stores a block if possible. Returns the outcome as far as it is known without waiting.
     async fn insert(&self, id: BlockId, block: Block) -> Admission;
 
