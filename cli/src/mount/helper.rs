@@ -68,7 +68,7 @@ fn execute(call: HelperCall) -> Result<ExitCode, UsageError> {
         return Ok(ExitCode::SUCCESS);
     }
     if call.generic.is_remount {
-        let (read_only, flags) = (call.generic.read_only, call.generic.flags.as_slice().into());
+        let (read_only, flags) = (call.generic.read_only, &call.generic.flags);
         return match remount(Path::new(&call.dir), read_only, flags) {
             Ok(()) => Ok(ExitCode::SUCCESS),
             Err(error) => Err(UsageError(millpond_process::run::chain(&error.into()))),

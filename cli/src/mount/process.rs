@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use millpond_client::FileSystem;
-use millpond_fuse::takeover::Takeover;
-use millpond_fuse::{FuseMetrics, LockScope, MountOptions, MountedFs, dead};
+use millpond_fuse::{FuseMetrics, LockScope, MountOptions, MountedFs, Takeover, dead};
 use millpond_process::ready::address_or_none;
 use millpond_process::{Readiness, SharedRegistry, announce_ready};
 use millpond_proto::Epoch;

@@ -151,6 +151,8 @@ impl MountSettings {
         let passthrough = parse_auto("passthrough", &mount.passthrough)? && !asks;
         // The mount must see each open to tell the kernel which cached file it may read from.
         let opens_if_read_only = (mount.cache_dir.is_none() || !passthrough) && !asks;
+        // This setting has no effect.
+        parse_auto("io-uring", &mount.io_uring)?;
         let defaults = MountOptions::default();
         let options = MountOptions {
             uid: mount.uid.unwrap_or(defaults.uid),
@@ -164,14 +166,13 @@ impl MountSettings {
             threads: MountOptions::threads_for(usable_cpus(Some(mount.memory_limit))),
             read_ahead_kb,
             read_only: mount.read_only,
-            flags: mount.mount_flags.as_slice().into(),
+            flags: mount.mount_flags.clone(),
             // Where files can be written, the kernel must ask at each open which version is current.
             kernel_opens: mount.read_only && opens_if_read_only,
             passthrough,
             page_cache: parse_flag("page-cache", &mount.page_cache)?,
             send_killed: mount.send_killed,
             log_names: parse_flag("log-names", &mount.log_names)?,
-            io_uring: parse_auto("io-uring", &mount.io_uring)?,
             xattr: parse_auto("xattr", &mount.xattr)?,
             ..defaults
         };

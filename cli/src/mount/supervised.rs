@@ -3,8 +3,8 @@
 use std::os::fd::BorrowedFd;
 
 use anyhow::Context as _;
-use millpond_fuse::MountedFs;
-use millpond_fuse::takeover::{KeptMount, Takeover};
+use millpond_fuse::takeover::KeptMount;
+use millpond_fuse::{MountedFs, Takeover};
 
 use super::link::{Link, Order, Report};
 

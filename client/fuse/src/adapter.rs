@@ -5,11 +5,12 @@
 //!
 //! | inode | served by | reached by |
 //! |---|---|---|
-//! | a control file | [`control`] | its fixed number, or that of a snapshot |
+//! | a control file | [`control`](crate::control) | its fixed number, or that of a snapshot |
 //! | an object | `objects` | its path |
 //! | a file of a formatted volume | `volume` | its inode in the volume |
 //!
-//! The other files hold the handlers, and what objects and volumes share, such as open handles.
+//! The other files hold the handlers, and what objects and volumes share. `state` has the parts of
+//! the mount, which only handlers use together.
 
 mod attempt;
 mod changes;
@@ -40,6 +41,7 @@ mod resolve;
 mod setattr;
 mod setid_bits;
 mod sqlite_wal;
+mod state;
 mod statfs;
 mod store_outage;
 mod target_entry;
@@ -51,6 +53,7 @@ mod xattr;
 pub(crate) use locked_appends::send_all_locked_appends;
 pub(crate) use locks::resume_locks;
 pub(crate) use objects::resume_switch;
+pub(crate) use state::MountState;
 pub(crate) use volume::follow_open_files;
 pub(crate) use xattr::LOCATION;
 
@@ -60,8 +63,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fuser::{
-    AccessFlags, CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem,
-    INodeNo, IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, PollEvents,
+    CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem, INodeNo,
+    IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, PollEvents,
     PollNotifier, RenameFlags, ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData,
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
     ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
@@ -70,12 +73,10 @@ use fuser::{
 use millpond_client::{AttributeChange, NewEntry};
 
 use crate::callers::caller;
-use crate::control;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::MountState;
-use crate::mounting::session;
 use crate::reply::Reply;
+use crate::session;
 use crate::takeover::KernelOffer;
 use locks::LockRequest;
 use logged::Subject;
@@ -103,11 +104,11 @@ impl Filesystem for Adapter {
         session::negotiate(config);
         let mount = &self.mount;
         match mount
-            .open
-            .gets_locks
+            .lock_policy
+            .gets_requests()
             .then(|| session::negotiate_locks(config))
         {
-            Some(Err(error)) if !mount.open.lock_scope.is_host() => return Err(error),
+            Some(Err(error)) if !mount.lock_policy.scope().is_host() => return Err(error),
             Some(Err(_)) => tracing::warn!(
                 "this kernel cannot send lock requests, so locks on volumes hold on this host only"
             ),
@@ -115,14 +116,13 @@ impl Filesystem for Adapter {
         }
         let offer = KernelOffer::new(config);
         mount
-            .kernel
             .page_cache
             .set_kernel_support(offer.maps_direct_files());
-        let _ = mount.kernel_offer.set(offer);
-        mount.kernel.passthrough.negotiate(config);
-        mount
-            .metrics
-            .set_passthrough(mount.kernel.passthrough.state());
+        if let Some(saved) = &mount.saved {
+            saved.note_offer(offer);
+        }
+        mount.passthrough.negotiate(config);
+        mount.metrics.set_passthrough(mount.passthrough.state());
         Ok(())
     }
 
@@ -143,17 +143,16 @@ impl Filesystem for Adapter {
     fn forget(&self, req: &Request, ino: INodeNo, nlookup: u64) {
         let mount = self.enter(req);
         if resolve::is_control(ino) {
-            return control::forget(&mount, ino);
+            return mount.control.forget(ino);
         }
         let timer = mount.metrics.start(FuseOp::Forget);
         let mut inodes = mount.inodes.lock();
         let gone = inodes.forget(ino.0, nlookup);
-        mount.metrics.exported.inodes.set(inodes.len() as i64);
         drop(inodes);
         if gone {
-            mount.open.handle_cache.remove(ino.0);
-            mount.kernel.listings.forget(ino.0);
-            mount.kernel.page_cache.forget(ino.0);
+            mount.handle_cache.remove(ino.0);
+            mount.kernel.listings().forget(ino.0);
+            mount.page_cache.forget(ino.0);
         }
         timer.finish(FuseOutcome::Hit);
     }
@@ -201,21 +200,14 @@ impl Filesystem for Adapter {
         let (mount, reply) = self.begin(req, "read", subject, reply);
         let tid = caller::current();
         if resolve::is_control(ino) {
-            return control::read(&mount, ino, offset, size, reply);
+            return mount.control.read(ino, offset, size, reply);
         }
-        mount
-            .kernel
-            .page_cache
-            .note_read(ino.0, (offset, size), kind);
+        mount.page_cache.note_read(ino.0, (offset, size), kind);
         // The kernel never repeats a direct read.
         if kind != ReadKind::Pages {
             return read_direct::read(&mount, (ino, fh), offset, size, reply);
         }
-        match mount
-            .kernel
-            .failed_reads
-            .answer_to_repeat(ino.0, offset, tid)
-        {
+        match mount.failed_reads.answer_to_repeat(ino.0, offset, tid) {
             Some(errno) => reply.error(errno),
             None => read::read(&mount, (ino, fh), offset, size, kind, reply),
         }
@@ -231,7 +223,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let (mount, reply) = self.begin(req, "flush", Subject::Inode(ino), reply);
-        if mount.read_only && !mount.open.gets_locks {
+        if mount.read_only && !mount.lock_policy.gets_requests() {
             // No file has anything to upload. After ENOSYS the kernel sends no more `flush`.
             return reply.error(Errno::ENOSYS);
         }
@@ -251,10 +243,10 @@ impl Filesystem for Adapter {
     ) {
         let (mount, reply) = self.begin(req, "release", Subject::Inode(ino), reply);
         if resolve::is_control(ino) {
-            return reply.ok();
+            return reply.succeed().ok();
         }
-        if mount.kernel.page_cache.note_release(ino.0) {
-            mount.open.handle_cache.remove(ino.0);
+        if mount.page_cache.note_release(ino.0) {
+            mount.handle_cache.remove(ino.0);
         }
         locks::release(&mount, ino.0, fh, reply);
     }
@@ -289,7 +281,7 @@ impl Filesystem for Adapter {
     ) {
         let (mount, reply) = self.begin(req, "readdir", Subject::Inode(ino), reply);
         if resolve::is_control(ino) {
-            return control::readdir(&mount, ino, offset, reply);
+            return mount.control.readdir(ino, offset, reply);
         }
         readdir::readdir(&mount, ino, fh, offset, reply, FuseOp::Readdir);
     }
@@ -305,7 +297,9 @@ impl Filesystem for Adapter {
     ) {
         let (mount, reply) = self.begin(req, "readdirplus", Subject::Inode(ino), reply);
         if resolve::is_control(ino) {
-            return control::readdirplus(&mount, ino, offset, reply);
+            return mount
+                .control
+                .readdirplus(ino, offset, &mount.stats(), reply);
         }
         readdir::readdir(&mount, ino, fh, offset, reply, FuseOp::Readdirplus);
     }
@@ -319,7 +313,9 @@ impl Filesystem for Adapter {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        opendir::releasedir(&self.enter(req), fh, Reply::new(reply));
+        let mount = self.enter(req);
+        mount.dirs.release(fh, mount.kernel.listings());
+        reply.ok();
     }
 
     /// Makes the names of a directory durable.
@@ -357,15 +353,6 @@ impl Filesystem for Adapter {
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let (mount, reply) = self.begin(req, "listxattr", Subject::Inode(ino), reply);
         xattr::listxattr(&mount, ino, size, reply);
-    }
-
-    /// Refuses write access on a read-only mount, and allows everything else. Not called while the
-    /// mount option `default_permissions` lets the kernel check modes itself.
-    fn access(&self, _req: &Request, _ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        if self.mount.read_only && mask.contains(AccessFlags::W_OK) {
-            return reply.error(Errno::EROFS);
-        }
-        reply.ok();
     }
 
     /// Finds the next data or hole. On a read-only mount without volumes answers ENOSYS, after
@@ -449,7 +436,8 @@ impl Filesystem for Adapter {
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
-        control::ioctl(&self.enter(req), ino, cmd, in_data, reply);
+        let mount = self.enter(req);
+        mount.control.ioctl(&mount.tasks, ino, cmd, in_data, reply);
     }
 
     /// Answers ENOSYS, after which the kernel considers files always ready.
@@ -650,18 +638,7 @@ impl Filesystem for Adapter {
         if mount.read_only {
             return read_only::refuse(&mount, reply);
         }
-        if mount.is_lost(fh) || mount.open.locks.is_lost(ino.0, fh.0) {
-            if let Some(open) = mount.open.files.get(fh.0)
-                && let Some(draft) = open.draft()
-            {
-                draft.note_lost_lock();
-                write::note_refusal(&open, write_flags);
-            }
-            let bytes = (offset, data.len() as u32);
-            return write::refuse(&mount, ino.0, bytes, write_flags, Errno::EIO, reply);
-        }
-        let how = (write_flags, flags);
-        write::write(&mount, fh, offset, data, how, caller::current(), reply);
+        write::write(&mount, (ino, fh), offset, data, (write_flags, flags), reply);
     }
 
     /// Sets an extended attribute.
@@ -705,7 +682,9 @@ impl Filesystem for Adapter {
         }
         match offset.checked_add(length) {
             Some(end) => {
-                let how = (mode, setid_bits::caller_may_keep());
+                // The kernel does not say whether the caller may keep set-user-ID bits, so only
+                // root may.
+                let how = (mode, caller::CallingUser::current().uid() == Some(0));
                 fallocate::fallocate(&mount, fh, offset..end, how, reply);
             }
             None => reply.error(Errno::EFBIG),

@@ -1,5 +1,9 @@
 //! Converts the client's file attributes into the kernel's.
 
+mod creators;
+pub(crate) mod directory_times;
+mod only_user;
+
 use std::time::SystemTime;
 
 use fuser::{FileAttr, FileType, INodeNo};
@@ -7,10 +11,10 @@ use millpond_client::{Attr, FileKind, saved_time};
 use millpond_proto::SpecialFile;
 use serde::{Deserialize, Serialize};
 
-use crate::callers::creators::Creators;
-use crate::directory_times::DirectoryTimes;
-use crate::mounting::options::MountOptions;
-use crate::only_user::OnlyUser;
+use crate::options::MountOptions;
+use creators::Creators;
+use directory_times::DirectoryTimes;
+use only_user::OnlyUser;
 
 /// Owner, mode and time for files whose store records none. Converts [`Attr`] into [`FileAttr`].
 #[derive(Debug, Clone)]
@@ -158,21 +162,18 @@ impl CompactAttr {
     /// Rebuilds the full attributes, with the inode number `ino`.
     pub(crate) const fn expand(self, ino: u64) -> FileAttr {
         FileAttr {
-            ino: INodeNo(ino),
             size: self.size,
             blocks: self.size.div_ceil(512),
             atime: self.atime,
             mtime: self.mtime,
             ctime: self.ctime,
             crtime: self.mtime,
-            kind: FileType::RegularFile,
             perm: self.perm,
             nlink: self.nlink,
             uid: self.uid,
             gid: self.gid,
-            rdev: 0,
             blksize: block_size(self.size),
-            flags: 0,
+            ..placeholder_attr(ino, FileType::RegularFile)
         }
     }
 }

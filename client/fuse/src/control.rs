@@ -29,32 +29,34 @@ mod refresh;
 mod snapshots;
 mod stats;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
+use millpond_client::FileSystem;
+use parking_lot::Mutex;
 use prometheus_client::encoding::text::encode;
+use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
+use crate::attr::AttrDefaults;
 use crate::inode::ROOT;
-use crate::mount_state::MountState;
-use crate::mounting::options::MountOptions;
+use crate::metrics::FuseMetrics;
+use crate::options::MountOptions;
+use crate::options::page_cache_mode::PageCacheMode;
 use crate::reply::{
     ReplyAttr, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEntry, ReplyOpen,
 };
-
 pub use config::{Config, ConfigMount, ConfigNode};
 use entry::ControlEntry;
 pub(crate) use entry::is_control;
 pub use entry::{ACCESS_DIRECTORY, DIRECTORY};
-pub(crate) use pipes::{ControlPipes, serve};
-pub(crate) use refresh::ioctl;
 pub use refresh::{RefreshStats, request_refresh};
 use snapshots::Snapshots;
 pub use stats::Stats;
-use stats::StatsFile;
 
 pub use crate::access_log::{AccessBatch, AccessRecord};
 pub use crate::metrics::OperationStats;
@@ -62,38 +64,46 @@ pub use crate::metrics::OperationStats;
 /// The control directory of one mount.
 #[derive(Debug)]
 pub(crate) struct Control {
-    /// Contents that the kernel may still read.
-    snapshots: Snapshots,
-    /// Start of the mount.
-    started: Instant,
+    fs: FileSystem,
+    attr_defaults: AttrDefaults,
+    metrics: Arc<FuseMetrics>,
+    options: MountOptions,
     /// The mount point.
     dir: PathBuf,
-    /// The options of the mount.
-    pub(crate) options: MountOptions,
-    /// The pipes, and what serves them.
-    pub(crate) pipes: ControlPipes,
-    /// The access log.
-    pub(crate) access_log: Arc<AccessLog>,
+    /// Start of the mount.
+    started: Instant,
+    /// Contents that the kernel may still read.
+    snapshots: Snapshots,
+    access_log: Arc<AccessLog>,
+    /// Cancelled to stop serving the pipes.
+    closing: CancellationToken,
+    serves_pipes: AtomicBool,
+    /// Results of the paths written to `refresh`.
+    refreshed: Mutex<RefreshStats>,
 }
 
-impl Control {
-    /// Returns the directory of the mount at `dir`. Earlier processes of the mount have used up to
-    /// `used_numbers` inode numbers for snapshots.
-    pub(crate) fn new(dir: PathBuf, options: MountOptions, used_numbers: u64) -> Self {
-        Self {
-            snapshots: Snapshots::after(used_numbers),
-            started: Instant::now(),
-            dir,
-            options,
-            pipes: ControlPipes::default(),
-            access_log: Arc::default(),
-        }
-    }
-
-    /// Returns the number of threads of the session.
-    pub(crate) const fn threads(&self) -> usize {
-        self.options.threads
-    }
+/// The state of the mount's other parts, which `stats` and `config` show.
+#[derive(Debug)]
+pub struct MountStats {
+    /// Bytes of file data sent to the kernel.
+    pub read_bytes: u64,
+    /// Read requests.
+    pub reads: u64,
+    /// Requests of all kinds.
+    pub requests: u64,
+    /// Inodes that the kernel knows, including the root.
+    pub inodes: usize,
+    /// Open files. Where the kernel opens files without a request, those that were read recently.
+    pub open_files: usize,
+    /// Open directories.
+    pub open_dirs: usize,
+    /// Opens of files that the kernel then read itself.
+    pub passthrough_opens: u64,
+    /// The reason why the kernel reads no files of the cache directory itself; `None` if it may.
+    pub passthrough_off_because: Option<&'static str>,
+    pub(crate) page_cache: PageCacheMode,
+    pub(crate) page_cache_because: Option<&'static str>,
+    pub(crate) takeovers: Option<u64>,
 }
 
 /// Generation of all inodes here: their numbers are never reused.
@@ -117,37 +127,222 @@ pub(crate) fn handles_lookup(parent: INodeNo, name: &str) -> bool {
     is_control_name(parent.0, name) || is_control(parent)
 }
 
-/// Answers a look-up of the control directory or of an entry in it.
-pub(crate) fn lookup(mount: &MountState, parent: INodeNo, name: &str, reply: ReplyEntry) {
-    if parent.0 == ControlEntry::Access.ino() {
-        return access::lookup(mount, name, reply);
+impl Control {
+    /// Returns the directory of the mount at `dir`. Earlier processes of the mount have used up to
+    /// `used_numbers` inode numbers for snapshots.
+    pub(crate) fn new(
+        fs: &FileSystem,
+        attr_defaults: &AttrDefaults,
+        metrics: &Arc<FuseMetrics>,
+        options: &MountOptions,
+        dir: &Path,
+        used_numbers: u64,
+    ) -> Self {
+        Self {
+            fs: fs.clone(),
+            attr_defaults: attr_defaults.clone(),
+            metrics: Arc::clone(metrics),
+            options: options.clone(),
+            dir: dir.to_owned(),
+            started: Instant::now(),
+            snapshots: Snapshots::after(used_numbers),
+            access_log: Arc::default(),
+            closing: CancellationToken::new(),
+            serves_pipes: AtomicBool::new(false),
+            refreshed: Mutex::default(),
+        }
     }
-    let entry = if is_control_name(parent.0, name) {
-        Some(ControlEntry::Directory)
-    } else {
-        let entries = entries_of(mount, parent).into_iter();
-        entries
-            .filter(|(entry_name, _)| **entry_name == *name)
-            .map(|(_, entry)| entry)
-            .next()
-    };
-    match entry.map(|entry| (issue_attr(mount, &entry), entry)) {
-        Some((Ok(attr), entry)) => reply.entry(&entry_ttl(&entry), &attr, GENERATION),
-        Some((Err(errno), _)) => reply.error(errno),
-        None => reply.error(Errno::ENOENT),
+
+    pub(crate) const fn access_log(&self) -> &Arc<AccessLog> {
+        &self.access_log
     }
-}
 
-/// Drops the snapshot `ino`, which the kernel has forgotten.
-pub(crate) fn forget(mount: &MountState, ino: INodeNo) {
-    mount.control.snapshots.remove(ino.0);
-}
+    /// Returns the directory of the namespace that is mounted; "" for the root of the namespace.
+    fn root(&self) -> &str {
+        self.options.subtree.trim_end_matches('/')
+    }
 
-/// Answers with the attributes of an entry.
-pub(crate) fn getattr(mount: &MountState, ino: INodeNo, reply: ReplyAttr) {
-    match current_attr(mount, ino) {
-        Ok(attr) => reply.attr(&TTL, &attr),
-        Err(errno) => reply.error(errno),
+    /// Answers a look-up of the control directory or of an entry in it.
+    pub(crate) fn lookup(
+        &self,
+        parent: INodeNo,
+        name: &str,
+        mount: &MountStats,
+        reply: ReplyEntry,
+    ) {
+        let issue = |entry| Ok((self.issue_attr(&entry, mount)?, entry_ttl(&entry)));
+        let found = if parent.0 == ControlEntry::Access.ino() {
+            (self.poll_access_log(name)).map(|attr| (attr, Duration::ZERO))
+        } else if is_control_name(parent.0, name) {
+            issue(ControlEntry::Directory)
+        } else {
+            let named = self
+                .entries_of(parent)
+                .into_iter()
+                .find(|it| *it.0 == *name);
+            named.map_or(Err(Errno::ENOENT), |(_, entry)| issue(entry))
+        };
+        match found {
+            Ok((attr, ttl)) => reply.entry(&ttl, &attr, GENERATION),
+            Err(errno) => reply.error(errno),
+        }
+    }
+
+    /// Drops the snapshot `ino`, which the kernel has forgotten.
+    pub(crate) fn forget(&self, ino: INodeNo) {
+        self.snapshots.remove(ino.0);
+    }
+
+    /// Answers with the attributes of an entry.
+    pub(crate) fn getattr(&self, ino: INodeNo, reply: ReplyAttr) {
+        match self.current_attr(ino) {
+            Ok(attr) => reply.succeed().attr(&TTL, &attr),
+            Err(errno) => reply.error(errno),
+        }
+    }
+
+    /// Answers a read of a snapshot. ESTALE if it was dropped.
+    pub(crate) fn read(&self, ino: INodeNo, offset: u64, size: u32, reply: ReplyData) {
+        match self.snapshots.get(ino.0) {
+            Some((content, _)) => {
+                let len = content.len();
+                let start = usize::try_from(offset).unwrap_or(len).min(len);
+                let end = start.saturating_add(size as usize).min(len);
+                reply.data(&content[start..end]);
+            }
+            None => reply.error(Errno::ESTALE),
+        }
+    }
+
+    /// Answers with the entries after `offset`.
+    pub(crate) fn readdir(&self, ino: INodeNo, offset: u64, mut reply: ReplyDirectory) {
+        let entries = self.entries_with_dots(ino);
+        for (at, (name, entry)) in entries.iter().enumerate().skip(offset as usize) {
+            let number = INodeNo(entry.ino());
+            if reply
+                .body()
+                .add(number, at as u64 + 1, entry.kind(), &**name)
+            {
+                break;
+            }
+        }
+        reply.succeed().ok();
+    }
+
+    /// Answers with the entries after `offset` and their attributes, which counts as a look-up of
+    /// each.
+    pub(crate) fn readdirplus(
+        &self,
+        ino: INodeNo,
+        offset: u64,
+        mount: &MountStats,
+        mut reply: ReplyDirectoryPlus,
+    ) {
+        let entries = self.entries_with_dots(ino);
+        for (at, (name, entry)) in entries.iter().enumerate().skip(offset as usize) {
+            let Ok(attr) = self.issue_attr(entry, mount) else {
+                continue;
+            };
+            let ttl = entry_ttl(entry);
+            let next = at as u64 + 1;
+            if reply.body().add(next, &**name, &ttl, &attr, GENERATION) {
+                // The kernel does not receive the entry, so it will never forget this snapshot.
+                self.snapshots.remove(attr.ino.0);
+                break;
+            }
+        }
+        reply.succeed().ok();
+    }
+
+    /// Returns the attributes of an entry. Takes a snapshot if the entry has content.
+    fn issue_attr(&self, entry: &ControlEntry, mount: &MountStats) -> Result<FileAttr, Errno> {
+        if entry.has_fixed_ino() {
+            return Ok(self.fixed_attr(entry));
+        }
+        Ok(self.add_snapshot(self.render(entry, mount)?, entry.mode()))
+    }
+
+    /// Returns the attributes of an entry that always has the same inode.
+    fn fixed_attr(&self, entry: &ControlEntry) -> FileAttr {
+        let mut attr = self
+            .attr_defaults
+            .control_attr(entry.ino(), entry.kind(), entry.mode(), 0);
+        if matches!(entry, ControlEntry::Access) {
+            // The log shows what all users do. It is for the user who mounted, not for the one whom `--uid` names.
+            attr.uid = nix::unistd::geteuid().as_raw();
+        }
+        attr
+    }
+
+    /// Gives `content` a new inode, and returns its attributes.
+    fn add_snapshot(&self, content: Bytes, mode: u16) -> FileAttr {
+        let size = content.len() as u64;
+        let number = self.snapshots.insert(content, mode);
+        self.attr_defaults
+            .control_attr(number, FileType::RegularFile, mode, size)
+    }
+
+    /// Returns the attributes of an inode that the kernel knows.
+    fn current_attr(&self, ino: INodeNo) -> Result<FileAttr, Errno> {
+        if let Some(entry) = ControlEntry::with_fixed_ino(ino.0) {
+            return Ok(self.fixed_attr(&entry));
+        }
+        let (content, mode) = self.snapshots.get(ino.0).ok_or(Errno::ESTALE)?;
+        let size = content.len() as u64;
+        let kind = FileType::RegularFile;
+        Ok(self.attr_defaults.control_attr(ino.0, kind, mode, size))
+    }
+
+    /// Returns the entries of the directory `ino`, by name.
+    fn entries_of(&self, ino: INodeNo) -> Vec<(Arc<str>, ControlEntry)> {
+        let fixed = |entry: ControlEntry| (Arc::from(entry.name()), entry);
+        match ControlEntry::with_fixed_ino(ino.0) {
+            Some(ControlEntry::Directory) => {
+                ControlEntry::CHILDREN.into_iter().map(fixed).collect()
+            }
+            Some(ControlEntry::Traces) => {
+                let traces = self.fs.traces().into_iter();
+                traces
+                    .map(|t| (Arc::clone(&t.name), ControlEntry::Trace(t)))
+                    .collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the entries of the directory `ino`, with `.` and `..` before them.
+    fn entries_with_dots(&self, ino: INodeNo) -> Vec<(Arc<str>, ControlEntry)> {
+        let here = ControlEntry::with_fixed_ino(ino.0).unwrap_or(ControlEntry::Directory);
+        let dots = [
+            (Arc::from("."), here),
+            (Arc::from(".."), ControlEntry::Directory),
+        ];
+        dots.into_iter().chain(self.entries_of(ino)).collect()
+    }
+
+    /// Returns the current content of a file.
+    fn render(&self, entry: &ControlEntry, mount: &MountStats) -> Result<Bytes, Errno> {
+        let text = match entry {
+            ControlEntry::Stats => json(&Stats::collect(self, mount))?,
+            ControlEntry::Config => json(&Config::collect(self, mount))?,
+            ControlEntry::Metrics => {
+                let mut text = String::new();
+                if let Some(registry) = &self.options.registry {
+                    encode(&mut text, &registry.lock()).map_err(|_| Errno::EIO)?;
+                }
+                text
+            }
+            ControlEntry::Trace(trace) => paths_below(&trace.list, self.root()),
+            ControlEntry::Directory
+            | ControlEntry::Access
+            | ControlEntry::Traces
+            | ControlEntry::Prefetch
+            | ControlEntry::Record
+            | ControlEntry::Refresh => {
+                return Err(Errno::EINVAL);
+            }
+        };
+        Ok(Bytes::from(text))
     }
 }
 
@@ -155,60 +350,7 @@ pub(crate) fn getattr(mount: &MountState, ino: INodeNo, reply: ReplyAttr) {
 pub(crate) fn open(reply: ReplyOpen) {
     // The pages stay valid: an inode has one content for life.
     let flags = FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_NOFLUSH;
-    reply.opened(FileHandle(0), flags);
-}
-
-/// Answers a read of a snapshot. ESTALE if it was dropped.
-pub(crate) fn read(mount: &MountState, ino: INodeNo, offset: u64, size: u32, reply: ReplyData) {
-    match mount.control.snapshots.content(ino.0) {
-        Some(content) => {
-            let len = content.len();
-            let start = usize::try_from(offset).unwrap_or(len).min(len);
-            let end = start.saturating_add(size as usize).min(len);
-            reply.data(&content[start..end]);
-        }
-        None => reply.error(Errno::ESTALE),
-    }
-}
-
-/// Answers with the entries after `offset`.
-pub(crate) fn readdir(mount: &MountState, ino: INodeNo, offset: u64, mut reply: ReplyDirectory) {
-    for (at, (name, entry)) in entries_with_dots(mount, ino)
-        .iter()
-        .enumerate()
-        .skip(offset as usize)
-    {
-        let number = INodeNo(entry.ino());
-        if reply.add(number, at as u64 + 1, entry.kind(), name) {
-            break;
-        }
-    }
-    reply.ok();
-}
-
-/// Answers with the entries after `offset` and their attributes, which counts as a look-up of each.
-pub(crate) fn readdirplus(
-    mount: &MountState,
-    ino: INodeNo,
-    offset: u64,
-    mut reply: ReplyDirectoryPlus,
-) {
-    for (at, (name, entry)) in entries_with_dots(mount, ino)
-        .iter()
-        .enumerate()
-        .skip(offset as usize)
-    {
-        let Ok(attr) = issue_attr(mount, entry) else {
-            continue;
-        };
-        let ttl = entry_ttl(entry);
-        if reply.add(at as u64 + 1, name, &ttl, &attr, GENERATION) {
-            // The kernel does not receive the entry, so it will never forget this snapshot.
-            mount.control.snapshots.remove(attr.ino.0);
-            break;
-        }
-    }
-    reply.ok();
+    reply.succeed().opened(FileHandle(0), flags);
 }
 
 /// Returns how long the kernel may cache the entry. Entries with snapshots are looked up again
@@ -219,88 +361,6 @@ fn entry_ttl(entry: &ControlEntry) -> Duration {
     } else {
         SNAPSHOT_TTL
     }
-}
-
-/// Returns the attributes of an entry. Takes a snapshot if the entry has content.
-fn issue_attr(mount: &MountState, entry: &ControlEntry) -> Result<FileAttr, Errno> {
-    if entry.has_fixed_ino() {
-        let mut attr = mount
-            .attr_defaults
-            .control_attr(entry.ino(), entry.kind(), entry.mode(), 0);
-        if matches!(entry, ControlEntry::Access) {
-            // The log shows what all users do. It is for the user who mounted, not for the one whom `--uid` names.
-            attr.uid = nix::unistd::geteuid().as_raw();
-        }
-        return Ok(attr);
-    }
-    let content = render(mount, entry)?;
-    let size = content.len() as u64;
-    let number = mount.control.snapshots.insert(content, entry.mode());
-    Ok(mount
-        .attr_defaults
-        .control_attr(number, entry.kind(), entry.mode(), size))
-}
-
-/// Returns the attributes of an inode that the kernel knows.
-fn current_attr(mount: &MountState, ino: INodeNo) -> Result<FileAttr, Errno> {
-    if let Some(entry) = ControlEntry::with_fixed_ino(ino.0) {
-        return issue_attr(mount, &entry);
-    }
-    let snapshot = mount.control.snapshots.size_and_mode(ino.0);
-    let (size, mode) = snapshot.ok_or(Errno::ESTALE)?;
-    let kind = FileType::RegularFile;
-    Ok(mount.attr_defaults.control_attr(ino.0, kind, mode, size))
-}
-
-/// Returns the entries of the directory `ino`, by name.
-fn entries_of(mount: &MountState, ino: INodeNo) -> Vec<(Arc<str>, ControlEntry)> {
-    let fixed = |entry: ControlEntry| (Arc::from(entry.name()), entry);
-    match ControlEntry::with_fixed_ino(ino.0) {
-        Some(ControlEntry::Directory) => ControlEntry::CHILDREN.into_iter().map(fixed).collect(),
-        Some(ControlEntry::Traces) => {
-            let traces = mount.fs.traces().into_iter();
-            traces
-                .map(|t| (Arc::clone(&t.name), ControlEntry::Trace(t)))
-                .collect()
-        }
-        _ => Vec::new(),
-    }
-}
-
-/// Returns the entries of the directory `ino`, with `.` and `..` before them.
-fn entries_with_dots(mount: &MountState, ino: INodeNo) -> Vec<(Arc<str>, ControlEntry)> {
-    let here = ControlEntry::with_fixed_ino(ino.0).unwrap_or(ControlEntry::Directory);
-    let dots = [
-        (Arc::from("."), here),
-        (Arc::from(".."), ControlEntry::Directory),
-    ];
-    dots.into_iter().chain(entries_of(mount, ino)).collect()
-}
-
-/// Returns the current content of a file.
-fn render(mount: &MountState, entry: &ControlEntry) -> Result<Bytes, Errno> {
-    let control = &mount.control;
-    let text = match entry {
-        ControlEntry::Stats => json(&StatsFile::collect(mount, control.started.elapsed()))?,
-        ControlEntry::Config => json(&Config::collect(mount))?,
-        ControlEntry::Metrics => {
-            let mut text = String::new();
-            if let Some(registry) = &control.options.registry {
-                encode(&mut text, &registry.lock()).map_err(|_| Errno::EIO)?;
-            }
-            text
-        }
-        ControlEntry::Trace(trace) => paths_below(&trace.list, mount.inodes.lock().root()),
-        ControlEntry::Directory
-        | ControlEntry::Access
-        | ControlEntry::Traces
-        | ControlEntry::Prefetch
-        | ControlEntry::Record
-        | ControlEntry::Refresh => {
-            return Err(Errno::EINVAL);
-        }
-    };
-    Ok(Bytes::from(text))
 }
 
 /// Returns the paths in `list` that lie below `root`, relative to it.

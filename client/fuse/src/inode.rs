@@ -248,22 +248,10 @@ impl InodeTable {
         self.lookup_name(parent, name, kind, version, false)
     }
 
-    /// Like [`lookup`](Self::lookup), but if the inode has another version and may switch to this
-    /// one, it keeps the name and the result reports a
+    /// Like [`lookup`](Self::lookup). With `may_conflict`, an inode that has another version and
+    /// may switch to this one keeps the name, and the result reports a
     /// [`version_conflict`](InodeLookup::version_conflict).
-    pub(crate) fn lookup_or_conflict(
-        &mut self,
-        parent: u64,
-        name: &str,
-        kind: FileType,
-        version: Option<FileId>,
-    ) -> Option<InodeLookup> {
-        self.lookup_name(parent, name, kind, version, true)
-    }
-
-    /// Finds or makes the inode of a name, and counts the look-up. `may_conflict` selects
-    /// [`lookup_or_conflict`](Self::lookup_or_conflict).
-    fn lookup_name(
+    pub(crate) fn lookup_name(
         &mut self,
         parent: u64,
         name: &str,

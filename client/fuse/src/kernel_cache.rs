@@ -1,14 +1,23 @@
 //! Decides what the kernel caches, and keeps that current.
 //!
+//! [`KernelCache`] keeps names, attributes, listings and pages current:
+//!
 //! | module | holds |
 //! |---|---|
 //! | `files` | carries out what is decided about the pages, size and attributes of a file |
 //! | `invalidation`, `expiry_queue`, `notifier` | tells the kernel to drop what it has cached |
 //! | `first_use` | holds invalidations back on a new mount |
-//! | `page_cache`, `kernel_readahead` | decides which files bypass the page cache; the kernel's readahead |
-//! | `passthrough` | files that the kernel reads from the cache directory itself |
-//! | `kernel_listings`, `link_targets` | directory listings that the kernel may cache; targets of symbolic links |
+//! | `kernel_listings` | directory listings that the kernel may cache |
+//! | `recent_appends` | the appends among the changes that other clients announce |
 //! | `inode_limit` | keeps the inodes within the memory limit |
+//!
+//! The other modules each have a type that needs no other state:
+//!
+//! | module | holds |
+//! |---|---|
+//! | `page_cache` | decides which files bypass the page cache |
+//! | `passthrough` | files that the kernel reads from the cache directory itself |
+//! | `link_targets` | targets of symbolic links |
 //! | `failed_lookups`, `failed_reads` | answer the requests that the kernel sends after a failure |
 
 mod expiry_queue;
@@ -16,68 +25,120 @@ pub(crate) mod failed_lookups;
 pub(crate) mod failed_reads;
 pub(crate) mod files;
 mod first_use;
-pub(crate) mod inode_limit;
+mod inode_limit;
 pub(crate) mod invalidation;
 pub(crate) mod kernel_listings;
-pub(crate) mod kernel_readahead;
 pub(crate) mod link_targets;
-pub(crate) mod notifier;
+mod notifier;
 pub(crate) mod page_cache;
 pub(crate) mod passthrough;
+mod recent_appends;
 
-use std::sync::OnceLock;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use millpond_client::Directory;
-use parking_lot::Mutex;
+use fuser::{Filesystem, Session};
+use millpond_client::{Directory, FileSystem};
+use parking_lot::{Mutex, MutexGuard};
 
+use crate::attr::directory_times::DirectoryTimes;
+use crate::inode::SharedInodes;
+use crate::options::MountOptions;
+use crate::tasks::Tasks;
 use expiry_queue::ExpiryQueue;
-use failed_lookups::FailedLookups;
-use failed_reads::FailedReads;
-use first_use::FirstUse;
 use kernel_listings::KernelListings;
-use link_targets::LinkTargets;
 use notifier::KernelNotifier;
-use page_cache::{PageCache, PageCacheMode};
-use passthrough::PassthroughFiles;
+use recent_appends::RecentAppends;
+
+/// The longest time that the kernel may cache names and attributes. A client that still considers
+/// them valid answers the next request from memory.
+const MAX_KERNEL_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// The state by which one mount steers the kernel's caches.
 #[derive(Debug)]
 pub(crate) struct KernelCache {
-    /// The directory listings that the kernel may have cached.
-    pub(crate) listings: KernelListings<Directory>,
+    fs: FileSystem,
+    inodes: Arc<SharedInodes>,
+    tasks: Tasks,
+    directory_times: DirectoryTimes,
+    read_only: bool,
+    /// The longest time that the kernel may cache anything.
+    max_ttl: Duration,
+    /// The same for the attributes of a version that is open.
+    open_ttl: Duration,
+    /// Set right after the session is made, before its first request.
+    notifier: OnceLock<KernelNotifier>,
+    /// True until a call has got past the root of a new mount. Meanwhile the kernel may cache
+    /// nothing, and so needs no invalidation.
+    awaits_first_use: AtomicBool,
     /// Names of changed files that the kernel has yet to expire.
     expiring: Mutex<ExpiryQueue>,
-    /// Cached targets of symbolic links.
-    pub(crate) link_targets: LinkTargets,
-    /// Errors of look-ups, for the requests that follow them.
-    pub(crate) failed_lookups: FailedLookups,
-    /// Recent read failures, for requests that repeat them.
-    pub(crate) failed_reads: FailedReads,
-    /// Holds invalidations back on a new mount.
-    pub(crate) first_use: FirstUse,
-    /// Decides which files bypass the kernel's page cache.
-    pub(crate) page_cache: PageCache,
-    /// Files that the kernel reads from the cache directory itself.
-    pub(crate) passthrough: PassthroughFiles,
-    /// Sends invalidations to the kernel. Set right after the session is made, before its first
-    /// request.
-    pub(crate) notifier: OnceLock<KernelNotifier>,
+    listings: KernelListings<Directory>,
+    recent_appends: Mutex<RecentAppends>,
 }
 
 impl KernelCache {
-    /// Returns the state of a new mount, whose calls take at most `deadline`.
-    pub(crate) fn new(mode: PageCacheMode, wants_passthrough: bool, deadline: Duration) -> Self {
+    pub(crate) fn new(
+        fs: &FileSystem,
+        inodes: &Arc<SharedInodes>,
+        tasks: &Tasks,
+        directory_times: &DirectoryTimes,
+        options: &MountOptions,
+    ) -> Self {
+        // With cluster locks the client forgets its metadata whenever it gets a lock that others
+        // had. The kernel would not, so it caches nothing.
+        let max_ttl = match options.locks.is_everywhere() {
+            true => Duration::ZERO,
+            false => MAX_KERNEL_TTL,
+        };
         Self {
-            listings: KernelListings::new(),
-            expiring: Mutex::default(),
-            link_targets: LinkTargets::default(),
-            failed_lookups: FailedLookups::default(),
-            failed_reads: FailedReads::new(deadline),
-            first_use: FirstUse::default(),
-            page_cache: PageCache::new(mode),
-            passthrough: PassthroughFiles::new(wants_passthrough),
+            fs: fs.clone(),
+            inodes: Arc::clone(inodes),
+            tasks: tasks.clone(),
+            directory_times: directory_times.clone(),
+            read_only: options.read_only,
+            max_ttl,
+            open_ttl: fs.metadata_ttl().min(max_ttl),
             notifier: OnceLock::new(),
+            awaits_first_use: AtomicBool::new(false),
+            expiring: Mutex::default(),
+            listings: KernelListings::new(),
+            recent_appends: Mutex::default(),
         }
+    }
+
+    /// Sends invalidations through `session` from now on. `kept` is the connection that a
+    /// supervisor keeps.
+    pub(crate) fn connect(&self, session: &Session<impl Filesystem>, kept: Option<Arc<OwnedFd>>) {
+        let _ = self.notifier.set(KernelNotifier::new(session, kept));
+    }
+
+    /// Returns how long the kernel may cache what the client considers valid for `valid`.
+    pub(crate) fn ttl(&self, valid: Duration) -> Duration {
+        valid.min(self.max_ttl)
+    }
+
+    /// Returns how long the kernel may cache the attributes of a version that is open.
+    pub(crate) const fn open_ttl(&self) -> Duration {
+        self.open_ttl
+    }
+
+    /// Reports whether the kernel may cache that a name does not exist. It drops such an entry only
+    /// with the lock of the directory, which a call holds while it waits for other hosts. And
+    /// before Linux 6.5 it keeps the entry after EEXIST.
+    pub(crate) fn caches_absence(&self) -> bool {
+        self.read_only && self.fs.config().coordinators.is_empty()
+    }
+
+    /// Returns the directory listings that the kernel may have cached.
+    pub(crate) const fn listings(&self) -> &KernelListings<Directory> {
+        &self.listings
+    }
+
+    /// Locks the latest appends of other clients.
+    pub(crate) fn recent_appends(&self) -> MutexGuard<'_, RecentAppends> {
+        self.recent_appends.lock()
     }
 }

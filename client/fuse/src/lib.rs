@@ -6,25 +6,26 @@
 //! requires of a file system: inode numbers with their lookup counts, open handles, directory
 //! cursors, and which versions and listings the kernel may have cached.
 //!
-//! | module | holds |
-//! |---|---|
-//! | `mounting` | makes and ends mounts: [`MountedFs`], [`MountOptions`], [`settings`], [`preflight`], [`unmount`] |
-//! | [`takeover`] | continues a mount in another process |
-//! | `mount_state` | the state that all requests of a mount share |
-//! | `adapter`, `reply` | receives and answers the kernel's calls; the replies |
-//! | `inode` | inode numbers, lookup counts, and the file version of each inode |
-//! | `open_files` | open files and directories, and their locks |
-//! | `lock_scope` | decides which locks hold between hosts |
-//! | `kernel_cache` | decides what the kernel caches, and keeps that current |
-//! | `callers` | the programs that send requests |
-//! | `attr`, `directory_times` | converts the client's attributes into the kernel's; times of directories |
-//! | `only_user` | owners in a user namespace with one user |
-//! | `quota` | a limit on the sum of the sizes of all files |
-//! | `volumes` | the state that requests on formatted volumes share |
-//! | [`control`] | the virtual directory `.millpond`: statistics, settings, hints |
-//! | `access_log` | a record of each request, while somebody reads it |
-//! | [`metrics`], `latency` | [`FuseMetrics`]; latency histograms |
-//! | [`errno`] | maps error kinds to errnos |
+//! The modules stand in floors, lowest first. A module imports only from its own floor and from
+//! lower ones, and never in a circle (`.ci/verify modules`).
+//!
+//! | floor | module | holds |
+//! |---|---|---|
+//! | ground | `linux`, `mounting` | facts and calls of Linux; [`preflight`], [`unmount`] and mount flags |
+//! | | `options`, `session` | [`MountOptions`] and [`settings`]; what is negotiated with the kernel |
+//! | | `callers`, `tasks` | the programs that send requests; runs requests until their caller is killed |
+//! | | `reply`, `errno`, `attr` | replies, with the errnos and attributes in them |
+//! | | `metrics`, `access_log` | [`FuseMetrics`]; a record of each request, while somebody reads it |
+//! | tables | `inode`, `volumes` | inode numbers, lookup counts and file versions; the state that only volumes need |
+//! | | `locks` | the locks of `flock` and `fcntl`, and who keeps them |
+//! | | `open_files` | the handles of files |
+//! | | `quota` | a limit on the sum of the sizes of all files |
+//! | services | `kernel_cache` | decides what the kernel caches, and keeps that current |
+//! | | `open_dirs` | the handles of directories, and their listings |
+//! | | [`control`] | the virtual directory `.millpond`: statistics, settings, hints |
+//! | | [`takeover`] | keeps the connection and the records for another process |
+//! | requests | `adapter` | answers the kernel's calls, with all the parts below |
+//! | top | `mounted` | makes, resumes and ends a mount: [`MountedFs`], [`Takeover`] |
 //!
 //! Invariants:
 //! - No path is stored twice: an inode knows its parent and its own name.
@@ -39,36 +40,39 @@ mod adapter;
 mod attr;
 mod callers;
 pub mod control;
-mod directory_times;
-pub mod errno;
+mod errno;
 mod inode;
 mod kernel_cache;
-mod latency;
-mod lock_scope;
-pub mod metrics;
-mod mount_state;
+mod linux;
+mod locks;
+mod metrics;
+mod mounted;
 mod mounting;
-mod only_user;
+mod open_dirs;
 mod open_files;
+mod options;
 mod quota;
 mod reply;
+mod session;
 pub mod takeover;
+mod tasks;
 mod volumes;
 
 /// Name of the extended attribute that shows where a file's blocks are, as JSON of a
 /// [`LocationReport`](millpond_client::LocationReport).
 pub const LOCATION_XATTR: &str = adapter::LOCATION;
 
-pub use kernel_cache::page_cache::PageCacheMode;
-pub use kernel_cache::passthrough::Passthrough;
-pub use latency::LatencyCounts;
-pub use lock_scope::LockScope;
+pub use linux::{kernel, mountinfo};
 pub use metrics::FuseMetrics;
-pub use mounting::mount_flags::{MountFlags, remount};
-pub use mounting::mounted::{MountError, MountStats, MountedFs, Unmounted};
-pub use mounting::options::MountOptions;
-pub use mounting::{
-    dead, kernel, mounted, mountinfo, options, preflight, session, settings, unmount,
-};
-pub use open_files::logs::LogNames;
+pub use metrics::latency::LatencyCounts;
+pub use mounted::handover::HandoverRefused;
+pub use mounted::resume::Takeover;
+pub use mounted::{MountedFs, Unmounted};
+pub use mounting::mount_error::MountError;
+pub use mounting::mount_flags::{MountFlag, remount};
+pub use mounting::{dead, preflight, unmount};
+pub use options::lock_scope::LockScope;
+pub use options::log_names::LogNames;
+pub use options::page_cache_mode::PageCacheMode;
+pub use options::{MountOptions, settings};
 pub use quota::QUOTA_FILE;

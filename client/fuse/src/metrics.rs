@@ -1,5 +1,7 @@
 //! The metrics of FUSE mounts.
 
+pub(crate) mod latency;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,9 +15,8 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 
-use crate::kernel_cache::passthrough::Passthrough;
-use crate::latency::{LatencyCounts, LatencyHistogram};
 use crate::reply::{DeviceReply, Reply};
+use latency::{LatencyCounts, LatencyHistogram};
 
 /// Counters, histograms and gauges of the FUSE requests. Made once per process and shared by its
 /// mounts.
@@ -43,11 +44,11 @@ millpond_proto::metrics! {
         durations: Family<Label<FuseOp>, Histogram> = "request_duration_seconds" =>
             Family::new_with_constructor(|| Histogram::new(exponential_buckets(1e-6, 4.0, 13))),
         /// Bytes of file data given to the kernel
-        read_bytes: Counter = "read_bytes",
+        pub(crate) read_bytes: Counter = "read_bytes",
         /// Bytes of file data taken from the kernel
         written_bytes: Counter = "written_bytes",
         /// Reads that took 100 ms or more
-        stalls: Counter = "stalls",
+        pub(crate) stalls: Counter = "stalls",
         /// Inodes that the kernel knows
         pub(crate) inodes: Gauge = "inodes",
         /// Files that are open
@@ -99,6 +100,20 @@ millpond_proto::label_enum! {
     }
 }
 
+millpond_proto::label_enum! {
+    /// Tells if the kernel reads files of the cache directory itself, or why not.
+    pub(crate) enum Passthrough {
+        /// The kernel may.
+        Available = "available",
+        /// This process lacks CAP_SYS_ADMIN.
+        NoRight = "no_right",
+        /// The kernel does not support it, or not for the file system of the cache directory.
+        NoKernel = "no_kernel",
+        /// There is no cache directory, or passthrough is switched off.
+        Off = "off",
+    }
+}
+
 const OPS: usize = FuseOp::ALL.len();
 const OUTCOMES: usize = FuseOutcome::ALL.len();
 
@@ -137,19 +152,9 @@ impl FuseMetrics {
         }
     }
 
-    /// Returns the bytes of file data sent to the kernel.
-    pub fn read_bytes(&self) -> u64 {
-        self.exported.read_bytes.get()
-    }
-
     /// Returns the number of requests of all kinds.
-    pub fn requests(&self) -> u64 {
+    pub(crate) fn requests(&self) -> u64 {
         self.requests.iter().flatten().map(Counter::get).sum()
-    }
-
-    /// Returns the number of reads that took [`STALL`] or longer.
-    pub(crate) fn stalls(&self) -> u64 {
-        self.exported.stalls.get()
     }
 
     /// Returns the statistics of each operation that was requested at least once, by its label.

@@ -1,25 +1,15 @@
-//! Makes and ends mounts.
+//! Mounts as the kernel's list has them, whichever process serves them.
 //!
 //! | module | holds |
 //! |---|---|
-//! | `mounted`, `mount_error` | one live mount, from its checks to its unmount; the reasons why it fails |
-//! | `options`, `mount_flags` | the options of a mount; those that the kernel enforces |
-//! | `preflight` | checks before a mount; each error says what to do |
-//! | `session`, `kernel` | the requirements of a mount on the kernel; the release of Linux that each ability needs |
+//! | `preflight`, `mount_error` | checks before a mount; the reasons why it fails, each with what to do |
+//! | `mount_flags` | the flags that the kernel enforces |
 //! | `unmount`, `dead` | unmounting; mounts whose process has ended |
-//! | `own_mount`, `mountinfo` | identifies the mount of this process; the kernel's list of mounts |
-//! | `descriptors` | threads with file descriptors of their own |
+//! | `own_mount` | identifies the mount of this process |
 
 pub mod dead;
-pub(crate) mod descriptors;
-pub mod kernel;
 pub(crate) mod mount_error;
 pub(crate) mod mount_flags;
-pub mod mounted;
-pub mod mountinfo;
-pub mod options;
 pub(crate) mod own_mount;
 pub mod preflight;
-pub mod session;
-pub mod settings;
 pub mod unmount;

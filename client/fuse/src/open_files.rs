@@ -1,86 +1,119 @@
-//! The files and directories that programs have open, and their locks.
+//! The files that programs have open.
 //!
 //! | module | holds |
 //! |---|---|
-//! | `handles`, `handle_cache` | open handles by number; files that the kernel opened without a request |
-//! | `dir_cursor`, `in_memory_dir` | open directories: streamed from the store, or listed in memory |
-//! | `locks` | the locks that programs hold, whoever keeps them |
-//! | `locked_appends` | the files that were appended to under each lock between hosts |
-//! | `logs`, `recent_appends` | decides which files are logs; the appends of other clients |
+//! | `handle_numbers`, `handle_cache` | the numbers of handles; files that the kernel opened without a request |
+//! | `logs` | decides which files are logs |
+//! | `saved` | open files in the records for the next process |
 
-pub(crate) mod dir_cursor;
 pub(crate) mod handle_cache;
-pub(crate) mod handles;
-pub(crate) mod in_memory_dir;
-pub(crate) mod locked_appends;
-pub(crate) mod locks;
+pub(crate) mod handle_numbers;
 pub(crate) mod logs;
-mod recent_appends;
+mod saved;
 
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use millpond_client::{Draft, FileHandle, Writer};
+use fuser::Errno;
+use millpond_client::{Draft, FileHandle, SharedRecords, Writer};
+use parking_lot::{Mutex, RwLock};
+use prometheus_client::metrics::gauge::Gauge;
 
+use crate::callers::caller::RequestNumber;
 use crate::callers::writer_processes::WriterProcesses;
 use crate::inode::HandleGroup;
-use crate::lock_scope::LockScope;
-use crate::mounting::options::MountOptions;
-use crate::takeover::{HandleRecord, SavedState};
+use crate::locks::locked_appends::AppendChecks;
+use handle_numbers::HandleNumbers;
+use saved::HandleRecord;
+pub(crate) use saved::SavedFile;
 
-use dir_cursor::DirCursor;
-use handle_cache::HandleCache;
-use handles::Handles;
-use in_memory_dir::InMemoryDir;
-use locked_appends::{AppendChecks, LockedAppends};
-use locks::LockTable;
-use logs::LogNames;
-use recent_appends::RecentAppends;
-
-/// Everything that is open on one mount.
+/// The open files of one mount, by the kernel's handle.
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
-    /// Open files.
-    pub(crate) files: Handles<FuseFile>,
-    /// Open directories.
-    pub(crate) dirs: Handles<FuseDir>,
-    /// Client handles of files that the kernel opened without a request.
-    pub(crate) handle_cache: HandleCache,
-    /// True if the kernel sends lock requests. Otherwise it keeps all locks, for this host.
-    pub(crate) gets_locks: bool,
-    /// The keeper of the locks of files outside volumes.
-    pub(crate) lock_scope: LockScope,
-    /// The locks that the kernel has sent.
-    pub(crate) locks: LockTable,
-    /// The appends that the store must have before a lock passes on.
-    pub(crate) locked_appends: LockedAppends,
-    /// The names of files that are logs.
-    pub(crate) log_names: LogNames,
-    /// The latest appends of other clients.
-    pub(crate) recent_appends: parking_lot::Mutex<RecentAppends>,
+    numbers: HandleNumbers,
+    open: RwLock<HashMap<u64, Arc<FuseFile>>>,
+    /// `None` if the mount ends with this process.
+    records: Option<Arc<SharedRecords>>,
+    /// The handles of earlier processes, by the request that has opened them.
+    opened_by: Mutex<HashMap<u64, u64>>,
+    /// Shows the number of handles.
+    gauge: Gauge,
 }
 
 impl OpenFiles {
-    /// Returns the state of a mount on which nothing is open. `has_volume` says that it shows a
-    /// formatted volume.
+    /// Returns an empty table. Earlier processes of the mount have issued up to `used_numbers`.
     pub(crate) fn new(
-        options: &MountOptions,
-        saved: Option<&SavedState>,
-        has_volume: bool,
+        records: Option<Arc<SharedRecords>>,
+        used_numbers: u64,
+        gauge: Gauge,
     ) -> Self {
-        let first_number = saved.map_or(0, SavedState::used_numbers) + 1;
-        let records = saved.map(|saved| &saved.records);
         Self {
-            files: Handles::new(first_number),
-            dirs: Handles::new(first_number),
-            handle_cache: HandleCache::new(),
-            gets_locks: !options.locks.is_host() || has_volume,
-            lock_scope: options.locks.clone(),
-            locks: LockTable::new(records.cloned()),
-            locked_appends: LockedAppends::default(),
-            log_names: options.log_names.clone(),
-            recent_appends: parking_lot::Mutex::default(),
+            numbers: HandleNumbers::after(used_numbers),
+            open: RwLock::default(),
+            records,
+            opened_by: Mutex::default(),
+            gauge,
         }
+    }
+
+    /// Adds `open`, saves it, and returns its handle. `request` has opened it; `registration` is
+    /// the kernel's number of the file that it is passed through to.
+    pub(crate) fn add(
+        &self,
+        mut open: FuseFile,
+        request: RequestNumber,
+        registration: Option<u32>,
+    ) -> fuser::FileHandle {
+        let fh = self.numbers.issue();
+        if let Some(records) = &self.records {
+            open.begin_saving(records, fh, request, registration);
+        }
+        self.insert(fh, open);
+        fuser::FileHandle(fh)
+    }
+
+    fn insert(&self, fh: u64, open: FuseFile) {
+        let open = Arc::new(open);
+        self.open.write().insert(fh, open);
+        self.gauge.set(self.len() as i64);
+    }
+
+    pub(crate) fn remove(&self, fh: u64) -> Option<Arc<FuseFile>> {
+        let open = self.open.write().remove(&fh)?;
+        self.gauge.set(self.len() as i64);
+        Some(open)
+    }
+
+    pub(crate) fn get(&self, fh: u64) -> Option<Arc<FuseFile>> {
+        self.open.read().get(&fh).map(Arc::clone)
+    }
+
+    /// Returns the open file `fh`. Fails with EIO if it [is lost](Self::is_lost).
+    pub(crate) fn require(&self, fh: fuser::FileHandle) -> Result<Arc<FuseFile>, Errno> {
+        match self.get(fh.0) {
+            Some(open) => Ok(open),
+            None if self.numbers.is_inherited(fh.0) => Err(Errno::EIO),
+            None => Err(Errno::EBADF),
+        }
+    }
+
+    /// Reports whether an earlier process had opened `fh`, and this one could not continue it.
+    pub(crate) fn is_lost(&self, fh: fuser::FileHandle) -> bool {
+        self.numbers.is_inherited(fh.0) && self.get(fh.0).is_none()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<FuseFile>> {
+        self.open.read().values().map(Arc::clone).collect()
+    }
+
+    /// Reports whether `test` accepts any open file. It must not use this table.
+    pub(crate) fn any(&self, test: impl Fn(&FuseFile) -> bool) -> bool {
+        self.open.read().values().any(|open| test(open))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.open.read().len()
     }
 }
 
@@ -106,26 +139,46 @@ pub(crate) struct FuseFile {
     pub(crate) group: Arc<HandleGroup>,
     /// Set if the open has the kernel drop its cached pages, until the first request through this
     /// handle. That request proves that the kernel has handled the answer to the open.
-    pub(crate) pages_unconfirmed: AtomicBool,
+    pages_unconfirmed: AtomicBool,
     /// The handle in the shared records. Dropped last, so that no writer is ever saved without it.
-    pub(crate) record: HandleRecord,
+    record: HandleRecord,
 }
 
 impl FuseFile {
+    /// Returns a handle of `ino` without content. `keeps_pages` is false if the answer to its open
+    /// has the kernel drop its cached pages.
+    pub(crate) fn new(ino: u64, group: Arc<HandleGroup>, keeps_pages: bool) -> Self {
+        Self {
+            ino,
+            opened_size: 0,
+            file: None,
+            draft: None,
+            writer: None,
+            writer_processes: WriterProcesses::default(),
+            append_checks: AppendChecks::default(),
+            group,
+            pages_unconfirmed: AtomicBool::new(!keeps_pages),
+            record: HandleRecord::default(),
+        }
+    }
+
+    /// Reports whether the answer to the open lets the kernel keep its pages.
+    pub(crate) fn keeps_pages(&self) -> bool {
+        !self.pages_unconfirmed.load(Ordering::Relaxed)
+    }
+
+    /// Records a request through the handle. Reports whether it is the one that proves that the
+    /// kernel has dropped its pages.
+    pub(crate) fn confirms_pages(&self) -> bool {
+        // Most requests find the flag cleared. A `swap` each time would take the cache line from
+        // the other threads.
+        !self.keeps_pages() && self.pages_unconfirmed.swap(false, Ordering::Relaxed)
+    }
+
     /// Returns the draft to read from, if the file is being written or was written since it was
     /// opened.
     pub(crate) fn draft(&self) -> Option<Arc<Draft>> {
         let own = self.draft.as_ref().map(Arc::clone);
         own.or_else(|| self.group.draft())
     }
-}
-
-/// An open directory: what one directory handle of the kernel stands for.
-#[derive(Debug)]
-pub(crate) enum FuseDir {
-    /// Streams the listing from the store. The lock is held while a page is awaited. That costs
-    /// nothing, because the kernel sends the requests of one directory handle one after the other.
-    Stream(Box<tokio::sync::Mutex<DirCursor>>),
-    /// Reads a listing that is in memory.
-    InMemory(InMemoryDir),
 }

@@ -14,7 +14,7 @@ use millpond_client::{ClientError, Draft, FileSystem, Space, WalkStep};
 use millpond_proto::{ErrorKind, Refusal};
 use parking_lot::Mutex;
 
-use crate::mount_state::MountState;
+use crate::tasks::Tasks;
 
 /// Name of the file in a mount's state directory that holds its quota in bytes, or 0 for none. It may be replaced while
 /// the mount runs.
@@ -23,7 +23,10 @@ pub const QUOTA_FILE: &str = "quota";
 /// The quota of a mount.
 #[derive(Debug)]
 pub(crate) struct Quota {
-    file: PathBuf,
+    fs: FileSystem,
+    tasks: Tasks,
+    /// The file with the limit; `None` if the mount has no quota.
+    file: Option<PathBuf>,
     /// The directory of the namespace that is limited.
     root: String,
     account: Mutex<QuotaAccount>,
@@ -59,29 +62,87 @@ struct Measurement {
 }
 
 impl Quota {
-    /// Returns the quota of the directory `root` of `fs`, if its state directory has one.
-    pub(crate) fn find(fs: &FileSystem, root: &str) -> Option<Arc<Self>> {
+    /// Returns the quota of the directory `root` of `fs`. It admits everything unless the state
+    /// directory has the file.
+    pub(crate) fn new(fs: &FileSystem, tasks: &Tasks, root: &str) -> Self {
         let state_dir = &fs.config().state_dir;
         let file = state_dir.join(QUOTA_FILE);
-        if state_dir.as_os_str().is_empty() || !file.is_file() {
-            return None;
-        }
         let quota = Self {
-            file,
+            fs: fs.clone(),
+            tasks: tasks.clone(),
+            file: (!state_dir.as_os_str().is_empty() && file.is_file()).then_some(file),
             root: root.to_owned(),
             account: Mutex::default(),
             listing: Arc::default(),
         };
         quota.read_limit();
-        Some(Arc::new(quota))
+        quota
+    }
+
+    /// Reports whether there is a limit at present.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.read_limit() > 0
+    }
+
+    /// Admits that `draft` grows to `end` bytes, if that can be decided at once. If not, the caller
+    /// asks [`Self::admit`].
+    pub(crate) fn try_admit(self: &Arc<Self>, draft: &Draft, end: u64) -> bool {
+        if self.file.is_none() {
+            return true;
+        }
+        let growth = end.saturating_sub(draft.size());
+        if growth == 0 {
+            return true;
+        }
+        let mut account = self.account.lock();
+        let is_known = account.limit == 0 || account.measured.is_some() || account.has_waited;
+        let is_admitted = is_known && account.admit(growth);
+        let is_due = account.needs_measurement(Instant::now());
+        drop(account);
+        if is_due && let Ok(turn) = Arc::clone(&self.listing).try_lock_owned() {
+            self.start_listing(turn, true);
+        }
+        is_admitted
+    }
+
+    /// Admits that `draft` grows to `end` bytes. Before it refuses, it looks for a raised limit and
+    /// for removed files.
+    ///
+    /// # Errors
+    /// Refused as `Quota`.
+    pub(crate) async fn admit(
+        self: &Arc<Self>,
+        draft: &Draft,
+        end: u64,
+    ) -> Result<(), ClientError> {
+        if self.try_admit(draft, end) {
+            return Ok(());
+        }
+        let (growth, now) = (end.saturating_sub(draft.size()), Instant::now());
+        let limit = self.read_limit();
+        if self.try_admit(draft, end) {
+            return Ok(());
+        }
+        if growth <= limit {
+            self.measure(now, now + MEASURE_TIMEOUT).await;
+            self.account.lock().has_waited = true;
+        }
+        match self.account.lock().admit(growth) {
+            true => Ok(()),
+            false => Err(ClientError::Refused {
+                action: "extend",
+                path: draft.path().unwrap_or_default(),
+                refusal: Refusal::Quota,
+            }),
+        }
     }
 
     /// Returns the limit as the size of the mount, and its unused part.
-    pub(crate) async fn space(self: &Arc<Self>, mount: &MountState) -> Space {
+    pub(crate) async fn space(self: &Arc<Self>) -> Space {
         let now = Instant::now();
         let is_rough = self.account.lock().measured.is_some_and(|it| it.is_rough);
         if is_rough || self.account.lock().needs_measurement(now) {
-            self.measure(mount, now, now + STATFS_TIMEOUT).await;
+            self.measure(now, now + STATFS_TIMEOUT).await;
         }
         let account = self.account.lock();
         let entries = account.measured.map_or(0, |it| it.entries);
@@ -95,43 +156,44 @@ impl Quota {
 
     /// Reads the limit again, and returns it. Keeps the old one if the file is not readable.
     fn read_limit(&self) -> u64 {
-        let text = fs::read_to_string(&self.file).unwrap_or_default();
+        let Some(file) = &self.file else {
+            return 0;
+        };
+        let text = fs::read_to_string(file).unwrap_or_default();
         let mut account = self.account.lock();
         account.limit = text.trim().parse().unwrap_or(account.limit);
         account.limit
     }
 
     /// Waits for a measurement that began after `since`, but not beyond `deadline`.
-    async fn measure(self: &Arc<Self>, mount: &MountState, since: Instant, deadline: Instant) {
+    async fn measure(self: &Arc<Self>, since: Instant, deadline: Instant) {
         let waiting = async {
             loop {
                 let turn = Arc::clone(&self.listing).lock_owned().await;
                 let measured = self.account.lock().measured;
-                if measured.is_some_and(|it| it.began >= since) || mount.ending.is_cancelled() {
+                if measured.is_some_and(|it| it.began >= since)
+                    || self.tasks.ending().is_cancelled()
+                {
                     return;
                 }
-                self.start_listing(mount, turn, false);
+                self.start_listing(turn, false);
             }
         };
         let _ = tokio::time::timeout_at(deadline.into(), waiting).await;
     }
 
     /// Lists the tree in a task, which goes on when no request waits for it any more.
-    fn start_listing(
-        self: &Arc<Self>,
-        mount: &MountState,
-        turn: tokio::sync::OwnedMutexGuard<()>,
-        is_rough: bool,
-    ) {
-        let (quota, fs, ending) = (Arc::clone(self), mount.fs.clone(), mount.ending.clone());
-        mount.spawn_service(async move {
-            ending.run_until_cancelled(quota.list(&fs, is_rough)).await;
+    fn start_listing(self: &Arc<Self>, turn: tokio::sync::OwnedMutexGuard<()>, is_rough: bool) {
+        let quota = Arc::clone(self);
+        self.tasks.spawn_service(async move {
+            let ending = quota.tasks.ending();
+            ending.run_until_cancelled(quota.list(is_rough)).await;
             drop(turn);
         });
     }
 
     /// Lists the tree, which includes the files that are being written here, and records the result.
-    async fn list(&self, fs: &FileSystem, is_rough: bool) {
+    async fn list(&self, is_rough: bool) {
         self.read_limit();
         let (began, admitted_before, earlier) = {
             let account = self.account.lock();
@@ -139,7 +201,7 @@ impl Quota {
         };
         let (mut bytes, mut entries, mut pause) = (0u64, 0, LEAST_PAUSE);
         let mut is_complete = true;
-        let mut steps = fs.walk(Box::new([self.root.clone()].into_iter()));
+        let mut steps = self.fs.walk(Box::new([self.root.clone()].into_iter()));
         while let Some(step) = steps.next().await {
             match step {
                 WalkStep::Files(found) => {
@@ -193,63 +255,6 @@ impl QuotaAccount {
     fn needs_measurement(&self, now: Instant) -> bool {
         self.limit > 0 && self.measured.is_none_or(|it| it.expires <= now)
     }
-}
-
-/// Admits that `draft` grows to `end` bytes, if that can be decided at once. If not, the caller asks [`admit`].
-pub(crate) fn try_admit(mount: &MountState, draft: &Draft, end: u64) -> bool {
-    let Some(quota) = &mount.quota else {
-        return true;
-    };
-    let growth = end.saturating_sub(draft.size());
-    if growth == 0 {
-        return true;
-    }
-    let mut account = quota.account.lock();
-    let is_known = account.limit == 0 || account.measured.is_some() || account.has_waited;
-    let is_admitted = is_known && account.admit(growth);
-    let is_due = account.needs_measurement(Instant::now());
-    drop(account);
-    if is_due && let Ok(turn) = Arc::clone(&quota.listing).try_lock_owned() {
-        quota.start_listing(mount, turn, true);
-    }
-    is_admitted
-}
-
-/// Admits that `draft` grows to `end` bytes. Before it refuses, it looks for a raised limit and for removed files.
-///
-/// # Errors
-/// Refused as `Quota`.
-pub(crate) async fn admit(mount: &MountState, draft: &Draft, end: u64) -> Result<(), ClientError> {
-    let Some(quota) = mount
-        .quota
-        .as_ref()
-        .filter(|_| !try_admit(mount, draft, end))
-    else {
-        return Ok(());
-    };
-    let (growth, now) = (end.saturating_sub(draft.size()), Instant::now());
-    let limit = quota.read_limit();
-    if try_admit(mount, draft, end) {
-        return Ok(());
-    }
-    if growth <= limit {
-        quota.measure(mount, now, now + MEASURE_TIMEOUT).await;
-        quota.account.lock().has_waited = true;
-    }
-    match quota.account.lock().admit(growth) {
-        true => Ok(()),
-        false => Err(ClientError::Refused {
-            action: "extend",
-            path: draft.path().unwrap_or_default(),
-            refusal: Refusal::Quota,
-        }),
-    }
-}
-
-/// Returns the quota of `mount`, with its present limit. `None` if there is no limit.
-pub(crate) fn in_effect(mount: &MountState) -> Option<Arc<Quota>> {
-    let quota = mount.quota.as_ref().filter(|it| it.read_limit() > 0);
-    quota.map(Arc::clone)
 }
 
 /// Least time for which a measurement is valid.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use fuser::{Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
+use fuser::{Errno, FileAttr, FileHandle, FopenFlags, Generation};
 
 use crate::access_log::PendingRecord;
-use crate::kernel_cache::passthrough::KernelFile;
+use crate::linux::backing_file::BackingFile;
 
 /// The reply to one request. `D` is fuser's type for the call. Dropped unsent, it replies with EIO.
 #[derive(Debug)]
@@ -38,9 +38,14 @@ impl<D> Reply<D> {
         self.reply
     }
 
-    /// Logs a success that moved no file data.
-    fn succeed(self) -> D {
+    /// Logs a success that moved no file data, and returns the reply to send.
+    pub(crate) fn succeed(self) -> D {
         self.finish(Ok(None))
+    }
+
+    /// Returns the reply, to fill it before it is sent.
+    pub(crate) const fn body(&mut self) -> &mut D {
+        &mut self.reply
     }
 }
 
@@ -96,13 +101,6 @@ impl<D: DeviceReply> Reply<D> {
     }
 }
 
-impl ReplyEmpty {
-    /// Reports success.
-    pub(crate) fn ok(self) {
-        self.succeed().ok();
-    }
-}
-
 impl ReplyData {
     /// Replies with `data`.
     pub(crate) fn data(self, data: &[u8]) {
@@ -122,22 +120,10 @@ impl ReplyEntry {
     }
 }
 
-impl ReplyAttr {
-    /// Replies with attributes, which the kernel may cache for `valid`.
-    pub(crate) fn attr(self, valid: &Duration, attr: &FileAttr) {
-        self.succeed().attr(valid, attr);
-    }
-}
-
 impl ReplyOpen {
-    /// Replies with a handle.
-    pub(crate) fn opened(self, fh: FileHandle, flags: FopenFlags) {
-        self.succeed().opened(fh, flags);
-    }
-
     /// Replies with a handle that the kernel reads from `file`.
     #[allow(unsafe_code, reason = "fuser wants the registration to be its own")]
-    pub(crate) fn opened_passthrough(self, fh: FileHandle, flags: FopenFlags, file: &KernelFile) {
+    pub(crate) fn opened_passthrough(self, fh: FileHandle, flags: FopenFlags, file: &BackingFile) {
         let reply = self.succeed();
         // SAFETY: the kernel issued the number for this mount. `into_raw` leaves its end to `file`.
         let registration = unsafe { reply.wrap_backing(file.id()) };
@@ -146,89 +132,9 @@ impl ReplyOpen {
     }
 }
 
-impl ReplyCreate {
-    /// Replies with the inode of the new file and a handle.
-    pub(crate) fn created(
-        self,
-        valid: &Duration,
-        attr: &FileAttr,
-        generation: Generation,
-        fh: FileHandle,
-        flags: FopenFlags,
-    ) {
-        self.succeed().created(valid, attr, generation, fh, flags);
-    }
-}
-
 impl ReplyWrite {
     /// Reports that `bytes` were written.
     pub(crate) fn written(self, bytes: u32) {
         self.finish(Ok(Some(bytes.into()))).written(bytes);
-    }
-}
-
-impl ReplyStatfs {
-    /// Replies with the size of the file system: blocks of `block` bytes, and numbers of files.
-    pub(crate) fn statfs(
-        self,
-        (blocks, free): (u64, u64),
-        (files, files_free): (u64, u64),
-        block: u32,
-        name_max: u32,
-    ) {
-        self.succeed().statfs(
-            blocks, free, free, files, files_free, block, name_max, block,
-        );
-    }
-}
-
-impl ReplyXattr {
-    /// Replies with the length of the value.
-    pub(crate) fn size(self, size: u32) {
-        self.succeed().size(size);
-    }
-
-    /// Replies with the value.
-    pub(crate) fn data(self, value: &[u8]) {
-        self.succeed().data(value);
-    }
-}
-
-impl ReplyLseek {
-    /// Replies with the offset that was found.
-    pub(crate) fn offset(self, offset: u64) {
-        self.succeed().offset(offset);
-    }
-}
-
-impl ReplyDirectory {
-    /// Adds an entry. `offset` is where the next read begins. Returns true if there was no room.
-    pub(crate) fn add(&mut self, ino: INodeNo, offset: u64, kind: FileType, name: &str) -> bool {
-        self.reply.add(ino, offset, kind, name)
-    }
-
-    /// Sends the entries.
-    pub(crate) fn ok(self) {
-        self.succeed().ok();
-    }
-}
-
-impl ReplyDirectoryPlus {
-    /// Adds an entry with its attributes, which the kernel may cache for `valid`. `offset` is where
-    /// the next read begins. Returns true if there was no room.
-    pub(crate) fn add(
-        &mut self,
-        offset: u64,
-        name: &str,
-        valid: &Duration,
-        attr: &FileAttr,
-        generation: Generation,
-    ) -> bool {
-        self.reply.add(offset, name, valid, attr, generation)
-    }
-
-    /// Sends the entries.
-    pub(crate) fn ok(self) {
-        self.succeed().ok();
     }
 }

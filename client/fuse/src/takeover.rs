@@ -10,13 +10,12 @@
 //! |---|---|
 //! | `kept` | the descriptors that the supervisor keeps |
 //! | `saved_mount` | the facts about the mount that the kernel relies on |
-//! | `saved_files`, `saved_dirs` | open files and directories in the records |
-//! | `resume` | the steps of the new process |
 //! | `replay` | a session on a connection that has been greeted already |
-//! | `handover`, `gate` | the steps of an old process that makes room |
+//! | `gate` | stops the threads of a session between two requests |
 //! | `request_buffer` | keeps a kill from failing the request that is being received |
 //!
-//! Inodes are saved by `inode::saved`, and drafts by the client. `adapter::attempt` completes
+//! Inodes, open files, open directories and locks each save their own records, and the client saves
+//! drafts. [`Takeover`](crate::Takeover) rebuilds them all, and `adapter::attempt` completes
 //! changes that the dead process had begun.
 //!
 //! # Invariants
@@ -25,33 +24,25 @@
 //! - A handle that cannot be continued fails with EIO. It never reads or writes other bytes.
 
 mod gate;
-mod handover;
 mod kept;
 mod replay;
 mod request_buffer;
-mod resume;
-mod saved_dirs;
-mod saved_files;
 mod saved_mount;
 
-use std::collections::HashMap;
 use std::io;
-use std::sync::Arc;
-use std::time::SystemTime;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
 
-use millpond_client::{Record, SharedRecords};
+use millpond_client::{Record, SharedRecords, Writer};
 use parking_lot::Mutex;
 
+use crate::tasks::Tasks;
 pub(crate) use gate::SessionGate;
-pub use handover::HandoverRefused;
 pub use kept::KeptMount;
-pub(crate) use replay::KernelOffer;
+pub(crate) use kept::second_descriptor;
+pub(crate) use replay::{KernelOffer, StandIn};
 pub(crate) use request_buffer::make_buffer_resident;
-pub use resume::Takeover;
-pub(crate) use resume::hold_for_resent_requests;
-pub(crate) use saved_dirs::DirPosition;
-use saved_dirs::SavedDir;
-pub(crate) use saved_files::{HandleRecord, add_file};
+pub(crate) use saved_mount::SavedMount;
 
 /// The version of the saved state. A process takes over only from one with the same version.
 pub const FORMAT: u32 = SharedRecords::FORMAT;
@@ -59,17 +50,15 @@ pub const FORMAT: u32 = SharedRecords::FORMAT;
 /// The part of a mount's state that exists for the next process.
 #[derive(Debug)]
 pub(crate) struct SavedState {
-    pub(crate) records: Arc<SharedRecords>,
+    records: Arc<SharedRecords>,
     /// Number of processes that have served the mount before this one.
-    pub(crate) takeovers: u64,
+    takeovers: u64,
     /// The time at which the first of them has mounted.
-    pub(crate) started: SystemTime,
+    started: SystemTime,
     /// The record of the mount itself, and whether the kernel repeats its requests.
     mount: Mutex<(Record, bool)>,
-    /// The positions of open directories, by handle.
-    dirs: Mutex<HashMap<u64, SavedDir>>,
-    /// The file handles of earlier processes, by the request that has opened them.
-    opened_by: Mutex<HashMap<u64, u64>>,
+    /// The version and the capabilities that the kernel has offered.
+    offer: OnceLock<KernelOffer>,
 }
 
 impl SavedState {
@@ -85,9 +74,30 @@ impl SavedState {
             records,
             takeovers,
             started,
-            dirs: Mutex::default(),
-            opened_by: Mutex::default(),
+            offer: OnceLock::new(),
         }
+    }
+
+    pub(crate) const fn records(&self) -> &Arc<SharedRecords> {
+        &self.records
+    }
+
+    pub(crate) const fn takeovers(&self) -> u64 {
+        self.takeovers
+    }
+
+    pub(crate) const fn started(&self) -> SystemTime {
+        self.started
+    }
+
+    /// Records the first request of the kernel.
+    pub(crate) fn note_offer(&self, offer: KernelOffer) {
+        let _ = self.offer.set(offer);
+    }
+
+    /// Reports whether the kernel repeats requests for the next process.
+    pub(crate) fn has_resend(&self) -> bool {
+        self.mount.lock().1
     }
 
     /// Returns a number above all that earlier processes have given to handles and snapshots.
@@ -96,6 +106,20 @@ impl SavedState {
         self.takeovers << 42
     }
 }
+
+/// Keeps `writers` for a moment. They belong to calls that the dead process had begun, such as an
+/// `open` that empties a file. Their files must not be sent before the kernel has repeated the calls.
+pub(crate) fn hold_for_resent_requests(tasks: &Tasks, writers: Vec<Writer>) {
+    if !writers.is_empty() {
+        tasks.spawn_to_end(async move {
+            tokio::time::sleep(RESEND_TIME).await;
+            drop(writers);
+        });
+    }
+}
+
+/// Time within which a repeated request has opened its file.
+const RESEND_TIME: Duration = Duration::from_secs(1);
 
 /// Checks that `value` is saved as it was when [`FORMAT`] got its number, by a `checksum`.
 #[cfg(test)]

@@ -8,7 +8,7 @@ use millpond_client::FileSystem;
 use parking_lot::Mutex;
 
 use crate::inode::VolumeNumbers;
-use crate::mounting::kernel;
+use crate::linux::kernel;
 
 /// The state of a mount that only volumes need.
 #[derive(Debug)]

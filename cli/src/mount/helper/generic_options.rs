@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::ValueEnum as _;
 
-use millpond_fuse::settings::MountFlag;
+use millpond_fuse::MountFlag;
 
 /// Options that need nothing from this program.
 // They are for mount(8), systemd and the boot, or ask for what every Millpond mount does anyway. Access times are never

@@ -12,10 +12,9 @@ use fuser::Errno;
 use millpond_client::{ClientError, RenameMode, Writer};
 use millpond_proto::ErrorKind;
 
-use super::close;
 use super::xattr::XattrMode;
+use super::{MountState, close};
 use crate::callers::caller::{self, RequestNumber};
-use crate::mount_state::MountState;
 use crate::open_files::FuseFile;
 use crate::takeover;
 
@@ -33,14 +32,13 @@ impl Attempt {
     /// the kernel does not know it, and would never release it.
     pub(super) fn opening(mount: &MountState) -> Self {
         let request = caller::request();
-        if let Some(fh) = mount
-            .saved
-            .as_ref()
-            .and_then(|saved| saved.take_unanswered(request))
-        {
-            let open = mount.open.files.get(fh);
+        if let Some(fh) = mount.files.take_unanswered(request) {
+            let open = mount.files.get(fh);
             if let Some(writer) = open.as_ref().and_then(|open| open.writer.as_ref()) {
-                takeover::hold_for_resent_requests(mount, vec![Writer::reopen(writer.draft())]);
+                takeover::hold_for_resent_requests(
+                    &mount.tasks,
+                    vec![Writer::reopen(writer.draft())],
+                );
             }
             close::remove_handle(mount, fh);
         }

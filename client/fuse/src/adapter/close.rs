@@ -7,31 +7,25 @@ use fuser::{Errno, FileHandle};
 use millpond_client::{ClientError, Draft, Writer};
 
 use super::changes::run_change;
-use super::objects;
 use super::resolve::{self, Stored};
+use super::{MountState, objects};
 use crate::inode::Event;
-use crate::kernel_cache::files;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::MountState;
-use crate::open_files::FuseFile;
-use crate::open_files::logs;
+use crate::open_files::{FuseFile, logs};
 use crate::reply::ReplyEmpty;
 
 /// Uploads the file and then answers the `close`. Answers at once if the handle cannot write, or if
 /// the process neither opened the file nor wrote to it.
 pub(super) fn flush(mount: &Arc<MountState>, fh: FileHandle, pid: u32, reply: ReplyEmpty) {
-    if mount.is_lost(fh) {
+    if mount.files.is_lost(fh) {
         return reply.error(Errno::EIO);
     }
-    let open = mount.open.files.get(fh.0);
+    let open = mount.files.get(fh.0);
     let counts = |open: &Arc<FuseFile>| {
-        open.writer.is_some()
-            && open
-                .writer_processes
-                .includes(pid, &mount.callers.process_ids)
+        open.writer.is_some() && open.writer_processes.includes(pid, &mount.process_ids)
     };
     let Some(open) = open.filter(counts) else {
-        return reply.ok();
+        return reply.succeed().ok();
     };
     let task = Arc::clone(mount);
     run_change(mount, "close", reply, async move {
@@ -58,7 +52,7 @@ pub(super) fn flush(mount: &Arc<MountState>, fh: FileHandle, pid: u32, reply: Re
 /// Keeps the save through `open` from replacing a stored file, if the thread `pid` closes it because
 /// its process was killed. Returns `None` if this is a close like any other.
 pub(super) async fn end_if_killed(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     open: &FuseFile,
     pid: u32,
 ) -> Option<Result<(), ClientError>> {
@@ -67,9 +61,8 @@ pub(super) async fn end_if_killed(
         .as_ref()
         .filter(|writer| writer.is_replacement() || writer.is_first_save())?;
     if !mount
-        .callers
         .killed_writers
-        .includes(pid, &mount.ending)
+        .includes(pid, mount.tasks.ending())
         .await
     {
         return None;
@@ -80,7 +73,7 @@ pub(super) async fn end_if_killed(
 
 /// Runs `call`, which may upload the draft of `ino` or give it up, and brings the inode up to date.
 pub(super) async fn update_inode(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     ino: u64,
     draft: &Draft,
     call: impl Future<Output = Result<(), ClientError>>,
@@ -90,7 +83,7 @@ pub(super) async fn update_inode(
     // After an append the name stays with its inode, which `tail -F` may be following.
     let replaces_file = draft.is_changed() && !draft.has_unsent_appends();
     let mut result = call.await;
-    files::report_foreign_changes(mount, ino, draft).await;
+    mount.kernel.report_foreign_changes(ino, draft).await;
     if !detach_if_nameless(mount, ino, draft).await && result.is_ok() {
         match resolve::stored(mount, ino) {
             Stored::Object(object) => {
@@ -104,7 +97,7 @@ pub(super) async fn update_inode(
         }
         if had_changes && draft.size() == 0 {
             // The store has given the file another time. After a write, the kernel requests it.
-            files::report(mount, ino, Event::AttributesChanged);
+            mount.kernel.report(ino, Event::AttributesChanged);
         }
     }
     result
@@ -112,7 +105,7 @@ pub(super) async fn update_inode(
 
 /// Takes the name from the inode `ino` if its draft was given up, or another host has unlinked its
 /// file. Reports whether that is so.
-async fn detach_if_nameless(mount: &Arc<MountState>, ino: u64, draft: &Draft) -> bool {
+async fn detach_if_nameless(mount: &MountState, ino: u64, draft: &Draft) -> bool {
     if !draft.is_given_up() && !draft.is_unlinked() {
         return false;
     }
@@ -122,7 +115,7 @@ async fn detach_if_nameless(mount: &Arc<MountState>, ino: u64, draft: &Draft) ->
         return true;
     }
     mount.inodes.lock().detach(ino);
-    files::report(mount, ino, Event::NameLost).done().await;
+    mount.kernel.report(ino, Event::NameLost).done().await;
     true
 }
 
@@ -135,15 +128,15 @@ pub(super) fn release(mount: &Arc<MountState>, fh: FileHandle, reply: ReplyEmpty
     let concerns_inode = |writer: &&Writer| {
         writer.is_unfinished() || (writer.is_changed() && writer.attr().nlink > Some(1))
     };
-    let unsettled = mount.open.files.get(fh.0).and_then(|open| {
+    let unsettled = mount.files.get(fh.0).and_then(|open| {
         let writer = open.writer.as_ref().filter(concerns_inode)?;
         Some((open.ino, Arc::clone(writer.draft())))
     });
     remove_handle(mount, fh.0);
     if let Some((ino, draft)) = unsettled {
         let task = Arc::clone(mount);
-        let renewal = (draft.attr().nlink > Some(1)).then(|| mount.link_renewals.token());
-        mount.spawn_to_end(async move {
+        let renewal = (draft.attr().nlink > Some(1)).then(|| mount.tasks.hold_unmount());
+        mount.tasks.spawn_to_end(async move {
             let _renewal = renewal;
             draft.settle().await;
             if !detach_if_nameless(&task, ino, &draft).await
@@ -155,23 +148,21 @@ pub(super) fn release(mount: &Arc<MountState>, fh: FileHandle, reply: ReplyEmpty
         });
     }
     timer.finish(FuseOutcome::Hit);
-    reply.ok();
+    reply.succeed().ok();
 }
 
 /// Removes the handle `fh` and takes it off the counts of its inode.
 pub(super) fn remove_handle(mount: &MountState, fh: u64) {
-    if let Some(open) = mount.open.files.remove(fh) {
+    if let Some(open) = mount.files.remove(fh) {
         let ino = open.ino;
         // Passthrough is released first. Otherwise another version could be opened on the inode
         // while the kernel still reads the old file.
-        mount.kernel.passthrough.count_release(ino);
+        mount.passthrough.count_release(ino);
         mount.inodes.lock().release(ino);
         // A request that has been answered may still hold the handle. Its record must not outlast the
         // release: the next process would keep the file open, with its staged bytes, for ever.
         if let Err(held) = Arc::try_unwrap(open) {
             held.stop_saving();
         }
-        let count = mount.open.files.len();
-        mount.metrics.exported.open_files.set(count as i64);
     }
 }

@@ -8,13 +8,11 @@ use tracing::Instrument;
 
 use super::attempt::Attempt;
 use super::resolve::{self, Stored};
-use super::{objects, open, volume};
+use super::{MountState, objects, open, volume};
 use crate::callers::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::MountState;
-use crate::mounting::session;
 use crate::reply::ReplyCreate;
-use crate::takeover;
+use crate::session;
 
 /// Answers a `create` with the new file and an open handle on it.
 pub(super) fn create(
@@ -47,12 +45,16 @@ pub(super) fn create(
                 opened.writer_processes.created_mode = mode;
                 timer.finish(FuseOutcome::Miss);
                 let is_direct = open::choose_for_draft(&task, &opened, flags, None);
-                let fh = takeover::add_file(&task, opened, attempt.0, None);
+                let fh = task.files.add(opened, attempt.0, None);
                 let flags = session::open_flags(false, true) | session::direct_flag(is_direct);
-                reply.created(&valid, &entry.attr, entry.generation, fh, flags);
+                reply
+                    .succeed()
+                    .created(&valid, &entry.attr, entry.generation, fh, flags);
             }
             Err(errno) => timer.fail(reply, errno),
         }
     };
-    mount.run(request.instrument(tracing::debug_span!("create")));
+    mount
+        .tasks
+        .run(request.instrument(tracing::debug_span!("create")));
 }

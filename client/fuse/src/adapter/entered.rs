@@ -5,16 +5,14 @@ use std::sync::Arc;
 
 use fuser::Request;
 
-use super::Adapter;
-use crate::callers::caller::{self, RequestNumber};
-use crate::mount_state::MountState;
+use super::{Adapter, MountState};
+use crate::callers::caller;
 use crate::takeover;
 
 impl Adapter {
     /// Records `request` and its caller, and returns the mount.
     pub(super) fn enter(&self, request: &Request) -> Entered<'_> {
-        caller::set_current(request.pid(), request.uid());
-        caller::set_request(RequestNumber(request.request_id().0));
+        caller::set_current(request);
         if self.mount.saved.is_some() && !self.mount.read_only {
             takeover::make_buffer_resident(request);
         }

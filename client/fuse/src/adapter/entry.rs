@@ -6,10 +6,10 @@ use fuser::{Errno, FileAttr, FileType, Generation};
 use millpond_client::{Attr, ChangeMark};
 use millpond_proto::FileId;
 
+use super::MountState;
 use crate::attr::{file_type, placeholder_attr};
 use crate::inode::{InodeLookup, InodeTable, ROOT, Replaced};
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
-use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
 
 /// The reply to a look-up.
@@ -64,7 +64,7 @@ pub(super) fn register_or_conflict(
 ) -> Result<Registered, Errno> {
     let mut inodes = mount.inodes.lock();
     let version = version_by_first_name(mount, &inodes, parent, name, attr);
-    let lookup = inodes.lookup_or_conflict(parent, name, file_type(attr.kind), version);
+    let lookup = inodes.lookup_name(parent, name, file_type(attr.kind), version, true);
     if let Some(InodeLookup { ino, .. }) = lookup.filter(|lookup| lookup.version_conflict)
         && let Some(version) = version
     {
@@ -154,7 +154,7 @@ impl EntryReply {
         }
         self.timer.finish(outcome);
         self.reply
-            .entry(&mount.kernel_ttl(valid), &entry.attr, entry.generation);
+            .entry(&mount.kernel.ttl(valid), &entry.attr, entry.generation);
     }
 
     /// Answers that the name does not exist, which the kernel may cache for `valid`.
@@ -195,7 +195,6 @@ fn kernel_entry(
     version: Option<FileId>,
 ) -> Result<KernelEntry, Errno> {
     let lookup = lookup.ok_or(Errno::ESTALE)?;
-    mount.metrics.exported.inodes.set(inodes.len() as i64);
     let fresh = mount.attr_defaults.file_attr(lookup.ino, attr);
     Ok(KernelEntry {
         attr: shown_attr(inodes, lookup, version, fresh),

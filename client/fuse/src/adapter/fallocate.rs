@@ -6,9 +6,7 @@ use std::sync::Arc;
 use fuser::{Errno, FallocateFlags, FileHandle};
 
 use super::changes::run_change;
-use super::{objects, setid_bits};
-use crate::mount_state::MountState;
-use crate::quota;
+use super::{MountState, objects, setid_bits};
 use crate::reply::ReplyEmpty;
 
 /// Allocates space, punches a hole or writes zeros. Refuses the modes that move data with
@@ -20,7 +18,7 @@ pub(super) fn fallocate(
     (mode, keeps_setid_bits): (FallocateFlags, bool),
     reply: ReplyEmpty,
 ) {
-    let open = mount.open.files.get(fh.0);
+    let open = mount.files.get(fh.0);
     let written = open.and_then(|open| Some((open.ino, Arc::clone(open.writer.as_ref()?.draft()))));
     let Some((ino, draft)) = written else {
         return reply.error(Errno::EBADF);
@@ -35,7 +33,7 @@ pub(super) fn fallocate(
     let work = async move {
         objects::take_appends(&task, ino, &draft).await;
         if !keeps_size {
-            let admitted = quota::admit(&task, &draft, range.end).await;
+            let admitted = task.quota.admit(&draft, range.end).await;
             admitted.inspect_err(|_| draft.note_failed_resize())?;
         }
         match zeros {

@@ -7,8 +7,7 @@ use millpond_client::ClientError;
 
 use super::changes::run_change;
 use super::resolve::{self, Stored};
-use super::{close, objects};
-use crate::mount_state::MountState;
+use super::{MountState, close, objects};
 use crate::open_files::FuseFile;
 use crate::reply::ReplyEmpty;
 
@@ -21,12 +20,12 @@ pub(super) fn fsync(
     reply: ReplyEmpty,
 ) {
     if mount.read_only || resolve::is_control(ino) {
-        return reply.ok();
+        return reply.succeed().ok();
     }
-    if fh.is_some_and(|fh| mount.is_lost(fh)) {
+    if fh.is_some_and(|fh| mount.files.is_lost(fh)) {
         return reply.error(Errno::EIO);
     }
-    let open = fh.and_then(|fh| mount.open.files.get(fh.0));
+    let open = fh.and_then(|fh| mount.files.get(fh.0));
     let task = Arc::clone(mount);
     run_change(mount, "fsync", reply, async move {
         make_durable(&task, ino.0, open.as_deref()).await
@@ -36,7 +35,7 @@ pub(super) fn fsync(
 /// Uploads what was written to the file `ino` through any handle, and has the store make the file
 /// or directory durable. `open` is the caller's handle.
 pub(super) async fn make_durable(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     ino: u64,
     open: Option<&FuseFile>,
 ) -> Result<(), ClientError> {

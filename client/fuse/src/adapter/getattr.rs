@@ -6,12 +6,9 @@ use std::time::Duration;
 use fuser::{Errno, FileAttr, INodeNo};
 
 use super::resolve::{self, Resolved};
-use super::{objects, volume};
+use super::{MountState, objects, volume};
 use crate::callers::caller;
-use crate::control;
-use crate::inode::Event;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
-use crate::mount_state::MountState;
 use crate::reply::ReplyAttr;
 
 /// Longest time that `fstat` of an open file waits for its store. After that it returns the
@@ -21,18 +18,17 @@ pub(super) const STORE_WAIT: Duration = Duration::from_secs(1);
 /// Answers with the attributes of `ino`.
 pub(super) fn getattr(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyAttr) {
     let start = || mount.metrics.start(FuseOp::Getattr);
-    if let Some(errno) = mount.kernel.failed_lookups.take(ino.0, caller::current()) {
+    if let Some(errno) = mount.failed_lookups.take(ino.0, caller::current()) {
         return start().fail(reply, errno);
     }
     match resolve::inode(mount, ino) {
-        Resolved::Control => control::getattr(mount, ino, reply),
+        Resolved::Control => mount.control.getattr(ino, reply),
         Resolved::Object(object) => objects::getattr(mount, object, start(), reply),
         Resolved::Volume(file) => {
             let timer = start();
             let task = Arc::clone(mount);
-            let asked = mount.inodes.lock().on(ino.0, Event::AttributesAsked);
-            let may_cache = asked.cache_answer && !mount.kernel.first_use.is_awaited();
-            mount.run(async move {
+            let may_cache = mount.kernel.report_getattr(&mut mount.inodes.lock(), ino.0);
+            mount.tasks.run(async move {
                 let found = Box::pin(volume::get_attributes(&task, ino.0, &file)).await;
                 send(&task, (timer, FuseOutcome::Miss), found, may_cache, reply);
             });
@@ -52,7 +48,7 @@ pub(super) fn send(
         Ok((attr, valid)) => {
             timer.finish(outcome);
             let valid = if may_cache { valid } else { Duration::ZERO };
-            reply.attr(&mount.kernel_ttl(valid), &attr);
+            reply.succeed().attr(&mount.kernel.ttl(valid), &attr);
         }
         Err(errno) => timer.fail(reply, errno),
     }

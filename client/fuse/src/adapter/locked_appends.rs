@@ -12,18 +12,18 @@ use fuser::Errno;
 use futures::future::join_all;
 use millpond_client::{Draft, Writer};
 
-use super::close;
+use super::{MountState, close};
 use crate::callers::caller;
-use crate::mount_state::{MountState, log_failure};
-use crate::open_files::FuseFile;
-use crate::open_files::locked_appends::{GrantedLock, LockedBytes};
+use crate::errno::log_failure;
+use crate::locks::locked_appends::{GrantedLock, LockedBytes};
+use crate::open_files::{FuseFile, logs};
 
 /// Longest time for which the exit of a killed process waits for the appends under one lock.
 const KILLED_HOLDER_WAIT: Duration = Duration::from_secs(1);
 
 /// Looks at the locks that the mount has granted, before the thread `tid` appends through `open`.
 pub(super) fn note_append(mount: &MountState, open: &FuseFile, writer: &Writer, tid: u32) {
-    let appends = &mount.open.locked_appends;
+    let appends = &mount.locked_appends;
     if !appends.is_check_due(&open.append_checks, tid) {
         return;
     }
@@ -35,16 +35,16 @@ pub(super) fn note_append(mount: &MountState, open: &FuseFile, writer: &Writer, 
 /// Returns the locks between hosts that the thread `tid` holds. `is_log` tells whether it
 /// writes a plain log.
 fn held_locks(mount: &MountState, tid: u32, is_log: impl Fn() -> bool) -> Vec<GrantedLock> {
-    let mut granted = mount.open.locks.granted();
+    let mut granted = mount.locks.granted();
     if granted.is_empty() {
         return granted;
     }
-    let lineage = mount.callers.process_ids.lineage(tid);
+    let lineage = mount.process_ids.lineage(tid);
     granted.retain(|lock| match lineage.is_empty() {
         // A writer that cannot be seen may hold any lock whose holder cannot be seen either.
-        true => mount.callers.process_ids.lineage(lock.pid).is_empty() && !is_log(),
+        true => mount.process_ids.lineage(lock.pid).is_empty() && !is_log(),
         false => {
-            let handle = mount.open.files.get(lock.fh);
+            let handle = mount.files.get(lock.fh);
             lineage.contains(&lock.pid)
                 || handle.is_some_and(|it| lineage.contains(&it.writer_processes.opener()))
         }
@@ -53,21 +53,21 @@ fn held_locks(mount: &MountState, tid: u32, is_log: impl Fn() -> bool) -> Vec<Gr
 }
 
 fn is_plain_log(mount: &MountState, open: &FuseFile, writer: &Writer, tid: u32) -> bool {
-    let find = || mount.open.log_names.is_plain_log(writer, open.ino, tid);
+    let find = || logs::is_plain_log(&mount.log_names, writer, open.ino, tid);
     *open.append_checks.is_plain_log.get_or_init(find)
 }
 
 /// Puts all unsent appends under all locks, because an earlier process knew whose they are.
 pub(super) fn resume(mount: &MountState) {
-    let locks = mount.open.locks.granted();
+    let locks = mount.locks.granted();
     if locks.is_empty() {
         return;
     }
-    mount.open.locked_appends.begin_round();
-    for open in mount.open.files.all() {
+    mount.locked_appends.begin_round();
+    for open in mount.files.all() {
         if let Some(writer) = open.writer.as_ref().filter(|it| it.has_unsent_appends()) {
             for lock in &locks {
-                (mount.open.locked_appends).add(lock.bytes, open.ino, writer.draft());
+                (mount.locked_appends).add(lock.bytes, open.ino, writer.draft());
             }
         }
     }
@@ -75,7 +75,7 @@ pub(super) fn resume(mount: &MountState) {
 
 /// Sends what was appended to other files under the locks on `bytes`, which are about to change.
 pub(super) async fn send(mount: &Arc<MountState>, bytes: LockedBytes) -> Result<(), Errno> {
-    let appends = &mount.open.locked_appends;
+    let appends = &mount.locked_appends;
     let round = appends.begin_round();
     let mut files = appends.unsent(Some(bytes));
     // The caller sends the locked file, and merges it with the changes of other holders.
@@ -88,7 +88,7 @@ pub(super) async fn send(mount: &Arc<MountState>, bytes: LockedBytes) -> Result<
 /// Sends what was appended under any lock, because all are about to end with the mount.
 pub(crate) async fn send_all_locked_appends(mount: &Arc<MountState>) {
     // No program waits for the result, and a failure is logged.
-    let _ = send_files(mount, mount.open.locked_appends.unsent(None)).await;
+    let _ = send_files(mount, mount.locked_appends.unsent(None)).await;
 }
 
 /// Sends the drafts of these inodes to their end, also if the caller is dropped.
@@ -98,20 +98,16 @@ pub(super) async fn send_files(
 ) -> Result<(), Errno> {
     let send = |(ino, draft): (u64, Arc<Draft>)| {
         let task = Arc::clone(mount);
-        async move {
-            let (done, result) = tokio::sync::oneshot::channel();
-            mount.spawn_to_end(async move {
-                let sent = close::update_inode(&task, ino, &draft, draft.flush()).await;
-                if sent.is_err() && draft.inode().is_none() {
-                    draft.fix_appends();
-                }
-                let _ = done.send(sent.map_err(|error| log_failure("unlock", &error)));
-            });
-            result.await.unwrap_or(Err(Errno::EIO))
-        }
+        mount.tasks.spawn_joinable(async move {
+            let sent = close::update_inode(&task, ino, &draft, draft.flush()).await;
+            if sent.is_err() && draft.inode().is_none() {
+                draft.fix_appends();
+            }
+            sent.map_err(|error| log_failure("unlock", &error))
+        })
     };
     let results = join_all(files.into_iter().map(send)).await;
-    results.into_iter().collect()
+    (results.into_iter()).try_for_each(|sent| sent.unwrap_or(Err(Errno::EIO)))
 }
 
 /// Returns when the `close` by the thread `tid`, which ends the locks on `bytes`, must be answered
@@ -121,7 +117,7 @@ pub(super) fn holder_is_killed(
     bytes: LockedBytes,
     tid: u32,
 ) -> impl Future<Output = ()> + use<> {
-    let files = mount.open.locked_appends.unsent(Some(bytes));
+    let files = mount.locked_appends.unsent(Some(bytes));
     let has_appends = files.iter().any(|(ino, _)| *ino != bytes.ino);
     let exits = async move {
         // A short wait lets the parent find the lock free, as it would on a local disk.

@@ -24,21 +24,20 @@ use std::sync::Arc;
 
 use millpond_client::RecordId;
 
-use super::locked_appends;
-use crate::mount_state::MountState;
-use crate::open_files::locks::{Lease, SavedLocks};
+use super::{MountState, locked_appends};
+use crate::locks::{Lease, SavedLocks};
 
 pub(super) use calls::{LockRequest, getlk, setlk};
 pub(super) use closing::{flush, note_close, release};
 
 /// Continues the locks that an earlier process has `saved`, once its handles are open again.
 pub(crate) fn resume_locks(mount: &Arc<MountState>, saved: Vec<(RecordId, SavedLocks)>) {
-    let table = &mount.open.locks;
+    let table = &mount.locks;
     for (id, locks) in saved {
         table.resume(id, &locks);
         let mut is_renewed = false;
         for fh in locks.handles() {
-            let Some(open) = mount.open.files.get(fh) else {
+            let Some(open) = mount.files.get(fh) else {
                 table.forget_handle(fh);
                 continue;
             };

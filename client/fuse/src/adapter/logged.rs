@@ -41,8 +41,8 @@ impl Adapter {
         reply: D,
     ) -> (Entered<'_>, Reply<D>) {
         let mount = self.enter(request);
-        mount.kernel.first_use.note_request(op);
-        if mount.control.access_log.is_on()
+        mount.kernel.note_request(op);
+        if mount.control.access_log().is_on()
             && let Some(record) = self.begin_record(op, subject)
         {
             return (mount, Reply::logged(reply, record));
@@ -57,7 +57,7 @@ impl Adapter {
             Subject::Inode(ino) => ((ino, None), None, None),
             Subject::Range(ino, offset, size) => ((ino, None), None, Some((offset, size))),
             Subject::OpenRange(fh, offset, size) => {
-                let ino = INodeNo(self.mount.open.files.get(fh.0)?.ino);
+                let ino = INodeNo(self.mount.files.get(fh.0)?.ino);
                 ((ino, None), None, Some((offset, size)))
             }
             Subject::Name((dir, name)) => ((dir, Some(name)), None, None),
@@ -70,7 +70,7 @@ impl Adapter {
         let time = SystemTime::now().duration_since(UNIX_EPOCH);
         let record = AccessRecord {
             time_us: time.unwrap_or_default().as_micros() as u64,
-            pid: self.mount.callers.process_ids.process_of(caller::current()),
+            pid: self.mount.process_ids.process_of(caller::current()),
             op: op.to_owned(),
             path: self.path_below_root(ino, name).unwrap_or_default(),
             to: to.and_then(|(dir, name)| self.path_below_root(dir, Some(name))),
@@ -78,7 +78,7 @@ impl Adapter {
             size: range.map(|(_, size)| size),
             ..AccessRecord::default()
         };
-        let log = Arc::clone(&self.mount.control.access_log);
+        let log = Arc::clone(self.mount.control.access_log());
         Some(PendingRecord::new(log, record))
     }
 

@@ -7,10 +7,8 @@ use fuser::{Errno, INodeNo};
 
 use super::entry::EntryReply;
 use super::resolve::{self, Resolved};
-use super::{lookup_by_inode, objects, volume};
-use crate::control;
+use super::{MountState, lookup_by_inode, objects, volume};
 use crate::metrics::FuseOp;
-use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
 
 /// Answers a look-up of `name` in the directory `parent`.
@@ -23,7 +21,7 @@ pub(super) fn lookup(mount: &Arc<MountState>, parent: INodeNo, name: &OsStr, rep
         return lookup_by_inode::lookup(mount, parent, name, reply);
     }
     match resolve::parent_of(mount, parent, name) {
-        Resolved::Control => control::lookup(mount, parent, name, reply),
+        Resolved::Control => mount.control.lookup(parent, name, &mount.stats(), reply),
         Resolved::Object(dir) => objects::lookup(mount, dir, name, counted(reply)),
         Resolved::Volume(dir) => volume::lookup(mount, (parent.0, dir), name, counted(reply)),
     }

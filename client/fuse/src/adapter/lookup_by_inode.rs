@@ -8,9 +8,8 @@ use fuser::{Errno, INodeNo};
 
 use super::entry::{EntryReply, KernelEntry};
 use super::resolve::{self, Stored};
-use super::{objects, volume};
+use super::{MountState, objects, volume};
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
 
 /// Reports whether `name` marks such a look-up.
@@ -24,7 +23,7 @@ pub(super) fn lookup(mount: &Arc<MountState>, ino: INodeNo, name: &str, reply: R
     let reply = EntryReply::new(mount, FuseOp::Lookup, reply);
     let wants_parent = name == "..";
     let task = Arc::clone(mount);
-    mount.run(async move {
+    mount.tasks.run(async move {
         let entry = find_inode(&task, ino.0, wants_parent).await;
         reply.send(&task, entry, FuseOutcome::Miss);
     });

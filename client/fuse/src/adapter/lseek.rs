@@ -1,30 +1,29 @@
 //! The FUSE call `lseek`, for `SEEK_DATA` and `SEEK_HOLE`.
 
-use std::sync::Arc;
-
 use fuser::{Errno, FileHandle, Whence};
 use millpond_client::{ClientError, FileRef};
 
+use super::MountState;
 use super::resolve::{self, Stored};
-use crate::mount_state::{MountState, log_failure};
+use crate::errno::log_failure;
 use crate::open_files::FuseFile;
 use crate::reply::ReplyLseek;
 
 /// Answers with the next data or hole at or after `offset`.
 pub(super) fn lseek(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     fh: FileHandle,
     offset: u64,
     whence: Whence,
     reply: ReplyLseek,
 ) {
-    let Some(open) = mount.open.files.get(fh.0) else {
+    let Some(open) = mount.files.get(fh.0) else {
         return reply.error(Errno::EBADF);
     };
     let to_hole = whence == Whence::Hole;
     match resolve::stored(mount, open.ino) {
         Stored::Object(_) => send(seek_in_object(&open, offset, to_hole), reply),
-        Stored::Volume(file) => mount.run(async move {
+        Stored::Volume(file) => mount.tasks.run(async move {
             match seek_in_volume(&file, offset, to_hole).await {
                 Ok(found) => send(found, reply),
                 Err(error) => reply.error(log_failure("lseek", &error)),
@@ -57,7 +56,7 @@ async fn seek_in_volume(
 
 fn send(found: Option<u64>, reply: ReplyLseek) {
     match found {
-        Some(at) => reply.offset(at),
+        Some(at) => reply.succeed().offset(at),
         None => reply.error(Errno::ENXIO),
     }
 }

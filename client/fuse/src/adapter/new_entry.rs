@@ -17,10 +17,9 @@ use super::attempt::Attempt;
 use super::entry::{EntryReply, KernelEntry};
 use super::resolve::{self, Resolved, Stored};
 use super::target_entry::TargetEntry;
-use super::{objects, read_only, volume};
+use super::{MountState, objects, read_only, volume};
 use crate::callers::caller;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::MountState;
 use crate::reply::ReplyEntry;
 
 /// Returns the attributes of a new file or directory. The kernel has already applied the umask.
@@ -116,7 +115,9 @@ pub(super) fn make_entry(
         };
         caller::answer_when_done(tid, work, answer).await;
     };
-    mount.run_to_end(request.instrument(tracing::debug_span!("make", op)));
+    mount
+        .tasks
+        .run_to_end(request.instrument(tracing::debug_span!("make", op)));
 }
 
 /// Makes `target`. Counts a look-up of it, and returns the reply with its validity.

@@ -1,7 +1,7 @@
 //! The FUSE call `open`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use fuser::{Errno, FileAttr, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
 use millpond_client::{Draft, FileHandle, Writer};
@@ -11,21 +11,16 @@ use tracing::Instrument;
 use super::attempt::Attempt;
 use super::objects::{self, read_unopened};
 use super::resolve::{self, Stored};
-use super::{read_only, volume};
+use super::{MountState, read_only, volume};
 use crate::callers::caller::RequestNumber;
 use crate::callers::writer_processes::WriterProcesses;
 use crate::control;
-use crate::inode::{Event, InodeTable, Replaced};
+use crate::inode::{Actions, Event, InodeTable, Replaced};
 use crate::kernel_cache::page_cache::{OpenedVersion, is_usually_mapped};
-use crate::kernel_cache::{files, invalidation};
-use crate::lock_scope;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::MountState;
-use crate::mounting::session;
-use crate::open_files::FuseFile;
-use crate::open_files::locked_appends::AppendChecks;
+use crate::open_files::{FuseFile, logs};
 use crate::reply::ReplyOpen;
-use crate::takeover::{self, HandleRecord};
+use crate::session;
 
 /// Opens the current version of the file, or its draft if this mount is writing it.
 ///
@@ -70,11 +65,11 @@ pub(super) fn open(
             Ok(mut opened) => {
                 note_opener(&task, &mut opened, (flags, pid));
                 timer.finish(FuseOutcome::Miss);
-                let Some(expired) = invalidation::expire_if_changing(&task, ino.0, began) else {
+                let Some(expired) = task.kernel.expire_if_changing(ino.0, began) else {
                     return reply_opened(&task, opened, (flags, pid), number, reply);
                 };
                 // The handle is counted, so it must reach the kernel even if the caller is killed.
-                Arc::clone(&task).spawn_to_end(async move {
+                Arc::clone(&task).tasks.spawn_to_end(async move {
                     expired.await;
                     reply_opened(&task, opened, (flags, pid), number, reply);
                 });
@@ -82,21 +77,23 @@ pub(super) fn open(
             Err(errno) => timer.fail(reply, errno),
         }
     };
-    mount.run(request.instrument(tracing::debug_span!("open", ino = ino.0)));
+    mount
+        .tasks
+        .run(request.instrument(tracing::debug_span!("open", ino = ino.0)));
 }
 
 /// Records that the thread `pid` has opened `opened` with these `flags`.
 pub(super) fn note_opener(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     opened: &mut FuseFile,
     (flags, pid): (OpenFlags, u32),
 ) {
     // A handle that only reads may hold the lock under which its opener appends.
     if !mount.read_only {
-        opened.writer_processes = WriterProcesses::opened_by(pid, &mount.callers.process_ids);
+        opened.writer_processes = WriterProcesses::opened_by(pid, &mount.process_ids);
     }
     if let Some(writer) = &opened.writer {
-        mount.open.log_names.apply(writer, flags);
+        logs::note_open(&mount.log_names, writer, flags);
     }
 }
 
@@ -106,7 +103,7 @@ fn open_without_handle(mount: &MountState, ino: u64, by: (OpenFlags, u32), reply
     let bound = read_unopened::note_open(mount, ino);
     let file = bound.map(|(version, FileAttr { size, .. })| OpenedVersion { ino, version, size });
     let size = file.map_or(0, |file| file.size);
-    if mount.kernel.page_cache.leaves_opens_to_kernel(size) {
+    if mount.page_cache.leaves_opens_to_kernel(size) {
         // After ENOSYS the kernel opens files itself and sends no more `open`.
         return reply.error(Errno::ENOSYS);
     }
@@ -115,19 +112,21 @@ fn open_without_handle(mount: &MountState, ino: u64, by: (OpenFlags, u32), reply
         || must_not_fill_pages(mount, ino, by.0);
     timer.finish(FuseOutcome::Hit);
     let flags = session::open_flags(true, false) | session::direct_flag(is_direct);
-    reply.opened(read_unopened::stand_in_handle(size), flags);
+    reply
+        .succeed()
+        .opened(read_unopened::stand_in_handle(size), flags);
 }
 
 /// Reports whether a new reader of `ino` bypasses the page cache, because earlier descriptors would
 /// find bytes there that are [hidden](crate::inode::UncomparedStart) from them.
 fn must_not_fill_pages(mount: &MountState, ino: u64, flags: OpenFlags) -> bool {
     let hides_start = mount.inodes.lock().partly_hidden(ino).is_some();
-    hides_start && mount.kernel.page_cache.is_direct(flags, || true)
+    hides_start && mount.page_cache.is_direct(flags, || true)
 }
 
 /// Decides whether `file` bypasses the page cache if it is opened `by` these flags and this thread.
 fn choose_for_version(mount: &MountState, file: OpenedVersion, by: (OpenFlags, u32)) -> bool {
-    mount.kernel.page_cache.open_version(file, by, || {
+    mount.page_cache.open_version(file, by, || {
         let inodes = mount.inodes.lock();
         (inodes.name_of(file.ino)).is_some_and(|(_, name)| is_usually_mapped(name))
     })
@@ -149,25 +148,25 @@ pub(super) fn choose_for_draft(
     let shared = &opened.group.is_direct;
     let has_others = mount.inodes.lock().has_several_handles(opened.ino);
     let others = has_others.then(|| shared.load(Ordering::Relaxed));
-    let is_direct = mount.kernel.page_cache.open_draft(flags, size, others);
+    let is_direct = mount.page_cache.open_draft(flags, size, others);
     shared.fetch_or(is_direct, Ordering::Relaxed);
     is_direct
 }
 
 /// Registers the handle and answers the open. Decides whether the kernel reads the file itself.
 fn reply_opened(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     opened: FuseFile,
     (flags, pid): (OpenFlags, u32),
     request: RequestNumber,
     reply: ReplyOpen,
 ) {
-    let keep_pages = !opened.pages_unconfirmed.load(Ordering::Relaxed);
+    let keep_pages = opened.keeps_pages();
     let (ino, writes) = (opened.ino, opened.writer.is_some());
-    let needs = lock_scope::needs_of_open(mount, ino);
+    let needs = needs_of_open(mount, ino);
     // The first open decides whether the inode is passed through. Later ones get the same answer,
     // until all handles are released.
-    let passed = mount.kernel.passthrough.count_open(
+    let passed = mount.passthrough.count_open(
         ino,
         // The content of a draft is not in the disk tier, and a file of a volume changes in place.
         || {
@@ -197,7 +196,7 @@ fn reply_opened(
             }
             (None, None) => false,
         };
-    let fh = takeover::add_file(mount, opened, request, registration);
+    let fh = mount.files.add(opened, request, registration);
     match passed {
         Some(passed) => {
             mount.metrics.exported.passthrough_opens.inc();
@@ -206,58 +205,50 @@ fn reply_opened(
             reply.opened_passthrough(fh, flags, &passed.kernel_file);
         }
         None => {
-            mount
-                .metrics
-                .set_passthrough(mount.kernel.passthrough.state());
+            mount.metrics.set_passthrough(mount.passthrough.state());
             // The kernel has to report each `close`, because that uploads the file or releases
             // locks.
             let is_told = writes || needs.reports_close;
             let flags = session::open_flags(keep_pages, is_told);
-            reply.opened(fh, flags | session::direct_flag(is_direct));
+            reply
+                .succeed()
+                .opened(fh, flags | session::direct_flag(is_direct));
         }
     }
 }
 
 /// Opens `file`, a stored version of `ino`. Fails with ESTALE if another version is open.
 pub(super) fn open_stored(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     inodes: &mut InodeTable,
     ino: INodeNo,
     file: Arc<FileHandle>,
 ) -> Result<FuseFile, Errno> {
     let attr = mount.attr_defaults.file_attr(ino.0, file.attr());
     let actions = inodes.open(ino.0, file.file_id(), attr);
-    let actions = actions.map_err(|Replaced| Errno::ESTALE)?;
-    let pages_unconfirmed = AtomicBool::new(!actions.keep_pages);
-    files::carry_out(mount, inodes, ino.0, actions);
-    let group = inodes.handle_group(ino.0);
-    Ok(FuseFile {
-        ino: ino.0,
-        opened_size: file.attr().size,
-        file: Some(file),
-        draft: None,
-        writer: None,
-        writer_processes: WriterProcesses::default(),
-        append_checks: AppendChecks::default(),
-        group,
-        pages_unconfirmed,
-        record: HandleRecord::default(),
-    })
+    let mut opened = new_handle(mount, inodes, ino.0, actions)?;
+    opened.opened_size = file.attr().size;
+    opened.file = Some(file);
+    Ok(opened)
 }
 
-/// Opens the draft of `ino`: for writing with `writer`, else for reading.
-pub(super) fn open_draft(
-    mount: &Arc<MountState>,
-    ino: INodeNo,
-    draft: Arc<Draft>,
-    writer: Option<Writer>,
+/// Carries out the `actions` of an open that `inodes` has counted, and returns its handle.
+fn new_handle(
+    mount: &MountState,
+    inodes: &mut InodeTable,
+    ino: u64,
+    actions: Result<Actions, Replaced>,
 ) -> Result<FuseFile, Errno> {
-    register_draft_open(mount, ino, draft, writer, Event::Opened)
+    let actions = actions.map_err(|Replaced| Errno::ESTALE)?;
+    let keeps_pages = actions.keep_pages;
+    mount.kernel.carry_out(inodes, ino, actions);
+    Ok(FuseFile::new(ino, inodes.handle_group(ino), keeps_pages))
 }
 
-/// Like [`open_draft`], for the `event` of an `open` or a `create`.
-pub(super) fn register_draft_open(
-    mount: &Arc<MountState>,
+/// Opens the draft of `ino`: for writing with `writer`, else for reading. `event` is that of an
+/// `open` or a `create`.
+pub(super) fn open_draft(
+    mount: &MountState,
     ino: INodeNo,
     draft: Arc<Draft>,
     writer: Option<Writer>,
@@ -265,27 +256,43 @@ pub(super) fn register_draft_open(
 ) -> Result<FuseFile, Errno> {
     let mut inodes = mount.inodes.lock();
     let actions = inodes.open_draft(ino.0, &draft, event);
-    let actions = actions.map_err(|Replaced| Errno::ESTALE)?;
-    let pages_unconfirmed = AtomicBool::new(!actions.keep_pages);
-    files::carry_out(mount, &inodes, ino.0, actions);
-    let group = inodes.handle_group(ino.0);
+    let mut opened = new_handle(mount, &mut inodes, ino.0, actions)?;
     drop(inodes);
-    Ok(FuseFile {
-        ino: ino.0,
-        opened_size: draft.size(),
-        file: None,
-        draft: Some(draft),
-        writer,
-        writer_processes: WriterProcesses::default(),
-        append_checks: AppendChecks::default(),
-        group,
-        pages_unconfirmed,
-        record: HandleRecord::default(),
-    })
+    opened.opened_size = draft.size();
+    opened.draft = Some(draft);
+    opened.writer = writer;
+    Ok(opened)
 }
 
 /// Takes back an open that was counted but will not be answered with success.
 pub(super) fn undo_open(mount: &MountState, open: FuseFile) {
-    mount.kernel.passthrough.count_release(open.ino);
+    mount.passthrough.count_release(open.ino);
     mount.inodes.lock().release(open.ino);
+}
+
+/// The demands of locks on a handle that is being opened.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OpenNeeds {
+    /// True if the kernel must report each `close`, which ends the caller's `fcntl` locks.
+    /// Otherwise they end with the handle.
+    pub(super) reports_close: bool,
+    /// False if a lock may have to move the handle to another version.
+    allows_passthrough: bool,
+}
+
+/// Returns the demands of locks on a new handle of `ino`.
+fn needs_of_open(mount: &MountState, ino: u64) -> OpenNeeds {
+    if !mount.lock_policy.scope().spares_readers() {
+        return OpenNeeds {
+            reports_close: mount.lock_policy.gets_requests(),
+            allows_passthrough: true,
+        };
+    }
+    let locks = &mount.locks;
+    let path = mount.inodes.lock().path(ino);
+    let common = path.filter(|path| mount.lock_policy.is_cluster_wide(path, false));
+    OpenNeeds {
+        reports_close: common.is_some() || mount.volumes.is_used() || locks.keeper(ino).is_some(),
+        allows_passthrough: common.is_none_or(|path| !locks.may_have_writers(&path)),
+    }
 }

@@ -9,12 +9,11 @@ use millpond_client::{ClientError, Draft, FileHandle as ClientFile};
 use millpond_proto::{ErrorKind, FileId};
 use tracing::Instrument;
 
+use super::MountState;
 use super::objects::{check_compared, read_continued, read_unopened};
 use crate::callers::caller;
-use crate::kernel_cache::files;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
-use crate::mount_state::MountState;
 use crate::open_files::FuseFile;
 use crate::reply::ReplyData;
 
@@ -31,7 +30,7 @@ pub(super) fn read(
         return read_unopened::read(mount, ino, opened_size, offset, size, kind, reply);
     }
     let timer = mount.metrics.start(FuseOp::Read);
-    let open = match mount.file(fh) {
+    let open = match mount.files.require(fh) {
         Ok(open) if open.group.is_condemned.load(Ordering::Relaxed) => {
             return timer.fail(reply, Errno::EIO);
         }
@@ -39,7 +38,7 @@ pub(super) fn read(
         Err(errno) => return timer.fail(reply, errno),
     };
     let bytes = offset..offset.saturating_add(size.into());
-    files::report_read(mount, &open, bytes, kind);
+    mount.kernel.report_read(&open, bytes, kind);
     let reply = ReadReply {
         reply,
         size,
@@ -49,7 +48,7 @@ pub(super) fn read(
     // Cached bytes of a version that is gone were not compared with its successor.
     if let Some(later) = open.group.successor(|| Some(stored_version(&open)?.0)) {
         let task = Arc::clone(mount);
-        return mount.run(async move {
+        return mount.tasks.run(async move {
             read_successor(&task, &open, Ok(later), offset, timer, reply).await;
         });
     }
@@ -79,13 +78,15 @@ pub(super) fn read(
                 if check_compared(&task, open.ino, offset, size, open.opened_size).is_ok() =>
             {
                 let read = Box::pin(draft.read(offset, size)).await;
-                read.inspect(|data| task.sum_read(open.ino, offset, data))
+                read.inspect(|data| task.inodes.sum_read(open.ino, offset, data))
             }
             (read, _) => read.inspect(|data| task.note_read(open.ino, &file, offset, data, kind)),
         };
         reply.finish(&task, &open, read, offset, timer).await;
     };
-    mount.run(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
+    mount
+        .tasks
+        .run(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
 }
 
 /// Answers a read of a file that is being written.
@@ -105,7 +106,7 @@ fn read_draft(
     if let Some(data) = at_once {
         mount.metrics.add_read_bytes(data.len());
         timer.finish(FuseOutcome::Hit);
-        mount.sum_read(open.ino, offset, &data);
+        mount.inodes.sum_read(open.ino, offset, &data);
         return reply.send(mount, &open, data);
     }
     let task = Arc::clone(mount);
@@ -114,10 +115,12 @@ fn read_draft(
             ReadKind::Pages => fill_pages(&task, &open, &draft, offset, size, reply.tid).await,
             _ => draft.read(offset, size).await,
         };
-        let read = read.inspect(|data| task.sum_read(open.ino, offset, data));
+        let read = read.inspect(|data| task.inodes.sum_read(open.ino, offset, data));
         reply.finish(&task, &open, read, offset, timer).await;
     };
-    mount.spawn(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
+    mount
+        .tasks
+        .spawn(request.instrument(tracing::debug_span!("read", offset, bytes = size)));
 }
 
 /// Reads pages of `draft` for the thread `tid`. If that maps the file for writing, it may have changed
@@ -135,7 +138,9 @@ async fn fill_pages(
         read => return read,
     };
     let ino = open.ino;
-    let maps = mount.spawn_blocking(move || caller::maps_for_writing(tid, ino));
+    let maps = mount
+        .tasks
+        .spawn_blocking(move || caller::maps_for_writing(tid, ino));
     if !maps.await.unwrap_or(false) {
         return Err(error);
     }
@@ -154,7 +159,7 @@ fn stored_version(open: &FuseFile) -> Option<(FileId, u64)> {
 /// Answers a read of a version that is gone, from one that continues it. `known` is such a one, or
 /// the error that has shown the loss.
 async fn read_successor(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     open: &FuseFile,
     known: Result<Arc<ClientFile>, ClientError>,
     offset: u64,
@@ -191,7 +196,7 @@ impl ReadReply {
     /// Answers with what was `read` at `offset`, or from a later version if that one is gone.
     async fn finish(
         self,
-        mount: &Arc<MountState>,
+        mount: &MountState,
         open: &FuseFile,
         read: Result<Bytes, ClientError>,
         offset: u64,
@@ -209,7 +214,7 @@ impl ReadReply {
     /// Sends what was `read` at `offset`, or logs the failure and sends its errno.
     fn answer(
         self,
-        mount: &Arc<MountState>,
+        mount: &MountState,
         open: &FuseFile,
         read: Result<Bytes, ClientError>,
         offset: u64,
@@ -227,15 +232,17 @@ impl ReadReply {
     }
 
     /// Sends `data`, as soon as the kernel can tell where they end.
-    fn send(self, mount: &Arc<MountState>, open: &FuseFile, data: Bytes) {
+    fn send(self, mount: &MountState, open: &FuseFile, data: Bytes) {
         let is_short = self.kind == ReadKind::Pages && data.len() < self.size as usize;
-        let held = is_short.then(|| files::report_short_read(mount, open, self.tid));
+        let held = is_short.then(|| mount.kernel.report_short_read(open, self.tid));
         let Some(held) = held.flatten() else {
             return self.reply.data(&data);
         };
-        mount.spawn_to_end(caller::until_killed(self.tid, async move {
-            held.await;
-            self.reply.data(&data);
-        }));
+        mount
+            .tasks
+            .spawn_to_end(caller::until_killed(self.tid, async move {
+                held.await;
+                self.reply.data(&data);
+            }));
     }
 }

@@ -10,12 +10,10 @@ use fuser::{FileHandle, INodeNo};
 
 use super::getattr::open_attributes;
 use super::resolve::{self, Stored};
-use super::{objects, read, volume};
+use super::{MountState, objects, read, volume};
 use crate::inode::Event;
-use crate::kernel_cache::files;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::MountState;
 use crate::reply::ReplyData;
 
 /// Answers a direct read.
@@ -31,14 +29,14 @@ pub(super) fn read(
         read::read(mount, (ino, fh), offset, size, ReadKind::Direct, reply);
     };
     let known = match open_attributes(mount, ino.0) {
-        (Some(known), false) if !mount.is_lost(fh) => known,
+        (Some(known), false) if !mount.files.is_lost(fh) => known,
         _ => return read_up_to(mount, u64::MAX, reply),
     };
     if offset < known.size {
         return read_up_to(mount, known.size, reply);
     }
     let (task, timer) = (Arc::clone(mount), mount.metrics.start(FuseOp::Getattr));
-    mount.run(async move {
+    mount.tasks.run(async move {
         let end = match resolve::stored(&task, ino.0) {
             Stored::Object(object) => objects::refreshed_size(&task, object, known).await,
             Stored::Volume(file) => {
@@ -50,7 +48,7 @@ pub(super) fn read(
             return reply.data(&[]);
         }
         // `tail` takes a size below its position for a truncation.
-        files::report(&task, ino.0, Event::AttributesChanged);
+        task.kernel.report(ino.0, Event::AttributesChanged);
         read_up_to(&task, end, reply);
     });
 }

@@ -2,8 +2,8 @@
 
 use fuser::Errno;
 
+use super::MountState;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::MountState;
 use crate::reply::{DeviceReply, Reply};
 
 /// Counts the request and answers EROFS. The kernel refuses most changes of a read-only mount

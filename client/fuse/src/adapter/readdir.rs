@@ -10,15 +10,15 @@ use fuser::{Errno, FileAttr, FileHandle, FileType, Generation, INodeNo};
 use millpond_client::{ClientError, Directory};
 
 use super::resolve::{self, Resolved};
-use super::{entry, opendir, volume};
+use super::{MountState, entry, volume};
 use crate::attr::placeholder_attr;
 use crate::control;
+use crate::errno::log_failure;
 use crate::inode::{InodeTable, ROOT};
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{MountState, log_failure};
-use crate::open_files::FuseDir;
-use crate::open_files::dir_cursor::{DirCursor, ListedEntry, is_listable};
-use crate::open_files::in_memory_dir::InMemoryDir;
+use crate::open_dirs::FuseDir;
+use crate::open_dirs::dir_cursor::{DirCursor, ListedEntry, is_listable};
+use crate::open_dirs::in_memory_dir::InMemoryDir;
 use crate::reply::{DeviceReply, Reply, ReplyDirectory, ReplyDirectoryPlus};
 
 /// Answers with the entries after `offset`, as many as fit. `op` tells the metrics which of the two
@@ -34,12 +34,7 @@ pub(super) fn readdir<D: DeviceReply>(
     Reply<D>: DirReply,
 {
     let timer = mount.metrics.start(op);
-    let Some(dir) = mount
-        .open
-        .dirs
-        .get(fh.0)
-        .or_else(|| opendir::inherit(mount, ino, fh))
-    else {
+    let Some(dir) = mount.dirs.get(fh, || mount.path(ino).ok()) else {
         return timer.fail(reply, Errno::EBADF);
     };
     // A read from the start may have to wait for a newer listing. All others are answered on this
@@ -47,13 +42,13 @@ pub(super) fn readdir<D: DeviceReply>(
     if let FuseDir::InMemory(whole) = &*dir
         && offset > 0
     {
-        let listing = whole.listing(&mount.kernel.listings);
+        let listing = whole.listing(mount.kernel.listings());
         let reply = fill_from_listing(mount, (ino.0, fh), offset, (whole, &listing), reply);
         timer.finish(FuseOutcome::Hit);
         return reply.send();
     }
     let task = Arc::clone(mount);
-    mount.run(async move {
+    mount.tasks.run(async move {
         let filled = match &*dir {
             FuseDir::Stream(cursor) => read_stream(&task, (ino.0, fh), offset, cursor, reply).await,
             FuseDir::InMemory(whole) => read_from_start(&task, (ino, fh), whole, reply).await,
@@ -113,19 +108,14 @@ async fn read_from_start<L: DirReply>(
     whole: &InMemoryDir,
     reply: L,
 ) -> Filled<L> {
-    let Ok(path) = mount.path(ino) else {
+    let listings = mount.kernel.listings();
+    let found = match mount.path(ino) {
+        Ok(path) => whole.listing_from_start(listings, &mount.fs, &path).await,
         // Without a path there can be no newer listing. This is rare, as an open handle keeps its
         // inode known.
-        let listing = whole.listing(&mount.kernel.listings);
-        return Ok((
-            fill_from_listing(mount, (ino.0, fh), 0, (whole, &listing), reply),
-            true,
-        ));
+        Err(_) => Ok((whole.listing(listings), true)),
     };
-    match whole
-        .listing_from_start(&mount.kernel.listings, &mount.fs, &path)
-        .await
-    {
+    match found {
         Ok((listing, at_hand)) => {
             let reply = fill_from_listing(mount, (ino.0, fh), 0, (whole, &listing), reply);
             Ok((reply, at_hand))
@@ -224,12 +214,9 @@ fn fill_entries<'a, L: DirReply>(
             break;
         }
     }
-    mount.metrics.exported.inodes.set(inodes.len() as i64);
     drop(inodes);
-    if let Some(saved) = &mount.saved {
-        let following = entries.map(|(number, shown)| (number, shown.name));
-        saved.save_dir_position(fh, names, following);
-    }
+    let following = entries.map(|(number, shown)| (number, shown.name));
+    mount.dirs.save_position(fh, names, following);
     reply
 }
 
@@ -255,7 +242,8 @@ pub(super) trait DirReply: Send + 'static {
 
 impl DirReply for ReplyDirectory {
     fn add_dot(&mut self, ino: u64, offset: u64, name: &str) -> bool {
-        Self::add(self, INodeNo(ino), offset, FileType::Directory, name)
+        self.body()
+            .add(INodeNo(ino), offset, FileType::Directory, name)
     }
 
     /// Adds the name and the inode number. Counts no look-up.
@@ -269,11 +257,11 @@ impl DirReply for ReplyDirectory {
     ) -> bool {
         let ino = number_in_volume(inodes, parent, item);
         let ino = INodeNo(ino.unwrap_or_else(|| inodes.peek(parent, item.name)));
-        Self::add(self, ino, offset, item.attr.kind, item.name)
+        self.body().add(ino, offset, item.attr.kind, item.name)
     }
 
     fn send(self) {
-        self.ok();
+        self.succeed().ok();
     }
 }
 
@@ -281,7 +269,8 @@ impl DirReply for ReplyDirectoryPlus {
     fn add_dot(&mut self, ino: u64, offset: u64, name: &str) -> bool {
         // The kernel uses only number and type of these entries, and counts no look-up.
         let attr = placeholder_attr(ino, FileType::Directory);
-        Self::add(self, offset, name, &Duration::ZERO, &attr, Generation(0))
+        self.body()
+            .add(offset, name, &Duration::ZERO, &attr, Generation(0))
     }
 
     /// Adds the name and the attributes, and counts a look-up of the entry.
@@ -293,7 +282,7 @@ impl DirReply for ReplyDirectoryPlus {
         offset: u64,
         (item, is_outdated): (&ListedEntry<'_>, bool),
     ) -> bool {
-        let mut valid = mount.kernel_ttl(item.valid);
+        let mut valid = mount.kernel.ttl(item.valid);
         if mount.kernel_opens && item.attr.kind == FileType::RegularFile && item.version.is_none() {
             // The kernel opens files itself, and the listing does not tell which version this inode
             // would be bound to. Without validity the kernel looks the name up before it uses it.
@@ -318,7 +307,7 @@ impl DirReply for ReplyDirectoryPlus {
                 valid = volume::entry_validity(mount, inodes, &item.attr, valid);
                 inodes.lookup_number(ino, version)
             }
-            None => inodes.lookup_or_conflict(parent, item.name, kind, version),
+            None => inodes.lookup_name(parent, item.name, kind, version, true),
         };
         let Some(lookup) = lookup else {
             return true;
@@ -351,7 +340,9 @@ impl DirReply for ReplyDirectoryPlus {
             valid = Duration::ZERO;
         }
         let generation = inodes.generation(ino);
-        let full = Self::add(self, offset, item.name, &valid, &attr, generation);
+        let full = self
+            .body()
+            .add(offset, item.name, &valid, &attr, generation);
         if full {
             // The kernel does not receive the entry, so its look-up must not be counted.
             inodes.forget(ino, 1);
@@ -360,7 +351,7 @@ impl DirReply for ReplyDirectoryPlus {
     }
 
     fn send(self) {
-        self.ok();
+        self.succeed().ok();
     }
 }
 

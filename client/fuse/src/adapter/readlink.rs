@@ -5,10 +5,10 @@ use std::sync::Arc;
 use fuser::{Errno, INodeNo};
 use millpond_client::{Attr, ClientError};
 
-use super::objects;
 use super::resolve::{self, Resolved};
+use super::{MountState, objects};
+use crate::errno::log_failure;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyData;
 
 /// The target of a symbolic link, and whether it was cached.
@@ -18,7 +18,7 @@ pub(super) type LinkTarget = (Arc<str>, FuseOutcome);
 pub(super) fn readlink(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyData) {
     let timer = mount.metrics.start(FuseOp::Readlink);
     let task = Arc::clone(mount);
-    mount.run(async move {
+    mount.tasks.run(async move {
         let found = match resolve::inode(&task, ino) {
             // The control directory has no links.
             Resolved::Control => Err(Errno::ESTALE),
@@ -46,7 +46,7 @@ pub(super) async fn cached_or_read<F>(
 where
     F: Future<Output = Result<String, ClientError>>,
 {
-    let targets = &mount.kernel.link_targets;
+    let targets = &mount.link_targets;
     if let Some(target) = targets.get(ino, attr.as_ref()) {
         return Ok((target, FuseOutcome::Hit));
     }

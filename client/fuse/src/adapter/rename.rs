@@ -7,11 +7,12 @@ use fuser::{Errno, INodeNo, RenameFlags};
 use millpond_client::RenameMode;
 
 use super::attempt::Attempt;
-use super::changes::change_names;
+use super::changes::run_change;
+use super::read_only;
 use super::resolve::Stored;
 use super::target_entry::TargetEntry;
-use super::{objects, volume};
-use crate::mount_state::MountState;
+use super::{MountState, objects, volume};
+use crate::metrics::FuseOp;
 use crate::reply::ReplyEmpty;
 
 /// Renames a file or directory, or exchanges two.
@@ -22,6 +23,9 @@ pub(super) fn rename(
     flags: RenameFlags,
     reply: ReplyEmpty,
 ) {
+    if mount.read_only {
+        return read_only::refuse(mount, reply);
+    }
     let attempt = Attempt::current();
     let mode = if flags.is_empty() {
         Ok(RenameMode::Replace)
@@ -35,30 +39,25 @@ pub(super) fn rename(
     };
     let names = mode.and_then(|wanted| {
         let from = TargetEntry::new(mount, parent, name)?;
-        Ok((
-            from,
-            TargetEntry::new(mount, new_parent, new_name)?,
-            (wanted, attempt.rename_mode(wanted)?),
-        ))
+        let to = TargetEntry::new(mount, new_parent, new_name)?;
+        Ok((from, to, wanted, attempt.rename_mode(wanted)?))
     });
-    change_names(
-        mount,
-        reply,
-        "rename",
-        names,
-        move |mount, (from, to, (wanted, mode))| async move {
-            match (&from.dir, &to.dir) {
-                (Stored::Volume(dir), Stored::Volume(new_dir)) => {
-                    // A volume renames in one step, so no attempt leaves a copy.
-                    let renaming =
-                        volume::rename(&mount, (&from, dir), (&to, new_dir), wanted, attempt);
-                    Box::pin(renaming).await
-                }
-                // The client refuses a rename between two stores.
-                (Stored::Object(_), _) | (_, Stored::Object(_)) => {
-                    objects::rename(&mount, &from, &to, mode, attempt).await
-                }
+    let (from, to, wanted, mode) = match names {
+        Ok(names) => names,
+        Err(errno) => return mount.metrics.start(FuseOp::Write).fail(reply, errno),
+    };
+    let task = Arc::clone(mount);
+    run_change(mount, "rename", reply, async move {
+        match (&from.dir, &to.dir) {
+            (Stored::Volume(dir), Stored::Volume(new_dir)) => {
+                // A volume renames in one step, so no attempt leaves a copy.
+                let renaming = volume::rename(&task, (&from, dir), (&to, new_dir), wanted, attempt);
+                Box::pin(renaming).await
             }
-        },
-    );
+            // The client refuses a rename between two stores.
+            (Stored::Object(_), _) | (_, Stored::Object(_)) => {
+                objects::rename(&task, &from, &to, mode, attempt).await
+            }
+        }
+    });
 }

@@ -10,9 +10,9 @@
 use fuser::INodeNo;
 use millpond_client::FileRef;
 
+use super::MountState;
 use super::volume::child_path;
 use crate::control;
-use crate::mount_state::MountState;
 
 pub(super) use crate::control::is_control;
 
@@ -95,7 +95,7 @@ pub(super) fn parent_of(mount: &MountState, parent: INodeNo, name: &str) -> Reso
 }
 
 /// Returns the file `ino`, if it is bound to an inode of a volume.
-fn volume_file(mount: &MountState, ino: u64) -> Option<FileRef> {
+pub(super) fn volume_file(mount: &MountState, ino: u64) -> Option<FileRef> {
     if !mount.volumes.is_used() {
         return None;
     }
@@ -122,7 +122,7 @@ fn volume_directory(mount: &MountState, ino: u64) -> Option<FileRef> {
         (inodes.path(ino)?, inodes.is_numbered(ino))
     };
     mount.fs.volume_at(&path)?;
-    if mount.volumes.note_use() && !mount.open.gets_locks {
+    if mount.volumes.note_use() && !mount.lock_policy.gets_requests() {
         tracing::warn!(
             path,
             "this volume was added after the mount was made, so its locks hold on this host only; \

@@ -8,12 +8,10 @@ use millpond_client::AttributeChange;
 use tracing::Instrument;
 
 use super::resolve::{self, Stored};
-use super::{objects, read_only, volume};
+use super::{MountState, objects, read_only, volume};
 use crate::callers::caller::{self, CallingUser};
 use crate::inode::Event;
-use crate::kernel_cache::files;
 use crate::metrics::FuseOp;
-use crate::mount_state::MountState;
 use crate::reply::ReplyAttr;
 
 /// The attributes to change.
@@ -55,20 +53,21 @@ pub(super) fn setattr(
     let (task, tid, user) = (Arc::clone(mount), caller::current(), CallingUser::current());
     let truncates = wanted.size.is_some();
     if truncates {
-        files::report(mount, ino.0, Event::TruncationAsked { tid });
+        mount.kernel.report(ino.0, Event::TruncationAsked { tid });
     }
     let request = async move {
         let answer = |changed: Option<_>| {
             if truncates {
-                files::report(&task, ino.0, Event::Truncated);
+                task.kernel.report(ino.0, Event::Truncated);
             }
             match changed.map(|result| timer.count(result)) {
-                Some(Ok((attr, valid))) => reply.attr(&task.kernel_ttl(valid), &attr),
+                Some(Ok((attr, valid))) => reply.succeed().attr(&task.kernel.ttl(valid), &attr),
                 Some(Err(errno)) => reply.error(errno),
                 None => reply.error(Errno::EINTR),
             }
             if truncates {
-                files::report(&task, ino.0, Event::TruncationAnswered(Instant::now()));
+                task.kernel
+                    .report(ino.0, Event::TruncationAnswered(Instant::now()));
             }
         };
         let work = async {
@@ -86,5 +85,7 @@ pub(super) fn setattr(
         };
         caller::answer_when_done(tid, work, answer).await;
     };
-    mount.run_to_end(request.instrument(tracing::debug_span!("setattr", ino = ino.0)));
+    mount
+        .tasks
+        .run_to_end(request.instrument(tracing::debug_span!("setattr", ino = ino.0)));
 }

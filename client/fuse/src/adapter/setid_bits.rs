@@ -8,14 +8,10 @@
 //!
 //! File capabilities need no handling: stores keep none with a written file, and mounts show none.
 
-use std::sync::Arc;
-
 use millpond_client::{AttributeChange, ClientError, Draft};
 
-use crate::callers::caller;
+use super::MountState;
 use crate::inode::Event;
-use crate::kernel_cache::files;
-use crate::mount_state::MountState;
 
 /// Returns `mode` without the bits that must be cleared, or `None` if it has none of them. A
 /// set-group-ID bit without execute permission for the group gives no rights and stays.
@@ -27,25 +23,15 @@ pub(super) const fn remaining(mode: u32) -> Option<u32> {
     if left == mode { None } else { Some(left) }
 }
 
-/// Reports whether the caller may keep the bits, for requests in which the kernel does not say so:
-/// only root may.
-pub(super) fn caller_may_keep() -> bool {
-    caller::is_root()
-}
-
 /// Clears the bits of the file `ino`, which was just changed, and has the kernel drop its cached
 /// mode.
-pub(super) async fn clear(
-    mount: &Arc<MountState>,
-    ino: u64,
-    draft: &Draft,
-) -> Result<(), ClientError> {
+pub(super) async fn clear(mount: &MountState, ino: u64, draft: &Draft) -> Result<(), ClientError> {
     if draft.mode().and_then(remaining).is_none() {
         return Ok(());
     }
     clear_unannounced(mount, draft).await?;
     // After a write the kernel refreshes size and times by itself, but not the mode.
-    files::report(mount, ino, Event::AttributesChanged);
+    mount.kernel.report(ino, Event::AttributesChanged);
     Ok(())
 }
 

@@ -14,8 +14,7 @@ use millpond_client::AttributeChange;
 use millpond_proto::{Lock, LockFamily, LockKind, LockRange};
 
 use super::getattr::open_attributes;
-use super::locked_appends;
-use crate::mount_state::MountState;
+use super::{MountState, locked_appends};
 use crate::open_files::FuseFile;
 
 const INDEX_SUFFIX: &str = "-shm";
@@ -85,7 +84,7 @@ pub(super) fn keeps_owner(
 /// Returns one handle of each open file that the index `path` guards, with the path of that file.
 pub(super) fn guarded_files(mount: &MountState, path: &str) -> Vec<(Arc<FuseFile>, String)> {
     let database = path.strip_suffix(INDEX_SUFFIX).unwrap_or(path);
-    let mut files = mount.open.files.all();
+    let mut files = mount.files.all();
     files.sort_unstable_by_key(|open| open.ino);
     files.dedup_by_key(|open| open.ino);
     let guarded = |open: Arc<FuseFile>| {

@@ -5,10 +5,8 @@ use std::sync::Arc;
 use fuser::INodeNo;
 use millpond_client::Space;
 
-use super::resolve;
+use super::{MountState, resolve};
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::MountState;
-use crate::quota;
 use crate::reply::ReplyStatfs;
 
 /// The unit in which sizes are reported, in bytes.
@@ -28,12 +26,12 @@ const UNBOUNDED: Space = Space {
 
 /// Answers with the quota of the mount if it has one, and else with the space of its store.
 pub(super) fn statfs(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyStatfs) {
-    let Some(quota) = quota::in_effect(mount) else {
+    if !mount.quota.is_limited() {
         return statfs_of_store(mount, ino, reply);
-    };
+    }
     let (task, timer) = (Arc::clone(mount), mount.metrics.start(FuseOp::Statfs));
-    mount.run(async move {
-        let space = quota.space(&task).await;
+    mount.tasks.run(async move {
+        let space = task.quota.space().await;
         timer.finish(FuseOutcome::Miss);
         reply_space(space, reply);
     });
@@ -53,7 +51,7 @@ fn statfs_of_store(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyStatfs) {
         return reply_space(size, reply);
     }
     let task = Arc::clone(mount);
-    mount.run(async move {
+    mount.tasks.run(async move {
         // The path only selects the store, so an outdated one serves too.
         let space = match task.path(ino) {
             Ok(path) => task.fs.space(&path).await.ok().flatten(),
@@ -66,7 +64,10 @@ fn statfs_of_store(mount: &Arc<MountState>, ino: INodeNo, reply: ReplyStatfs) {
 
 /// Answers with `space`.
 fn reply_space(space: Space, reply: ReplyStatfs) {
-    let blocks = (space.bytes / BLOCK_SIZE, space.free / BLOCK_SIZE);
-    let files = (space.files, space.files_free);
-    reply.statfs(blocks, files, BLOCK_SIZE as u32, NAME_MAX);
+    let (blocks, free) = (space.bytes / BLOCK_SIZE, space.free / BLOCK_SIZE);
+    let Space {
+        files, files_free, ..
+    } = space;
+    let unit = BLOCK_SIZE as u32;
+    (reply.succeed()).statfs(blocks, free, free, files, files_free, unit, NAME_MAX, unit);
 }

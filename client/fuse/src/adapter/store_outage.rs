@@ -6,9 +6,8 @@ use std::time::Duration;
 use fuser::Errno;
 
 use super::entry::KernelEntry;
-use super::getattr;
+use super::{MountState, getattr};
 use crate::attr::placeholder_attr;
-use crate::mount_state::MountState;
 
 /// Time for which the kernel may use the earlier attributes before the store is asked again.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -37,7 +36,7 @@ pub(super) fn known_entry(
     if let Some(attr) = last {
         return Some((KernelEntry { attr, generation }, RETRY_AFTER));
     }
-    mount.kernel.failed_lookups.note(ino, tid, errno);
+    mount.failed_lookups.note(ino, tid, errno);
     // The kernel takes over the size at once, which matters only while the file is open.
     let (open, _) = getattr::open_attributes(mount, ino);
     let attr = open.unwrap_or_else(|| fuser::FileAttr {

@@ -4,8 +4,8 @@ use std::ffi::OsStr;
 
 use fuser::{Errno, INodeNo};
 
+use super::MountState;
 use super::resolve::{self, Stored};
-use crate::mount_state::MountState;
 
 /// A name that a request makes, removes or renames.
 #[derive(Debug, Clone)]
@@ -39,6 +39,11 @@ impl TargetEntry {
             // The directory itself was removed.
             path: path.ok_or(Errno::ENOENT)?,
         })
+    }
+
+    /// Returns the directory and the name, as the inode table takes them.
+    pub(super) fn place(&self) -> (u64, &str) {
+        (self.parent, &self.name)
     }
 
     /// Returns the inode number of the entry, or the one that it would get.

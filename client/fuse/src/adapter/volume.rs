@@ -19,8 +19,7 @@ mod versions;
 
 use millpond_client::FileRef;
 
-use super::resolve::{self, Stored};
-use crate::mount_state::MountState;
+use super::MountState;
 
 pub(super) use attributes::{
     entry_validity, get_attributes, location_report, refreshed_size, set_attributes,
@@ -30,14 +29,6 @@ pub(super) use names::{link, make, remove, rename};
 pub(super) use open::{create, open};
 pub(crate) use versions::follow_open_files;
 pub(super) use versions::{catch_up, catch_up_all};
-
-/// Returns the file `ino`, if it is bound to an inode of a volume.
-fn file_of(mount: &MountState, ino: u64) -> Option<FileRef> {
-    match resolve::stored(mount, ino) {
-        Stored::Object(_) => None,
-        Stored::Volume(file) => Some(file),
-    }
-}
 
 /// Returns the path under which caches may know `name` in `dir`.
 pub(super) fn child_path(dir: &FileRef, name: &str) -> String {

@@ -1,222 +1,93 @@
-//! The FUSE call `write`.
+//! The FUSE call `write`: makes a [`plan`], and carries it out.
+
+mod plan;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fuser::{Errno, FileHandle, OpenFlags, WriteFlags};
+use fuser::{Errno, FileHandle, INodeNo, OpenFlags, WriteFlags};
 use millpond_client::{ClientError, Writer};
 use tracing::Instrument;
 
 use super::attempt::Attempt;
-use super::{fsync, locked_appends, objects, setid_bits};
+use super::{MountState, fsync, locked_appends, objects, setid_bits};
 use crate::callers::caller;
+use crate::errno::log_failure;
 use crate::inode::Event;
-use crate::kernel_cache::files;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{MountState, log_failure};
-use crate::open_files::FuseFile;
-use crate::open_files::logs;
-use crate::quota;
+use crate::open_files::{FuseFile, logs};
 use crate::reply::ReplyWrite;
+use plan::{Question, Route, WriteKind, WritePlan};
 
 /// Answers a write through an open handle.
 pub(super) fn write(
     mount: &Arc<MountState>,
-    fh: FileHandle,
+    (ino, fh): (INodeNo, FileHandle),
     offset: u64,
     data: &[u8],
-    how: (WriteFlags, OpenFlags),
-    pid: u32,
+    (write_flags, open_flags): (WriteFlags, OpenFlags),
     reply: ReplyWrite,
 ) {
+    let write = Write {
+        ino: ino.0,
+        offset,
+        len: data.len() as u32,
+        kind: WriteKind::new(write_flags, open_flags),
+        tid: caller::current(),
+        attempt: Attempt::current(),
+    };
+    let open = mount.files.get(fh.0);
+    if mount.files.is_lost(fh) || mount.locks.is_lost(ino.0, fh.0) {
+        if let Some(draft) = open.as_ref().and_then(|open| open.draft()) {
+            draft.note_lost_lock();
+        }
+        return write.refuse(mount, open.as_deref(), Errno::EIO, reply);
+    }
     let timer = mount.metrics.start(FuseOp::Write);
-    let open = mount.open.files.get(fh.0);
-    let Some(open) = open.filter(|open| open.writer.is_some()) else {
+    let Some((open, writer)) = open.as_ref().and_then(|it| Some((it, it.writer.as_ref()?))) else {
         return timer.fail(reply, Errno::EBADF);
     };
-    files::report_write(mount, &open);
-    if open
-        .writer_processes
-        .note_writer(pid, &mount.callers.process_ids)
-    {
-        open.save();
-        if let Some(writer) = open.writer.as_ref().filter(|writer| !writer.is_log()) {
-            logs::note_output(writer, open.ino, pid);
-        }
-    }
-    let (write_flags, flags) = how;
-    // Writes from the page cache have a fixed position, even if the file was opened with
-    // `O_APPEND`.
-    let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-    let appends = flags.0 & libc::O_APPEND != 0 && !is_mapped;
-    if let Some(writer) = open.writer.as_ref().filter(|_| appends) {
-        locked_appends::note_append(mount, &open, writer, pid);
-    }
-    let attempt = Attempt::current();
-    attempt.begin_write(&open);
-    let written = data.len() as u32;
-    let clears_setid_bits = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
-        && (open.writer.as_ref())
-            .is_some_and(|writer| writer.mode().and_then(setid_bits::remaining).is_some());
-    let end = |writer: &Writer, len: usize| match appends {
-        true => writer.size().saturating_add(len as u64),
-        false => offset.saturating_add(len as u64),
+    write.note_arrival(mount, open, writer);
+    let start = match write.kind.appends {
+        true => writer.size(),
+        false => offset,
     };
-    let beyond_quota = (open.writer.as_ref())
-        .map(|writer| (writer, end(writer, data.len())))
-        .and_then(|(writer, end)| (!quota::try_admit(mount, writer, end)).then_some(end));
-    // The last page of a mapping cannot be dropped while it is written. The zeros behind its old end
-    // would replace appended bytes.
-    let lacks_appends = !appends
-        && !is_mapped
-        && (open.writer.as_ref())
-            .is_some_and(|writer| objects::lacks_appends(mount, open.ino, writer));
-    // The kernel computes the place of an append from the size that it has cached. If that is
-    // outdated, the slow path finds the real end.
-    if let Some(writer) = &open.writer
-        && beyond_quota.is_none()
-        && !clears_setid_bits
-        && !lacks_appends
-        && !is_mapped
-        && !(appends && may_have_grown(writer))
-        && write_at_once(mount, writer, (offset, data), appends)
-    {
-        mount.metrics.add_written_bytes(data.len());
+    let end = start.saturating_add(write.len.into());
+    let plan = write.kind.plan(|question| match question {
+        Question::HasSetidBits => writer.mode().and_then(setid_bits::remaining).is_some(),
+        Question::NeedsQuota => !mount.quota.try_admit(writer, end),
+        Question::LacksAppends => objects::lacks_appends(mount, ino.0, writer),
+        Question::MayHaveGrown => may_have_grown(writer),
+    });
+    if plan.is_at_once && write.store_at_once(mount, writer, data) {
         timer.finish(FuseOutcome::Hit);
-        return acknowledge(mount, &open, (offset, written), how, pid, reply);
+        return write.acknowledge(mount, open, reply);
     }
-    // The writes above wait for no more than a disk. The others may have to wait for the store.
     let data = Bytes::copy_from_slice(data);
-    let (task, tid) = (Arc::clone(mount), caller::current());
+    let (task, open) = (Arc::clone(mount), Arc::clone(open));
     let request = async move {
         let work = Box::pin(async {
             let writer = open.writer.as_ref()?;
-            if lacks_appends {
-                objects::take_appends(&task, open.ino, writer.draft()).await;
-            }
-            if let Some(end) = beyond_quota
-                && let Err(error) = quota::admit(&task, writer, end).await
-            {
-                writer.note_failed_write();
-                return Some(Err(error));
-            }
-            if is_mapped {
-                return Some(writer.write_pages(offset, data).await.map(|()| false));
-            }
-            Some(
-                write_to(
-                    &task,
-                    (open.ino, writer),
-                    (offset, data),
-                    appends,
-                    attempt,
-                    clears_setid_bits,
-                )
-                .await,
-            )
+            Some(write.carry_out(&task, writer, plan, end, data).await)
         });
-        let answer = |done: Option<Option<Result<bool, ClientError>>>| match done.flatten() {
-            Some(Ok(elsewhere)) => {
+        let answer = |done: Option<Option<_>>| match done.flatten().map(|it| timer.count(it)) {
+            Some(Ok(at)) => {
                 // The kernel's page cache has the data at the offset that the kernel assumed.
-                if elsewhere {
-                    files::report(&task, open.ino, Event::PagesOutdated);
+                if at != offset {
+                    task.kernel.report(ino.0, Event::PagesOutdated);
                 }
-                task.metrics.add_written_bytes(written as usize);
-                timer.finish(FuseOutcome::Miss);
-                acknowledge(&task, &open, (offset, written), how, pid, reply);
+                write.acknowledge(&task, &open, reply);
             }
             Some(Err(error)) => {
-                timer.finish(FuseOutcome::Error);
                 let errno = log_failure("write", &error);
-                note_refusal(&open, write_flags);
-                refuse(
-                    &task,
-                    open.ino,
-                    (offset, written),
-                    write_flags,
-                    errno,
-                    reply,
-                );
+                write.refuse(&task, Some(&open), errno, reply);
             }
             None => reply.error(Errno::EINTR),
         };
-        caller::answer_when_done(tid, work, answer).await;
+        caller::answer_when_done(write.tid, work, answer).await;
     };
-    mount.spawn_to_end(request.instrument(tracing::debug_span!("write", offset, bytes = written)));
-}
-
-/// Records the failure of a write through `open`, if it is one of a mapping. The kernel tells its
-/// program of that only at `msync`.
-pub(super) fn note_refusal(open: &FuseFile, flags: WriteFlags) {
-    if let Some(writer) = &open.writer
-        && flags.contains(WriteFlags::FUSE_WRITE_CACHE)
-    {
-        writer.note_refused_page();
-    }
-}
-
-/// Fails the write of `bytes`, an offset and a length, to `ino`. First takes them out of the kernel's
-/// pages, if the program's call has put them there.
-pub(super) fn refuse(
-    mount: &Arc<MountState>,
-    ino: u64,
-    bytes: (u64, u32),
-    flags: WriteFlags,
-    errno: Errno,
-    reply: ReplyWrite,
-) {
-    if flags.intersects(WriteFlags::FUSE_WRITE_LOCKOWNER | WriteFlags::FUSE_WRITE_CACHE) {
-        return reply.error(errno);
-    }
-    let dropped = files::report_failed_write(mount, ino, bytes);
-    mount.spawn_to_end(async move {
-        dropped.await;
-        reply.error(errno);
-    });
-}
-
-/// Answers the write of the thread `writer`, whose `len` bytes at `offset` are in the draft. First
-/// keeps the kernel's pages current, and honours `O_SYNC`, which the kernel does only for cached writes.
-fn acknowledge(
-    mount: &Arc<MountState>,
-    open: &Arc<FuseFile>,
-    (offset, len): (u64, u32),
-    (write_flags, flags): (WriteFlags, OpenFlags),
-    writer: u32,
-    reply: ReplyWrite,
-) {
-    let is_direct = write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER);
-    let reported = is_direct
-        .then(|| files::report_direct_write(mount, open, offset, len))
-        .flatten();
-    let missed = (!is_direct && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE))
-        .then(|| files::report_cached_write(mount, open, (offset, len), writer))
-        .flatten();
-    let syncs = is_direct && flags.0 & libc::O_DSYNC != 0;
-    if reported.is_none() && missed.is_none() && !syncs {
-        return reply.written(len);
-    }
-    let (task, open, tid) = (Arc::clone(mount), Arc::clone(open), caller::current());
-    mount.spawn_to_end(async move {
-        let work = Box::pin(async {
-            if let Some(reported) = reported {
-                reported.done().await;
-            }
-            if let Some(missed) = missed {
-                missed.await;
-            }
-            match syncs {
-                true => fsync::make_durable(&task, open.ino, Some(&open)).await,
-                false => Ok(()),
-            }
-        });
-        let answer = |done| match done {
-            Some(Ok(())) => reply.written(len),
-            Some(Err(error)) => reply.error(log_failure("write", &error)),
-            None => reply.error(Errno::EINTR),
-        };
-        caller::answer_when_done(tid, work, answer).await;
-    });
+    let span = tracing::debug_span!("write", offset, bytes = write.len);
+    mount.tasks.spawn_to_end(request.instrument(span));
 }
 
 /// Reports whether another host may have appended to the file in a volume since the last flush.
@@ -224,59 +95,153 @@ fn may_have_grown(writer: &Writer) -> bool {
     !writer.is_changed() && writer.inode().is_some()
 }
 
-/// Writes `data` to memory or to the staging directory on this thread, without a copy. Reports
-/// whether that was possible.
-fn write_at_once(
-    mount: &MountState,
-    writer: &Writer,
-    (offset, data): (u64, &[u8]),
-    appends: bool,
-) -> bool {
-    let in_memory = match appends {
-        true => writer.try_append(offset, data),
-        false => writer.try_write(offset, data),
-    };
-    let on_disk = || {
-        // While a slow disk delays one thread of the session, the others answer reads.
-        let _turn = mount.disk_turn.as_ref()?.try_lock()?;
-        match appends {
-            true => writer.try_append_to_disk(offset, data),
-            false => writer.try_write_to_disk(offset, data),
-        }
-    };
-    in_memory.or_else(on_disk).is_some()
+/// A write request, without its bytes.
+#[derive(Clone, Copy)]
+struct Write {
+    ino: u64,
+    offset: u64,
+    len: u32,
+    kind: WriteKind,
+    /// The calling thread.
+    tid: u32,
+    attempt: Attempt,
 }
 
-/// Writes `data` at `offset`, or at the end of the file if `appends`. Reports whether it landed at
-/// another offset than the kernel assumed.
-async fn write_to(
-    mount: &Arc<MountState>,
-    (ino, writer): (u64, &Writer),
-    (offset, data): (u64, Bytes),
-    appends: bool,
-    attempt: Attempt,
-    clears_setid_bits: bool,
-) -> Result<bool, ClientError> {
-    if appends
-        && !attempt.is_repeated()
-        && may_have_grown(writer)
-        && let Some(file) = writer.file()
-        && let Ok(stored) = file.stat_current().await
-    {
-        // While the database is down, the bytes are staged behind the last known end.
-        let _ = writer.advance(stored).await;
-    }
-    let at = match appends {
-        // The kernel lets nobody else write to the file while an append is unanswered.
-        true if attempt.is_repeated() => Box::pin(writer.append_again(offset, data)).await?,
-        true => writer.append(data).await?,
-        false => {
-            writer.write(offset, data).await?;
-            offset
+impl Write {
+    /// Records who writes through `open`, and under which locks.
+    fn note_arrival(self, mount: &MountState, open: &FuseFile, writer: &Writer) {
+        mount.kernel.report_write(open);
+        if (open.writer_processes).note_writer(self.tid, &mount.process_ids) {
+            open.save();
+            if !writer.is_log() {
+                logs::note_output(writer, self.ino, self.tid);
+            }
         }
-    };
-    if clears_setid_bits {
-        setid_bits::clear(mount, ino, writer.draft()).await?;
+        if self.kind.appends {
+            locked_appends::note_append(mount, open, writer, self.tid);
+        }
+        self.attempt.begin_write(open);
     }
-    Ok(at != offset)
+
+    /// Writes `data` to memory or to the staging directory on this thread, without a copy. Reports
+    /// whether that was possible.
+    fn store_at_once(self, mount: &MountState, writer: &Writer, data: &[u8]) -> bool {
+        let in_memory = match self.kind.appends {
+            true => writer.try_append(self.offset, data),
+            false => writer.try_write(self.offset, data),
+        };
+        let on_disk = || {
+            // While a slow disk delays one thread of the session, the others answer reads.
+            let _turn = mount.disk_turn.as_ref()?.try_lock()?;
+            match self.kind.appends {
+                true => writer.try_append_to_disk(self.offset, data),
+                false => writer.try_write_to_disk(self.offset, data),
+            }
+        };
+        in_memory.or_else(on_disk).is_some()
+    }
+
+    /// Takes the steps of `plan` for `data`, which are expected to reach to `end`. Returns the
+    /// offset at which they have landed.
+    async fn carry_out(
+        self,
+        mount: &MountState,
+        writer: &Writer,
+        plan: WritePlan,
+        end: u64,
+        data: Bytes,
+    ) -> Result<u64, ClientError> {
+        let offset = self.offset;
+        if plan.takes_appends {
+            objects::take_appends(mount, self.ino, writer.draft()).await;
+        }
+        if plan.awaits_quota {
+            let admitted = mount.quota.admit(writer, end).await;
+            admitted.inspect_err(|_| writer.note_failed_write())?;
+        }
+        let at = match self.kind.route {
+            Route::Mapped => writer.write_pages(offset, data).await.map(|()| offset)?,
+            _ if self.kind.appends => self.append(writer, data).await?,
+            _ => writer.write(offset, data).await.map(|()| offset)?,
+        };
+        if plan.clears_setid_bits {
+            setid_bits::clear(mount, self.ino, writer.draft()).await?;
+        }
+        Ok(at)
+    }
+
+    /// Writes `data` at the real end of the file, and returns where that was.
+    async fn append(self, writer: &Writer, data: Bytes) -> Result<u64, ClientError> {
+        if self.attempt.is_repeated() {
+            // The kernel lets nobody else write to the file while an append is unanswered.
+            return Box::pin(writer.append_again(self.offset, data)).await;
+        }
+        if may_have_grown(writer)
+            && let Some(file) = writer.file()
+            && let Ok(stored) = file.stat_current().await
+        {
+            // While the database is down, the bytes are staged behind the last known end.
+            let _ = writer.advance(stored).await;
+        }
+        writer.append(data).await
+    }
+
+    /// Answers with success, once the kernel's pages are current and `O_SYNC` is honoured.
+    fn acknowledge(self, mount: &Arc<MountState>, open: &Arc<FuseFile>, reply: ReplyWrite) {
+        let Self { offset, len, .. } = self;
+        let kernel = &mount.kernel;
+        mount.metrics.add_written_bytes(len as usize);
+        let (mut bypassed, mut missed) = (None, None);
+        match self.kind.route {
+            Route::Direct => bypassed = kernel.report_direct_write(open, offset, len),
+            Route::Cached => missed = kernel.report_cached_write(open, (offset, len), self.tid),
+            Route::Mapped => {}
+        }
+        if bypassed.is_none() && missed.is_none() && !self.kind.syncs {
+            return reply.written(len);
+        }
+        let (task, open, tid) = (Arc::clone(mount), Arc::clone(open), caller::current());
+        mount.tasks.spawn_to_end(async move {
+            let work = Box::pin(async {
+                if let Some(bypassed) = bypassed {
+                    bypassed.done().await;
+                }
+                if let Some(missed) = missed {
+                    missed.await;
+                }
+                match self.kind.syncs {
+                    true => fsync::make_durable(&task, open.ino, Some(&open)).await,
+                    false => Ok(()),
+                }
+            });
+            let answer = |done| match done {
+                Some(Ok(())) => reply.written(len),
+                Some(Err(error)) => reply.error(log_failure("write", &error)),
+                None => reply.error(Errno::EINTR),
+            };
+            caller::answer_when_done(tid, work, answer).await;
+        });
+    }
+
+    /// Answers with `errno`. First takes the bytes out of the kernel's pages, if the program's call
+    /// has put them there.
+    fn refuse(self, mount: &MountState, open: Option<&FuseFile>, errno: Errno, reply: ReplyWrite) {
+        match self.kind.route {
+            Route::Direct => reply.error(errno),
+            Route::Mapped => {
+                if let Some(writer) = open.and_then(|open| open.writer.as_ref()) {
+                    writer.note_refused_page();
+                }
+                reply.error(errno);
+            }
+            Route::Cached => {
+                // Some kernels would keep the bytes of a failed write.
+                let dropped = (mount.kernel).drop_wrong_pages(self.ino, (self.offset, self.len));
+                mount.tasks.spawn_to_end(async move {
+                    dropped.await;
+                    reply.error(errno);
+                });
+            }
+        }
+    }
 }

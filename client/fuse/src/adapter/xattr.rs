@@ -13,10 +13,10 @@ use millpond_proto::Refusal;
 
 use super::attempt::Attempt;
 use super::resolve::{self, Stored};
-use super::{objects, read_only, volume};
+use super::{MountState, objects, read_only, volume};
 use crate::callers::caller;
+use crate::errno::log_failure;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::{MountState, log_failure};
 use crate::reply::{ReplyEmpty, ReplyXattr};
 
 /// The version of the object, as the store names it.
@@ -113,13 +113,13 @@ fn is_storable(name: &str) -> bool {
 /// Answers with `value`, or with its length if `size` is 0. An absent value is NO_XATTR, and one
 /// that is longer than `size` is ERANGE.
 fn reply_when_found(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     size: u32,
     reply: ReplyXattr,
     value: impl Future<Output = Result<Option<Bytes>, Errno>> + Send + 'static,
 ) {
     let timer = mount.metrics.start(FuseOp::Xattr);
-    mount.run(async move {
+    mount.tasks.run(async move {
         let (outcome, value) = match value.await {
             Ok(Some(value)) => (FuseOutcome::Miss, Ok(value)),
             Ok(None) => (FuseOutcome::NotFound, Err(Errno::NO_XATTR)),
@@ -127,8 +127,8 @@ fn reply_when_found(
         };
         timer.finish(outcome);
         match (value, size as usize) {
-            (Ok(value), 0) => reply.size(value.len() as u32),
-            (Ok(value), room) if value.len() <= room => reply.data(&value),
+            (Ok(value), 0) => reply.succeed().size(value.len() as u32),
+            (Ok(value), room) if value.len() <= room => reply.succeed().data(&value),
             (Ok(_), _) => reply.error(Errno::ERANGE),
             (Err(errno), _) => reply.error(errno),
         }
@@ -199,9 +199,9 @@ pub(super) fn change_xattr(
     let timer = mount.metrics.start(FuseOp::Write);
     let (name, value) = (name.to_owned(), value.map(Bytes::copy_from_slice));
     let (task, tid) = (Arc::clone(mount), caller::current());
-    mount.run_to_end(async move {
+    mount.tasks.run_to_end(async move {
         let answer = |changed: Option<_>| match changed.map(|result| timer.count(result)) {
-            Some(Ok(())) => reply.ok(),
+            Some(Ok(())) => reply.succeed().ok(),
             Some(Err(errno)) => reply.error(errno),
             None => reply.error(Errno::EINTR),
         };

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use millpond_proto::LockFamily;
 
-use crate::callers::proc_status::{bits, field};
+use crate::linux::proc_status::{bits, field};
 
 thread_local! {
     static CALLER: Cell<u32> = const { Cell::new(0) };
@@ -21,16 +21,17 @@ thread_local! {
     static REQUEST: Cell<RequestNumber> = const { Cell::new(RequestNumber(0)) };
 }
 
-/// Records the sender of a request as the caller that this thread serves: its thread ID and its
-/// user, if the kernel reports one.
-pub(crate) fn set_current(tid: u32, uid: Option<u32>) {
-    CALLER.set(tid);
-    CALLER_UID.set(uid);
+/// Records the request that this thread serves, with the thread that has sent it, and its user if
+/// the kernel reports one.
+pub(crate) fn set_current(request: &fuser::Request) {
+    CALLER.set(request.pid());
+    CALLER_UID.set(request.uid());
+    REQUEST.set(RequestNumber(request.request_id().0));
 }
 
 /// The kernel's number of a request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RequestNumber(pub(crate) u64);
+pub(crate) struct RequestNumber(u64);
 
 impl RequestNumber {
     /// `FUSE_UNIQUE_RESEND` of the kernel (include/uapi/linux/fuse.h).
@@ -48,19 +49,9 @@ impl RequestNumber {
     }
 }
 
-/// Records the number of the request that this thread serves.
-pub(crate) fn set_request(number: RequestNumber) {
-    REQUEST.set(number);
-}
-
 /// Returns the number of the request that this thread serves.
 pub(crate) fn request() -> RequestNumber {
     REQUEST.get()
-}
-
-/// Reports whether the caller that this thread serves is root.
-pub(crate) fn is_root() -> bool {
-    CallingUser::current().uid() == Some(0)
 }
 
 /// The user who has sent a request.

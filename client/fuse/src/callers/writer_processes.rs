@@ -14,8 +14,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::callers::caller;
-use crate::callers::proc_status;
-use crate::mounting::descriptors;
+use crate::linux::{descriptors, proc_status};
 
 /// The processes that opened one handle or wrote through it.
 #[derive(Debug, Default)]

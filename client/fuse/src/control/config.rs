@@ -1,14 +1,14 @@
 //! The content of `.millpond/config`.
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use millpond_client::Unsent;
 use millpond_proto::Member;
 use serde::{Deserialize, Serialize};
 
-use crate::kernel_cache::passthrough::Passthrough;
-use crate::mount_state::MountState;
+use super::{Control, MountStats};
 
 /// The settings in effect. Options of stores are left out, because some of them are secrets.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -142,37 +142,46 @@ pub struct ConfigMount {
 }
 
 impl Config {
-    /// Collects the settings of `mount`.
-    pub(super) fn collect(mount: &MountState) -> Self {
-        let (view, client) = (mount.fs.view(), mount.fs.config());
-        let shown = &mount.control.options;
-        let subtree = mount.inodes.lock().root().to_owned();
+    /// Collects the settings of a mount.
+    pub(super) fn collect(control: &Control, mount: &MountStats) -> Self {
+        let (view, client) = (control.fs.view(), control.fs.config());
+        let shown = &control.options;
+
         let alone = client.coordinators.is_empty();
-        let passthrough_state = mount.kernel.passthrough.state();
-        let bypassed_nodes = mount.fs.stats().bypassed_nodes;
+
+        let bypassed_nodes = control.fs.stats().bypassed_nodes;
         let node = |member: &Member| {
-            let choice = mount.fs.transport_to(member.id);
+            let choice = control.fs.transport_to(member.id);
+            let bypassed = bypassed_nodes.contains(&member.id);
             ConfigNode {
+                node: member.id.to_string(),
+                address: member.addr.clone(),
+                state: format!("{:?}", member.state).to_lowercase(),
+                zone: member.zone.clone(),
+                bypassed,
+                gone_round: bypassed,
                 transport: choice.as_ref().map(|choice| choice.name().to_owned()),
                 transport_because: choice.map(|choice| choice.to_string()),
-                ..ConfigNode::new(member, bypassed_nodes.contains(&member.id))
             }
+        };
+        let store = |entry: &millpond_proto::Mount| ConfigMount {
+            path: entry.path.to_string(),
+            ufs: entry.ufs.clone(),
         };
         Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            directory: mount.control.dir.display().to_string(),
+            directory: control.dir.display().to_string(),
             source: shown.fs_name.clone(),
-            subtree: if subtree.is_empty() {
-                "/".to_owned()
-            } else {
-                subtree
+            subtree: match control.root() {
+                "" => "/".to_owned(),
+                root => root.to_owned(),
             },
             cluster: (!alone).then(|| view.cluster.to_string()),
             coordinators: client.coordinators.clone(),
-            connected: mount.fs.is_live(),
+            connected: control.fs.is_live(),
             epoch: view.epoch.0,
             nodes: view.members.iter().map(node).collect(),
-            mounts: view.mounts.iter().map(ConfigMount::new).collect(),
+            mounts: view.mounts.iter().map(store).collect(),
             block_size: view.block_size.bytes(),
             memory_limit: shown.memory_limit,
             memory: client.memory,
@@ -182,68 +191,34 @@ impl Config {
             state_dir: absolute(&client.state_dir),
             transport: format!("{:?}", client.transport).to_lowercase(),
             admin: shown.admin.map(|addr| addr.to_string()),
-            access_log_readers: mount.control.access_log.readers(Instant::now()),
+            access_log_readers: control.access_log.readers(Instant::now()),
             cache_size: client.disk.as_ref().map_or(0, |(_, size)| *size),
-            passthrough: if passthrough_state == Passthrough::Available {
-                "on"
-            } else {
-                "off"
-            }
-            .to_owned(),
-            passthrough_off_because: (passthrough_state != Passthrough::Available).then(|| {
-                mount
-                    .kernel
-                    .passthrough
-                    .reason_off(client.disk.is_some())
-                    .to_owned()
-            }),
+            passthrough: mount
+                .passthrough_off_because
+                .map_or("on", |_| "off")
+                .to_owned(),
+            passthrough_off_because: mount.passthrough_off_because.map(str::to_owned),
             process: std::process::id(),
-            takeovers: mount.saved.as_ref().map(|saved| saved.takeovers),
-            page_cache: mount.kernel.page_cache.mode().to_string(),
-            page_cache_because: mount.kernel.page_cache.reason().map(str::to_owned),
+            takeovers: mount.takeovers,
+            page_cache: mount.page_cache.to_string(),
+            page_cache_because: mount.page_cache_because.map(str::to_owned),
             io_uring: false,
-            locks: mount.open.lock_scope.name().to_owned(),
+            locks: shown.locks.name().to_owned(),
             metadata_mode: client.metadata_mode.to_string(),
-            metadata_ttl: mount.fs.metadata_ttl().as_secs_f64(),
+            metadata_ttl: control.fs.metadata_ttl().as_secs_f64(),
             deadline: client.deadline.as_secs_f64(),
             readahead: client.readahead,
             kernel_read_ahead_kb: shown.read_ahead_kb,
             threads: shown.threads,
-            takes_hints: mount.control.pipes.is_open(),
-            unsent: mount.fs.unsent(),
-            not_stored: mount.fs.not_stored(),
-            caveats: mount.fs.caveats(),
+            takes_hints: control.serves_pipes.load(Ordering::Relaxed),
+            unsent: control.fs.unsent(),
+            not_stored: control.fs.not_stored(),
+            caveats: control.fs.caveats(),
             allow_other: shown.allow_other,
             uid: shown.uid,
             gid: shown.gid,
             file_mode: format!("{:04o}", shown.file_mode),
             dir_mode: format!("{:04o}", shown.dir_mode),
-        }
-    }
-}
-
-impl ConfigNode {
-    /// Describes `member`, which this mount bypasses or not.
-    fn new(member: &Member, bypassed: bool) -> Self {
-        Self {
-            node: member.id.to_string(),
-            address: member.addr.clone(),
-            state: format!("{:?}", member.state).to_lowercase(),
-            zone: member.zone.clone(),
-            bypassed,
-            gone_round: bypassed,
-            transport: None,
-            transport_because: None,
-        }
-    }
-}
-
-impl ConfigMount {
-    /// Describes an entry of the mount table.
-    fn new(mount: &millpond_proto::Mount) -> Self {
-        Self {
-            path: mount.path.to_string(),
-            ufs: mount.ufs.clone(),
         }
     }
 }

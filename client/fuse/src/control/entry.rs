@@ -60,60 +60,41 @@ impl ControlEntry {
         self.kind() != FileType::RegularFile
     }
 
+    /// Returns the low bits of the inode number, the name, the file type and the permission bits.
+    fn facts(&self) -> (u64, &str, FileType, u16) {
+        use FileType::{Directory, NamedPipe, RegularFile};
+        // Everyone who may use the mount may send hints and report changes. Traces show what
+        // others have opened, so they are for the owner of the mount only.
+        match self {
+            Self::Directory => (1, DIRECTORY, Directory, 0o555),
+            Self::Stats => (2, "stats", RegularFile, 0o444),
+            Self::Config => (3, "config", RegularFile, 0o444),
+            Self::Prefetch => (4, "prefetch", NamedPipe, 0o222),
+            Self::Record => (5, "record", NamedPipe, 0o200),
+            Self::Traces => (6, "traces", Directory, 0o500),
+            Self::Trace(trace) => (7, &trace.name, RegularFile, 0o400),
+            Self::Refresh => (8, "refresh", NamedPipe, 0o222),
+            Self::Access => (9, ACCESS_DIRECTORY, Directory, 0o500),
+            Self::Metrics => (10, "metrics", RegularFile, 0o444),
+        }
+    }
+
     /// Returns the inode number. For entries that get a new inode at each look-up, the number that
     /// listings show.
-    pub(super) const fn ino(&self) -> u64 {
-        match self {
-            Self::Directory => CONTROL_BIT | 1,
-            Self::Stats => CONTROL_BIT | 2,
-            Self::Config => CONTROL_BIT | 3,
-            Self::Prefetch => CONTROL_BIT | 4,
-            Self::Record => CONTROL_BIT | 5,
-            Self::Traces => CONTROL_BIT | 6,
-            Self::Trace(_) => CONTROL_BIT | 7,
-            Self::Refresh => CONTROL_BIT | 8,
-            Self::Access => CONTROL_BIT | 9,
-            Self::Metrics => CONTROL_BIT | 10,
-        }
+    pub(super) fn ino(&self) -> u64 {
+        CONTROL_BIT | self.facts().0
     }
 
-    /// Returns the name in the directory.
     pub(super) fn name(&self) -> &str {
-        match self {
-            Self::Directory => DIRECTORY,
-            Self::Access => ACCESS_DIRECTORY,
-            Self::Stats => "stats",
-            Self::Config => "config",
-            Self::Metrics => "metrics",
-            Self::Prefetch => "prefetch",
-            Self::Record => "record",
-            Self::Refresh => "refresh",
-            Self::Traces => "traces",
-            Self::Trace(trace) => &trace.name,
-        }
+        self.facts().1
     }
 
-    /// Returns the file type.
-    pub(super) const fn kind(&self) -> FileType {
-        match self {
-            Self::Directory | Self::Access | Self::Traces => FileType::Directory,
-            Self::Prefetch | Self::Record | Self::Refresh => FileType::NamedPipe,
-            Self::Stats | Self::Config | Self::Metrics | Self::Trace(_) => FileType::RegularFile,
-        }
+    pub(super) fn kind(&self) -> FileType {
+        self.facts().2
     }
 
-    /// Returns the permission bits.
-    pub(super) const fn mode(&self) -> u16 {
-        match self {
-            // Everyone who may use the mount may send hints and report changes. Traces show what
-            // others have opened, so they are for the owner of the mount only.
-            Self::Directory => 0o555,
-            Self::Stats | Self::Config | Self::Metrics => 0o444,
-            Self::Prefetch | Self::Refresh => 0o222,
-            Self::Record => 0o200,
-            Self::Access | Self::Traces => 0o500,
-            Self::Trace(_) => 0o400,
-        }
+    pub(super) fn mode(&self) -> u16 {
+        self.facts().3
     }
 }
 

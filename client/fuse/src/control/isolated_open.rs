@@ -20,7 +20,7 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 
-use crate::mounting::descriptors::close_other_descriptors;
+use crate::linux::descriptors::close_other_descriptors;
 
 /// Opens `path` below `tree`. Blocks until the mount has answered.
 ///

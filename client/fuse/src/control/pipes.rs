@@ -22,7 +22,7 @@ use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use millpond_client::HintList;
 use millpond_proto::text::decode_lossy;
@@ -31,13 +31,11 @@ use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncReadExt as _, Interest};
 use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
-use tokio_util::sync::CancellationToken;
 
+use super::Control;
 use super::entry::{ControlEntry, DIRECTORY};
 use super::isolated_open::open_isolated;
-use super::refresh::{self, RefreshCounters};
-use crate::mount_state::MountState;
-use crate::mounting::mountinfo;
+use crate::linux::mountinfo;
 
 /// The longest command for `record`, in bytes.
 const MAX_COMMAND: u64 = 4096;
@@ -45,133 +43,116 @@ const MAX_COMMAND: u64 = 4096;
 /// The most bytes of paths that `refresh` accepts at once.
 const MAX_CHANGES: u64 = 1 << 20;
 
-/// State of the pipes, and of the tasks that serve them.
-#[derive(Debug, Default)]
-pub(crate) struct ControlPipes {
-    /// Cancelled to stop serving.
-    token: CancellationToken,
-    /// True while the pipes are served.
-    open: AtomicBool,
-    /// Results of the paths written to `refresh`.
-    pub(super) refresh_counters: RefreshCounters,
-}
-
-impl ControlPipes {
-    /// Reports whether the pipes are served.
-    pub(crate) fn is_open(&self) -> bool {
-        self.open.load(Ordering::Relaxed)
-    }
-
+impl Control {
     /// Closes the pipes, so that the file system can end. Does not wait.
-    pub(crate) fn close(&self) {
-        self.token.cancel();
+    pub(crate) fn close_pipes(&self) {
+        self.closing.cancel();
     }
-}
 
-/// Serves the pipes of the mount on `device` until the mount is gone or [`ControlPipes::close`] is
-/// called. The FUSE session must be running: this process opens the pipes through its own mount.
-pub(crate) async fn serve(mount: Arc<MountState>, device: (u32, u32)) {
-    let pipes = &mount.control.pipes;
-    let served = async {
-        let dir = mount.control.dir.clone();
-        let tree = tokio::task::spawn_blocking(move || clone_mount(&dir)).await;
-        let tree = Arc::new(tree.map_err(io::Error::other)??);
-        pipes.open.store(true, Ordering::Relaxed);
-        tokio::try_join!(
-            serve_prefetch(&mount, &tree),
-            serve_record(&mount, &tree),
-            serve_refresh(&mount, &tree),
-            wait_until_unmounted(&mount.control.dir, device),
-        )?;
-        io::Result::Ok(())
-    };
-    let ended = tokio::select! {
-        ended = served => ended,
-        () = pipes.token.cancelled() => Ok(()),
-    };
-    pipes.open.store(false, Ordering::Relaxed);
-    match ended {
-        Ok(()) => {}
-        Err(error) if error.kind() == UNMOUNTED => {}
-        Err(error) => tracing::info!(
-            %error,
-            "the pipes in {DIRECTORY} are not served, so no hints are accepted: this needs CAP_SYS_ADMIN"
-        ),
+    /// Serves the pipes of the mount on `device` until the mount is gone or [`Self::close_pipes`]
+    /// is called. The FUSE session must be running: this process opens the pipes through its own
+    /// mount.
+    pub(crate) async fn serve_pipes(self: Arc<Self>, device: (u32, u32)) {
+        let served = async {
+            let dir = self.dir.clone();
+            let tree = tokio::task::spawn_blocking(move || clone_mount(&dir)).await;
+            let tree = Arc::new(tree.map_err(io::Error::other)??);
+            self.serves_pipes.store(true, Ordering::Relaxed);
+            tokio::try_join!(
+                self.serve_prefetch(&tree),
+                self.serve_record(&tree),
+                self.serve_refresh(&tree),
+                wait_until_unmounted(&self.dir, device),
+            )?;
+            io::Result::Ok(())
+        };
+        let ended = tokio::select! {
+            ended = served => ended,
+            () = self.closing.cancelled() => Ok(()),
+        };
+        self.serves_pipes.store(false, Ordering::Relaxed);
+        match ended {
+            Ok(()) => {}
+            Err(error) if error.kind() == UNMOUNTED => {}
+            Err(error) => tracing::info!(
+                %error,
+                "the pipes in {DIRECTORY} are not served, so no hints are accepted: this needs CAP_SYS_ADMIN"
+            ),
+        }
+    }
+
+    /// Reads hint lists from `prefetch` and passes them to the client.
+    async fn serve_prefetch(self: &Arc<Self>, tree: &Arc<OwnedFd>) -> io::Result<()> {
+        let mut pipe = open_pipe(tree, ControlEntry::Prefetch).await?;
+        loop {
+            let limit = self.fs.hint_list_limit();
+            let (text, is_cut) = read_text(&mut pipe, limit).await?;
+            // The new end is opened before the old one is closed, so that a writer always finds a
+            // reader.
+            pipe = open_pipe(tree, ControlEntry::Prefetch).await?;
+            if is_cut {
+                tracing::warn!(limit, "a hint list is too long: its end was ignored");
+            }
+            let task = Arc::clone(self);
+            // Not on an async thread: a list may have millions of lines.
+            let work = tokio::task::spawn_blocking(move || task.prefetch_list(&text));
+            work.await.map_err(io::Error::other)?;
+        }
+    }
+
+    /// Replaces the client's hint list by `text`.
+    fn prefetch_list(&self, text: &[u8]) {
+        // Drops the previous list first, so that only one is in memory.
+        self.fs.prefetch(HintList::default());
+        let text = decode_lossy(text);
+        let inside = self.dir.to_string_lossy();
+        let root = self.root();
+        self.fs
+            .prefetch(HintList::parse_mounted(&text, root, &inside));
+    }
+
+    /// Reads commands from `record`, which start and stop the recording of traces.
+    async fn serve_record(self: &Arc<Self>, tree: &Arc<OwnedFd>) -> io::Result<()> {
+        let mut pipe = open_pipe(tree, ControlEntry::Record).await?;
+        loop {
+            let (text, _) = read_text(&mut pipe, MAX_COMMAND).await?;
+            pipe = open_pipe(tree, ControlEntry::Record).await?;
+            for line in decode_lossy(&text).lines() {
+                let mut words = line.split_whitespace();
+                match (words.next(), words.next(), words.next()) {
+                    (Some("start"), Some(name), None) => {
+                        if let Err(error) = self.fs.record(name) {
+                            tracing::warn!(%error, "cannot record a trace");
+                        }
+                    }
+                    (Some("stop"), None, None) => self.fs.stop_record(),
+                    (None, ..) => {}
+                    _ => tracing::warn!(line, "record takes `start NAME` or `stop`"),
+                }
+            }
+        }
+    }
+
+    /// Reads paths from `refresh`, about which the client then forgets what it knows.
+    async fn serve_refresh(self: &Arc<Self>, tree: &Arc<OwnedFd>) -> io::Result<()> {
+        let mut pipe = open_pipe(tree, ControlEntry::Refresh).await?;
+        loop {
+            let (text, is_cut) = read_text(&mut pipe, MAX_CHANGES).await?;
+            pipe = open_pipe(tree, ControlEntry::Refresh).await?;
+            if is_cut {
+                tracing::warn!(
+                    limit = MAX_CHANGES,
+                    "too many paths were written to refresh, and the last ones were ignored: name their directory instead"
+                );
+            }
+            self.refresh_paths(&text).await;
+        }
     }
 }
 
 /// The error with which [`wait_until_unmounted`] returns. It has to be an error, because only that
 /// ends the other tasks of `try_join!`.
 const UNMOUNTED: io::ErrorKind = io::ErrorKind::NotConnected;
-
-/// Reads hint lists from `prefetch` and passes them to the client.
-async fn serve_prefetch(mount: &Arc<MountState>, tree: &Arc<OwnedFd>) -> io::Result<()> {
-    let mut pipe = open_pipe(tree, ControlEntry::Prefetch).await?;
-    loop {
-        let limit = mount.fs.hint_list_limit();
-        let (text, is_cut) = read_text(&mut pipe, limit).await?;
-        // The new end is opened before the old one is closed, so that a writer always finds a
-        // reader.
-        pipe = open_pipe(tree, ControlEntry::Prefetch).await?;
-        if is_cut {
-            tracing::warn!(limit, "a hint list is too long: its end was ignored");
-        }
-        let task = Arc::clone(mount);
-        // Not on an async thread: a list may have millions of lines.
-        let work = tokio::task::spawn_blocking(move || prefetch_list(&task, &text));
-        work.await.map_err(io::Error::other)?;
-    }
-}
-
-/// Replaces the client's hint list by `text`.
-fn prefetch_list(mount: &MountState, text: &[u8]) {
-    // Drops the previous list first, so that only one is in memory.
-    mount.fs.prefetch(HintList::default());
-    let text = decode_lossy(text);
-    let inside = mount.control.dir.to_string_lossy();
-    let root = mount.inodes.lock().root().to_owned();
-    mount
-        .fs
-        .prefetch(HintList::parse_mounted(&text, &root, &inside));
-}
-
-/// Reads commands from `record`, which start and stop the recording of traces.
-async fn serve_record(mount: &Arc<MountState>, tree: &Arc<OwnedFd>) -> io::Result<()> {
-    let mut pipe = open_pipe(tree, ControlEntry::Record).await?;
-    loop {
-        let (text, _) = read_text(&mut pipe, MAX_COMMAND).await?;
-        pipe = open_pipe(tree, ControlEntry::Record).await?;
-        for line in decode_lossy(&text).lines() {
-            let mut words = line.split_whitespace();
-            match (words.next(), words.next(), words.next()) {
-                (Some("start"), Some(name), None) => {
-                    if let Err(error) = mount.fs.record(name) {
-                        tracing::warn!(%error, "cannot record a trace");
-                    }
-                }
-                (Some("stop"), None, None) => mount.fs.stop_record(),
-                (None, ..) => {}
-                _ => tracing::warn!(line, "record takes `start NAME` or `stop`"),
-            }
-        }
-    }
-}
-
-/// Reads paths from `refresh`, about which the client then forgets what it knows.
-async fn serve_refresh(mount: &Arc<MountState>, tree: &Arc<OwnedFd>) -> io::Result<()> {
-    let mut pipe = open_pipe(tree, ControlEntry::Refresh).await?;
-    loop {
-        let (text, is_cut) = read_text(&mut pipe, MAX_CHANGES).await?;
-        pipe = open_pipe(tree, ControlEntry::Refresh).await?;
-        if is_cut {
-            tracing::warn!(
-                limit = MAX_CHANGES,
-                "too many paths were written to refresh, and the last ones were ignored: name their directory instead"
-            );
-        }
-        refresh::refresh_paths(mount, &text).await;
-    }
-}
 
 /// Waits until the mount of `device` is no longer at `dir`, and then returns the error
 /// [`UNMOUNTED`].

@@ -6,12 +6,12 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use fuser::{Errno, INodeNo, ReplyIoctl};
 use serde::{Deserialize, Serialize};
 
-use crate::mount_state::MountState;
+use super::Control;
+use crate::tasks::Tasks;
 
 /// Length of the argument of [`REFRESH`]: lines, filled up with line feeds.
 const ARGUMENT_LEN: usize = 8192;
@@ -32,32 +32,10 @@ pub struct RefreshStats {
     pub silent_nodes: u64,
 }
 
-/// The counters behind [`RefreshStats`].
-#[derive(Debug, Default)]
-pub(crate) struct RefreshCounters {
-    paths: AtomicU64,
-    bad_lines: AtomicU64,
-    silent_nodes: AtomicU64,
-}
-
-impl RefreshCounters {
-    /// Returns the current counters.
-    pub(super) fn stats(&self) -> RefreshStats {
-        // `paths` is read first: whoever sees a path counted also sees its result.
-        let paths = self.paths.load(Ordering::Acquire);
-        RefreshStats {
-            paths,
-            bad_lines: self.bad_lines.load(Ordering::Acquire),
-            silent_nodes: self.silent_nodes.load(Ordering::Acquire),
-        }
-    }
-}
-
 /// Has the mount of `control_file` refresh the paths in `lines`, and waits for that.
 ///
 /// # Errors
-/// `ENOTTY` from a mount of a release before 0.7.0; `ENAMETOOLONG` for more than 8 KiB.
-#[doc(hidden)]
+/// `ENAMETOOLONG` for more than 8 KiB.
 pub fn request_refresh(control_file: &File, lines: &[u8]) -> io::Result<()> {
     let mut argument = [b'\n'; ARGUMENT_LEN];
     let used = argument.get_mut(..lines.len());
@@ -70,47 +48,48 @@ pub fn request_refresh(control_file: &File, lines: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Answers [`request_refresh`], and refuses any other `ioctl` with ENOTTY.
-pub(crate) fn ioctl(
-    mount: &Arc<MountState>,
-    ino: INodeNo,
-    command: u32,
-    argument: &[u8],
-    reply: ReplyIoctl,
-) {
-    if !super::is_control(ino) || command != REFRESH as u32 {
-        return reply.error(Errno::ENOTTY);
-    }
-    let task = Arc::clone(mount);
-    let lines = argument.to_vec();
-    mount.spawn_to_end(async move {
-        refresh_paths(&task, &lines).await;
-        reply.ioctl(0, &[]);
-    });
-}
-
-/// Refreshes the path in each line of `text`, in order.
-pub(super) async fn refresh_paths(mount: &MountState, text: &[u8]) {
-    let counts = &mount.control.pipes.refresh_counters;
-    let text = millpond_proto::text::decode_lossy(text);
-    let inside = mount.control.dir.to_string_lossy();
-    let root = mount.inodes.lock().root().to_owned();
-    for line in text.lines().filter(|line| !line.is_empty()) {
-        let (path, recursive) = parse_line(line, &root, &inside);
-        match mount.fs.refresh(&path, recursive).await {
-            Ok(refreshed) => {
-                for node in &refreshed.silent {
-                    tracing::warn!(%node, path, "a cache node did not answer a refresh: it may return old metadata until that expires");
-                }
-                let silent = refreshed.silent.len() as u64;
-                counts.silent_nodes.fetch_add(silent, Ordering::Release);
-            }
-            Err(error) => {
-                tracing::warn!(%error, line, "a line written to refresh is not a valid path");
-                counts.bad_lines.fetch_add(1, Ordering::Release);
-            }
+impl Control {
+    /// Answers [`request_refresh`], and refuses any other `ioctl` with ENOTTY.
+    pub(crate) fn ioctl(
+        self: &Arc<Self>,
+        tasks: &Tasks,
+        ino: INodeNo,
+        command: u32,
+        argument: &[u8],
+        reply: ReplyIoctl,
+    ) {
+        if !super::is_control(ino) || command != REFRESH as u32 {
+            return reply.error(Errno::ENOTTY);
         }
-        counts.paths.fetch_add(1, Ordering::Release);
+        let task = Arc::clone(self);
+        let lines = argument.to_vec();
+        tasks.spawn_to_end(async move {
+            task.refresh_paths(&lines).await;
+            reply.ioctl(0, &[]);
+        });
+    }
+
+    /// Refreshes the path in each line of `text`, in order.
+    pub(super) async fn refresh_paths(&self, text: &[u8]) {
+        let text = millpond_proto::text::decode_lossy(text);
+        let inside = self.dir.to_string_lossy();
+        let root = self.root();
+        for line in text.lines().filter(|line| !line.is_empty()) {
+            let (path, recursive) = parse_line(line, root, &inside);
+            match self.fs.refresh(&path, recursive).await {
+                Ok(refreshed) => {
+                    for node in &refreshed.silent {
+                        tracing::warn!(%node, path, "a cache node did not answer a refresh: it may return old metadata until that expires");
+                    }
+                    self.refreshed.lock().silent_nodes += refreshed.silent.len() as u64;
+                }
+                Err(error) => {
+                    tracing::warn!(%error, line, "a line written to refresh is not a valid path");
+                    self.refreshed.lock().bad_lines += 1;
+                }
+            }
+            self.refreshed.lock().paths += 1;
+        }
     }
 }
 

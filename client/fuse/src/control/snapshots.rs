@@ -62,20 +62,9 @@ impl Snapshots {
         number
     }
 
-    /// Returns the content of a snapshot.
-    pub(super) fn content(&self, number: u64) -> Option<Bytes> {
-        let table = self.table.lock();
-        table
-            .contents
-            .get(&number)
-            .map(|(content, _)| content.clone())
-    }
-
-    /// Returns the size and the permission bits of a snapshot.
-    pub(super) fn size_and_mode(&self, number: u64) -> Option<(u64, u16)> {
-        let table = self.table.lock();
-        let (content, mode) = table.contents.get(&number)?;
-        Some((content.len() as u64, *mode))
+    /// Returns the content and the permission bits of a snapshot.
+    pub(super) fn get(&self, number: u64) -> Option<(Bytes, u16)> {
+        self.table.lock().contents.get(&number).cloned()
     }
 
     /// Drops a snapshot. Called at the first `forget`, because the kernel looks each one up only
@@ -96,10 +85,9 @@ mod tests {
     fn the_oldest_snapshots_are_dropped_beyond_the_limit() {
         let snapshots = Snapshots::default();
         let first = snapshots.insert(Bytes::from_static(b"abc"), 0o444);
-        assert_eq!(snapshots.content(first).as_deref(), Some(&b"abc"[..]));
-        assert_eq!(snapshots.size_and_mode(first), Some((3, 0o444)));
+        assert_eq!(snapshots.get(first), Some((Bytes::from("abc"), 0o444)));
         snapshots.remove(first);
-        assert_eq!(snapshots.content(first), None);
+        assert_eq!(snapshots.get(first), None);
         let numbers: Vec<_> = (0..1000)
             .map(|_| snapshots.insert(Bytes::from(vec![0; 1 << 20]), 0o400))
             .collect();

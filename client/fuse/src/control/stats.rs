@@ -1,15 +1,14 @@
 //! The content of `.millpond/stats`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use millpond_client::ClientStats;
 use millpond_proto::health::StoreHealth;
 use serde::{Deserialize, Serialize};
 
 use super::refresh::RefreshStats;
+use super::{Control, MountStats};
 use crate::metrics::OperationStats;
-use crate::mount_state::MountState;
 
 /// Statistics since the mount was made. Counters only grow.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -46,52 +45,37 @@ pub struct Stats {
     pub refreshed: RefreshStats,
     /// Statistics of each kind of request.
     pub operations: BTreeMap<String, OperationStats>,
-}
-
-/// All that `.millpond/stats` has.
-#[derive(Debug, Serialize)]
-pub(super) struct StatsFile {
-    #[serde(flatten)]
-    stats: Stats,
     /// The stores with which the mount itself has trouble.
-    stores_in_trouble: Vec<StoreHealth>,
-    stores_with_slow_opens: Vec<StoreHealth>,
-}
-
-impl StatsFile {
-    /// Returns the present content.
-    pub(super) fn collect(mount: &MountState, uptime: Duration) -> Self {
-        Self {
-            stats: Stats::collect(mount, uptime),
-            stores_in_trouble: mount.fs.stores_in_trouble(),
-            stores_with_slow_opens: mount.fs.stores_with_slow_opens(),
-        }
-    }
+    pub stores_in_trouble: Vec<StoreHealth>,
+    /// The stores whose files are slow to open.
+    pub stores_with_slow_opens: Vec<StoreHealth>,
 }
 
 impl Stats {
-    /// Collects the statistics of a mount that was made `uptime` ago.
-    pub(super) fn collect(mount: &MountState, uptime: Duration) -> Self {
-        let client = mount.fs.stats();
+    /// Collects the statistics of a mount.
+    pub(super) fn collect(control: &Control, mount: &MountStats) -> Self {
+        let client = control.fs.stats();
         let (resident_bytes, file_bytes) = memory_use().unwrap_or_default();
-        let allocated = mount.control.options.allocated;
+        let allocated = control.options.allocated;
         let bytes = client.read_bytes;
         let local = bytes.memory + bytes.disk;
         Self {
-            uptime_seconds: uptime.as_secs_f64(),
-            requests: mount.metrics.requests(),
-            read_bytes: mount.metrics.read_bytes(),
-            stalls: mount.metrics.stalls(),
+            uptime_seconds: control.started.elapsed().as_secs_f64(),
+            requests: mount.requests,
+            read_bytes: mount.read_bytes,
+            stalls: control.metrics.exported.stalls.get(),
             local_share: (bytes.total() > 0).then(|| local as f64 / bytes.total() as f64),
-            inodes: mount.inodes.lock().len() as u64,
-            open_files: (mount.open.files.len() + mount.open.handle_cache.len()) as u64,
-            open_directories: mount.open.dirs.len() as u64,
+            inodes: mount.inodes as u64,
+            open_files: mount.open_files as u64,
+            open_directories: mount.open_dirs as u64,
             resident_bytes,
             file_bytes,
             allocated_bytes: allocated.and_then(|allocated| allocated()),
             client,
-            refreshed: mount.control.pipes.refresh_counters.stats(),
-            operations: mount.metrics.operations(),
+            refreshed: control.refreshed.lock().clone(),
+            operations: control.metrics.operations(),
+            stores_in_trouble: control.fs.stores_in_trouble(),
+            stores_with_slow_opens: control.fs.stores_with_slow_opens(),
         }
     }
 }

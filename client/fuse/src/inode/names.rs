@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use fuser::FileAttr;
+use millpond_client::RenameMode;
 use millpond_proto::FileId;
 
 use super::InodeTable;
@@ -197,8 +198,16 @@ impl InodeTable {
         self.move_name(ino, (parent, name), (new_parent, new_name));
     }
 
+    /// Follows a rename that was made in this `mode`.
+    pub(crate) fn follow_rename(&mut self, from: (u64, &str), to: (u64, &str), mode: RenameMode) {
+        match mode {
+            RenameMode::Exchange => self.exchange(from, to),
+            RenameMode::Replace | RenameMode::NoReplace => self.rename(from.0, from.1, to.0, to.1),
+        }
+    }
+
     /// Exchanges the inodes of two names.
-    pub(crate) fn exchange(&mut self, a: (u64, &str), b: (u64, &str)) {
+    pub(super) fn exchange(&mut self, a: (u64, &str), b: (u64, &str)) {
         let (at_a, at_b) = (self.find(a.0, a.1), self.find(b.0, b.1));
         // The empty name serves as the temporary place: no file can have it.
         if let Ok(ino) = at_a {

@@ -7,10 +7,9 @@ use fuser::{FileAttr, FileType};
 use millpond_client::Draft;
 use millpond_proto::FileId;
 
-use super::handle_group::HandleGroup;
 use super::kernel_file::{CachedPages, KernelFile, Sizing};
 use super::version_end::VersionEnd;
-use super::{Actions, Event, Inode, InodeBinding};
+use super::{Actions, Event, HandleGroup, Inode, InodeBinding};
 
 /// A version that no file has.
 pub(super) const NO_VERSION: FileId = FileId([0; 16]);
@@ -168,17 +167,6 @@ fn is_other_file(draft: &Draft) -> bool {
 }
 
 impl InodeOpens {
-    /// Shows the version `previous` with its attributes until
-    /// [`finish_switch`](Self::finish_switch), although reads return another one.
-    pub(crate) fn show_previous(&mut self, previous: (FileId, FileAttr)) {
-        self.previous = Some(previous);
-    }
-
-    /// Shows the version that the handles switched to.
-    pub(crate) fn finish_switch(&mut self) {
-        self.previous = None;
-    }
-
     /// Reports whether `draft` is open already, or was written over the open version.
     fn matches_open_version(&self, draft: &Arc<Draft>) -> bool {
         match self.group.draft() {

@@ -10,7 +10,7 @@ use millpond_client::{AppendNote, Attr};
 use millpond_proto::checksum::crc32c_append;
 use millpond_proto::{FileId, FileVersion};
 
-use super::InodeTable;
+use super::{InodeTable, SharedInodes};
 
 /// Most bytes of a version that are summed. A switch has to fetch them again.
 const MAX_SUMMED: u64 = 64 << 20;
@@ -174,6 +174,22 @@ impl ReadBytes {
     }
 }
 
+impl SharedInodes {
+    /// Adds `data`, which was read at `offset` through the inode `ino`, to the bytes that a later
+    /// version must have to count as an append. Sums them with the table unlocked.
+    pub(crate) fn sum_read(&self, ino: u64, offset: u64, data: &[u8]) {
+        let range = offset..offset + data.len() as u64;
+        let run = (self.lock().read_bytes_mut(ino)).and_then(|read| read.run_for(&range));
+        let Some(mut run) = run else {
+            return;
+        };
+        run.extend(&data[(run.range.end - offset) as usize..]);
+        if let Some(read) = self.lock().read_bytes_mut(ino) {
+            read.insert(run);
+        }
+    }
+}
+
 impl InodeTable {
     /// Returns the record of the version that is open on `ino`, or that it is bound to. Drops that
     /// of another version. Volumes need none, because they know what a write has changed.
@@ -199,19 +215,6 @@ impl InodeTable {
     /// Returns a copy of the record of `ino`.
     pub(crate) fn read_bytes(&mut self, ino: u64) -> Option<ReadBytes> {
         self.read_bytes_mut(ino).cloned()
-    }
-
-    /// Returns the run that a read of `range` continues; `None` if it need not be summed. The caller
-    /// extends it with the table unlocked, and passes it to [`add_run`](Self::add_run).
-    pub(crate) fn run_for(&mut self, ino: u64, range: &Range<u64>) -> Option<ReadRun> {
-        self.read_bytes_mut(ino)?.run_for(range)
-    }
-
-    /// Records that `run` was read through `ino`.
-    pub(crate) fn add_run(&mut self, ino: u64, run: ReadRun) {
-        if let Some(read) = self.read_bytes_mut(ino) {
-            read.insert(run);
-        }
     }
 
     /// Records a change of `ino` by a writer in the cluster: these `appends`, or another if there are none.

@@ -1,9 +1,5 @@
 //! Queries about open files, for changes of their names and attributes.
 
-use std::sync::Arc;
-
-use millpond_client::Draft;
-
 use super::{InodeTable, ROOT};
 
 impl InodeTable {
@@ -17,14 +13,6 @@ impl InodeTable {
     pub(crate) fn has_several_handles(&self, ino: u64) -> bool {
         let opens = self.inodes.get(&ino).and_then(|inode| inode.opens.as_ref());
         opens.is_some_and(|opens| opens.is_shared())
-    }
-
-    /// Lets the open handles of `ino` read `draft`, if it was written over the version that they
-    /// read. Otherwise they keep their version.
-    pub(crate) fn attach_draft(&mut self, ino: u64, draft: &Arc<Draft>) {
-        if let Some(inode) = self.inodes.get_mut(&ino).filter(|inode| inode.is_in_use()) {
-            inode.join_draft(draft, self.binding);
-        }
     }
 
     /// Reports whether the kernel knows anything in the directory `ino`.

@@ -13,10 +13,11 @@ use fuser::{FileAttr, FileType};
 use millpond_client::{Draft, RecordKind, SharedRecords};
 use millpond_proto::FileId;
 use parking_lot::{Mutex, MutexGuard};
+use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
 
 use super::names::DirAndName;
-use super::{Event, Inode, InodeBinding, InodeTable, ROOT, VersionEnd};
+use super::{Event, HandleGroup, Inode, InodeBinding, InodeTable, ROOT, VersionEnd};
 use crate::attr::CompactAttr;
 
 /// The inode table of a mount, behind its lock.
@@ -24,12 +25,16 @@ use crate::attr::CompactAttr;
 pub(crate) struct SharedInodes {
     table: Mutex<InodeTable>,
     records: Option<Arc<SharedRecords>>,
+    /// Shows the number of inodes.
+    gauge: Gauge,
 }
 
 /// The locked table. Dropping it saves the changes, in one transaction.
 pub(crate) struct InodesGuard<'a> {
     table: MutexGuard<'a, InodeTable>,
-    records: Option<&'a SharedRecords>,
+    shared: &'a SharedInodes,
+    /// The number of inodes when the table was locked.
+    len_before: usize,
 }
 
 /// An inode in the shared records. Its children and open handles are counted anew from theirs.
@@ -79,19 +84,29 @@ pub(crate) struct OpenInode {
 
 impl SharedInodes {
     /// Puts `table` behind a lock. Its changes are saved in `records`, if there are any.
-    pub(crate) fn new(mut table: InodeTable, records: Option<Arc<SharedRecords>>) -> Self {
+    pub(crate) fn new(
+        mut table: InodeTable,
+        records: Option<Arc<SharedRecords>>,
+        gauge: Gauge,
+    ) -> Self {
         if records.is_some() {
             table.inodes.note_changes();
         }
         let table = Mutex::new(table);
-        Self { table, records }
+        Self {
+            table,
+            records,
+            gauge,
+        }
     }
 
     /// Locks the table.
     pub(crate) fn lock(&self) -> InodesGuard<'_> {
+        let table = self.table.lock();
         InodesGuard {
-            table: self.table.lock(),
-            records: self.records.as_deref(),
+            len_before: table.len(),
+            table,
+            shared: self,
         }
     }
 }
@@ -112,7 +127,10 @@ impl DerefMut for InodesGuard<'_> {
 
 impl Drop for InodesGuard<'_> {
     fn drop(&mut self) {
-        if let Some(records) = self.records
+        if self.table.len() != self.len_before {
+            self.shared.gauge.set(self.table.len() as i64);
+        }
+        if let Some(records) = &self.shared.records
             && self.table.inodes.has_changes()
         {
             self.table.save_changes(records);
@@ -192,7 +210,7 @@ impl InodeTable {
         ino: u64,
         stored: Option<(FileId, FileAttr)>,
         draft: Option<&Arc<Draft>>,
-    ) {
+    ) -> Arc<HandleGroup> {
         if let Some(inode) = self.inodes.get_mut_unnoted(ino) {
             inode.opens.get_or_insert_default();
             inode.on(Event::Resumed, self.binding);
@@ -203,6 +221,7 @@ impl InodeTable {
                 inode.switch_to_draft(draft, self.binding);
             }
         }
+        self.handle_group(ino)
     }
 }
 
@@ -291,7 +310,7 @@ mod tests {
         ) {
             let records = SharedRecords::create().unwrap();
             let table = InodeTable::new(InodeBinding::Name);
-            let shared = SharedInodes::new(table, Some(Arc::clone(&records)));
+            let shared = SharedInodes::new(table, Some(Arc::clone(&records)), Gauge::default());
             let make_dir = |name| shared.lock().lookup(ROOT, name, FileType::Directory, None).unwrap().ino;
             let dirs = ["x", "y"].map(make_dir);
             for (step, dir, name, other_dir, other_name) in steps {

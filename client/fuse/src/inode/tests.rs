@@ -358,7 +358,7 @@ fn a_bound_inode_switches_to_a_version_that_continues_its_own() {
     let ino = table.lookup(ROOT, "f", FILE, Some(old)).unwrap().ino;
     table.keep_attr(ino, &attr(10));
     table.note_end(ino, VersionEnd::new(old, b"end"));
-    let lookup = table.lookup_or_conflict(ROOT, "f", FILE, Some(new));
+    let lookup = table.lookup_name(ROOT, "f", FILE, Some(new), true);
     assert!(lookup.is_some_and(|lookup| lookup.ino == ino && lookup.version_conflict));
 
     table.begin_rebind(ino, new, &attr(20));
@@ -367,7 +367,7 @@ fn a_bound_inode_switches_to_a_version_that_continues_its_own() {
     assert!(table.has_other_version(ino, new));
     table.finish_switch(ino);
     assert_eq!(table.pinned_attr(ino).unwrap().size, 20);
-    let lookup = table.lookup_or_conflict(ROOT, "f", FILE, Some(new));
+    let lookup = table.lookup_name(ROOT, "f", FILE, Some(new), true);
     assert!(lookup.is_some_and(|lookup| lookup.ino == ino && !lookup.version_conflict));
 }
 
@@ -376,6 +376,6 @@ fn a_bound_inode_whose_end_is_unknown_loses_its_name_to_another_version() {
     let mut table = InodeTable::new(InodeBinding::Version);
     let old = table.lookup(ROOT, "f", FILE, Some(version(1))).unwrap().ino;
     table.keep_attr(old, &attr(10));
-    let lookup = table.lookup_or_conflict(ROOT, "f", FILE, Some(version(2)));
+    let lookup = table.lookup_name(ROOT, "f", FILE, Some(version(2)), true);
     assert!(lookup.is_some_and(|lookup| lookup.ino != old && !lookup.version_conflict));
 }

@@ -18,7 +18,7 @@ pub(crate) struct Replaced;
 
 impl InodeTable {
     /// Records `event` for the file `ino`. Any invalidation among the actions has to be
-    /// [carried out](crate::kernel_cache::files::carry_out).
+    /// [carried out](crate::kernel_cache::KernelCache::carry_out).
     pub(crate) fn on(&mut self, ino: u64, event: Event) -> Actions {
         let Some(inode) = self.inodes.get_mut_unnoted(ino) else {
             return Actions::default();
@@ -197,12 +197,15 @@ impl InodeTable {
     }
 
     /// Lets the open handles of `ino` read `draft`, if it was written over the version that they
-    /// have open. Otherwise they keep their version, and the name is freed for a new inode.
-    pub(crate) fn join_draft(&mut self, ino: u64, draft: &Arc<Draft>) {
-        let Some(inode) = self.inodes.get_mut(&ino) else {
-            return;
-        };
-        if inode.is_in_use() && !inode.join_draft(draft, self.binding) {
+    /// have open. Otherwise they keep their version, and the result is false.
+    pub(crate) fn join_draft(&mut self, ino: u64, draft: &Arc<Draft>) -> bool {
+        let inode = self.inodes.get_mut(&ino).filter(|inode| inode.is_in_use());
+        inode.is_none_or(|inode| inode.join_draft(draft, self.binding))
+    }
+
+    /// Like [`join_draft`](Self::join_draft), and frees the name for a new inode if that fails.
+    pub(crate) fn join_draft_or_detach(&mut self, ino: u64, draft: &Arc<Draft>) {
+        if !self.join_draft(ino, draft) {
             self.detach_version(ino);
         }
     }
@@ -230,9 +233,22 @@ impl InodeTable {
         if let Some(inode) = self.inodes.get_mut(&ino)
             && let Some(opens) = inode.opens.as_mut().filter(|opens| !opens.is_closed())
         {
-            opens.show_previous((left, attr));
+            opens.previous = Some((left, attr));
             inode.switch_to_draft(draft, self.binding);
         }
+    }
+
+    /// Like [`begin_switch`](Self::begin_switch), for a `draft` that need not continue `left`. A
+    /// process that has to finish the switch then knows no end of the file.
+    pub(crate) fn begin_rewrite(
+        &mut self,
+        ino: u64,
+        draft: &Arc<Draft>,
+        left: FileId,
+        attr: FileAttr,
+    ) {
+        self.begin_switch(ino, draft, left, attr);
+        self.expect_end(ino, VersionEnd::new(left, &[]));
     }
 
     /// Lets `ino` show `size` for the rest of its switch, if one is running.
@@ -254,7 +270,7 @@ impl InodeTable {
             && let Some(previous) = previous
         {
             let opens = inode.opens.get_or_insert_with(Box::default);
-            opens.show_previous(previous);
+            opens.previous = Some(previous);
             inode.on(Event::Assigned(Some(version)), self.binding);
             inode.version_attr = Some(CompactAttr::new(attr));
         }
@@ -274,7 +290,7 @@ impl InodeTable {
         if let Some(inode) = self.inodes.get_mut(&ino)
             && let Some(opens) = &mut inode.opens
         {
-            opens.finish_switch();
+            opens.previous = None;
             if self.binding != InodeBinding::Version {
                 let version = opens.open_version();
                 inode.on(Event::Assigned(version), self.binding);

@@ -7,8 +7,14 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use fuser::FopenFlags;
 use parking_lot::Mutex;
+
+/// Cached listings are dropped from the kernel this long before they expire. Listings with less
+/// than twice this time left are not cached there.
+pub(crate) const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
 
 /// The listings by the directory's inode number. A listing is identified by its address: it is
 /// immutable, and a changed directory has a new one.
@@ -37,6 +43,17 @@ pub(crate) enum ListingCaching {
     Fill,
     /// The handle reads the cache, which holds the same listing.
     Keep,
+}
+
+impl ListingCaching {
+    /// Returns the flags of the reply to an `opendir`.
+    pub(crate) const fn open_flags(self) -> FopenFlags {
+        match self {
+            Self::No => FopenFlags::empty(),
+            Self::Fill => FopenFlags::FOPEN_CACHE_DIR,
+            Self::Keep => FopenFlags::FOPEN_CACHE_DIR.union(FopenFlags::FOPEN_KEEP_CACHE),
+        }
+    }
 }
 
 impl<T> KernelListings<T> {

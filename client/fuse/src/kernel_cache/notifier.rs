@@ -8,13 +8,12 @@
 #![allow(unsafe_code, reason = "fuser lends only the number of its descriptor")]
 
 use std::io;
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd, RawFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
-use fuser::{Notifier, Session};
+use fuser::{Filesystem, Notifier, Session};
 
-use crate::adapter::Adapter;
-use crate::mounting::descriptors;
+use crate::linux::descriptors;
 
 /// The code of the notification that fuser lacks.
 const FUSE_NOTIFY_PRUNE: u32 = 9;
@@ -34,7 +33,7 @@ pub(crate) struct KernelNotifier {
 
 impl KernelNotifier {
     /// Returns the notifier of `session`.
-    pub(crate) fn new(session: &Session<Adapter>, kept: Option<Arc<OwnedFd>>) -> Self {
+    pub(crate) fn new(session: &Session<impl Filesystem>, kept: Option<Arc<OwnedFd>>) -> Self {
         Self {
             notifier: session.notifier(),
             descriptor: session.as_fd().as_raw_fd(),
@@ -50,9 +49,9 @@ impl KernelNotifier {
     /// Has the kernel forget the ones of `inodes` that nobody uses. Fails before Linux 6.18.
     pub(crate) fn prune(&self, inodes: &[u64]) -> io::Result<()> {
         // SAFETY: `notifier` shares the ownership of the descriptor.
-        let write =
-            |some: &[u64]| unsafe { descriptors::write(self.descriptor, &prune_message(some)) };
-        self.send(|_| inodes.chunks(MAX_PRUNED).try_for_each(write))
+        let connection = unsafe { BorrowedFd::borrow_raw(self.descriptor) };
+        let write = |some: &[u64]| rustix::io::write(connection, &prune_message(some)).map(drop);
+        self.send(|_| Ok(inodes.chunks(MAX_PRUNED).try_for_each(write)?))
     }
 
     /// Runs `notify`, which may wait for requests in flight. It must use no file and must not log.

@@ -7,7 +7,6 @@
 
 mod history;
 
-use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fuser::{LockOwner, OpenAccMode, OpenFlags};
@@ -15,6 +14,7 @@ use millpond_proto::FileId;
 use parking_lot::Mutex;
 
 use crate::callers::caller;
+use crate::options::page_cache_mode::PageCacheMode;
 use history::ReadHistory;
 
 /// Size in bytes from which on a file may bypass the page cache in mode `auto`.
@@ -38,41 +38,6 @@ const CACHED_EXTENSIONS: [&str; 12] = [
 
 /// The open flag with which the kernel opens a program to run it (`__FMODE_EXEC`).
 const OPEN_TO_RUN: i32 = 0x20;
-
-/// The use of the kernel's page cache by reads and writes. Mappings always use it.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub enum PageCacheMode {
-    /// Large files bypass it for programs that stream through much data, or read more than fits.
-    #[default]
-    Auto,
-    /// No file bypasses it.
-    Always,
-    /// All files bypass it.
-    Never,
-}
-
-impl std::str::FromStr for PageCacheMode {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "auto" => Ok(Self::Auto),
-            "always" => Ok(Self::Always),
-            "never" => Ok(Self::Never),
-            _ => Err(format!("{text:?} is not auto, always or never")),
-        }
-    }
-}
-
-impl fmt::Display for PageCacheMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Auto => "auto",
-            Self::Always => "always",
-            Self::Never => "never",
-        })
-    }
-}
 
 /// The destination of a read request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

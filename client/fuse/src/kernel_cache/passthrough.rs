@@ -11,44 +11,24 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock};
 
-use fuser::{BackingId, InitFlags, KernelConfig};
+use fuser::{InitFlags, KernelConfig};
 use millpond_client::Backing;
 use parking_lot::Mutex;
 
-use crate::callers::proc_status::has_sys_admin;
-
-millpond_proto::label_enum! {
-    /// Tells if the kernel reads files of the cache directory itself, or why not.
-    pub enum Passthrough {
-        /// The kernel may.
-        Available = "available",
-        /// This process lacks CAP_SYS_ADMIN.
-        NoRight = "no_right",
-        /// The kernel does not support it, or not for the file system of the cache directory.
-        NoKernel = "no_kernel",
-        /// There is no cache directory, or passthrough is switched off.
-        Off = "off",
-    }
-}
-
-impl Passthrough {
-    /// Returns the state's name in metrics and logs.
-    pub const fn word(self) -> &'static str {
-        self.name()
-    }
-}
+use crate::linux::backing_file::BackingFile;
+use crate::linux::proc_status::has_sys_admin;
+use crate::metrics::Passthrough;
 
 /// The files of one mount that are passed through.
 #[derive(Debug)]
 pub(crate) struct PassthroughFiles {
-    /// A [`Passthrough`] as a number.
-    state: AtomicU8,
-    /// The reason why passthrough was given up. Set once.
-    reason: OnceLock<&'static str>,
+    /// False if passthrough is switched off, or there is no cache directory.
+    is_wanted: bool,
+    /// The state since passthrough was given up, and the reason for that.
+    refusal: OnceLock<(Passthrough, &'static str)>,
     /// The mount's connection to the kernel. Set right after the session is made, before its first
     /// request.
     connection: OnceLock<Arc<OwnedFd>>,
@@ -59,63 +39,16 @@ pub(crate) struct PassthroughFiles {
 /// kernel's registration ends before the tier may evict the file.
 #[derive(Debug)]
 pub(crate) struct RegisteredFile {
-    pub(crate) kernel_file: KernelFile,
+    pub(crate) kernel_file: BackingFile,
     /// `None` if an earlier process has registered the file, and the tier no longer has it.
     _file: Option<Backing>,
 }
 
-/// The kernel's registration of a file for passthrough. Dropping it ends the registration; handles
-/// that are open continue.
-#[derive(Debug)]
-pub(crate) struct KernelFile {
-    id: u32,
-    connection: Arc<OwnedFd>,
-}
-
-impl KernelFile {
-    /// Registers `file` for the mount of `connection`.
-    fn new(connection: &Arc<OwnedFd>, file: &Backing) -> io::Result<Self> {
-        Ok(Self {
-            id: BackingId::create_raw(connection, file)?,
-            connection: Arc::clone(connection),
-        })
-    }
-
-    /// Returns the kernel's number of the registration.
-    pub(crate) const fn id(&self) -> u32 {
-        self.id
-    }
-}
-
-impl Drop for KernelFile {
-    #[allow(unsafe_code, reason = "an ioctl that no crate of ours wraps")]
-    fn drop(&mut self) {
-        // It fails if the mount is gone, and with it the registration.
-        // SAFETY: the kernel only reads the number.
-        let _ = unsafe {
-            libc::ioctl(
-                self.connection.as_raw_fd(),
-                END_REGISTRATION,
-                &raw const self.id,
-            )
-        };
-    }
-}
-
-/// `FUSE_DEV_IOC_BACKING_CLOSE` of the kernel (include/uapi/linux/fuse.h).
-const END_REGISTRATION: libc::Ioctl = nix::request_code_write!(229, 2, size_of::<u32>());
-
 impl PassthroughFiles {
-    /// `wanted` is false if passthrough is switched off or there is no cache directory.
-    pub(crate) fn new(wanted: bool) -> Self {
-        let state = if wanted {
-            Passthrough::Available
-        } else {
-            Passthrough::Off
-        };
+    pub(crate) fn new(is_wanted: bool) -> Self {
         Self {
-            state: AtomicU8::new(state as u8),
-            reason: OnceLock::new(),
+            is_wanted,
+            refusal: OnceLock::new(),
             connection: OnceLock::new(),
             open: Mutex::new(OpenModes::new()),
         }
@@ -129,22 +62,27 @@ impl PassthroughFiles {
 
     /// Returns whether the kernel may read files itself.
     pub(crate) fn state(&self) -> Passthrough {
-        Passthrough::ALL[usize::from(self.state.load(Ordering::Relaxed))]
+        match self.refusal.get() {
+            Some((state, _)) => *state,
+            None if self.is_wanted => Passthrough::Available,
+            None => Passthrough::Off,
+        }
     }
 
-    /// Returns the reason why nothing is passed through, for users. `has_tier` tells whether the
-    /// mount has a cache directory.
-    pub(crate) fn reason_off(&self, has_tier: bool) -> &'static str {
-        match self.reason.get() {
-            Some(reason) => reason,
-            None if has_tier => "it is switched off",
-            None => "there is no cache directory",
+    /// Returns the reason why nothing is passed through, for users; `None` if files are. `has_tier`
+    /// tells whether the mount has a cache directory.
+    pub(crate) fn reason_off(&self, has_tier: bool) -> Option<&'static str> {
+        match self.refusal.get() {
+            Some((_, reason)) => Some(reason),
+            None if self.is_wanted => None,
+            None if has_tier => Some("it is switched off"),
+            None => Some("there is no cache directory"),
         }
     }
 
     /// Requests passthrough from the kernel and logs the result.
     pub(crate) fn negotiate(&self, config: &mut KernelConfig) {
-        if self.state() == Passthrough::Off {
+        if !self.is_wanted {
             return;
         }
         let can = config.add_capabilities(InitFlags::FUSE_PASSTHROUGH).is_ok()
@@ -171,17 +109,17 @@ impl PassthroughFiles {
         ino: u64,
         file: impl FnOnce() -> Option<Backing>,
     ) -> Option<Arc<RegisteredFile>> {
-        if self.state() == Passthrough::Off {
+        if !self.is_wanted {
             return None;
         }
         // The file is registered with the lock held, so that a second open waits for the result and
         // gets the same one.
         self.open.lock().enter(ino, || {
-            if self.state() != Passthrough::Available {
+            if self.refusal.get().is_some() {
                 return None;
             }
             let (connection, file) = (self.connection.get()?, file()?);
-            match KernelFile::new(connection, &file) {
+            match BackingFile::new(connection, &file) {
                 Ok(kernel_file) => Some(RegisteredFile {
                     kernel_file,
                     _file: Some(file),
@@ -194,12 +132,6 @@ impl PassthroughFiles {
         })
     }
 
-    /// Reports whether the kernel itself reads the open file `ino`.
-    pub(crate) fn is_passed(&self, ino: u64) -> bool {
-        let open = self.open.lock();
-        open.inodes.get(&ino).is_some_and(|it| it.passed.is_some())
-    }
-
     /// Counts a handle of an earlier process on `ino`. `registration` is the kernel's number of the
     /// file that it is passed through to, and `file` provides that file in the disk tier.
     pub(crate) fn resume_open(
@@ -208,14 +140,11 @@ impl PassthroughFiles {
         registration: Option<u32>,
         file: impl FnOnce() -> Option<Backing>,
     ) {
-        if self.state() == Passthrough::Off {
+        if !self.is_wanted {
             return;
         }
         self.open.lock().enter(ino, || {
-            let kernel_file = KernelFile {
-                id: registration?,
-                connection: Arc::clone(self.connection.get()?),
-            };
+            let kernel_file = BackingFile::inherited(self.connection.get()?, registration?);
             Some(RegisteredFile {
                 kernel_file,
                 _file: file(),
@@ -226,12 +155,12 @@ impl PassthroughFiles {
     /// Reports whether `ino` is open and passed through.
     pub(crate) fn is_passed_through(&self, ino: u64) -> bool {
         let passed = |inode: &OpenMode<RegisteredFile>| inode.passed.is_some();
-        self.state() != Passthrough::Off && self.open.lock().inodes.get(&ino).is_some_and(passed)
+        self.is_wanted && self.open.lock().inodes.get(&ino).is_some_and(passed)
     }
 
     /// Counts the release of an open that [`count_open`](Self::count_open) counted.
     pub(crate) fn count_release(&self, ino: u64) {
-        if self.state() != Passthrough::Off {
+        if self.is_wanted {
             let gone = self.open.lock().leave(ino);
             // Dropped after the lock is released: closing the file may take a moment.
             drop(gone);
@@ -257,8 +186,7 @@ impl PassthroughFiles {
     /// Switches passthrough off for the rest of the mount and logs the reason.
     fn give_up(&self, state: Passthrough, reason: &'static str) {
         // Later refusals follow from the first one.
-        let _ = self.reason.set(reason);
-        self.state.store(state as u8, Ordering::Relaxed);
+        let _ = self.refusal.set((state, reason));
         tracing::info!(
             reason,
             "passthrough is off: all files are read through the mount"

@@ -1,57 +1,50 @@
-//! Mount flags that the kernel enforces for every kind of file system.
+//! Mount flags that the kernel enforces for every kind of file system. `nosuid` and `nodev` are
+//! always set.
 
 use std::path::Path;
 
+use clap::ValueEnum;
 use fuser::MountOption;
 use nix::mount::MsFlags;
+use serde::{Deserialize, Serialize};
 
-use crate::mounting::options::MountOptions;
-use crate::mounting::unmount::{UnmountError, find_ours};
+use super::unmount::{UnmountError, find_ours};
 
-/// Flags of a mount, as in mount(8). `nosuid` and `nodev` are always set.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct MountFlags {
-    /// `noexec`: programs on the mount cannot be run.
-    pub no_exec: bool,
-    /// `sync`: each `write` returns only when the store has the whole file.
-    pub sync: bool,
-    /// `dirsync`: changes of names are synchronous. They always are.
-    pub dir_sync: bool,
-    /// `nosymfollow`: symbolic links are shown but not followed.
-    pub no_symlinks: bool,
+/// A kernel mount flag under the name that mount(8) uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+#[value(rename_all = "lower")]
+pub enum MountFlag {
+    /// `noexec`: no program on the mount can be run.
+    NoExec,
+    /// `sync`: each write returns when the store has the whole file.
+    Sync,
+    /// `dirsync`: renames and removals are synchronous, which they always are.
+    DirSync,
+    /// `nosymfollow`: symbolic links are shown, but not followed.
+    NoSymFollow,
 }
 
-/// `MS_NOSYMFOLLOW` of Linux 5.10, which nix does not define.
-const NO_SYMLINKS: MsFlags = MsFlags::from_bits_retain(256);
-
-impl MountFlags {
-    /// Returns the flags that can be set when the mount is made.
-    pub(crate) fn options(self) -> impl Iterator<Item = MountOption> {
-        let flags = [
-            (self.no_exec, MountOption::NoExec),
-            (self.sync, MountOption::Sync),
-            (self.dir_sync, MountOption::DirSync),
-        ];
-        flags
-            .into_iter()
-            .filter_map(|(is_set, option)| is_set.then_some(option))
+impl MountFlag {
+    /// Returns the option for a new mount; `None` if the flag needs a remount.
+    pub(crate) const fn option(self) -> Option<MountOption> {
+        match self {
+            Self::NoExec => Some(MountOption::NoExec),
+            Self::Sync => Some(MountOption::Sync),
+            Self::DirSync => Some(MountOption::DirSync),
+            Self::NoSymFollow => None,
+        }
     }
 
-    /// Returns the flags for `mount(2)`, with those that every mount has.
-    pub(crate) fn bits(self, read_only: bool) -> MsFlags {
-        let flags = [
-            (read_only, MsFlags::MS_RDONLY),
-            (self.no_exec, MsFlags::MS_NOEXEC),
-            (self.sync, MsFlags::MS_SYNCHRONOUS),
-            (self.dir_sync, MsFlags::MS_DIRSYNC),
-            (self.no_symlinks, NO_SYMLINKS),
-        ];
-        // A remount sets all flags anew, so those that every mount has are repeated.
-        let always = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
-        flags
-            .into_iter()
-            .filter(|(is_set, _)| *is_set)
-            .fold(always, |bits, (_, flag)| bits | flag)
+    /// Returns the flag for `mount(2)`.
+    const fn bit(self) -> MsFlags {
+        match self {
+            Self::NoExec => MsFlags::MS_NOEXEC,
+            Self::Sync => MsFlags::MS_SYNCHRONOUS,
+            Self::DirSync => MsFlags::MS_DIRSYNC,
+            // `MS_NOSYMFOLLOW` of Linux 5.10, which nix does not define.
+            Self::NoSymFollow => MsFlags::from_bits_retain(256),
+        }
     }
 }
 
@@ -60,25 +53,23 @@ impl MountFlags {
 ///
 /// # Errors
 /// See [`UnmountError`].
-pub fn remount(dir: &Path, read_only: bool, flags: MountFlags) -> Result<(), UnmountError> {
-    remount_with(&find_ours(dir)?.0, flags.bits(read_only))
+pub fn remount(dir: &Path, read_only: bool, flags: &[MountFlag]) -> Result<(), UnmountError> {
+    set_flags(&find_ours(dir)?.0, read_only, flags)
 }
 
-/// Sets the flags that cannot be set when the mount is made.
-///
-/// # Errors
-/// [`UnmountError::Flags`].
-pub(crate) fn set_remaining_flags(dir: &Path, options: &MountOptions) -> Result<(), UnmountError> {
-    match options.flags.no_symlinks {
-        true => remount_with(dir, options.flags.bits(options.read_only)),
-        false => Ok(()),
-    }
-}
-
-/// Remounts `dir` with the flags `bits`.
-fn remount_with(dir: &Path, bits: MsFlags) -> Result<(), UnmountError> {
+/// Replaces the flags of whatever is mounted at `dir`.
+pub(crate) fn set_flags(
+    dir: &Path,
+    read_only: bool,
+    flags: &[MountFlag],
+) -> Result<(), UnmountError> {
+    // A remount sets all flags anew, so those that every mount has are repeated.
+    let mut bits =
+        MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
+    bits.set(MsFlags::MS_RDONLY, read_only);
+    bits.extend(flags.iter().map(|flag| flag.bit()));
     let nothing = None::<&str>;
-    let set = nix::mount::mount(nothing, dir, nothing, MsFlags::MS_REMOUNT | bits, nothing);
+    let set = nix::mount::mount(nothing, dir, nothing, bits, nothing);
     set.map_err(|errno| UnmountError::Flags {
         dir: dir.to_owned(),
         source: errno.into(),

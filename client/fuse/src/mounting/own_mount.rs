@@ -15,7 +15,7 @@ use nix::mount::{MntFlags, umount2};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags};
 
-use crate::mounting::mountinfo;
+use crate::linux::mountinfo;
 use crate::mounting::unmount::{Force, UnmountError, detach_with_helper};
 
 /// A mount of this process and its FUSE connection.

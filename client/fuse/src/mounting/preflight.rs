@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::callers::proc_status::has_sys_admin;
+use super::mount_error::MountError;
+use crate::linux::mountinfo;
+use crate::linux::proc_status::has_sys_admin;
 use crate::mounting::dead::{answers_dead, is_dead};
-use crate::mounting::mounted::MountError;
-use crate::mounting::mountinfo;
 
 /// Checks that this process can open `/dev/fuse`.
 ///
@@ -117,7 +117,6 @@ fn check_mounted(dir: &Path) -> Result<(), MountError> {
 
 /// The source of an empty, read-only tmpfs that is there to be mounted over. It refuses the writes
 /// of programs that outlive the mount.
-#[doc(hidden)]
 pub const PLACEHOLDER: &str = "no-mount";
 
 /// The device through which FUSE file systems talk to the kernel.

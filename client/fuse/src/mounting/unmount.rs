@@ -8,7 +8,7 @@ use millpond_proto::ErrorKind;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 
-use crate::mounting::mountinfo::{self, MountEntry};
+use crate::linux::mountinfo::{self, MountEntry};
 
 /// The way to treat a mount that is in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

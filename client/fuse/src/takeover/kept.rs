@@ -56,7 +56,7 @@ impl KeptMount {
 /// With `resend`, both stand for one open file, so that requests outlive the process that received
 /// them. Otherwise the kernel could not repeat those, and nobody would ever answer them. The
 /// descriptor is then a file of its own, and the kernel ends each file's requests when it is closed.
-pub(super) fn second_descriptor(connection: &OwnedFd, resend: bool) -> io::Result<OwnedFd> {
+pub(crate) fn second_descriptor(connection: &OwnedFd, resend: bool) -> io::Result<OwnedFd> {
     if resend {
         return connection.try_clone();
     }

@@ -8,16 +8,15 @@ use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
 use std::time::Duration;
 
-use fuser::{InitFlags, KernelConfig, Session};
+use fuser::{Filesystem, InitFlags, KernelConfig, Session};
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use serde::{Deserialize, Serialize};
 
 use super::SessionGate;
-use crate::adapter::Adapter;
 use crate::inode::ROOT;
-use crate::mounting::descriptors;
-use crate::mounting::options::MountOptions;
-use crate::mounting::session;
+use crate::linux::descriptors;
+use crate::options::MountOptions;
+use crate::session;
 
 /// The protocol version and the capabilities in the kernel's first request.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -47,7 +46,7 @@ impl KernelOffer {
     }
 
     /// Reports whether the kernel can repeat requests.
-    pub(super) const fn has_resend(self) -> bool {
+    pub(crate) const fn has_resend(self) -> bool {
         self.capabilities & InitFlags::FUSE_HAS_RESEND.bits() != 0
     }
 
@@ -73,20 +72,19 @@ impl KernelOffer {
 
 /// The socket that stands in for the kernel.
 #[derive(Debug)]
-pub(super) struct StandIn {
+pub(crate) struct StandIn {
     socket: OwnedFd,
     /// The session's end of it.
     session: RawFd,
-    threads: usize,
 }
 
 impl StandIn {
     /// Returns a session that has answered `offer`, and the socket that it reads.
-    pub(super) fn greet(
-        requests: Adapter,
+    pub(crate) fn greet<F: Filesystem>(
+        requests: F,
         offer: KernelOffer,
         options: &MountOptions,
-    ) -> io::Result<(Session<Adapter>, Self)> {
+    ) -> io::Result<(Session<F>, Self)> {
         // It keeps the borders of messages, as the real connection does.
         let kind = SocketType::SEQPACKET;
         let (socket, other) =
@@ -97,7 +95,6 @@ impl StandIn {
         let stand_in = Self {
             socket,
             session: session.as_fd().as_raw_fd(),
-            threads: options.threads,
         };
         Ok((session, stand_in))
     }
@@ -105,13 +102,13 @@ impl StandIn {
     /// Has the running session read `connection` from now on. `gate` must have been closed before
     /// the session began to run; its threads wait there when this returns.
     #[allow(unsafe_code, reason = "fuser cannot change the file of a session")]
-    pub(super) fn connect(self, gate: &SessionGate, connection: BorrowedFd<'_>) -> io::Result<()> {
+    pub(crate) fn connect(self, gate: &SessionGate, connection: BorrowedFd<'_>) -> io::Result<()> {
         // Each thread takes one request without effect. So none is reading the socket when it is
         // replaced, and each has its buffer resident before the first real request.
-        for _ in 0..self.threads {
+        for _ in 0..gate.threads() {
             send(&self.socket, FORGET, &0_u64.to_ne_bytes())?;
         }
-        if !gate.wait_for(self.threads, START_LIMIT) {
+        if !gate.wait_for_all(START_LIMIT) {
             return Err(io::Error::other("the threads of the session did not start"));
         }
         // SAFETY: the threads of the session keep its descriptor open while they wait at the gate,
@@ -145,7 +142,7 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
-    use fuser::{Config, Filesystem, Request, SessionACL};
+    use fuser::{Config, Request, SessionACL};
 
     use super::*;
 

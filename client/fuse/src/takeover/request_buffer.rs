@@ -9,7 +9,7 @@ use std::cell::Cell;
 
 use fuser::Request;
 
-use crate::mounting::session::MAX_REQUEST;
+use crate::session::MAX_REQUEST;
 
 thread_local! {
     static IS_RESIDENT: Cell<bool> = const { Cell::new(false) };

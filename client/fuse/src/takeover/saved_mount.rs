@@ -5,35 +5,34 @@ use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::SystemTime;
 
-use millpond_client::{ClientError, FileSystem, RecordKind, saved_time};
+use millpond_client::{ClientError, FileSystem, RecordId, RecordKind, SharedRecords, saved_time};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::kept::second_descriptor;
 use super::{KernelOffer, SavedState};
-use crate::kernel_cache::passthrough::Passthrough;
-use crate::lock_scope::{self, LockScope};
-use crate::mount_state::MountState;
-use crate::mounting::options::MountOptions;
+use crate::options::MountOptions;
+use crate::options::lock_scope::{self, LockScope};
 
 /// The mount in the shared records.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct SavedMount {
-    pub(super) dir: OsString,
-    pub(super) device: (u32, u32),
-    pub(super) offer: KernelOffer,
+pub(crate) struct SavedMount {
+    pub(crate) dir: OsString,
+    pub(crate) device: (u32, u32),
+    pub(crate) offer: KernelOffer,
     /// True if the kernel repeats requests for the next process.
-    pub(super) resend: bool,
-    pub(super) read_only: bool,
-    pub(super) kernel_opens: bool,
-    pub(super) passthrough: bool,
+    pub(crate) resend: bool,
+    pub(crate) read_only: bool,
+    kernel_opens: bool,
+    passthrough: bool,
     has_locks_everywhere: bool,
-    pub(super) allow_other: bool,
-    pub(super) subtree: String,
+    allow_other: bool,
+    subtree: String,
     #[serde(with = "saved_time")]
-    pub(super) started: SystemTime,
-    pub(super) takeovers: u64,
+    started: SystemTime,
+    takeovers: u64,
     /// True for [`LockScope::Cluster`]. Earlier records end before this field or the next.
     #[serde(deserialize_with = "false_if_absent")]
     has_locks_for_writers: bool,
@@ -47,7 +46,7 @@ fn false_if_absent<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error>
 
 impl SavedMount {
     /// Returns `options` with the settings that the kernel relies on.
-    pub(super) fn apply_to(
+    pub(crate) fn apply_to(
         &self,
         options: &MountOptions,
         fs: &FileSystem,
@@ -76,27 +75,37 @@ impl SavedMount {
 }
 
 impl SavedState {
-    /// Saves the new `mount` at `dir`. Returns the descriptor of its `connection` for the supervisor.
+    /// Returns the state of the process that takes over the mount `saved`, whose record is `id`.
+    pub(crate) fn resume(
+        records: Arc<SharedRecords>,
+        id: RecordId,
+        saved: &mut SavedMount,
+    ) -> Self {
+        saved.takeovers += 1;
+        let state = Self::new(records, saved.takeovers, saved.started);
+        state.mount.lock().0 = state.records.adopt(id);
+        state.update_mount(saved);
+        state
+    }
+
+    /// Saves the new mount at `dir`, with the `options` in effect. Returns the descriptor of its
+    /// `connection` for the supervisor.
     pub(crate) fn save_mount(
         &self,
-        mount: &MountState,
         dir: &Path,
         device: (u32, u32),
         options: &MountOptions,
         connection: &OwnedFd,
     ) -> io::Result<OwnedFd> {
-        let offer = *mount
-            .kernel_offer
-            .get()
-            .ok_or(io::ErrorKind::NotConnected)?;
+        let offer = *self.offer.get().ok_or(io::ErrorKind::NotConnected)?;
         let saved = SavedMount {
             dir: dir.into(),
             device,
             offer,
             resend: options.resend && offer.has_resend(),
             read_only: options.read_only,
-            kernel_opens: mount.kernel_opens,
-            passthrough: mount.kernel.passthrough.state() != Passthrough::Off,
+            kernel_opens: options.kernel_opens,
+            passthrough: options.passthrough,
             has_locks_everywhere: options.locks.is_everywhere(),
             allow_other: options.allow_other,
             subtree: options.subtree.clone(),
@@ -110,7 +119,7 @@ impl SavedState {
     }
 
     /// Replaces the record of the mount.
-    pub(super) fn update_mount(&self, saved: &SavedMount) {
+    fn update_mount(&self, saved: &SavedMount) {
         let (record, resend) = &mut *self.mount.lock();
         record.save(RecordKind::Mount, saved);
         *resend = saved.resend;

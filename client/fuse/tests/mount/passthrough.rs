@@ -5,7 +5,7 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use millpond_fuse::{MountOptions, Passthrough};
+use millpond_fuse::MountOptions;
 use tempfile::TempDir;
 
 use crate::mount::reading::map::Map;
@@ -18,7 +18,7 @@ fn rig(uri: &str) -> Option<(Rig, TempDir)> {
     let (rig, cache) = rig_with(uri, |_| {})?;
     // The kernel tells its capabilities in its first request.
     let _ = std::fs::metadata(rig.dir());
-    if rig.mounted().stats().passthrough != Passthrough::Available {
+    if rig.mounted().stats().passthrough_off_because.is_some() {
         skip("no FUSE passthrough");
         return None;
     }
@@ -221,14 +221,17 @@ fn nothing_is_passed_through_without_a_disk_tier_or_when_switched_off() {
         return;
     };
     let without = Rig::new(&uri).unwrap();
-    for rig in [&rig, &without] {
+    for (rig, reason) in [
+        (&rig, "it is switched off"),
+        (&without, "there is no cache directory"),
+    ] {
         for _ in 0..5 {
             assert!(std::fs::read(rig.path("f")).unwrap() == data);
         }
         let stats = rig.mounted().stats();
         assert_eq!(
-            (stats.passthrough, stats.passthrough_opens),
-            (Passthrough::Off, 0)
+            (stats.passthrough_off_because, stats.passthrough_opens),
+            (Some(reason), 0)
         );
     }
 }

@@ -7,10 +7,10 @@ use millpond_proto::{LockKind, LockRange};
 use tracing::Instrument;
 
 use super::kept_file::{self, KeptFile};
+use crate::adapter::MountState;
 use crate::callers::caller;
+use crate::locks::{Families, Keeper, LockChange};
 use crate::metrics::FuseOp;
-use crate::mount_state::MountState;
-use crate::open_files::locks::{Families, Keeper, LockChange};
 use crate::reply::ReplyEmpty;
 
 /// A request to take, release or test a lock.
@@ -69,7 +69,9 @@ pub(in crate::adapter) fn getlk(mount: &Arc<MountState>, request: LockRequest, r
             Err(errno) => reply.error(errno),
         }
     };
-    mount.spawn(answer.instrument(tracing::debug_span!("test lock", ino = request.ino.0)));
+    mount
+        .tasks
+        .spawn(answer.instrument(tracing::debug_span!("test lock", ino = request.ino.0)));
 }
 
 /// Takes or releases a lock. With `waits`, waits for conflicting locks to be released.
@@ -101,13 +103,13 @@ pub(in crate::adapter) fn setlk(
             }
         });
         match timer.count(changed.await) {
-            Ok(()) => reply.ok(),
+            Ok(()) => reply.succeed().ok(),
             Err(errno) => reply.error(errno),
         }
     };
     let answer = answer.instrument(tracing::debug_span!("lock", ino = request.ino.0));
     match may_be_dropped {
-        true => mount.spawn(answer),
-        false => mount.run_to_end(answer),
+        true => mount.tasks.spawn(answer),
+        false => mount.tasks.run_to_end(answer),
     }
 }

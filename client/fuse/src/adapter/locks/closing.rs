@@ -12,11 +12,10 @@ use millpond_proto::{Lock, LockFamily, LockRange};
 use tokio::time::{Instant, timeout_at};
 
 use super::kept_file::KeptFile;
-use crate::adapter::{close, locked_appends};
+use crate::adapter::{MountState, close, locked_appends};
 use crate::callers::caller;
-use crate::mount_state::MountState;
-use crate::open_files::locked_appends::LockedBytes;
-use crate::open_files::locks::{Departure, Keeper, LockChange};
+use crate::locks::locked_appends::LockedBytes;
+use crate::locks::{Departure, Keeper, LockChange};
 use crate::reply::ReplyEmpty;
 
 /// Time within which the `release` of a closed file is expected.
@@ -27,7 +26,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Records that a descriptor of the handle `fh` was closed, which may have been its last one.
 pub(in crate::adapter) fn note_close(mount: &MountState, ino: u64, fh: FileHandle) {
-    mount.open.locks.note_closing(ino, fh.0, CLOSE_GRACE);
+    mount.locks.note_closing(ino, fh.0, CLOSE_GRACE);
 }
 
 /// Handles the `close` of a descriptor by the process `owner`, which loses its locks on the file.
@@ -40,17 +39,17 @@ pub(in crate::adapter) fn flush(
 ) {
     let tid = caller::current();
     note_close(mount, ino, fh);
-    let Some(departure) = mount.open.locks.begin_departure(ino, |it, _| it == owner) else {
+    let Some(departure) = mount.locks.begin_departure(ino, |it, _| it == owner) else {
         return close::flush(mount, fh, tid, reply);
     };
     let bytes = LockedBytes::new(ino, owner, LockRange::WHOLE);
     let killed = locked_appends::holder_is_killed(mount, bytes, tid);
     let task = Arc::clone(mount);
-    mount.run_to_end(async move {
+    mount.tasks.run_to_end(async move {
         let work = Box::pin(async {
             if departure.keeper.path().is_some()
-                && let Some(open) = task.open.files.get(fh.0)
-                && (open.writer_processes).includes(tid, &task.callers.process_ids)
+                && let Some(open) = task.files.get(fh.0)
+                && (open.writer_processes).includes(tid, &task.process_ids)
             {
                 // Before the upload, which then fails for the same reason.
                 let _ = close::end_if_killed(&task, &open, tid).await;
@@ -74,15 +73,15 @@ pub(in crate::adapter) fn release(
     reply: ReplyEmpty,
 ) {
     let finish = move |mount: &Arc<MountState>| {
-        mount.open.locks.forget_handle(fh.0);
+        mount.locks.forget_handle(fh.0);
         close::release(mount, fh, reply);
     };
-    let Some(departure) = mount.open.locks.begin_departure(ino, |_, it| it == fh.0) else {
+    let Some(departure) = mount.locks.begin_departure(ino, |_, it| it == fh.0) else {
         return finish(mount);
     };
-    mount.open.locks.note_closing(ino, fh.0, RELEASE_TIMEOUT);
+    mount.locks.note_closing(ino, fh.0, RELEASE_TIMEOUT);
     let task = Arc::clone(mount);
-    mount.run_to_end(async move {
+    mount.tasks.run_to_end(async move {
         // No program waits for the result, and a failure is logged.
         let _ = end_locks(&task, ino, fh, &departure).await;
         finish(&task);
@@ -98,15 +97,15 @@ async fn end_locks(
     let mut result = Ok(());
     for &owner in &departure.owners {
         let unlock = LockChange::unlock_all(owner);
-        if let Some(open) = mount.open.files.get(fh.0) {
+        if let Some(open) = mount.files.get(fh.0) {
             let file = KeptFile::new(mount, open, departure.keeper.clone());
             result = result.and(Box::pin(file.unlock(unlock)).await);
         } else if departure.keeper.path().is_none() {
             // The handle was lost in a takeover. A volume drops the locks unless they are renewed.
-            mount.open.locks.edit(ino, |held| held.apply(unlock));
+            mount.locks.edit(ino, |held| held.apply(unlock));
         }
     }
-    mount.open.locks.end_departure(departure);
+    mount.locks.end_departure(departure);
     result
 }
 
@@ -123,21 +122,21 @@ pub(super) async fn wait_for_closed_holder(file: &KeptFile<'_>, wanted: &Lock) {
 
 /// Waits for closed holders of `wanted`, for a request that must not wait for others. Returns the
 /// time until which that is tried, because a holder may have closed the file unseen: on another
-/// host, or without a [report](crate::lock_scope::OpenNeeds::reports_close).
+/// host, or without a [report](crate::adapter::open::OpenNeeds::reports_close).
 pub(super) async fn wait_for_closes(file: &KeptFile<'_>, wanted: LockChange) -> Instant {
     let began = Instant::now();
     if let Some(lock) = wanted.lock(LockFamily::Fcntl) {
         wait_for_closed_holder(file, &lock).await;
     }
-    let open = &file.mount.open;
+    let mount = file.mount;
     let has_other_reader = || {
-        let is_reader = |fh| open.files.get(fh).is_some_and(|it| it.writer.is_none());
+        let is_reader = |fh| mount.files.get(fh).is_some_and(|it| it.writer.is_none());
         let holders: Vec<_> = file.table.read(file.ino, |held| held.holders().collect());
         (holders.into_iter()).any(|(owner, fh)| owner != wanted.owner && is_reader(fh))
     };
     let readers_report = !matches!(file.keeper, Keeper::Host)
-        || !open.lock_scope.spares_readers()
-        || file.mount.volumes.is_used();
+        || !mount.lock_policy.scope().spares_readers()
+        || mount.volumes.is_used();
     match wanted.families.contains(LockFamily::Flock) || (!readers_report && has_other_reader()) {
         true => began + CLOSE_GRACE,
         false => began,

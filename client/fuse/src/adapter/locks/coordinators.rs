@@ -16,11 +16,9 @@ use tokio::time::Instant;
 
 use super::kept_file::{KeptFile, Patience};
 use crate::adapter::objects::lock_renewal;
-use crate::adapter::sqlite_wal;
+use crate::adapter::{MountState, sqlite_wal};
 use crate::errno::errno_of_lock;
-use crate::lock_scope;
-use crate::mount_state::MountState;
-use crate::open_files::locks::{ClusterFile, Lease, LockChange};
+use crate::locks::{ClusterFile, Lease, LockChange};
 
 /// The patience of a call that does not wait.
 const AT_ONCE: Option<Ready<()>> = None;
@@ -28,15 +26,18 @@ const AT_ONCE: Option<Ready<()>> = None;
 /// Returns the object `path` as the coordinators get it, if they keep the locks that a descriptor
 /// takes which `is_writer` or not.
 pub(super) fn file(mount: &MountState, path: String, is_writer: bool) -> Option<Arc<ClusterFile>> {
-    let cluster = mount.open.lock_scope.cluster()?;
-    lock_scope::is_cluster_wide(mount, &path, is_writer).then(|| {
-        Arc::new(ClusterFile {
-            cluster: cluster.clone(),
-            locks: cluster.of_path(&path),
-            path,
-            requests: Default::default(),
+    let cluster = mount.lock_policy.scope().cluster()?;
+    mount
+        .lock_policy
+        .is_cluster_wide(&path, is_writer)
+        .then(|| {
+            Arc::new(ClusterFile {
+                cluster: cluster.clone(),
+                locks: cluster.of_path(&path),
+                path,
+                requests: Default::default(),
+            })
         })
-    })
 }
 
 /// Returns a lock that is in the way of `lock`, and whether a program on this mount holds it.
@@ -94,7 +95,7 @@ pub(super) async fn take(
         return Err(refusal(at, &LockError::Ended));
     }
     if others {
-        lock_scope::see_changes_of_others(file.mount).await;
+        file.mount.lock_policy.see_changes_of_others().await;
     }
     Ok(others)
 }
@@ -129,7 +130,7 @@ async fn claim(file: &KeptFile<'_>, at: &ClusterFile) -> Result<Option<u64>, Err
         taken => taken.map_err(|error| refusal(at, &error))?,
     };
     if others {
-        lock_scope::see_changes_of_others(file.mount).await;
+        file.mount.lock_policy.see_changes_of_others().await;
     }
     // SQLite has opened them before, maybe while another host still wrote them.
     for (guarded, path) in sqlite_wal::guarded_files(file.mount, &at.path) {

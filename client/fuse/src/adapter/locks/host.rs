@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::kept_file::{KeptFile, Patience};
 use super::volume::{self, Answer};
-use crate::open_files::locks::{FileLocks, LockChange};
+use crate::locks::{FileLocks, LockChange};
 
 /// Most separate locks of one file.
 const MAX_LOCKS: usize = 4096;
@@ -53,7 +53,7 @@ pub(super) async fn take(
                 () = changed => {}
                 () = sleep(pauses.fail()) => {}
                 () = &mut interrupted, if waits => return Err(Errno::EINTR),
-                () = file.mount.ending.cancelled() => return Err(Errno::ENOLCK),
+                () = file.mount.tasks.ending().cancelled() => return Err(Errno::ENOLCK),
             }
         }
     };

@@ -10,23 +10,21 @@ use tokio::time::{Instant, sleep_until};
 use super::{closing, coordinators, host, volume};
 use crate::adapter::objects::lock_renewal;
 use crate::adapter::resolve::{self, Resolved};
-use crate::adapter::{locked_appends, sqlite_wal};
+use crate::adapter::{MountState, close, locked_appends, sqlite_wal};
 use crate::callers::caller;
+use crate::errno::log_failure;
 use crate::inode::Event;
-use crate::kernel_cache::files;
-use crate::lock_scope;
-use crate::mount_state::{MountState, log_failure};
+use crate::locks::locked_appends::LockedBytes;
+use crate::locks::{Keeper, Lease, LockChange, LockTable};
 use crate::open_files::FuseFile;
-use crate::open_files::locked_appends::LockedBytes;
-use crate::open_files::locks::{Keeper, Lease, LockChange, LockTable};
 
 /// Returns the keeper that has the locks of `ino`, or would get one through the handle `fh`.
 pub(super) fn keeper(mount: &MountState, ino: INodeNo, fh: FileHandle) -> Keeper {
-    let present = mount.open.locks.keeper(ino.0);
+    let present = mount.locks.keeper(ino.0);
     present.unwrap_or_else(|| match resolve::inode(mount, ino) {
         Resolved::Volume(_) => Keeper::Volume,
         Resolved::Control | Resolved::Object(_) => {
-            let is_writer = (mount.open.files.get(fh.0)).is_some_and(|it| it.writer.is_some());
+            let is_writer = (mount.files.get(fh.0)).is_some_and(|it| it.writer.is_some());
             let file = object_path(mount, ino.0)
                 .and_then(|path| coordinators::file(mount, path, is_writer));
             file.map_or(Keeper::Host, Keeper::Coordinators)
@@ -84,7 +82,7 @@ impl<'a> KeptFile<'a> {
     pub(super) fn new(mount: &'a Arc<MountState>, open: Arc<FuseFile>, keeper: Keeper) -> Self {
         Self {
             mount,
-            table: &mount.open.locks,
+            table: &mount.locks,
             ino: open.ino,
             open,
             keeper,
@@ -97,7 +95,7 @@ impl<'a> KeptFile<'a> {
         fh: FileHandle,
         keeper: Keeper,
     ) -> Result<Self, Errno> {
-        let file = Self::new(mount, mount.file(fh)?, keeper);
+        let file = Self::new(mount, mount.files.require(fh)?, keeper);
         file.check_not_lost(fh.0).map(|()| file)
     }
 
@@ -138,7 +136,9 @@ impl<'a> KeptFile<'a> {
     ) -> Result<(), Errno> {
         let is_exclusive = wanted.kind == Some(LockKind::Exclusive);
         if is_exclusive && let Some(path) = object_path(self.mount, self.ino) {
-            lock_scope::check_exclusive(self.mount, &path, self.open.writer.is_some())?;
+            self.mount
+                .lock_policy
+                .check_exclusive(&path, self.open.writer.is_some())?;
         }
         self.keeper = (self.table.register(self.ino, &self.keeper, &mut wanted)).await;
         // The remaining kind of lock is that with which HDF5 reads a file.
@@ -166,7 +166,7 @@ impl<'a> KeptFile<'a> {
             Errno::EINTR if waiter.is_none() => Errno::EAGAIN,
             errno => errno,
         })?;
-        self.mount.open.locked_appends.begin_round();
+        self.mount.locked_appends.begin_round();
         if let Some(lease) = self.table.lease(self.ino) {
             let mut shown = self.show_stored_version().await;
             // The holder was still writing when the call came, so a local disk would have refused
@@ -184,7 +184,7 @@ impl<'a> KeptFile<'a> {
             }
             // The reader of an object has a draft by now if there is a later version.
             if self.keeper.path().is_none() || self.open.draft().is_some() {
-                files::report(self.mount, self.ino, Event::AttributesChanged);
+                self.mount.kernel.report(self.ino, Event::AttributesChanged);
             }
             self.limit_draft(&lease);
         }
@@ -219,11 +219,13 @@ impl<'a> KeptFile<'a> {
         {
             return;
         }
-        let maps = mount.spawn_blocking(move || caller::maps_for_writing(tid, ino));
+        let maps = mount
+            .tasks
+            .spawn_blocking(move || caller::maps_for_writing(tid, ino));
         if maps.await.unwrap_or(false) {
             // The kernel waits for its writes, which need nothing that a lock request holds here.
-            let dropped = files::report(mount, ino, Event::MappingNeeded).done();
-            let _ = mount.ending.run_until_cancelled(dropped).await;
+            let dropped = mount.kernel.report(ino, Event::MappingNeeded).done();
+            let _ = mount.tasks.ending().run_until_cancelled(dropped).await;
         }
     }
 
@@ -246,7 +248,7 @@ impl<'a> KeptFile<'a> {
     async fn send_guarded_files(&self, unlock: LockChange) -> Result<(), Errno> {
         let path = match &self.keeper {
             Keeper::Coordinators(at) => Some(at.path.clone()),
-            _ => volume::file(self.mount, self.ino).map(|file| file.path().to_owned()),
+            _ => resolve::volume_file(self.mount, self.ino).map(|file| file.path().to_owned()),
         };
         let Some(path) = path.filter(|path| sqlite_wal::is_index(path)) else {
             return Ok(());
@@ -262,13 +264,14 @@ impl<'a> KeptFile<'a> {
 
     /// Sends what was written to the file, and merges it with what other holders wrote.
     async fn send_written(&self, op: &'static str) -> Result<(), Errno> {
-        let sent = match self.keeper {
-            Keeper::Host => Ok(()),
-            Keeper::Volume => Box::pin(volume::commit(self)).await,
-            Keeper::Coordinators(_) => {
-                Box::pin(lock_renewal::share_written(self.mount, &self.open)).await
-            }
+        if matches!(self.keeper, Keeper::Host) {
+            return Ok(());
+        }
+        let Some(draft) = self.open.draft() else {
+            return Ok(());
         };
+        let sharing = async { draft.share().await.map(drop) };
+        let sent = Box::pin(close::update_inode(self.mount, self.ino, &draft, sharing)).await;
         sent.map_err(|error| log_failure(op, &error))
     }
 

@@ -5,17 +5,17 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, INodeNo};
+use fuser::Errno;
 use millpond_client::{ClientError, FileRef, LockLease};
 use millpond_proto::Lock;
 use tokio::time::sleep;
 
 use super::kept_file::KeptFile;
-use crate::adapter::resolve::{self, Resolved};
-use crate::adapter::{close, sqlite_wal, volume};
-use crate::mount_state::{MountState, log_failure};
+use crate::adapter::resolve::volume_file;
+use crate::adapter::{MountState, sqlite_wal, volume};
+use crate::errno::log_failure;
+use crate::locks::{FileLocks, Lease};
 use crate::open_files::FuseFile;
-use crate::open_files::locks::{FileLocks, Lease};
 
 /// A lease is renewed after this fraction of its rest.
 const RENEWAL_FRACTION: u32 = 4;
@@ -42,7 +42,7 @@ pub(super) async fn store(
     lease: Option<Lease>,
     locks: &[Lock],
 ) -> Result<Answer, Errno> {
-    let Some(stored) = file(mount, ino) else {
+    let Some(stored) = volume_file(mount, ino) else {
         return Ok(Answer::Stored(lease));
     };
     let client = client_number(lease.as_ref());
@@ -61,7 +61,7 @@ pub(super) async fn store(
 
 /// Returns a lock of another mount that is in the way of `locks`.
 pub(super) async fn test(file: &KeptFile<'_>, locks: &[Lock]) -> Result<Option<Lock>, Errno> {
-    let Some(stored) = self::file(file.mount, file.ino) else {
+    let Some(stored) = volume_file(file.mount, file.ino) else {
         return Ok(None);
     };
     let client = client_number(file.table.lease(file.ino).as_ref());
@@ -74,23 +74,14 @@ pub(super) async fn test(file: &KeptFile<'_>, locks: &[Lock]) -> Result<Option<L
 
 /// Fails if the file, on which another mount is in the way, is an [index of SQLite](sqlite_wal).
 pub(super) fn check_may_wait(file: &KeptFile<'_>) -> Result<(), Errno> {
-    let index = self::file(file.mount, file.ino).filter(|it| sqlite_wal::is_index(it.path()));
+    let index = volume_file(file.mount, file.ino).filter(|it| sqlite_wal::is_index(it.path()));
     index.map_or(Ok(()), |index| Err(sqlite_wal::refuse(index.path())))
-}
-
-/// Commits what was written to the file.
-pub(super) async fn commit(file: &KeptFile<'_>) -> Result<(), ClientError> {
-    let Some(draft) = file.open.draft() else {
-        return Ok(());
-    };
-    let sharing = async { draft.share().await.map(drop) };
-    close::update_inode(file.mount, file.ino, &draft, sharing).await
 }
 
 /// Lets all handles of the newly locked file, and of all other files in volumes, read what the
 /// database has.
 pub(super) async fn show_stored_version(file: &KeptFile<'_>) -> Result<(), Errno> {
-    let Some(stored) = self::file(file.mount, file.ino) else {
+    let Some(stored) = volume_file(file.mount, file.ino) else {
         return Ok(());
     };
     let shown = async {
@@ -106,20 +97,20 @@ pub(super) async fn show_stored_version(file: &KeptFile<'_>) -> Result<(), Errno
 /// Renews the lease of the locks on `open` for as long as there are any.
 pub(super) fn keep_renewing(mount: &Arc<MountState>, open: &FuseFile) {
     let ino = open.ino;
-    let Some(Lease::Volume(lease)) = mount.open.locks.lease(ino) else {
+    let Some(Lease::Volume(lease)) = mount.locks.lease(ino) else {
         return;
     };
     let task = Arc::clone(mount);
     let group = Arc::clone(&open.group);
-    mount.spawn_service(async move {
-        let table = &task.open.locks;
+    mount.tasks.spawn_service(async move {
+        let table = &task.locks;
         loop {
             let rest = lease.time.end().saturating_sub(LockLease::now());
             // A call is never cancelled, because it could then overtake a later one.
             tokio::select! {
                 () = sleep((rest / RENEWAL_FRACTION).max(MIN_RENEWAL_PAUSE)) => {}
                 () = lease.finished.cancelled() => return,
-                () = task.ending.cancelled() => return,
+                () = task.tasks.ending().cancelled() => return,
             }
             let _turn = group.lock_turn.lock().await;
             let held = table.read(ino, FileLocks::clone);
@@ -136,13 +127,6 @@ pub(super) fn keep_renewing(mount: &Arc<MountState>, open: &FuseFile) {
             }
         }
     });
-}
-
-pub(super) fn file(mount: &MountState, ino: u64) -> Option<FileRef> {
-    match resolve::inode(mount, INodeNo(ino)) {
-        Resolved::Control | Resolved::Object(_) => None,
-        Resolved::Volume(file) => Some(file),
-    }
 }
 
 /// Returns `locks` as the volume gets them: those on an index come with a claim.

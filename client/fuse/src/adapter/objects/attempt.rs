@@ -3,9 +3,9 @@
 use millpond_client::{Attr, ClientError, FileKind, NewEntry};
 use millpond_proto::Refusal;
 
+use crate::adapter::MountState;
 use crate::adapter::attempt::{Attempt, announce};
 use crate::adapter::target_entry::TargetEntry;
-use crate::mount_state::MountState;
 
 impl Attempt {
     /// Reports whether `create` with `flags` must make sure that there is no file at `path`. The

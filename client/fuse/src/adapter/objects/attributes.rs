@@ -14,13 +14,11 @@ use super::{hard_links, open, open_readers, same_file, take_appends, version_swi
 use crate::adapter::getattr::{STORE_WAIT, open_attributes, send};
 use crate::adapter::resolve::ObjectIno;
 use crate::adapter::setattr::SetattrRequest;
-use crate::adapter::{entry, setid_bits, sqlite_wal, store_outage};
+use crate::adapter::{MountState, entry, setid_bits, sqlite_wal, store_outage};
 use crate::callers::caller::CallingUser;
+use crate::errno::log_failure;
 use crate::inode::Event;
-use crate::kernel_cache::files;
 use crate::metrics::{FuseOutcome, OpTimer};
-use crate::mount_state::{MountState, log_failure};
-use crate::quota;
 use crate::reply::ReplyAttr;
 
 /// Answers with the attributes of `object`.
@@ -43,13 +41,12 @@ pub(in crate::adapter) fn getattr(
             drop(inodes);
             // An upload has moved the appended bytes behind those of another host.
             let task = Arc::clone(mount);
-            return mount.spawn_to_end(async move {
-                files::report_foreign_changes(&task, ino, &draft).await;
+            return mount.tasks.spawn_to_end(async move {
+                task.kernel.report_foreign_changes(ino, &draft).await;
                 getattr(&task, object, timer, reply);
             });
         }
-        may_cache = inodes.on(ino, Event::AttributesAsked).cache_answer
-            && !mount.kernel.first_use.is_awaited();
+        may_cache = mount.kernel.report_getattr(&mut inodes, ino);
         match known {
             Some(_) => (
                 known.filter(|_| is_written || inodes.is_in_use(ino)),
@@ -66,9 +63,9 @@ pub(in crate::adapter) fn getattr(
             let valid = if is_written || !may_cache {
                 Duration::ZERO
             } else {
-                mount.open_attr_ttl
+                mount.kernel.open_ttl()
             };
-            return reply.attr(&valid, &attr);
+            return reply.succeed().attr(&valid, &attr);
         }
         (_, None) => return timer.fail(reply, Errno::ESTALE),
     };
@@ -85,7 +82,9 @@ pub(in crate::adapter) fn getattr(
         };
         send(&task, (timer, outcome), found, may_cache, reply);
     };
-    mount.run(request.instrument(tracing::debug_span!("getattr", ino)));
+    mount
+        .tasks
+        .run(request.instrument(tracing::debug_span!("getattr", ino)));
 }
 
 /// Returns the current attributes of `path`, and how long they are valid.
@@ -154,11 +153,11 @@ async fn refreshed_attributes(
 ) -> (FileAttr, Duration) {
     let found = tokio::time::timeout(STORE_WAIT, mount.fs.look_up(path)).await;
     let Ok(Ok(found)) = found else {
-        return (known, mount.open_attr_ttl);
+        return (known, mount.kernel.open_ttl());
     };
     let version = found.attr.as_ref().and_then(|attr| attr.file_id);
     let (Some(attr), Some(version)) = (found.attr, version) else {
-        return (known, mount.open_attr_ttl);
+        return (known, mount.kernel.open_ttl());
     };
     // The kernel must not learn the new size while it has pages of the old version, so the inode
     // switches first.
@@ -171,7 +170,7 @@ async fn refreshed_attributes(
     let is_detached = mount.inodes.lock().current_path(ino).is_none();
     if is_detached {
         // The kernel's name still leads to this inode, which later changes of the path do not find.
-        files::report(mount, ino, Event::NameLost);
+        mount.kernel.report(ino, Event::NameLost);
     }
     let (now, _) = open_attributes(mount, ino);
     // The inode of a busy log may have yet to follow.
@@ -271,7 +270,7 @@ pub(in crate::adapter) async fn set_attributes(
 /// Makes the `wanted` changes in the `draft` of `ino`, if that is to be uploaded or has lost its
 /// name. Returns the answer then.
 async fn set_in_draft(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     ino: u64,
     draft: Option<&Draft>,
     wanted: &SetattrRequest,
@@ -297,17 +296,17 @@ async fn truncate(
 ) -> Result<Arc<Draft>, Errno> {
     let ino = INodeNo(object.get());
     let failed = |error: ClientError| log_failure("truncate", &error);
-    if fh.is_some_and(|fh| mount.is_lost(fh)) {
+    if fh.is_some_and(|fh| mount.files.is_lost(fh)) {
         return Err(Errno::EIO);
     }
-    let open = fh.and_then(|fh| mount.open.files.get(fh.0));
+    let open = fh.and_then(|fh| mount.files.get(fh.0));
     if let Some(open) = &open
         && let Some(writer) = &open.writer
     {
         if size > 0 {
             take_appends(mount, ino.0, writer.draft()).await;
         }
-        let admitted = quota::admit(mount, writer, size).await;
+        let admitted = mount.quota.admit(writer, size).await;
         admitted
             .inspect_err(|_| writer.note_failed_resize())
             .map_err(failed)?;
@@ -331,12 +330,12 @@ async fn truncate(
         None => open::open_writer(mount, ino).await?,
     };
     hard_links::check_names(mount, ino.0, writer.draft()).await?;
-    mount.inodes.lock().join_draft(ino.0, writer.draft());
     let draft = Arc::clone(writer.draft());
+    mount.inodes.lock().join_draft_or_detach(ino.0, &draft);
     if size > 0 {
         take_appends(mount, ino.0, &draft).await;
     }
-    quota::admit(mount, &draft, size).await.map_err(failed)?;
+    mount.quota.admit(&draft, size).await.map_err(failed)?;
     writer.truncate(size).await.map_err(failed)?;
     if !writer.is_shared() {
         writer.close().await.map_err(failed)?;

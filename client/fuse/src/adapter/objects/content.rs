@@ -5,9 +5,10 @@ use std::sync::Arc;
 use fuser::{Errno, INodeNo};
 use millpond_client::{ClientError, Draft};
 
+use crate::adapter::MountState;
 use crate::adapter::readlink::{LinkTarget, cached_or_read};
 use crate::adapter::resolve::ObjectIno;
-use crate::mount_state::{MountState, log_failure};
+use crate::errno::log_failure;
 
 /// Returns the target of the symbolic link `object`.
 pub(in crate::adapter) async fn link_target(

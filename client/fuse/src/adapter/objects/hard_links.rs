@@ -1,6 +1,5 @@
 //! Files with several names. Their drafts are written under the first name of the inode.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::Errno;
@@ -8,9 +7,10 @@ use millpond_client::{ClientError, Draft, LookupAnswer};
 use tokio::sync::RwLockReadGuard;
 
 use super::open_readers;
+use crate::adapter::MountState;
 use crate::adapter::resolve::ObjectIno;
 use crate::adapter::target_entry::TargetEntry;
-use crate::mount_state::{MountState, log_failure};
+use crate::errno::log_failure;
 
 /// Answers the look-up of `path`, a further name of `ino`, from the first name. Returns `None` if
 /// it is the first name, or if the two hold different files by now: it then leaves `ino`.
@@ -100,7 +100,7 @@ async fn renew_links(mount: &MountState, ino: u64, draft: &Draft) -> Result<(), 
 /// Prepares the handles of a file for a call that removes or replaces its name `target`. They go on
 /// under another name, or else with what they need of its content.
 pub(super) async fn prepare_loss(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     target: &TargetEntry,
 ) -> Result<(), ClientError> {
     let ino = target.ino(mount);

@@ -9,10 +9,10 @@ use millpond_proto::FileId;
 
 use super::same_file;
 use crate::adapter::getattr::open_attributes;
-use crate::adapter::{close, volume};
+use crate::adapter::{MountState, volume};
+use crate::errno::log_failure;
 use crate::inode::Event;
 use crate::kernel_cache::files;
-use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 
 /// Lets `open`, which was just locked as `path`, show what earlier holders have written.
@@ -26,7 +26,7 @@ pub(in crate::adapter) async fn renew(
         .await
         .map_err(failed)?;
     match &open.file {
-        Some(file) if mount.kernel.passthrough.is_passed(open.ino) => {
+        Some(file) if mount.passthrough.is_passed_through(open.ino) => {
             check_passed_version(mount, path, file.file_id()).await
         }
         _ => switch_to_stored_version(mount, open).await.map_err(failed),
@@ -41,7 +41,7 @@ async fn check_passed_version(mount: &MountState, path: &str, passed: FileId) ->
     if found.attr.is_none_or(|attr| attr.file_id == Some(passed)) {
         return Ok(());
     }
-    mount.open.locks.expect_writers(path);
+    mount.locks.expect_writers(path);
     tracing::warn!(
         path,
         "refused a lock, because the file has changed since it was opened with passthrough; \
@@ -52,10 +52,7 @@ async fn check_passed_version(mount: &MountState, path: &str, passed: FileId) ->
 
 /// Switches all handles on the file to the version that the store has now, and has the kernel drop
 /// older pages. Leaves them as they are if that is another file.
-async fn switch_to_stored_version(
-    mount: &Arc<MountState>,
-    open: &FuseFile,
-) -> Result<(), ClientError> {
+async fn switch_to_stored_version(mount: &MountState, open: &FuseFile) -> Result<(), ClientError> {
     open.group.was_locked.store(true, Ordering::Relaxed);
     // Until a running switch has ended, the kernel gets the old size.
     let _switching = open.group.switch_lock.lock().await;
@@ -73,36 +70,26 @@ async fn switch_to_stored_version(
             left_size = Some(shown.map_or(0, |attr| attr.size));
             mount.inodes.lock().switch_to_draft(open.ino, &draft);
             // The pages are of the earlier version, also if the rest fails.
-            files::report(mount, open.ino, Event::Locked(None));
+            mount.kernel.report(open.ino, Event::Locked(None));
             draft
         }
         (None, None) => return Ok(()),
     };
     draft.renew().await?;
-    files::report(mount, open.ino, Event::Locked(draft.stamp()))
+    mount
+        .kernel
+        .report(open.ino, Event::Locked(draft.stamp()))
         .done()
         .await;
     if draft.shows_former_file() {
-        Box::pin(files::report_former_file(mount, open.ino, &draft)).await;
+        Box::pin(mount.kernel.report_former_file(open.ino, &draft)).await;
         return Ok(());
     }
     // The kernel asks for the size before a read, but not before it fills a mapping.
     let has_changes = draft.take_foreign_changes();
     let has_grown = files::take_growth(&draft, left_size);
     if has_changes || has_grown {
-        Box::pin(files::report_rewrite(mount, open.ino, &draft, has_grown)).await;
+        Box::pin(mount.kernel.report_rewrite(open.ino, &draft, has_grown)).await;
     }
     Ok(())
-}
-
-/// Uploads what was written through the file, and merges it with what other lock holders wrote.
-pub(in crate::adapter) async fn share_written(
-    mount: &Arc<MountState>,
-    open: &FuseFile,
-) -> Result<(), ClientError> {
-    let Some(draft) = open.draft() else {
-        return Ok(());
-    };
-    let sharing = async { draft.share().await.map(drop) };
-    Box::pin(close::update_inode(mount, open.ino, &draft, sharing)).await
 }

@@ -10,10 +10,10 @@ use millpond_proto::{ErrorKind, FileId};
 use super::{hard_links, same_file, version_switch};
 use crate::adapter::entry::{self, EntryReply, KernelEntry, Registered};
 use crate::adapter::resolve::ObjectIno;
-use crate::adapter::store_outage;
+use crate::adapter::{MountState, store_outage};
 use crate::callers::caller;
+use crate::errno::log_failure;
 use crate::metrics::FuseOutcome;
-use crate::mount_state::{MountState, log_failure};
 
 /// Answers a look-up of `name` in the directory `parent`.
 pub(in crate::adapter) fn lookup(
@@ -48,7 +48,7 @@ pub(in crate::adapter) fn lookup(
         return reply_found(mount, parent, name, found, reply, FuseOutcome::Hit);
     }
     let (task, name, tid) = (Arc::clone(mount), name.to_owned(), caller::current());
-    mount.run(async move {
+    mount.tasks.run(async move {
         if let Some((writer, draft)) = writer {
             Box::pin(same_file::attach(&task, writer, &draft)).await;
         }
@@ -116,7 +116,7 @@ fn reply_found(
     outcome: FuseOutcome,
 ) {
     let Some(attr) = attr else {
-        return reply.send_absence(match mount.kernel_caches_absence() {
+        return reply.send_absence(match mount.kernel.caches_absence() {
             true => valid.min(MAX_NEGATIVE_TTL),
             false => Duration::ZERO,
         });
@@ -130,7 +130,7 @@ fn reply_found(
             let (task, name) = (Arc::clone(mount), name.to_owned());
             // To compare the versions, data may have to be read from the store. The session's
             // thread must not wait for that.
-            mount.spawn(async move {
+            mount.tasks.spawn(async move {
                 let entry = switch_and_register(&task, parent, &name, (ino, version)).await;
                 reply.send(&task, entry, FuseOutcome::Miss);
             });

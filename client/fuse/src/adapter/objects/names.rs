@@ -7,14 +7,13 @@ use fuser::{Errno, INodeNo};
 use millpond_client::{Attr, ClientError, NewEntry, RenameMode};
 
 use super::{hard_links, open_readers};
+use crate::adapter::MountState;
 use crate::adapter::attempt::Attempt;
 use crate::adapter::entry::{self, KernelEntry};
 use crate::adapter::new_entry::Wanted;
 use crate::adapter::target_entry::TargetEntry;
+use crate::errno::log_failure;
 use crate::inode::Event;
-use crate::kernel_cache::files;
-use crate::kernel_cache::invalidation::expire_names;
-use crate::mount_state::{MountState, log_failure};
 
 /// Makes `target`. Counts a look-up of it, and returns the reply with its validity.
 pub(in crate::adapter) async fn make(
@@ -46,13 +45,13 @@ pub(in crate::adapter) async fn make(
         Wanted::New(_, attributes) => attributes.uid,
         Wanted::Link(_) => None,
     };
-    let entry = entry::register_created(mount, (target.parent, &target.name), &attr, creator)?;
+    let entry = entry::register_created(mount, target.place(), &attr, creator)?;
     Ok((entry, valid.unwrap_or_default()))
 }
 
 /// Makes `target` a name of the file `ino`.
 async fn link(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     ino: INodeNo,
     target: &TargetEntry,
     attempt: Attempt,
@@ -78,7 +77,7 @@ async fn link(
 
 /// Removes `target`. `is_dir` says that it must be an empty directory.
 pub(in crate::adapter) async fn remove(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     target: &TargetEntry,
     is_dir: bool,
     attempt: Attempt,
@@ -114,7 +113,7 @@ fn forget_name(mount: &MountState, target: &TargetEntry) {
 
 /// Renames `from` to `to`, or exchanges them. Programs that have the files open can read on.
 pub(in crate::adapter) async fn rename(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     from: &TargetEntry,
     to: &TargetEntry,
     mode: RenameMode,
@@ -144,10 +143,10 @@ pub(in crate::adapter) async fn rename(
 
 /// Has the kernel look `moved` up again if `ino`, to which it gives that name, has another file or
 /// version open than was renamed. Whatever found that out has expired only the old name.
-fn expire_if_outdated(mount: &Arc<MountState>, moved: &TargetEntry, ino: u64) {
+fn expire_if_outdated(mount: &MountState, moved: &TargetEntry, ino: u64) {
     if !mount.inodes.lock().is_attached(ino) {
         let name = (moved.parent, moved.name.as_str().into());
-        return drop(expire_names(mount, vec![(name, true)]));
+        return drop(mount.kernel.expire_names(vec![(name, true)]));
     }
     if !mount.inodes.lock().is_in_use(ino) {
         return;
@@ -155,7 +154,7 @@ fn expire_if_outdated(mount: &Arc<MountState>, moved: &TargetEntry, ino: u64) {
     let found = mount.fs.look_up_cached(&moved.path);
     let version = found.and_then(|found| found.attr?.file_id);
     if version.is_none_or(|version| mount.inodes.lock().has_other_version(ino, version)) {
-        files::report(mount, ino, Event::NameLost);
+        mount.kernel.report(ino, Event::NameLost);
     }
 }
 
@@ -171,14 +170,7 @@ fn move_names(mount: &MountState, from: &TargetEntry, to: &TargetEntry, mode: Re
         let ino = inodes.peek(parent, name);
         inodes.hard_link_paths(ino)
     });
-    match mode {
-        RenameMode::Exchange => {
-            inodes.exchange((from.parent, &from.name), (to.parent, &to.name));
-        }
-        RenameMode::Replace | RenameMode::NoReplace => {
-            inodes.rename(from.parent, &from.name, to.parent, &to.name);
-        }
-    }
+    inodes.follow_rename(from.place(), to.place(), mode);
     drop(inodes);
     mount.fs.forget(&others.concat());
 }

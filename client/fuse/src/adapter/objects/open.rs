@@ -10,13 +10,11 @@ use millpond_proto::Refusal;
 use super::{same_file, version_switch};
 use crate::adapter::attempt::Attempt;
 use crate::adapter::entry::{self, KernelEntry};
-use crate::adapter::open::{open_draft, open_stored, register_draft_open, undo_open};
+use crate::adapter::open::{open_draft, open_stored, undo_open};
 use crate::adapter::resolve::ObjectIno;
-use crate::adapter::{close, setid_bits, sqlite_wal};
+use crate::adapter::{MountState, close, setid_bits, sqlite_wal};
+use crate::errno::log_failure;
 use crate::inode::Event;
-use crate::kernel_cache::files;
-use crate::lock_scope;
-use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 
 /// Longest time for which the kernel may cache the name and the attributes of a new file.
@@ -40,13 +38,13 @@ pub(in crate::adapter) async fn open_for_reading(
     if let Some(draft) = &written {
         // A file that this mount has removed can be opened again through `/dev/fd`.
         if draft.path().is_none() {
-            return open_draft(mount, ino, Arc::clone(draft), None);
+            return open_draft(mount, ino, Arc::clone(draft), None, Event::Opened);
         }
         if Box::pin(same_file::detach_unlinked_draft(mount, ino.0, draft)).await {
             return Err(Errno::ESTALE);
         }
-        files::report_foreign_changes(mount, ino.0, draft).await;
-    } else if lock_scope::is_cluster_wide(mount, &path, false)
+        mount.kernel.report_foreign_changes(ino.0, draft).await;
+    } else if mount.lock_policy.is_cluster_wide(&path, false)
         && same_file::detach_unlinked_readers(mount, ino.0, &path).await
     {
         // A lock of this reader would move the earlier ones too.
@@ -58,7 +56,7 @@ pub(in crate::adapter) async fn open_for_reading(
         && !send_overtaken_appends(mount, ino, &draft).await
     {
         yield_to_writer(mount, ino, &draft).await?;
-        return open_draft(mount, ino, draft, None);
+        return open_draft(mount, ino, draft, None, Event::Opened);
     }
     let failed = |error| log_failure("open", &error);
     let opened = open_latest(mount, &path, || mount.fs.open(&path)).await;
@@ -75,7 +73,7 @@ pub(in crate::adapter) async fn open_for_reading(
         let followed = mount.inodes.lock().draft(ino.0).filter(|_| is_current);
         // The inode has switched to a version that is newer than `file`.
         if let Some(draft) = followed {
-            return open_draft(mount, ino, draft, None);
+            return open_draft(mount, ino, draft, None, Event::Opened);
         }
         file = Box::pin(mount.fs.open(&path)).await.map_err(failed)?;
     }
@@ -84,7 +82,7 @@ pub(in crate::adapter) async fn open_for_reading(
 
 /// Opens `file` on `ino`, unless that has another version and may still switch.
 fn open_unless_other(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     ino: INodeNo,
     file: &Arc<FileHandle>,
 ) -> Option<Result<FuseFile, Errno>> {
@@ -119,13 +117,13 @@ pub(in crate::adapter) async fn open_for_writing(
     if let Some(version) = draft.version() {
         version_switch::switch_or_detach(mount, ino.0, version).await;
     }
-    open_draft(mount, ino, draft, Some(writer))
+    open_draft(mount, ino, draft, Some(writer), Event::Opened)
 }
 
 /// Uploads the file of `ino` if it was made with `O_EXCL`, as a rotated log is, and its maker has stored nothing yet.
 /// Lines in its draft would be given up with it, or replace those of other hosts. Fails with
 /// `ESTALE` if another host has stored its own file first, so that the kernel opens that.
-async fn settle_exclusive_creation(mount: &Arc<MountState>, ino: u64) -> Result<(), Errno> {
+async fn settle_exclusive_creation(mount: &MountState, ino: u64) -> Result<(), Errno> {
     let draft = mount.inodes.lock().draft(ino);
     let Some(draft) = draft.filter(|it| it.awaits_its_maker()) else {
         return Ok(());
@@ -234,7 +232,7 @@ where
 /// With `clears_setid_bits`, an existing file loses its set-user-ID and set-group-ID bits when it
 /// is truncated.
 pub(in crate::adapter) async fn create(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     parent: ObjectIno,
     name: &str,
     attributes: Attributes,
@@ -254,8 +252,7 @@ pub(in crate::adapter) async fn create(
             .made(mount, &path, Some(&NewEntry::File), made)
             .await;
         own_file = Some(made.map_err(|error| log_failure("create", &error))?);
-    } else if sqlite_wal::is_index_or_log(&path) && lock_scope::is_cluster_wide(mount, &path, true)
-    {
+    } else if sqlite_wal::is_index_or_log(&path) && mount.lock_policy.is_cluster_wide(&path, true) {
         // Two hosts may make it at once. The one that is then refused must not replace it with an
         // empty file at its `close`.
         match mount.fs.make_file(&path, &attributes).await {
@@ -282,7 +279,7 @@ pub(in crate::adapter) async fn create(
             ended.map_err(|error| log_failure("create", &error))?;
         }
     }
-    let valid = mount.kernel_ttl(mount.fs.trust(&path).presence());
+    let valid = mount.kernel.ttl(mount.fs.trust(&path).presence());
     let valid = valid.min(CHECK_TIME);
     let draft = writer.draft();
     // The name may have an inode on which another version is open, or which is passed through. Then
@@ -292,10 +289,8 @@ pub(in crate::adapter) async fn create(
         let entry = entry::register_created(mount, (parent, name), &draft.attr(), user)?;
         let ino = entry.attr.ino;
         let handle = Some(Writer::reopen(draft));
-        if let Ok(opened) =
-            register_draft_open(mount, ino, Arc::clone(draft), handle, Event::Created)
-        {
-            let passed = mount.kernel.passthrough.count_open(ino.0, || None);
+        if let Ok(opened) = open_draft(mount, ino, Arc::clone(draft), handle, Event::Created) {
+            let passed = mount.passthrough.count_open(ino.0, || None);
             if passed.is_none() {
                 // Only now, because a removed file gets no inode, and the kernel would make it again.
                 if is_stored {

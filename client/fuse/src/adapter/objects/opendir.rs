@@ -6,13 +6,11 @@ use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
 use futures::StreamExt as _;
 use millpond_proto::ErrorKind;
 
-use crate::adapter::opendir::{add_handle, stream};
+use crate::adapter::MountState;
 use crate::adapter::resolve::ObjectIno;
-use crate::kernel_cache::kernel_listings::ListingCaching;
 use crate::metrics::{FuseOp, FuseOutcome};
-use crate::mount_state::MountState;
-use crate::open_files::FuseDir;
-use crate::open_files::in_memory_dir::InMemoryDir;
+use crate::open_dirs::FuseDir;
+use crate::open_dirs::in_memory_dir::InMemoryDir;
 use crate::reply::ReplyOpen;
 
 /// A first page with fewer entries is taken to be the whole listing.
@@ -29,17 +27,17 @@ pub(in crate::adapter) fn opendir(mount: &Arc<MountState>, dir: ObjectIno, reply
     if !mount.fs.is_presumed(&path) {
         let (fh, flags) = open_known(mount, ino, path);
         timer.finish(FuseOutcome::Hit);
-        return reply.opened(fh, flags);
+        return reply.succeed().opened(fh, flags);
     }
     // Programs take a missing directory for an empty one once it is open.
     let task = Arc::clone(mount);
-    mount.run(async move {
+    mount.tasks.run(async move {
         match confirm(&task, &path).await {
             Err(errno) => timer.fail(reply, errno),
             Ok(()) => {
                 let (fh, flags) = open_known(&task, ino, path);
                 timer.finish(FuseOutcome::Miss);
-                reply.opened(fh, flags);
+                reply.succeed().opened(fh, flags);
             }
         }
     });
@@ -75,17 +73,16 @@ async fn confirm(mount: &MountState, path: &str) -> Result<(), Errno> {
 /// reads that and the kernel may cache it. Otherwise the listing streams from the store.
 fn open_known(mount: &MountState, ino: INodeNo, path: String) -> (FileHandle, FopenFlags) {
     let mark = mount.fs.change_mark();
-    let (dir, caching) = match mount.fs.list_cached(&path) {
-        Some(listing) => {
-            // On a writable mount new files must show at the next rewind, and with cluster
-            // locks also those of others. So the kernel caches no listing.
-            let may_cache = mount.read_only && !mount.open.lock_scope.is_everywhere();
-            let listings = &mount.kernel.listings;
-            let (whole, caching) =
-                InMemoryDir::open(listings, ino.0, listing, (path, mark), may_cache);
-            (FuseDir::InMemory(whole), caching)
-        }
-        None => (stream(mount, path), ListingCaching::No),
+    let Some(listing) = mount.fs.list_cached(&path) else {
+        return (mount.dirs.add_stream(path), FopenFlags::empty());
     };
-    add_handle(mount, dir, caching)
+    // On a writable mount new files must show at the next rewind, and with cluster locks also those
+    // of others. So the kernel caches no listing.
+    let may_cache = mount.read_only && !mount.lock_policy.scope().is_everywhere();
+    let listings = mount.kernel.listings();
+    let (whole, caching) = InMemoryDir::open(listings, ino.0, listing, (path, mark), may_cache);
+    (
+        mount.dirs.add(FuseDir::InMemory(whole)),
+        caching.open_flags(),
+    )
 }

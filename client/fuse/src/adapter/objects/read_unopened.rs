@@ -13,12 +13,12 @@ use millpond_proto::{ErrorKind, FileId};
 use tracing::Instrument;
 
 use super::version_switch;
+use crate::adapter::MountState;
 use crate::callers::caller;
+use crate::errno::log_failure;
 use crate::inode::Event;
-use crate::kernel_cache::files;
 use crate::kernel_cache::page_cache::ReadKind;
 use crate::metrics::{FuseOp, FuseOutcome, OpTimer};
-use crate::mount_state::{MountState, log_failure};
 use crate::reply::ReplyData;
 
 /// Marks the handle of an open that the mount has answered without keeping anything. The other bits
@@ -75,12 +75,16 @@ pub(in crate::adapter) fn read(
         kind,
         tid: caller::current(),
     };
-    let Some(file) = mount.open.handle_cache.get(ino.0) else {
-        return mount.run(read.open_and_read().instrument(span(offset, size)));
+    let Some(file) = mount.handle_cache.get(ino.0) else {
+        return mount
+            .tasks
+            .run(read.open_and_read().instrument(span(offset, size)));
     };
     match file.try_read(offset, size) {
         Some(data) => read.succeed(&file, &data, FuseOutcome::Hit),
-        None => mount.run(read.read_from_client(file).instrument(span(offset, size))),
+        None => mount
+            .tasks
+            .run(read.read_from_client(file).instrument(span(offset, size))),
     }
 }
 
@@ -127,7 +131,7 @@ impl UnopenedRead {
             // The version is gone from the store, but a later one may have the same bytes.
             Err(error) if error.kind() == ErrorKind::Stale => {
                 let bound = self.mount.inodes.lock().bound_version(self.ino);
-                self.mount.open.handle_cache.remove(self.ino);
+                self.mount.handle_cache.remove(self.ino);
                 let later = version_switch::read_continued(
                     &self.mount,
                     self.ino,
@@ -148,13 +152,13 @@ impl UnopenedRead {
         match read {
             Ok(data) => self.succeed(&file, &data, FuseOutcome::Miss),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                files::report(&self.mount, self.ino, Event::NameLost);
+                self.mount.kernel.report(self.ino, Event::NameLost);
                 self.fail(Errno::ESTALE);
             }
             Err(error) => {
                 if error.kind() == ErrorKind::Stale {
-                    self.mount.open.handle_cache.remove(self.ino);
-                    files::report(&self.mount, self.ino, Event::NameLost);
+                    self.mount.handle_cache.remove(self.ino);
+                    self.mount.kernel.report(self.ino, Event::NameLost);
                 }
                 let Self {
                     mount,
@@ -189,9 +193,9 @@ impl UnopenedRead {
         self.mount
             .note_read(self.ino, file, self.offset, data, self.kind);
         let is_at_end = self.offset + u64::from(self.size) >= file.attr().size;
-        if is_at_end && !self.mount.kernel.page_cache.may_be_read_again(self.ino) {
+        if is_at_end && !self.mount.page_cache.may_be_read_again(self.ino) {
             // A program that has read the end of the file is usually done with it.
-            self.mount.open.handle_cache.remove(self.ino);
+            self.mount.handle_cache.remove(self.ino);
         }
         self.timer.finish(outcome);
         self.reply.data(data);
@@ -205,11 +209,7 @@ impl UnopenedRead {
 
 /// Opens the version that `ino` is bound to, or a later one that continues it. Caches the handle
 /// unless a read of `size` bytes covers the whole file, and the kernel keeps that.
-async fn open_version(
-    mount: &Arc<MountState>,
-    ino: u64,
-    size: u32,
-) -> Result<Arc<ClientFile>, Errno> {
+async fn open_version(mount: &MountState, ino: u64, size: u32) -> Result<Arc<ClientFile>, Errno> {
     let (path, version) = {
         let mut inodes = mount.inodes.lock();
         inodes.note_use(ino);
@@ -229,7 +229,7 @@ async fn open_version(
         Some(file) => file,
         None => Box::pin(open_nameless(mount, ino, &path, attr.size)).await?,
     };
-    if file.attr().size <= u64::from(size) && !mount.kernel.page_cache.may_be_read_again(ino) {
+    if file.attr().size <= u64::from(size) && !mount.page_cache.may_be_read_again(ino) {
         return Ok(file);
     }
     Ok(cache_handle(mount, ino, version, file))
@@ -250,7 +250,7 @@ fn cache_handle(
         .bound_version(ino)
         .is_some_and(|(bound, _)| bound == version)
     {
-        true => mount.open.handle_cache.insert(ino, file),
+        true => mount.handle_cache.insert(ino, file),
         false => file,
     }
 }
@@ -258,12 +258,12 @@ fn cache_handle(
 /// Opens the version of `ino`, of `size` bytes, which `path` holds no more. It may be cached, or
 /// have been renamed. To the application the file was open already, so a missing one is ESTALE.
 async fn open_nameless(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     ino: u64,
     path: &str,
     size: u64,
 ) -> Result<Arc<ClientFile>, Errno> {
-    files::report(mount, ino, Event::NameLost);
+    mount.kernel.report(ino, Event::NameLost);
     let read = mount.inodes.lock().read_bytes(ino);
     if let Some(stored) = read.and_then(|read| read.stored)
         && let Ok(file) = mount.fs.open_listed(path, stored, size).await

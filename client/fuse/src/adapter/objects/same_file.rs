@@ -12,24 +12,18 @@ use std::sync::atomic::Ordering;
 use millpond_client::{ClientError, Draft, FileHandle};
 use millpond_proto::{ErrorKind, LockRange};
 
+use crate::adapter::MountState;
 use crate::adapter::getattr::open_attributes;
-use crate::inode::{Event, InodeTable, VersionEnd};
+use crate::inode::{Event, InodeTable};
 use crate::kernel_cache::files;
-use crate::kernel_cache::invalidation::forget_names;
-use crate::lock_scope;
-use crate::mount_state::MountState;
-use crate::open_files::locks::FileLocks;
+use crate::locks::FileLocks;
 
 /// The first bytes of an SQLite database.
 const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
 
 /// Takes the name from `ino` if another host has unlinked the file of its `draft`. Reports whether
 /// that is so.
-pub(super) async fn detach_unlinked_draft(
-    mount: &Arc<MountState>,
-    ino: u64,
-    draft: &Draft,
-) -> bool {
+pub(super) async fn detach_unlinked_draft(mount: &MountState, ino: u64, draft: &Draft) -> bool {
     draft.check_name().await;
     let is_unlinked = draft.is_unlinked();
     if is_unlinked {
@@ -40,7 +34,7 @@ pub(super) async fn detach_unlinked_draft(
 
 /// Takes the name `path` from `ino` if its handles read a stored version whose file was unlinked,
 /// so that they do not see what is written to the next one. Reports whether that is so.
-pub(super) async fn detach_unlinked_readers(mount: &Arc<MountState>, ino: u64, path: &str) -> bool {
+pub(super) async fn detach_unlinked_readers(mount: &MountState, ino: u64, path: &str) -> bool {
     let Some(file) = stored_version(mount, ino) else {
         return false;
     };
@@ -52,13 +46,13 @@ pub(super) async fn detach_unlinked_readers(mount: &Arc<MountState>, ino: u64, p
 }
 
 /// Takes the name from `ino`, also in the kernel. Later changes of the path do not find the inode.
-fn detach(mount: &Arc<MountState>, ino: u64) {
+fn detach(mount: &MountState, ino: u64) {
     let mut inodes = mount.inodes.lock();
     let had_name = inodes.is_attached(ino);
     inodes.detach(ino);
     drop(inodes);
     if had_name {
-        files::report(mount, ino, Event::NameLost);
+        mount.kernel.report(ino, Event::NameLost);
     }
 }
 
@@ -87,15 +81,11 @@ pub(in crate::adapter) async fn successor(mount: &MountState, ino: u64) -> Optio
 
 /// Gives `ino` its name back, if it has lost that to a later version and its `draft` has just
 /// replaced this. Later opens then share the pages and staged bytes of its handles.
-pub(in crate::adapter) async fn attach_after_upload(
-    mount: &Arc<MountState>,
-    ino: u64,
-    draft: &Draft,
-) {
+pub(in crate::adapter) async fn attach_after_upload(mount: &MountState, ino: u64, draft: &Draft) {
     if attach(mount, ino, draft).await {
         draft.list_at_path();
         let name = mount.inodes.lock().owned_name(ino);
-        forget_names(mount, name.into_iter().collect()).await;
+        mount.kernel.forget_names(name.into_iter().collect()).await;
     }
 }
 
@@ -107,7 +97,7 @@ pub(super) fn nameless_writer(mount: &MountState, ino: u64, draft: &Arc<Draft>) 
     if has_draft(ino) || !draft.is_changed() || draft.has_unsent_appends() {
         return None;
     }
-    let writers = mount.open.files.all().into_iter().filter(|open| {
+    let writers = mount.files.all().into_iter().filter(|open| {
         (open.writer.as_ref()).is_some_and(|writer| Arc::ptr_eq(writer.draft(), draft))
     });
     writers.map(|open| open.ino).find(|ino| has_draft(*ino))
@@ -158,7 +148,7 @@ pub(super) async fn follows_writes(mount: &MountState, ino: u64, path: &str) -> 
     // A writer that takes no lock, such as a tool outside the cluster, must not change the bytes
     // under a reader that keeps the whole file locked, as HDF5 does.
     let locks_all = |held: &FileLocks| held.locks().iter().any(|it| it.range == LockRange::WHOLE);
-    if !draft.as_ref().is_some_and(|it| it.has_writers()) && mount.open.locks.read(ino, locks_all) {
+    if !draft.as_ref().is_some_and(|it| it.has_writers()) && mount.locks.read(ino, locks_all) {
         return false;
     }
     if group.was_locked.load(Ordering::Relaxed) || draft.as_ref().is_some_and(|it| it.is_locked()) {
@@ -167,7 +157,7 @@ pub(super) async fn follows_writes(mount: &MountState, ino: u64, path: &str) -> 
     // SQLite notes the inode number when it opens a database, and locks only at the first query.
     // It never writes again if the number has changed by then.
     let may_lock =
-        |it: &Arc<Draft>| it.has_writers() && lock_scope::is_cluster_wide(mount, path, true);
+        |it: &Arc<Draft>| it.has_writers() && mount.lock_policy.is_cluster_wide(path, true);
     let Some(draft) = draft.filter(may_lock) else {
         return false;
     };
@@ -182,7 +172,7 @@ pub(super) async fn follows_writes(mount: &MountState, ino: u64, path: &str) -> 
 /// Moves the handles of `ino` to the version that `path` has now, and has the kernel drop their
 /// pages. Returns `false`, and leaves them as they are, if that is another file.
 pub(super) async fn follow_writes(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     ino: u64,
     path: &str,
 ) -> Result<bool, ClientError> {
@@ -200,15 +190,14 @@ pub(super) async fn follow_writes(
     let (Some(draft), Some(left), Some(shown)) = (draft, left, shown) else {
         return Ok(false);
     };
-    {
-        // The kernel fills the last page with zeros, and has to drop it before it learns a new size.
-        let mut inodes = mount.inodes.lock();
-        inodes.begin_switch(ino, &draft, left, shown);
-        inodes.expect_end(ino, VersionEnd::new(left, &[]));
-    }
+    // The kernel fills the last page with zeros, and has to drop it before it learns a new size.
+    mount.inodes.lock().begin_rewrite(ino, &draft, left, shown);
     let renewed = draft.renew().await;
     if draft.below() != Some(left) {
-        files::report_rewrite(mount, ino, &draft, files::take_growth(&draft, left_size)).await;
+        mount
+            .kernel
+            .report_rewrite(ino, &draft, files::take_growth(&draft, left_size))
+            .await;
     }
     mount.inodes.lock().finish_switch(ino);
     renewed.map(|()| !draft.is_unlinked() && !draft.is_removed() && !draft.shows_former_file())
@@ -244,6 +233,6 @@ fn stored_version(mount: &MountState, ino: u64) -> Option<Arc<FileHandle>> {
     if !mount.inodes.lock().reads_stored_version(ino) {
         return None;
     }
-    let mut handles = mount.open.files.all().into_iter();
+    let mut handles = mount.files.all().into_iter();
     handles.find(|open| open.ino == ino)?.file.clone()
 }

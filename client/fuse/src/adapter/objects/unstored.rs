@@ -11,9 +11,10 @@ use fuser::Errno;
 use millpond_client::{ClientError, Draft};
 use millpond_proto::Refusal;
 
+use crate::adapter::MountState;
 use crate::adapter::setattr::SetattrRequest;
 use crate::callers::caller::program_name;
-use crate::mount_state::{MountState, log_failure};
+use crate::errno::log_failure;
 use crate::open_files::FuseFile;
 
 /// Two times count as equal up to this distance: stores count in seconds, by a clock of their own.
@@ -40,7 +41,7 @@ pub(super) async fn decide(
 ) -> Result<Effect, Errno> {
     let failed = |error| log_failure("setattr", &error);
     let change = &wanted.attributes;
-    let files = &mount.open.files;
+    let files = &mount.files;
     let is_writer = |open: &FuseFile| open.ino == ino && open.writer.is_some();
     // `O_TRUNC` comes without its handle.
     if wanted.size == Some(0) && draft.is_some_and(|draft| !draft.is_changed()) {
@@ -67,7 +68,7 @@ pub(super) async fn decide(
         },
     };
     let is_own = |open: &FuseFile| {
-        is_writer(open) && (open.writer_processes).includes(tid, &mount.callers.process_ids)
+        is_writer(open) && (open.writer_processes).includes(tid, &mount.process_ids)
     };
     if let Some(mode) = change.mode
         && let Some(readers) = mount.attr_defaults.other_readers(&attr)

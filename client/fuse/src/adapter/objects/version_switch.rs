@@ -20,9 +20,8 @@ use millpond_proto::{ErrorKind, FileId};
 
 use self::old_version::{MAX_READ, OldVersion};
 use super::same_file;
+use crate::adapter::MountState;
 use crate::inode::{Event, NewContent, VersionEnd};
-use crate::kernel_cache::files;
-use crate::mount_state::MountState;
 
 /// Number of attempts to switch to the current version of a file that gets another one meanwhile,
 /// as when somebody appends to it all the time.
@@ -44,13 +43,8 @@ pub(super) async fn switch_or_detach(mount: &Arc<MountState>, ino: u64, version:
         return true;
     }
     let task = Arc::clone(mount);
-    let (done, settled) = tokio::sync::oneshot::channel();
-    // In a separate task, because the steps must not stop half way if the caller is killed.
-    mount.spawn_to_end(async move {
-        let _ = done.send(switch_once(&task, ino, version).await);
-    });
-    // Fails only when the runtime shuts down.
-    settled.await.unwrap_or(false)
+    let switch = async move { switch_once(&task, ino, version).await };
+    mount.tasks.spawn_joinable(switch).await.unwrap_or(false)
 }
 
 /// Fails with ESTALE if a descriptor that has opened `opened_size` bytes of `ino` could find those
@@ -143,7 +137,7 @@ pub(super) async fn open_continuation(
 
 /// Switches `ino` to the version that its name holds now, or detaches it, with its `switch_lock`
 /// held. Does nothing if another request has done so. Returns the same as [`switch_or_detach`].
-async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) -> bool {
+async fn switch_once(mount: &MountState, ino: u64, version: FileId) -> bool {
     let group = mount.inodes.lock().handle_group(ino);
     let _switching = group.switch_lock.lock().await;
     let path = {
@@ -163,7 +157,7 @@ async fn switch_once(mount: &Arc<MountState>, ino: u64, version: FileId) -> bool
         return false;
     }
     // The kernel reads this file from the disk tier itself, and cannot be given another one.
-    let switched = if mount.kernel.passthrough.is_passed_through(ino) {
+    let switched = if mount.passthrough.is_passed_through(ino) {
         Ok(None)
     } else if same_file::follows_writes(mount, ino, &path).await {
         match Box::pin(same_file::follow_writes(mount, ino, &path)).await {
@@ -233,7 +227,7 @@ struct Switched {
 /// Switches `ino` to the version that `path` holds now, if that continues the old one. Returns the
 /// new version and its end, or `None` if the inode keeps the old one.
 async fn try_switch(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     ino: u64,
     path: &str,
 ) -> Result<Option<Switched>, ClientError> {
@@ -268,8 +262,8 @@ async fn try_switch(
         inodes.begin_rebind(ino, version, &attr);
         inodes.expect_end(ino, end);
         // Opened again by its name, the file may have yet another version, which is gone before it is read.
-        mount.open.handle_cache.remove(ino);
-        mount.open.handle_cache.insert(ino, Arc::clone(&new));
+        mount.handle_cache.remove(ino);
+        mount.handle_cache.insert(ino, Arc::clone(&new));
     } else {
         // The store may have yet another version by now. Readers get only the one that was compared:
         // a later one may be another file, and be gone before they have read it.
@@ -296,7 +290,7 @@ async fn try_switch(
             event = Event::PagesOutdated;
         }
     }
-    files::report(mount, ino, event).done_or_late().await;
+    mount.kernel.report(ino, event).done_or_late().await;
     Ok(Some(Switched {
         end,
         new,
@@ -310,8 +304,9 @@ pub(crate) fn resume_switch(mount: &Arc<MountState>, ino: u64, end: VersionEnd) 
     let (task, group) = (Arc::clone(mount), mount.inodes.lock().handle_group(ino));
     // Locked here, before the first request can begin another switch.
     let switching = Arc::clone(&group.switch_lock).try_lock_owned();
-    mount.spawn_to_end(async move {
-        files::report(&task, ino, Event::PagesOutdated)
+    mount.tasks.spawn_to_end(async move {
+        task.kernel
+            .report(ino, Event::PagesOutdated)
             .done_or_late()
             .await;
         {
@@ -320,7 +315,8 @@ pub(crate) fn resume_switch(mount: &Arc<MountState>, ino: u64, end: VersionEnd) 
             inodes.note_end(ino, end);
         }
         // Answers have had the old size until now.
-        files::report(&task, ino, Event::PagesOutdated)
+        task.kernel
+            .report(ino, Event::PagesOutdated)
             .done_or_late()
             .await;
         drop(switching);

@@ -6,9 +6,9 @@ use fuser::{Errno, INodeNo};
 use millpond_client::{Attr, AttributeChange, Attributes, LocationReport};
 
 use super::hard_links;
+use crate::adapter::MountState;
 use crate::adapter::resolve::ObjectIno;
 use crate::adapter::xattr::{change_failure, failure};
-use crate::mount_state::MountState;
 
 /// Returns the attributes that the last name of `object` has now.
 pub(in crate::adapter) async fn stat(mount: &MountState, object: ObjectIno) -> Result<Attr, Errno> {

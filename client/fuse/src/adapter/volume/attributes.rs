@@ -13,11 +13,10 @@ use super::versions::catch_up;
 use super::{is_in_cluster, stale_names};
 use crate::adapter::getattr::{STORE_WAIT, open_attributes};
 use crate::adapter::store_outage::RETRY_AFTER;
-use crate::adapter::{setid_bits, xattr};
+use crate::adapter::{MountState, setid_bits, xattr};
 use crate::attr::file_type;
+use crate::errno::log_failure;
 use crate::inode::InodeTable;
-use crate::mount_state::{MountState, log_failure};
-use crate::quota;
 
 /// Longest wait for the attributes of an open file or a directory, which have earlier ones.
 const STAT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -116,14 +115,14 @@ pub(in crate::adapter) async fn set_attributes(
         (false, None) => file.stat().await.map_err(failed)?.0,
     };
     if let Some(size) = size {
-        if fh.is_some_and(|fh| mount.is_lost(fh) || mount.open.locks.is_lost(ino, fh.0)) {
+        if fh.is_some_and(|fh| mount.files.is_lost(fh) || mount.locks.is_lost(ino, fh.0)) {
             return Err(Errno::EIO);
         }
         let writer = match &draft {
             Some(draft) => Writer::reopen(draft),
             None => file.open_for_writing(attr).await.map_err(failed)?,
         };
-        quota::admit(mount, &writer, size).await.map_err(failed)?;
+        mount.quota.admit(&writer, size).await.map_err(failed)?;
         writer.make_log();
         writer.truncate(size).await.map_err(failed)?;
         attr = Arc::new(writer.attr());

@@ -10,11 +10,11 @@ use millpond_proto::ErrorKind;
 use super::attributes::{current_attributes, entry_validity};
 use super::stale_names;
 use crate::adapter::entry::{self, EntryReply, KernelEntry};
-use crate::adapter::store_outage;
+use crate::adapter::{MountState, store_outage};
 use crate::attr::file_type;
 use crate::callers::caller;
+use crate::errno::log_failure;
 use crate::metrics::FuseOutcome;
-use crate::mount_state::{MountState, log_failure};
 
 /// Answers a look-up of `name` in `parent`, which is `dir`.
 pub(in crate::adapter) fn lookup(
@@ -24,7 +24,7 @@ pub(in crate::adapter) fn lookup(
     reply: EntryReply,
 ) {
     let (task, name, tid) = (Arc::clone(mount), name.to_owned(), caller::current());
-    mount.run(async move {
+    mount.tasks.run(async move {
         match Box::pin(look_up(&task, (parent, &dir), &name, tid))
             .await
             .transpose()
@@ -154,7 +154,6 @@ fn register(
     } else if !inodes.claim(parent, name, kind, ino) {
         return Ok(None);
     }
-    mount.metrics.exported.inodes.set(inodes.len() as i64);
     if !inodes.is_numbered(ino) {
         return Ok(None);
     }

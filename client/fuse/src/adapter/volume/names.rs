@@ -7,12 +7,14 @@ use fuser::Errno;
 use millpond_client::{Attr, Attributes, ClientError, FileRef, NewEntry, RenameMode};
 use millpond_proto::{ErrorKind, Refusal};
 
+use super::is_in_cluster;
 use super::lookup::{kernel_entry, register_newest};
-use super::{file_of, is_in_cluster};
+use crate::adapter::MountState;
 use crate::adapter::attempt::{Attempt, announce};
 use crate::adapter::entry::KernelEntry;
+use crate::adapter::resolve::volume_file;
 use crate::adapter::target_entry::TargetEntry;
-use crate::mount_state::{MountState, log_failure};
+use crate::errno::log_failure;
 
 /// The reply to a request that has made an entry, and how long it is valid.
 type Made = Result<(KernelEntry, Duration), Errno>;
@@ -62,7 +64,7 @@ async fn add_entry(
         }
         made => made.map_err(failed)?,
     };
-    let ino = register_newest(mount, (target.parent, &target.name), &attr)?;
+    let ino = register_newest(mount, target.place(), &attr)?;
     drop(shared);
     Ok(new_entry(mount, ino, &target.path, &attr).await)
 }
@@ -145,7 +147,7 @@ pub(in crate::adapter) async fn rename(
     };
     let swapped = other.filter(|_| mode == RenameMode::Exchange);
     for ino in [moved, swapped].into_iter().flatten() {
-        if let Some(draft) = file_of(mount, ino).and_then(|file| file.draft()) {
+        if let Some(draft) = volume_file(mount, ino).and_then(|file| file.draft()) {
             draft.flush().await?;
         }
     }
@@ -169,15 +171,7 @@ pub(in crate::adapter) async fn rename(
         }
         renamed => renamed?,
     }
-    {
-        let mut inodes = mount.inodes.lock();
-        match mode {
-            RenameMode::Exchange => {
-                inodes.exchange((from.parent, &from.name), (to.parent, &to.name))
-            }
-            _ => inodes.rename(from.parent, &from.name, to.parent, &to.name),
-        }
-    }
+    (mount.inodes.lock()).follow_rename(from.place(), to.place(), mode);
     drop(names);
     renew_link_count(mount, other).await;
     Ok(())
@@ -185,7 +179,7 @@ pub(in crate::adapter) async fn rename(
 
 /// Shows the new link count of `ino` if it is being written, since `getattr` then asks no database.
 async fn renew_link_count(mount: &MountState, ino: Option<u64>) {
-    if let Some(file) = ino.and_then(|ino| file_of(mount, ino))
+    if let Some(file) = ino.and_then(|ino| volume_file(mount, ino))
         && let Some(draft) = file.draft()
         && let Ok((attr, _)) = file.stat().await
     {

@@ -9,13 +9,15 @@ use millpond_proto::Refusal;
 
 use super::lookup::register_newest;
 use super::versions::catch_up;
-use super::{child_path, file_of, names, stale_names};
+use super::{child_path, names, stale_names};
 use crate::adapter::attempt::Attempt;
 use crate::adapter::entry::KernelEntry;
 use crate::adapter::open::{open_draft, open_stored};
-use crate::adapter::setid_bits;
+use crate::adapter::resolve::volume_file;
+use crate::adapter::{MountState, setid_bits};
+use crate::errno::log_failure;
+use crate::inode::Event;
 use crate::kernel_cache::files;
-use crate::mount_state::{MountState, log_failure};
 use crate::open_files::FuseFile;
 
 /// Most times that `create` finds a name taken, and then free again.
@@ -56,16 +58,25 @@ async fn open_version(
         false => (file.follow(attr).await.map_err(failed)?, None),
     };
     let handle = || writer.as_ref().map(|writer| Writer::reopen(writer.draft()));
-    if let Ok(opened) = open_draft(mount, INodeNo(ino), Arc::clone(&draft), handle()) {
-        files::report_foreign_changes(mount, ino, &draft).await;
+    if let Ok(opened) = open_draft(
+        mount,
+        INodeNo(ino),
+        Arc::clone(&draft),
+        handle(),
+        Event::Opened,
+    ) {
+        mount.kernel.report_foreign_changes(ino, &draft).await;
         return Ok(opened);
     }
     // The open handles read an older version, or a draft that was given up.
     let group = mount.inodes.lock().handle_group(ino);
     let _switching = group.switch_lock.lock().await;
     mount.inodes.lock().switch_to_draft(ino, &draft);
-    files::report_rewrite(mount, ino, &draft, files::take_growth(&draft, Some(0))).await;
-    open_draft(mount, INodeNo(ino), draft, handle())
+    mount
+        .kernel
+        .report_rewrite(ino, &draft, files::take_growth(&draft, Some(0)))
+        .await;
+    open_draft(mount, INodeNo(ino), draft, handle(), Event::Opened)
 }
 
 /// Makes the file `name` in `parent`, which is `dir`, or finds the one that another host has just
@@ -109,7 +120,7 @@ pub(in crate::adapter) async fn create(
     let ino = register_newest(mount, (parent, name), &attr)?;
     drop(shared);
     let opening = async {
-        let file = file_of(mount, ino).ok_or(Errno::ESTALE)?;
+        let file = volume_file(mount, ino).ok_or(Errno::ESTALE)?;
         let opened = open_version(mount, (ino, &file), Arc::clone(&attr), true).await?;
         // The kernel takes every file that `create` opens for a new one, and does not truncate it.
         if let Some(writer) = opened
@@ -133,7 +144,7 @@ pub(in crate::adapter) async fn create(
     let opened = Box::pin(opening).await.inspect_err(|_| {
         mount.inodes.lock().forget(ino, 1);
     })?;
-    mount.kernel.passthrough.count_open(ino, || None);
+    mount.passthrough.count_open(ino, || None);
     let (entry, mut valid) = names::new_entry(mount, ino, &child_path(dir, name), &attr).await;
     if mount
         .fs
@@ -141,7 +152,7 @@ pub(in crate::adapter) async fn create(
     {
         valid = Duration::ZERO;
     }
-    Ok((entry, mount.kernel_ttl(valid), opened))
+    Ok((entry, mount.kernel.ttl(valid), opened))
 }
 
 /// Checks that `create` may open the existing `attr` for `user`. The kernel checks nothing for it,

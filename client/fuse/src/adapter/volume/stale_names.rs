@@ -13,9 +13,10 @@ use fuser::{Errno, INodeNo};
 use millpond_client::{Attr, ClientError, FileRef, LookupAnswer};
 use millpond_proto::ErrorKind;
 
+use crate::adapter::MountState;
 use crate::adapter::resolve::{self, Resolved};
-use crate::kernel_cache::invalidation::{self, Name};
-use crate::mount_state::{MountState, log_failure};
+use crate::errno::log_failure;
+use crate::kernel_cache::invalidation::Name;
 
 /// Time within which the kernel repeats a call that has found a file.
 const RETRY_TIME: Duration = Duration::from_secs(1);
@@ -28,7 +29,7 @@ const LOOKUP_RETRY_TIME: Duration = Duration::from_millis(50);
 /// # Errors
 /// ESTALE if the thread `tid` may have come to the file by a stale name.
 pub(super) async fn verified_attributes(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     ino: u64,
     file: &FileRef,
     tid: u32,
@@ -65,7 +66,7 @@ pub(super) async fn verified_attributes(
 /// Fails with ESTALE if the thread `tid` has missed a name below the `stale` directory, and may find
 /// it in the directory that has taken its place.
 pub(super) async fn check_absence(
-    mount: &Arc<MountState>,
+    mount: &MountState,
     stale: Option<u64>,
     tid: u32,
 ) -> Result<(), Errno> {
@@ -107,10 +108,10 @@ pub(super) async fn verify(
 
 /// Has the kernel forget the name of the `stale` inode and the `lost` names. The table does so
 /// after it, so that other threads are refused until then too.
-async fn forget(mount: &Arc<MountState>, stale: Option<u64>, mut lost: Vec<Name>) {
+async fn forget(mount: &MountState, stale: Option<u64>, mut lost: Vec<Name>) {
     let name = stale.and_then(|ino| mount.inodes.lock().owned_name(ino));
     lost.extend(name.clone());
-    invalidation::forget_names(mount, lost).await;
+    mount.kernel.forget_names(lost).await;
     let mut inodes = mount.inodes.lock();
     if let Some((parent, name)) = name.filter(|(parent, name)| inodes.child(*parent, name) == stale)
     {

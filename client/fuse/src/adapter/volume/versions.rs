@@ -6,14 +6,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use millpond_client::{Attr, ClientError, FileRef};
-use tokio::sync::{oneshot, watch};
+
 use tokio::time::sleep;
 
-use super::{file_of, is_in_cluster};
+use super::is_in_cluster;
+use crate::adapter::MountState;
 use crate::adapter::getattr::open_attributes;
-use crate::inode::{Event, VersionEnd};
+use crate::adapter::resolve::volume_file;
+use crate::inode::Event;
 use crate::kernel_cache::files;
-use crate::mount_state::MountState;
 
 /// Pause between two rounds over all open files.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
@@ -42,13 +43,12 @@ pub(in crate::adapter) async fn catch_up(
     {
         return Ok(());
     }
-    let (task, stored, (done, ended)) = (Arc::clone(mount), Arc::clone(stored), oneshot::channel());
-    // In a separate task, because the steps must not stop half way if the caller is killed.
-    mount.spawn_to_end(async move {
+    let (task, stored) = (Arc::clone(mount), Arc::clone(stored));
+    let switched = mount.tasks.spawn_joinable(async move {
         let _switching = group.switch_lock.lock().await;
-        let _ = done.send(Box::pin(switch(&task, ino, stored)).await);
+        Box::pin(switch(&task, ino, stored)).await
     });
-    ended.await.unwrap_or(Err(ClientError::ShutDown))
+    switched.await.unwrap_or(Err(ClientError::ShutDown))
 }
 
 /// Lets all open files of volumes show what their databases have now, because a lock on `locked`
@@ -62,19 +62,19 @@ pub(in crate::adapter) async fn catch_up_all(
     }
     let others = open_inodes(mount).into_iter().filter(|ino| *ino != locked);
     let (inos, files): (Vec<_>, Vec<_>) = others
-        .filter_map(|ino| Some((ino, file_of(mount, ino)?)))
+        .filter_map(|ino| Some((ino, volume_file(mount, ino)?)))
         .unzip();
     for (ino, stored) in inos.into_iter().zip(FileRef::stat_all_fresh(&files).await?) {
         if let Some(stored) = stored.filter(|it| !is_current(mount, ino, it)) {
             catch_up(mount, ino, &stored).await?;
-            files::report(mount, ino, Event::AttributesChanged);
+            mount.kernel.report(ino, Event::AttributesChanged);
         }
     }
     Ok(())
 }
 
 fn open_inodes(mount: &MountState) -> HashSet<u64> {
-    mount.open.files.all().iter().map(|file| file.ino).collect()
+    mount.files.all().iter().map(|file| file.ino).collect()
 }
 
 /// Reports whether the handles of `ino` and the kernel's pages are at least as new as `stored`.
@@ -88,8 +88,8 @@ fn is_current(mount: &MountState, ino: u64, stored: &Attr) -> bool {
     }
 }
 
-async fn switch(mount: &Arc<MountState>, ino: u64, stored: Arc<Attr>) -> Result<(), ClientError> {
-    let Some(file) = file_of(mount, ino).filter(|_| !is_current(mount, ino, &stored)) else {
+async fn switch(mount: &MountState, ino: u64, stored: Arc<Attr>) -> Result<(), ClientError> {
+    let Some(file) = volume_file(mount, ino).filter(|_| !is_current(mount, ino, &stored)) else {
         return Ok(());
     };
     let (shown, _) = open_attributes(mount, ino);
@@ -113,23 +113,22 @@ async fn switch(mount: &Arc<MountState>, ino: u64, stored: Arc<Attr>) -> Result<
         return Ok(());
     };
     let has_other_pages = draft.below() != Some(left);
-    {
-        // The kernel fills the last page with zeros, and has to drop it before it learns a new size.
-        let mut inodes = mount.inodes.lock();
-        inodes.begin_switch(ino, &draft, left, shown);
-        inodes.expect_end(ino, VersionEnd::new(left, &[]));
-    }
+    // The kernel fills the last page with zeros, and has to drop it before it learns a new size.
+    mount.inodes.lock().begin_rewrite(ino, &draft, left, shown);
     let advanced = draft.advance(stored).await;
     if draft.take_foreign_changes() || has_other_pages {
-        files::report_rewrite(mount, ino, &draft, files::take_growth(&draft, left_size)).await;
+        mount
+            .kernel
+            .report_rewrite(ino, &draft, files::take_growth(&draft, left_size))
+            .await;
     }
     mount.inodes.lock().finish_switch(ino);
     advanced
 }
 
-/// Keeps all open files of volumes up to date, until the mount has `ended`. The kernel reads cached
-/// pages without asking whether their file has changed.
-pub(crate) async fn follow_open_files(mount: Arc<MountState>, mut ended: watch::Receiver<bool>) {
+/// Keeps all open files of volumes up to date. The kernel reads cached pages without asking whether
+/// their file has changed.
+pub(crate) async fn follow_open_files(mount: Arc<MountState>) {
     let rounds = async {
         let mut valid_until = HashMap::new();
         loop {
@@ -139,11 +138,7 @@ pub(crate) async fn follow_open_files(mount: Arc<MountState>, mut ended: watch::
             }
         }
     };
-    tokio::select! {
-        _ = ended.wait_for(|ended| *ended) => {}
-        () = mount.ending.cancelled() => {}
-        () = rounds => {}
-    }
+    mount.tasks.ending().run_until_cancelled(rounds).await;
 }
 
 /// Catches up with each open file whose last answer has expired, according to `valid_until`.
@@ -151,7 +146,7 @@ async fn check_open_files(mount: &Arc<MountState>, valid_until: &mut HashMap<u64
     let open = open_inodes(mount);
     valid_until.retain(|ino, until| open.contains(ino) && *until > Instant::now());
     for ino in open {
-        let Some(file) = file_of(mount, ino).filter(|_| !valid_until.contains_key(&ino)) else {
+        let Some(file) = volume_file(mount, ino).filter(|_| !valid_until.contains_key(&ino)) else {
             continue;
         };
         // A program hears of a failure at its next call that needs the volume.

@@ -11,8 +11,7 @@ use millpond_client::{Draft, FileHandle};
 
 use super::old_version::OldVersion;
 use super::{open_continuation, read_continued};
-use crate::kernel_cache::files;
-use crate::mount_state::MountState;
+use crate::adapter::MountState;
 
 /// Interval at which a change looks whether a running switch has brought the appends.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
@@ -24,17 +23,13 @@ pub(in crate::adapter) fn lacks_appends(mount: &MountState, ino: u64, draft: &Dr
     };
     let size = draft.size();
     // The inode has missed an append that was announced before its own upload had an answer.
-    let is_recent = mount.open.recent_appends.lock().continue_from(version);
+    let is_recent = mount.kernel.recent_appends().continue_from(version);
     is_recent || mount.inodes.lock().has_appends_beyond(ino, size)
 }
 
 /// Gives `draft` the appends that it lacks, or leaves it as it is if they cannot be fetched. This
 /// must run to its end.
-pub(in crate::adapter) async fn take_appends(
-    mount: &Arc<MountState>,
-    ino: u64,
-    draft: &Arc<Draft>,
-) {
+pub(in crate::adapter) async fn take_appends(mount: &MountState, ino: u64, draft: &Arc<Draft>) {
     while lacks_appends(mount, ino, draft) {
         let group = mount.inodes.lock().handle_group(ino);
         if let Ok(_switching) = tokio::time::timeout(LOOK_INTERVAL, group.switch_lock.lock()).await
@@ -46,15 +41,16 @@ pub(in crate::adapter) async fn take_appends(
 }
 
 /// Moves `draft` to the version that continues its own. The caller holds the `switch_lock`.
-async fn switch(mount: &Arc<MountState>, ino: u64, draft: &Arc<Draft>) -> Option<()> {
+async fn switch(mount: &MountState, ino: u64, draft: &Arc<Draft>) -> Option<()> {
     let old = OldVersion::of_inode(mount, ino)?;
     let later = fetch_continuation(mount, ino).await?;
     let size = Some(later.attr().size).filter(|size| *size > old.attr.size)?;
     (mount.inodes.lock()).begin_switch(ino, draft, old.version, old.attr);
     draft.move_base(Some(old.version), later).await;
-    files::drop_last_page(mount, ino, old.attr.size).await;
+    // The last page has zeros behind the old end.
+    mount.kernel.drop_wrong_pages(ino, (old.attr.size, 1)).await;
     // Until it has the size, the kernel may fill that page again and cut it at the old end.
-    files::report_growth(mount, ino, draft).await;
+    mount.kernel.report_growth(ino, draft).await;
     let mut inodes = mount.inodes.lock();
     inodes.finish_switch(ino);
     inodes.carry_read_bytes(ino, size, true);

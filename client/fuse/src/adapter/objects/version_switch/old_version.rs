@@ -9,8 +9,8 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_client::{Attr, ClientError, FileHandle};
 use millpond_proto::{ErrorKind, FileId, FileVersion};
 
+use crate::adapter::MountState;
 use crate::inode::{ReadBytes, ReadRun, UncomparedStart, VersionEnd};
-use crate::mount_state::MountState;
 
 /// Most bytes of one read of the new version.
 pub(super) const MAX_READ: u64 = 1 << 20;
@@ -68,12 +68,7 @@ impl OldVersion {
             }
             return Some(old);
         }
-        let handle = mount
-            .open
-            .files
-            .all()
-            .into_iter()
-            .find(|open| open.ino == ino)?;
+        let handle = mount.files.all().into_iter().find(|open| open.ino == ino)?;
         let file = handle.file.as_ref()?;
         Some(open(file.file_id(), file.attr()))
     }
@@ -134,7 +129,10 @@ impl OldVersion {
         // Changes may have been announced while `new` was opened.
         let latest = mount.inodes.lock().read_bytes(self.ino);
         let announced = latest.as_ref().unwrap_or(&self.read);
-        let is_recent = (mount.open.recent_appends.lock()).lead_to(path, self.version, size);
+        let is_recent = mount
+            .kernel
+            .recent_appends()
+            .lead_to(path, self.version, size);
         // An inode without a name does not hear of a replacement.
         let has_name = mount.inodes.lock().current_path(self.ino).is_some();
         let is_announced =
@@ -164,7 +162,6 @@ impl OldVersion {
             new_size: size,
         };
         let has_log_name = mount
-            .open
             .log_names
             .matches(path.rsplit('/').next().unwrap_or(path));
         let is_text = !last[..end.len().into()].contains(&0);

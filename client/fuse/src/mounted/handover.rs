@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::SessionGate;
-use crate::mount_state::MountState;
-use crate::mounting::mounted::MountedFs;
+use super::MountedFs;
+use crate::adapter::MountState;
+use crate::takeover::SessionGate;
 
 /// The reason why a mount cannot be handed over now. The message says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -88,16 +88,16 @@ impl Drop for ClosedGate<'_> {
 /// requests for it.
 fn check(mount: &MountState) -> Result<bool, HandoverRefused> {
     let saved = mount.saved.as_ref().ok_or(HandoverRefused::NotSaved)?;
-    if !saved.records.is_complete() {
+    if !saved.records().is_complete() {
         return Err(HandoverRefused::Incomplete);
     }
-    if let Some(path) = mount.open.locks.any_cluster_path() {
+    if let Some(path) = mount.locks.any_cluster_path() {
         return Err(HandoverRefused::Locked { path });
     }
     if let Some(path) = mount.fs.drafts_bound_to_process().pop() {
         return Err(HandoverRefused::Unstaged { path });
     }
-    Ok(saved.mount.lock().1)
+    Ok(saved.has_resend())
 }
 
 /// Waits until no request is in flight and none arrives, at most for `limit`. Reports whether that
@@ -112,8 +112,8 @@ async fn wait_until_idle(mount: &MountState, limit: Duration) -> bool {
         if std::mem::replace(&mut waiting, now_waiting) != now_waiting {
             last_arrival = Instant::now();
         }
-        let is_quiet = waiting == mount.control.threads() || last_arrival.elapsed() >= QUIET;
-        if is_quiet && mount.tasks.is_empty() {
+        let is_quiet = waiting == mount.gate.threads() || last_arrival.elapsed() >= QUIET;
+        if is_quiet && mount.tasks.is_idle() {
             return true;
         }
         tokio::time::sleep(CHECK_PAUSE).await;

@@ -10,7 +10,7 @@ use millpond_client::Attr;
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 
-use crate::mounting::options::MountOptions;
+use crate::options::MountOptions;
 
 /// Most files whose creators are kept. The one that was unused longest belongs to root again.
 const CAPACITY: u64 = 30_000;

@@ -17,9 +17,9 @@ use futures::stream::BoxStream;
 use millpond_client::{ChangeMark, ClientError, DirEntry, FileRef, FileSystem, ListingPage};
 use millpond_proto::{FileId, MountId};
 
+use super::position::DirPosition;
 use crate::attr::AttrDefaults;
 use crate::inode::VolumeNumbers;
-use crate::takeover::DirPosition;
 
 /// Number of entries that stay readable after the cursor has passed them, about 2 MiB. The cursor
 /// also holds one page as the store returned it.
@@ -97,8 +97,14 @@ pub(crate) struct DirCursor {
 millpond_proto::debug_fields!(DirCursor as it { path, base, window: it.window.len(), at_end });
 
 impl DirCursor {
-    /// Makes a cursor before the first entry of `path`. Lists nothing yet.
-    pub(crate) fn new(fs: FileSystem, attr_defaults: AttrDefaults, path: String) -> Self {
+    /// Makes a cursor before the first entry of `path`. Lists nothing yet. An earlier process may
+    /// have left the listing at the position `inherited`.
+    pub(super) fn new(
+        fs: FileSystem,
+        attr_defaults: AttrDefaults,
+        path: String,
+        inherited: Option<DirPosition>,
+    ) -> Self {
         Self {
             mark: fs.change_mark(),
             fs,
@@ -111,14 +117,8 @@ impl DirCursor {
             at_end: false,
             broken: false,
             anchors: Vec::new(),
-            inherited: None,
+            inherited,
         }
-    }
-
-    /// Continues the listing where an earlier process has left it.
-    pub(crate) fn inheriting(mut self, position: Option<DirPosition>) -> Self {
-        self.inherited = position;
-        self
     }
 
     /// Lists `dir` in a volume from now on, whose path may have changed.

@@ -6,72 +6,10 @@
 //! few that follow.
 
 use std::collections::HashSet;
-use std::io;
-
-use fuser::FileHandle;
-use millpond_client::{Record, RecordKind};
-
-use super::SavedState;
-
-/// Number of names that are saved beyond those of a reply.
-const FOLLOWING: usize = 8;
-
-/// The record of an open directory.
-#[derive(Debug)]
-pub(super) struct SavedDir {
-    record: Record,
-    /// The position at which an earlier process has left it.
-    inherited: Option<DirPosition>,
-}
 
 /// The numbered names around the position of an open directory, in the order of the listing.
 #[derive(Debug, Clone)]
 pub(crate) struct DirPosition(Vec<(usize, Box<str>)>);
-
-impl SavedState {
-    /// Saves the `names` of a reply through the handle `fh`, and the first of those that follow.
-    pub(crate) fn save_dir_position<'a>(
-        &self,
-        fh: FileHandle,
-        mut names: Vec<(usize, &'a str)>,
-        following: impl Iterator<Item = (usize, &'a str)>,
-    ) {
-        // After the last entry, the names of the reply before still tell the position.
-        if names.is_empty() {
-            return;
-        }
-        names.extend(following.take(FOLLOWING));
-        let mut dirs = self.dirs.lock();
-        let dir = dirs.entry(fh.0).or_insert_with(|| SavedDir {
-            record: self.records.empty_record(),
-            inherited: None,
-        });
-        dir.record.save(RecordKind::DirHandle, &(fh.0, names));
-    }
-
-    /// Returns the position at which an earlier process has left the directory `fh`, once.
-    pub(crate) fn take_dir_position(&self, fh: FileHandle) -> Option<DirPosition> {
-        self.dirs.lock().get_mut(&fh.0)?.inherited.take()
-    }
-
-    /// Removes the position of a directory that was closed.
-    pub(crate) fn remove_dir_position(&self, fh: FileHandle) {
-        self.dirs.lock().remove(&fh.0);
-    }
-
-    /// Reads the positions that an earlier process has saved.
-    pub(super) fn restore_dirs(&self) -> io::Result<()> {
-        let mut dirs = self.dirs.lock();
-        for (id, (fh, names)) in self.records.read_all(RecordKind::DirHandle)? {
-            let dir = SavedDir {
-                record: self.records.adopt(id),
-                inherited: Some(DirPosition(names)),
-            };
-            dirs.insert(fh, dir);
-        }
-        Ok(())
-    }
-}
 
 impl DirPosition {
     pub(crate) const fn new(names: Vec<(usize, Box<str>)>) -> Self {

@@ -76,15 +76,6 @@ impl LatencyCounts {
         };
         Self(self.0.iter().filter_map(more).collect())
     }
-
-    /// Returns the sum of both.
-    pub fn merged(&self, other: &Self) -> Self {
-        let mut sum = std::collections::BTreeMap::new();
-        for (bound, count) in self.0.iter().chain(&other.0) {
-            *sum.entry(*bound).or_insert(0) += count;
-        }
-        Self(sum.into_iter().collect())
-    }
 }
 
 /// Returns the index of the bucket for `micros`.
@@ -159,6 +150,14 @@ mod tests {
         latencies.note(Duration::from_millis(10));
         let since = latencies.counts().since(&before);
         assert_eq!(since.total(), 2);
-        assert_eq!(before.merged(&since), latencies.counts());
+        assert_eq!(
+            since.0,
+            latencies
+                .counts()
+                .0
+                .iter()
+                .map(|(bound, _)| (*bound, 1))
+                .collect::<Vec<_>>()
+        );
     }
 }

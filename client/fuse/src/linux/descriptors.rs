@@ -73,16 +73,6 @@ pub(crate) unsafe fn replace(descriptor: RawFd, by: BorrowedFd<'_>) -> io::Resul
     }
 }
 
-/// Writes `message` to `descriptor` in one call.
-///
-/// # Safety
-/// `descriptor` must be open during the call.
-pub(crate) unsafe fn write(descriptor: RawFd, message: &[u8]) -> io::Result<()> {
-    // SAFETY: the number stays open during the call.
-    rustix::io::write(unsafe { BorrowedFd::borrow_raw(descriptor) }, message)?;
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs::File;

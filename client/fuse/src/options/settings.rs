@@ -10,7 +10,8 @@ use millpond_process::Size;
 use millpond_proto::MetadataMode;
 use serde::{Deserialize, Serialize};
 
-use crate::{LogNames, MountFlags};
+use super::log_names::LogNames;
+use crate::mounting::mount_flags::MountFlag;
 
 // The headings of the flags in the help.
 const CLUSTER: &str = "Cluster";
@@ -229,32 +230,6 @@ pub enum LocksMode {
     Local,
     /// The coordinators keep them. That includes those of read-only mounts and data sets.
     Cluster,
-}
-
-/// A kernel mount flag under the name that mount(8) uses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
-#[value(rename_all = "lower")]
-pub enum MountFlag {
-    /// `noexec`: no program on the mount can be run.
-    NoExec,
-    /// `sync`: each write returns when the store has the whole file.
-    Sync,
-    /// `dirsync`: renames and removals are synchronous, which they always are.
-    DirSync,
-    /// `nosymfollow`: symbolic links are shown, but not followed.
-    NoSymFollow,
-}
-
-impl From<&[MountFlag]> for MountFlags {
-    fn from(flags: &[MountFlag]) -> Self {
-        Self {
-            no_exec: flags.contains(&MountFlag::NoExec),
-            sync: flags.contains(&MountFlag::Sync),
-            dir_sync: flags.contains(&MountFlag::DirSync),
-            no_symlinks: flags.contains(&MountFlag::NoSymFollow),
-        }
-    }
 }
 
 /// Returns the default memory limit on this host, or in this container.

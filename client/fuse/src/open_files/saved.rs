@@ -1,38 +1,33 @@
 //! Open files in the shared records.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-use fuser::FileHandle;
 use millpond_client::{
-    Draft, FileHandle as ClientFile, Record, RecordId, RecordKind, SavedOpenTime, SavedVersion,
-    Writer,
+    Draft, FileHandle, Record, RecordKind, SavedOpenTime, SavedVersion, SharedRecords, Writer,
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::SavedState;
+use super::OpenFiles;
 use crate::callers::caller::RequestNumber;
 use crate::callers::writer_processes::WriterProcesses;
-use crate::mount_state::MountState;
+use crate::inode::HandleGroup;
 use crate::open_files::FuseFile;
-use crate::open_files::locked_appends::AppendChecks;
 
 /// An open file in the shared records.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct SavedFile<'a> {
+pub(crate) struct SavedFile<'a> {
     opening: Opening,
-    pub(super) ino: u64,
+    pub(crate) ino: u64,
     /// The version that the handle was opened on, unless that was a draft.
-    pub(super) version: Option<SavedVersion<'a>>,
+    pub(crate) version: Option<SavedVersion<'a>>,
     /// The number of the draft that it was opened on.
-    draft: Option<u64>,
+    pub(crate) draft: Option<u64>,
     writes: bool,
     /// The processes whose `close` uploads the file.
     processes: Vec<u32>,
     #[serde(skip_serializing_if = "SavedOpenTime::is_none")]
-    pub(super) opened: SavedOpenTime,
+    pub(crate) opened: SavedOpenTime,
 }
 
 /// The facts about a handle that only its record needs.
@@ -47,33 +42,33 @@ struct Opening {
 
 /// The record of an open file, if the mount saves its state and the handle is not released.
 #[derive(Debug, Default)]
-pub(crate) struct HandleRecord(Mutex<Option<(Opening, Record)>>);
+pub(super) struct HandleRecord(Mutex<Option<(Opening, Record)>>);
 
-/// Adds `open` to the open files of `mount`, saves it, and returns its number. `request` has opened
-/// it; `registration` is the kernel's number of the file that it is passed through to.
-pub(crate) fn add_file(
-    mount: &MountState,
-    mut open: FuseFile,
-    request: RequestNumber,
-    registration: Option<u32>,
-) -> FileHandle {
-    let fh = mount.open.files.new_number();
-    if let Some(saved) = &mount.saved {
+impl SavedFile<'_> {
+    /// Returns the kernel's number of the file that the handle is passed through to.
+    pub(crate) const fn registration(&self) -> Option<u32> {
+        self.opening.registration
+    }
+}
+
+impl FuseFile {
+    /// Gives the new handle `fh` its place in `records`.
+    pub(super) fn begin_saving(
+        &mut self,
+        records: &Arc<SharedRecords>,
+        fh: u64,
+        request: RequestNumber,
+        registration: Option<u32>,
+    ) {
         let opening = Opening {
             fh,
             request: request.original(),
             registration,
         };
-        open.record = HandleRecord(Mutex::new(Some((opening, saved.records.empty_record()))));
-        open.save();
+        self.record = HandleRecord(Mutex::new(Some((opening, records.empty_record()))));
+        self.save();
     }
-    mount.open.files.insert_at(fh, open);
-    let count = mount.open.files.len();
-    mount.metrics.exported.open_files.set(count as i64);
-    FileHandle(fh)
-}
 
-impl FuseFile {
     /// Saves the handle, if it has a record.
     pub(crate) fn save(&self) {
         let Some((opening, record)) = &mut *self.record.0.lock() else {
@@ -97,69 +92,35 @@ impl FuseFile {
     }
 }
 
-impl SavedState {
+impl OpenFiles {
     /// Returns the handle that an earlier process has opened for `request`, if that is resent.
     pub(crate) fn take_unanswered(&self, request: RequestNumber) -> Option<u64> {
         let original = request.is_resent().then(|| request.original())?;
         self.opened_by.lock().remove(&original)
     }
 
-    /// Continues the handle `saved`, whose record is `id` and whose version is `file`. The handles of
-    /// its inode read the draft with the number `inode_draft`. Returns false if the version or a
-    /// draft is missing.
-    pub(super) fn resume_file(
+    /// Continues the handle `saved`, which is in `record` and was opened on `file` or `draft`.
+    pub(crate) fn resume(
         &self,
-        mount: &MountState,
-        (id, saved): (RecordId, SavedFile<'_>),
-        file: Option<ClientFile>,
-        inode_draft: Option<u64>,
-        drafts: &HashMap<u64, Arc<Draft>>,
-    ) -> bool {
-        let record = self.records.adopt(id);
-        let find = |number: Option<u64>| {
-            number
-                .map(|number| drafts.get(&number).ok_or(()))
-                .transpose()
-        };
-        let (Ok(draft), Ok(inode_draft)) = (find(saved.draft), find(inode_draft)) else {
-            return false;
-        };
-        if file.is_none() && draft.is_none() {
-            return false;
-        }
-        let (ino, opening) = (saved.ino, saved.opening);
-        let stored = file.as_ref().map(|file| {
-            (
-                file.file_id(),
-                mount.attr_defaults.file_attr(ino, file.attr()),
-            )
-        });
-        let group = {
-            let mut inodes = mount.inodes.lock();
-            inodes.resume_open(ino, stored, inode_draft);
-            inodes.handle_group(ino)
-        };
-        let backing = || file.as_ref()?.backing();
-        mount
-            .kernel
-            .passthrough
-            .resume_open(ino, opening.registration, backing);
+        saved: &SavedFile<'_>,
+        record: Record,
+        file: Option<FileHandle>,
+        draft: Option<&Arc<Draft>>,
+        group: Arc<HandleGroup>,
+    ) {
+        let opening = saved.opening;
         let open = FuseFile {
-            ino,
             opened_size: file.as_ref().map_or(0, |file| file.attr().size),
             file: file.map(Arc::new),
             draft: draft.cloned(),
             writer: draft.filter(|_| saved.writes).map(Writer::reopen),
             writer_processes: WriterProcesses::resume(&saved.processes),
-            append_checks: AppendChecks::default(),
-            group,
-            // Only a new open can prove again that the kernel has no older pages.
-            pages_unconfirmed: AtomicBool::new(false),
             record: HandleRecord(Mutex::new(Some((opening, record)))),
+            // Only a new open can prove again that the kernel has no older pages.
+            ..FuseFile::new(saved.ino, group, true)
         };
-        mount.open.files.insert_at(opening.fh, open);
+        self.insert(opening.fh, open);
         self.opened_by.lock().insert(opening.request, opening.fh);
-        true
     }
 }
 

@@ -2,17 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::TryStreamExt;
 use millpond_client::{ChangeMark, ClientError, Directory, FileSystem};
 use parking_lot::Mutex;
 
-use crate::kernel_cache::kernel_listings::{KernelListings, ListingCaching};
-
-/// Cached listings are dropped from the kernel this long before they expire. Listings with less
-/// than twice this time left are not cached there.
-pub(crate) const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
+use crate::kernel_cache::kernel_listings::{EXPIRY_MARGIN, KernelListings, ListingCaching};
 
 /// A directory handle that reads one listing, and after a rewind possibly a newer one.
 #[derive(Debug)]

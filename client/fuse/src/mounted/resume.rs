@@ -5,26 +5,21 @@ use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
-use millpond_client::{FileSystem, RecordId, RecordKind, SharedRecords, Writer};
+use millpond_client::{Draft, FileHandle, FileSystem, Record, RecordId, RecordKind, SharedRecords};
 use tokio::runtime::Handle;
 
-use super::kept::second_descriptor;
-use super::replay::StandIn;
-use super::saved_files::SavedFile;
-use super::saved_mount::SavedMount;
-use super::{KeptMount, SavedState};
-use crate::adapter::{self, Adapter};
+use super::{MountedFs, SessionThread};
+use crate::adapter::{self, Adapter, MountState};
 use crate::inode::{Event, OpenInode};
-use crate::kernel_cache::notifier::KernelNotifier;
-use crate::kernel_cache::{files, invalidation};
-use crate::mount_state::MountState;
-use crate::mounting::mounted::{self, MountError, MountedFs, SessionThread};
-use crate::mounting::options::MountOptions;
+use crate::locks::SavedLocks;
+
+use crate::mounting::mount_error::MountError;
 use crate::mounting::own_mount::OwnMount;
-use crate::open_files::locks::SavedLocks;
+use crate::open_files::SavedFile;
+use crate::options::MountOptions;
+use crate::takeover::{self, KeptMount, SavedMount, SavedState, StandIn, second_descriptor};
 
 /// A mount whose process has ended, and which this one can continue.
 #[derive(Debug)]
@@ -79,12 +74,9 @@ impl Takeover {
         let options = self.saved.apply_to(options, &fs);
         Box::pin(async move {
             let options = options.map_err(|error| failed(io::Error::other(error)))?;
-            mounted::validate(&options)?;
+            options.validate()?;
             let mut saved = self.saved;
-            saved.takeovers += 1;
-            let state = SavedState::new(self.records, saved.takeovers, saved.started);
-            state.mount.lock().0 = state.records.adopt(self.id);
-            state.update_mount(&saved);
+            let state = SavedState::resume(self.records, self.id, &mut saved);
             let dir = PathBuf::from(&saved.dir);
             let mount = Arc::new(MountState::new(fs, runtime, &dir, &options, Some(state)));
             // Dropping the state would remove its records and send unfinished files. That is right
@@ -111,49 +103,41 @@ async fn serve(
     let requests = Adapter::new(Arc::clone(&mount));
     let (session, stand_in) = StandIn::greet(requests, saved.offer, options)?;
     // The process that has mounted may be of a release that did not ask for it.
-    (mount.kernel.page_cache).set_kernel_support(saved.offer.maps_direct_files());
+    (mount.page_cache).set_kernel_support(saved.offer.maps_direct_files());
     let kept = Some(Arc::new(kept));
-    let _ = mount
-        .kernel
-        .notifier
-        .set(KernelNotifier::new(&session, kept.clone()));
-    mount.kernel.passthrough.set_connection(&connection);
+    mount.kernel.connect(&session, kept.clone());
+    mount.passthrough.set_connection(&connection);
     mount.gate.close();
     let session = SessionThread::spawn(session)?;
     stand_in.connect(&mount.gate, connection.as_fd())?;
 
     restore(&mount).await?;
     mount.gate.open();
-    let (inodes, open_files) = (mount.inodes.lock().len(), mount.open.files.len());
-    mount.metrics.exported.inodes.set(inodes as i64);
-    mount.metrics.exported.open_files.set(open_files as i64);
+    let (inodes, open_files) = (mount.inodes.lock().len(), mount.files.len());
     tracing::info!(mount = %dir.display(), inodes, open_files, "took the mount over");
     let mounted = MountedFs::start_services(dir, Arc::clone(&mount), session, Some(own), kept);
     if !mount.fs.config().coordinators.is_empty() {
-        invalidation::invalidate_everything(&mount);
+        mount.kernel.invalidate_everything();
     }
     Ok(mounted)
 }
 
 /// Rebuilds the inodes, drafts and handles of `mount` from its records.
 async fn restore(mount: &Arc<MountState>) -> io::Result<()> {
-    let Some(saved) = &mount.saved else {
+    let Some(records) = mount.saved.as_ref().map(SavedState::records) else {
         return Ok(());
     };
-    let open_inodes = mount.inodes.lock().restore(&saved.records)?;
-    saved.restore_dirs()?;
-    let locks = SavedLocks::read_all(&saved.records)?;
+    let open_inodes = mount.inodes.lock().restore(records)?;
+    mount.dirs.restore(records)?;
+    let locks = SavedLocks::read_all(records)?;
     let mut handles = Vec::new();
-    for (id, handle) in saved
-        .records
-        .read_all::<SavedFile<'_>>(RecordKind::FileHandle)?
-    {
+    for (id, handle) in records.read_all::<SavedFile<'_>>(RecordKind::FileHandle)? {
         let file = match &handle.version {
             Some(version) => mount.fs.reopen(version).await.map_err(io::Error::other)?,
             None => None,
         };
         let file = file.map(|file| handle.opened.restore(file));
-        handles.push(((id, handle), file));
+        handles.push((id, handle, file));
     }
     let resumed = mount.fs.resume_drafts().await.map_err(io::Error::other)?;
 
@@ -164,18 +148,20 @@ async fn restore(mount: &Arc<MountState>) -> io::Result<()> {
     let drafts = drafts.collect();
     let draft_of = |inode: &OpenInode| Some((inode.ino, inode.draft?));
     let inode_drafts: HashMap<u64, u64> = open_inodes.iter().filter_map(draft_of).collect();
-    for (handle, file) in handles {
-        let ino = handle.1.ino;
-        if !saved.resume_file(
+    for (id, handle, file) in handles {
+        let ino = handle.ino;
+        let inode_draft = inode_drafts.get(&ino).copied();
+        if !resume_file(
             mount,
-            handle,
+            &handle,
+            records.adopt(id),
             file,
-            inode_drafts.get(&ino).copied(),
+            inode_draft,
             &drafts,
         ) {
             // The kernel's pages of the inode may have bytes that are lost. A new open gets another one.
             mount.inodes.lock().detach(ino);
-            files::report(mount, ino, Event::NameLost);
+            mount.kernel.report(ino, Event::NameLost);
         }
     }
     adapter::resume_locks(mount, locks);
@@ -187,23 +173,39 @@ async fn restore(mount: &Arc<MountState>) -> io::Result<()> {
     // The others are dropped here, which sends files that were closed.
     let is_awaited = |it: &millpond_client::ResumedDraft| it.was_open && !it.writer.is_shared();
     let awaited = resumed.into_iter().filter(is_awaited);
-    hold_for_resent_requests(mount, awaited.map(|it| it.writer).collect());
+    takeover::hold_for_resent_requests(&mount.tasks, awaited.map(|it| it.writer).collect());
     Ok(())
 }
 
-/// Keeps `writers` for a moment. They belong to calls that the dead process had begun, such as an
-/// `open` that empties a file. Their files must not be sent before the kernel has repeated the calls.
-pub(crate) fn hold_for_resent_requests(mount: &MountState, writers: Vec<Writer>) {
-    if !writers.is_empty() {
-        mount.spawn_to_end(async move {
-            tokio::time::sleep(RESEND_TIME).await;
-            drop(writers);
-        });
+/// Continues the handle `saved`, which is in `record` and whose version is `file`. The handles of
+/// its inode read the draft with the number `inode_draft`. Returns false if the version or a draft
+/// is missing.
+fn resume_file(
+    mount: &MountState,
+    saved: &SavedFile<'_>,
+    record: Record,
+    file: Option<FileHandle>,
+    inode_draft: Option<u64>,
+    drafts: &HashMap<u64, Arc<Draft>>,
+) -> bool {
+    let find = |number: Option<u64>| number.map(|it| drafts.get(&it).ok_or(())).transpose();
+    let (Ok(draft), Ok(inode_draft)) = (find(saved.draft), find(inode_draft)) else {
+        return false;
+    };
+    if file.is_none() && draft.is_none() {
+        return false;
     }
+    let ino = saved.ino;
+    let shown = |file: &FileHandle| mount.attr_defaults.file_attr(ino, file.attr());
+    let stored = file.as_ref().map(|file| (file.file_id(), shown(file)));
+    let group = mount.inodes.lock().resume_open(ino, stored, inode_draft);
+    let backing = || file.as_ref()?.backing();
+    mount
+        .passthrough
+        .resume_open(ino, saved.registration(), backing);
+    mount.files.resume(saved, record, file, draft, group);
+    true
 }
-
-/// Time within which a repeated request has opened its file.
-const RESEND_TIME: Duration = Duration::from_secs(1);
 
 const fn failed(source: io::Error) -> MountError {
     MountError::Takeover { source }

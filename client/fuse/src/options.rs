@@ -1,4 +1,9 @@
-//! The options of a mount.
+//! The options of a mount, and the [`settings`] from which programs make them.
+
+pub(crate) mod lock_scope;
+pub(crate) mod log_names;
+pub(crate) mod page_cache_mode;
+pub mod settings;
 
 use std::sync::Arc;
 
@@ -6,11 +11,13 @@ use millpond_process::limits::usable_cpus;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
-use crate::kernel_cache::page_cache::PageCacheMode;
-use crate::lock_scope::LockScope;
 use crate::metrics::FuseMetrics;
-use crate::mounting::mount_flags::MountFlags;
-use crate::open_files::logs::LogNames;
+use crate::mounting::mount_error::MountError;
+use crate::mounting::mount_flags::MountFlag;
+use crate::mounting::unmount::SOURCE_PREFIX;
+use lock_scope::LockScope;
+use log_names::LogNames;
+use page_cache_mode::PageCacheMode;
 
 /// Options for the appearance of a mount to its users (owners and modes where the store has none),
 /// for access to it, and for the kernel's use of it.
@@ -52,7 +59,7 @@ pub struct MountOptions {
     /// the kernel sends a request for each open. Default: on.
     pub read_only: bool,
     /// Flags that the kernel enforces. Default: none.
-    pub flags: MountFlags,
+    pub flags: Vec<MountFlag>,
     /// The directory of the namespace that becomes the root of the mount. Default: `/`.
     pub subtree: String,
     /// The memory limit of the process that `.millpond/config` shows, in bytes.
@@ -65,9 +72,6 @@ pub struct MountOptions {
     pub passthrough: bool,
     /// Decides which files bypass the kernel's page cache. Default: [`PageCacheMode::Auto`].
     pub page_cache: PageCacheMode,
-    /// Has no effect.
-    #[doc(hidden)]
-    pub io_uring: bool,
     /// Saves the state from which another process can [take the mount over](crate::takeover).
     /// Default: off.
     pub survives_process: bool,
@@ -107,13 +111,12 @@ impl Default for MountOptions {
             read_ahead_kb: 128,
             kernel_opens: false,
             read_only: true,
-            flags: MountFlags::default(),
+            flags: Vec::new(),
             subtree: "/".to_owned(),
             memory_limit: None,
             allocated: None,
             passthrough: true,
             page_cache: PageCacheMode::Auto,
-            io_uring: false,
             survives_process: false,
             resend: true,
             xattr: true,
@@ -129,10 +132,37 @@ impl Default for MountOptions {
 
 impl MountOptions {
     /// Returns the [`threads`](Self::threads) of a process that uses `cpus` CPUs.
-    #[doc(hidden)]
     pub fn threads_for(cpus: usize) -> usize {
         // Each takes about 10,000 small files a second.
         cpus.clamp(2, 4).max(cpus / 3).min(32)
+    }
+
+    /// Rejects options with invalid values, and those that exclude each other.
+    pub(crate) fn validate(&self) -> Result<(), MountError> {
+        let invalid = |setting, why| Err(MountError::Setting { setting, why });
+        if (!self.locks.is_host() && self.kernel_opens)
+            || (self.locks.is_everywhere() && self.passthrough)
+        {
+            let why = "cluster locks exclude kernel opens and passthrough, because the kernel must \
+                       send a request for each open";
+            return invalid("locks", why);
+        }
+        if !(1..=64).contains(&self.threads) {
+            return invalid("threads", "it must be 1 to 64");
+        }
+        if self.kernel_opens && !self.read_only {
+            return invalid("kernel opens", "they need a read-only mount");
+        }
+        for (setting, mode) in [
+            ("file mode", self.file_mode),
+            ("directory mode", self.dir_mode),
+            ("umask", self.umask),
+        ] {
+            if mode & !0o7777 != 0 {
+                return invalid(setting, "it must be permission bits, 0 to 7777 octal");
+            }
+        }
+        Ok(())
     }
 
     /// Returns the mount's source for the kernel's list of mounts: `millpond`, or `millpond:` and
@@ -146,8 +176,8 @@ impl MountOptions {
             .take(512)
             .collect();
         match name.as_str() {
-            "" => crate::mounting::unmount::SOURCE_PREFIX.to_owned(),
-            name => format!("{}:{name}", crate::mounting::unmount::SOURCE_PREFIX),
+            "" => SOURCE_PREFIX.to_owned(),
+            name => format!("{SOURCE_PREFIX}:{name}"),
         }
     }
 }

@@ -1,15 +1,12 @@
 //! The requirements of every mount on the kernel: when it is mounted, at its first request, and at
-//! each open. Public, so that benchmarks can measure other FUSE file systems under the same
-//! settings.
+//! each open.
 
 use fuser::{Config, FopenFlags, InitFlags, KernelConfig, MountOption, SessionACL};
 
-use crate::kernel_cache::kernel_listings::ListingCaching;
-use crate::kernel_cache::kernel_readahead;
-use crate::mounting::options::MountOptions;
+use crate::options::MountOptions;
 
 /// Returns the mount options and the thread settings of the session.
-pub fn config(options: &MountOptions) -> Config {
+pub(crate) fn config(options: &MountOptions) -> Config {
     let mut config = Config::default();
     config.mount_options = vec![
         if options.read_only {
@@ -25,7 +22,8 @@ pub fn config(options: &MountOptions) -> Config {
         MountOption::FSName(options.source()),
         MountOption::Subtype("millpond".to_owned()),
     ];
-    config.mount_options.extend(options.flags.options());
+    let flags = options.flags.iter().filter_map(|flag| flag.option());
+    config.mount_options.extend(flags);
     config.acl = if options.allow_other {
         SessionACL::All
     } else {
@@ -41,7 +39,7 @@ pub fn config(options: &MountOptions) -> Config {
 
 /// Requests the FUSE capabilities that this adapter uses. Those that an older kernel lacks are left
 /// out.
-pub fn negotiate(config: &mut KernelConfig) {
+pub(crate) fn negotiate(config: &mut KernelConfig) {
     let wanted = [
         InitFlags::FUSE_ASYNC_READ,
         // Otherwise `io_submit` and io_uring wait for each direct read before they send the next.
@@ -96,7 +94,7 @@ pub(crate) fn negotiate_locks(config: &mut KernelConfig) -> std::io::Result<()> 
 
 /// Returns the flags of the reply to an open. `keep_pages` keeps the pages that the kernel has
 /// cached. `writes` has the kernel send a request for each `close`.
-pub const fn open_flags(keep_pages: bool, writes: bool) -> FopenFlags {
+pub(crate) const fn open_flags(keep_pages: bool, writes: bool) -> FopenFlags {
     let flags = match writes {
         true => FopenFlags::empty(),
         false => FopenFlags::FOPEN_NOFLUSH,
@@ -109,38 +107,36 @@ pub const fn open_flags(keep_pages: bool, writes: bool) -> FopenFlags {
 
 /// Returns the flag of the reply to an open that has reads and writes bypass the page cache, if they
 /// are to be `direct`.
-pub const fn direct_flag(direct: bool) -> FopenFlags {
+pub(crate) const fn direct_flag(direct: bool) -> FopenFlags {
     match direct {
         true => FopenFlags::FOPEN_DIRECT_IO,
         false => FopenFlags::empty(),
     }
 }
 
-/// Returns the flags of the reply to an `opendir`.
-pub(crate) const fn open_dir_flags(caching: ListingCaching) -> FopenFlags {
-    match caching {
-        ListingCaching::No => FopenFlags::empty(),
-        ListingCaching::Fill => FopenFlags::FOPEN_CACHE_DIR,
-        ListingCaching::Keep => FopenFlags::FOPEN_CACHE_DIR.union(FopenFlags::FOPEN_KEEP_CACHE),
-    }
-}
-
 /// Returns the flags of the reply to an open of a file that the kernel reads itself. `direct` is
 /// true for a reader that opened it with `O_DIRECT`.
-pub const fn passed_flags(direct: bool) -> FopenFlags {
+pub(crate) const fn passed_flags(direct: bool) -> FopenFlags {
     // A direct read through the kernel would go to the disk below the cache directory. The mount
     // serves it faster, from memory. Mappings still use the kernel's path.
     FopenFlags::FOPEN_NOFLUSH.union(direct_flag(direct))
 }
 
-/// Sets the kernel's readahead of the mount on `device` (major, minor) to the value in `options`,
-/// if this process may.
-pub fn raise_read_ahead(device: (u32, u32), options: &MountOptions) {
-    let kb = options.read_ahead_kb;
+/// Raises the kernel's readahead of the mount on `device` to `kb` KiB, if this process may. FUSE
+/// can negotiate 128 KiB at most; more must be set in `/sys`.
+pub(crate) fn raise_read_ahead((major, minor): (u32, u32), kb: u32) {
     if kb == 0 {
         return;
     }
-    match kernel_readahead::raise_read_ahead(device, kb) {
+    let file = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
+    let raised = std::fs::read_to_string(&file).and_then(|before| {
+        let before = before.trim().parse().unwrap_or(0);
+        if before < kb {
+            std::fs::write(&file, kb.to_string())?;
+        }
+        Ok(before)
+    });
+    match raised {
         Ok(before) => tracing::debug!(before, kb, "set the kernel's readahead"),
         Err(error) => tracing::debug!(
             %error,
@@ -151,7 +147,7 @@ pub fn raise_read_ahead(device: (u32, u32), options: &MountOptions) {
 
 /// Size of the largest request in bytes. It divides the block size, so an aligned request never
 /// crosses a block boundary.
-pub const MAX_REQUEST: u32 = 1 << 20;
+pub(crate) const MAX_REQUEST: u32 = 1 << 20;
 
 /// The most background requests for each CPU that the kernel has in flight. Nearly every read into
 /// the page cache is one.

@@ -4,10 +4,14 @@
 //! |---|---|
 //! | `file_locks` | the locks of one file, and the rules by which they change |
 //! | `keeper` | who grants the locks of a file, and for how long |
+//! | `policy` | decides which locks hold between hosts |
+//! | `locked_appends` | the files that were appended to under each lock between hosts |
 //! | `saved` | the locks in the records for the next process |
 
 mod file_locks;
 mod keeper;
+pub(crate) mod locked_appends;
+mod policy;
 mod saved;
 
 use std::collections::{HashMap, HashSet};
@@ -22,10 +26,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use super::locked_appends::{GrantedLock, LockedBytes};
+use locked_appends::{GrantedLock, LockedBytes};
 
 pub(crate) use file_locks::{Families, FileLocks, LockChange};
 pub(crate) use keeper::{ClusterFile, Keeper, Lease};
+pub(crate) use policy::LockPolicy;
 pub(crate) use saved::SavedLocks;
 
 /// The locks of all files, by inode.
