@@ -239,7 +239,8 @@ async fn open_store(
         heal.or_insert_with(|| "false".to_owned());
     }
     let config = client_config();
-    let fs = FileSystem::standalone_for(uri, path, options, config, &shared_registry()).await?;
+    let fs =
+        FileSystem::standalone_for(uri, Some(path), options, config, &shared_registry()).await?;
     Ok(FileSystemSession::new(fs, None))
 }
 

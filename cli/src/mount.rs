@@ -376,11 +376,8 @@ async fn open_file_system(
     }
     if let Some(MountSource::Store(source)) = &args.source {
         let options = setup.options.clone();
-        let opening = match is_takeover {
-            true => FileSystem::standalone_untried(source, options, client, registry),
-            false => FileSystem::standalone(source, options, client, registry),
-        };
-        return opening
+        let tried = (!is_takeover).then_some("/");
+        return FileSystem::standalone_for(source, tried, options, client, registry)
             .await
             .map_err(|error| client_error(error, format!("cannot mount {source}")));
     }

@@ -77,39 +77,23 @@ impl FileSystem {
         config: ClientConfig,
         registry: &'a Mutex<Registry>,
     ) -> BoxFuture<'a, Result<Self, ClientError>> {
-        Self::standalone_for(uri, "/", options, config, registry)
+        Self::standalone_for(uri, Some("/"), options, config, registry)
     }
 
-    /// Does the same as [`standalone`](Self::standalone) for a caller who needs only `path`. So it also works with
-    /// credentials that may list only a prefix.
+    /// Mounts one UFS for a caller who needs only `path`, so it also works with credentials that may
+    /// list only a prefix. Without `path` the store is not tried, and may be down.
     ///
     /// # Errors
     /// The errors of [`standalone`](Self::standalone), but `Denied` only if `path` is refused too.
     pub fn standalone_for<'a>(
         uri: &'a str,
-        path: &'a str,
+        path: Option<&'a str>,
         options: BTreeMap<String, String>,
         config: ClientConfig,
         registry: &'a Mutex<Registry>,
     ) -> BoxFuture<'a, Result<Self, ClientError>> {
         Box::pin(async move {
-            Self::start(connect::standalone(uri, Some(path), options, config, registry).await?)
-                .await
-        })
-    }
-
-    /// Does the same as [`standalone`](Self::standalone) without a trial of the store, which may be down.
-    ///
-    /// # Errors
-    /// `Invalid` for wrong settings or a wrong URI; an error of the store if it cannot be opened.
-    pub fn standalone_untried<'a>(
-        uri: &'a str,
-        options: BTreeMap<String, String>,
-        config: ClientConfig,
-        registry: &'a Mutex<Registry>,
-    ) -> BoxFuture<'a, Result<Self, ClientError>> {
-        Box::pin(async move {
-            Self::start(connect::standalone(uri, None, options, config, registry).await?).await
+            Self::start(connect::standalone(uri, path, options, config, registry).await?).await
         })
     }
 

@@ -61,17 +61,16 @@ mod tests;
 
 pub use attr::{Attr, DirEntry, FileKind, InodeId, StatFs};
 pub use changing::file_ref::{FileRef, NewEntry};
-pub use changing::names::Removal;
+pub use changing::names::{HiddenData, Removal};
 pub use changing::write::{
-    Draft, FIRST_PART, PARTS_AT_ONCE, PartUpload, ResumedDraft, Unsent, UploadSource, Writer,
-    WriterDeath,
+    Draft, PARALLEL_PARTS, PartUpload, ResumedDraft, Unsent, UploadSource, Writer, WriterDeath,
 };
 pub use cluster::locks::{ClusterLocks, LockError, LockGrant, LockLease, PathLocks};
 pub use config::ClientConfig;
 pub use data::block_names::{BlockName, BlockNames};
 pub use data::disk::Backing;
 pub use data::load::LoadSummary;
-pub use data::location::{BlockLocation, BlockReport, CachedAt, FileLocation, LocationReport};
+pub use data::location::{BlockReport, CachedAt, LocationReport};
 pub use data::memory::TierReservation;
 pub use errno::{kind_errno, refusal_errno};
 pub use error::ClientError;
@@ -92,32 +91,14 @@ pub use millpond_volume::ForkGuard;
 pub use read_times::{HopTimes, ReadTimes};
 pub use reading::cached_object::CachedObject;
 pub use reading::file::FileHandle;
-#[doc(hidden)]
 pub use reading::open_object::ObjectUse;
 pub use reading::prefetch::{HintList, PrefetchProgress, Trace};
-#[doc(hidden)]
-pub use reading::saved_version::SavedOpenTime;
-pub use reading::saved_version::SavedVersion;
+pub use reading::saved_version::{SavedOpenTime, SavedVersion};
 pub use records::{Record, RecordId, RecordKind, SharedRecords, Transaction, saved_time};
 pub use sources::SourceBytes;
 pub use survey::{
-    FindPurpose, FoundPath, MAX_ALTERNATIVES, Match, NamePattern, PathPattern, SearchedTree,
-    WalkStep, WalkedEntries, WalkedFiles, decode_list, encode_list, expand_braces, is_pattern,
-    is_too_long, nodes_to_ask, positions_by_owner, search,
+    FindPurpose, FoundPath, ListWriter, MAX_ALTERNATIVES, Match, NamePattern, PathPattern,
+    SearchedTree, WalkStep, WalkedEntries, WalkedFiles, encode_list, expand_braces, is_pattern,
+    is_too_long, locate_copies, nodes_to_ask, positions_by_owner, read_list, search,
 };
-#[doc(hidden)]
-pub use survey::{ListWriter, locate_copies, read_list};
-
-// Earlier names, for programs that use them.
-#[doc(hidden)]
-pub use changing::write::UploadSource as Source;
-#[doc(hidden)]
-pub use cluster::locks::LockGrant as Taken;
-#[doc(hidden)]
-pub use data::load::LoadSummary as Loaded;
-#[doc(hidden)]
-pub use metadata::listing::ListingPage as Page;
-#[doc(hidden)]
-pub use metadata::lookup::LookupAnswer as Found;
-#[doc(hidden)]
 pub use tasks::eager::start_here;

@@ -126,7 +126,7 @@ impl SharedRecords {
     }
 
     /// Returns a number that no call has returned before, also in earlier processes.
-    pub fn unique_number(&self) -> u64 {
+    pub(crate) fn unique_number(&self) -> u64 {
         self.store.lock().cells.unique_number()
     }
 

@@ -40,7 +40,7 @@ pub use find::FindPurpose;
 pub(crate) use find::{FindMode, find};
 pub use locate::{locate_copies, positions_by_owner};
 pub(crate) use path_list::share;
-pub use path_list::{ListWriter, decode_list, encode_list, read_list};
+pub use path_list::{ListWriter, encode_list, read_list};
 pub use pattern::{MAX_ALTERNATIVES, NamePattern, PathPattern, expand_braces, is_pattern};
 pub(crate) use refresh::Refresher;
 pub use search::{FoundPath, Match, SearchedTree, is_too_long, search};

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use millpond_client::{FIRST_PART, PARTS_AT_ONCE};
+use millpond_client::PARALLEL_PARTS;
+use millpond_ufs::parts::FIRST;
 use millpond_ufs::{Attributes, Condition, Upload};
 
 use super::WriteStore;
@@ -19,10 +20,10 @@ pub(crate) fn upload_in_parts(to: &WriteStore, key: &str, number: u64, size: u64
         .block_on(to.store.upload(key, &Attributes::default()))?;
     let upload: Arc<dyn Upload> = upload.into();
     let (parts, data) = (Arc::clone(&upload), to.data.clone());
-    let count = Until::Count(size.div_ceil(FIRST_PART));
-    run_requests(&to.runtime, PARTS_AT_ONCE, count, &[], move |part| {
-        let (upload, offset) = (Arc::clone(&parts), part * FIRST_PART);
-        let len = FIRST_PART.min(size - offset);
+    let count = Until::Count(size.div_ceil(FIRST));
+    run_requests(&to.runtime, PARALLEL_PARTS, count, &[], move |part| {
+        let (upload, offset) = (Arc::clone(&parts), part * FIRST);
+        let len = FIRST.min(size - offset);
         let bytes = data.piece(number, offset, len as usize);
         async move { Ok(upload.part(part as u32, offset, bytes).await.map(|_| len)?) }
     })?;

@@ -44,7 +44,7 @@ impl JobRun {
             JobKind::Load if !self.is_restore => FindPurpose::Load,
             _ => FindPurpose::Survey,
         };
-        let mut steps = (self.files).find_files_within(roots, purpose, self.within.clone());
+        let mut steps = (self.files).find_files(roots, purpose, self.within.clone());
         let mut left_out = LeftOut::default();
         let mut listed = ListedPaths::new(&self.spec.paths);
         if purpose == FindPurpose::Load {

@@ -72,7 +72,7 @@ impl JobRun {
         // Without the list a retry repeats everything, which is only slower.
         let listed = tokio::task::spawn_blocking(|| failed.into_list()).await;
         let (id, list) = listed.ok()?.ok()??;
-        self.files.share_list_file(id, &list).await.ok()
+        self.files.share_list(id, &list).await.ok()
     }
 
     /// Does the work. Failures of single paths are counted; an error is one of the whole job.
@@ -152,7 +152,7 @@ impl JobRun {
         };
         let list = self.fetch_list(id).await.ok_or_else(lost)?;
         // Nodes that had a copy may be gone. A failure leaves the copies as they are.
-        let _ = self.files.share_list_file(id, &list).await;
+        let _ = self.files.share_list(id, &list).await;
         Ok(Box::new(named.into_iter().chain(self.paths_in(list)?)))
     }
 

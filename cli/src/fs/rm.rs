@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use futures::StreamExt;
 use indicatif::ProgressBar;
-use millpond_client::{ClientError, FileSystem, Removal};
+use millpond_client::{ClientError, FileSystem, HiddenData, Removal};
 use millpond_process::UsageError;
 use millpond_proto::{ErrorKind, Refusal};
 use parking_lot::Mutex;
@@ -161,7 +161,9 @@ impl<'a> RemovalProgress<'a> {
         for dir in dirs {
             let removed = self
                 .fs
-                .remove_all(&dir, jobs, |removal| self.count(removal))
+                .remove_all(&dir, jobs, HiddenData::Remove, |removal| {
+                    self.count(removal)
+                })
                 .await;
             match removed {
                 Err(ClientError::Refused {

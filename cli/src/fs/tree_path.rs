@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
-use millpond_client::{Attr, Attributes, ClientError, DirEntry, FileSystem};
+use millpond_client::{Attr, Attributes, ClientError, DirEntry, FileSystem, HiddenData};
 use millpond_process::UsageError;
 use millpond_proto::path::join;
 use millpond_proto::{ErrorKind, Refusal};
@@ -209,7 +209,8 @@ impl TreePath {
                         failed.lock().get_or_insert(error);
                     }
                 };
-                fs.remove_listed(&path, PARALLEL_REMOVALS, note).await?;
+                fs.remove_all(&path, PARALLEL_REMOVALS, HiddenData::Keep, note)
+                    .await?;
                 match failed.into_inner() {
                     Some(error) => Err(error.into()),
                     None => Ok(()),

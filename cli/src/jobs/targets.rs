@@ -1,13 +1,14 @@
 //! The paths of a job: from the command line, and from a list.
 
 use std::collections::{BTreeSet, HashSet};
+use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use millpond_client::{HintList, encode_list, is_pattern};
 use millpond_process::UsageError;
 use millpond_proto::change::parent;
-use millpond_proto::job::{JobSpec, MAX_JOB_PATHS, MAX_PINS};
+use millpond_proto::job::{JobSpec, ListId, MAX_JOB_PATHS, MAX_PINS};
 use millpond_proto::{MountPath, MountTable};
 
 use crate::connect::ClusterArgs;
@@ -78,7 +79,8 @@ impl TargetArgs {
         }
         let list = encode_list(listed.iter().map(MountPath::as_str))?;
         let session = cluster.file_system().await?;
-        let shared = session.fs().share_list(&list).await;
+        let id = ListId::of(&list);
+        let shared = session.fs().share_list(id, Cursor::new(list)).await;
         let within = mounts_of(&listed, &session.fs().view().mounts);
         session.close().await;
         spec.list = Some(shared.context("cannot store the list of paths on the cache nodes")?);

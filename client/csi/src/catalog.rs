@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_client::{
-    Attributes, ClientConfig, ClientError, Condition, FileSystem, Removal, UploadSource,
+    Attributes, ClientConfig, ClientError, Condition, FileSystem, HiddenData, Removal, UploadSource,
 };
 use millpond_process::shared_registry;
 use millpond_proto::{ErrorKind, MetadataMode, Refusal};
@@ -158,7 +158,11 @@ impl Catalog {
             }
         };
         let path = self.volume_path(directory);
-        unless_missing(self.fs.remove_all(&path, REMOVALS_AT_ONCE, note).await)?;
+        unless_missing(
+            self.fs
+                .remove_all(&path, REMOVALS_AT_ONCE, HiddenData::Remove, note)
+                .await,
+        )?;
         if let Some(status) = failure.into_inner() {
             return Err(status);
         }
@@ -214,7 +218,7 @@ impl Catalog {
         let json = json.map_err(|error| Status::internal(error.to_string()))?;
         let (path, content) = (self.record_path(directory), InMemory(json.into()));
         let attributes = Attributes::default();
-        match (self.fs.send_if(&path, &attributes, condition, &content)).await {
+        match (self.fs.send(&path, &attributes, condition, &content)).await {
             Ok(_) => self.fs.sync(&path).await.map_err(client_status),
             Err(error) if error.refusal() == Some(Refusal::Exists) => Err(Status::aborted(
                 "another controller is creating this volume; try again later",

@@ -269,7 +269,7 @@ pub(crate) async fn write_whole(
     };
     let send = || {
         at.client
-            .send_if(&at.path, &attributes, &condition, &content)
+            .send(&at.path, &attributes, &condition, &content)
             .boxed()
     };
     at.with_parents(send).await.map(|_| earlier.overtake())

@@ -46,8 +46,7 @@ use std::sync::Arc;
 use millpond_net::clock;
 use millpond_proto::PathChange;
 use millpond_ufs::UfsError;
-pub(crate) use remove_all::HiddenData;
-pub use remove_all::Removal;
+pub use remove_all::{HiddenData, Removal};
 pub(super) use rename::rename_changes;
 
 use crate::attr::Attr;

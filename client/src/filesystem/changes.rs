@@ -21,7 +21,7 @@ impl FileSystem {
         path: &'a str,
         recursive: bool,
     ) -> BoxFuture<'a, Result<Refreshed, ClientError>> {
-        Box::pin(self.services.metadata.refresh(path, recursive))
+        Box::pin(self.services.metadata.refresh(None, path, recursive))
     }
 
     /// Forgets `paths` in this client alone: other names of a file that was changed.

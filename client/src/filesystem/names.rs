@@ -6,8 +6,7 @@ use millpond_ufs::{AttributeChange, Attributes, RenameMode};
 
 use super::FileSystem;
 use crate::attr::Attr;
-use crate::changing::names::HiddenData;
-use crate::changing::names::Removal;
+use crate::changing::names::{HiddenData, Removal};
 use crate::cluster::namespace;
 use crate::error::ClientError;
 
@@ -120,8 +119,8 @@ impl FileSystem {
     }
 
     /// Removes the directory `path` with everything below it, `at_once` files at a time. Calls `note` with the outcome
-    /// for each file and directory. A failure does not stop the rest. In an object store, the keys that no listing
-    /// shows are removed, too.
+    /// for each file and directory. A failure does not stop the rest. `hidden` says what becomes of
+    /// the objects that no listing shows.
     ///
     /// # Errors
     /// Before anything is removed: `ReadOnly`, `InUse` for a mount and for directories above one, `NotEmpty` if a file
@@ -130,29 +129,11 @@ impl FileSystem {
         &self,
         path: &str,
         at_once: usize,
+        hidden: HiddenData,
         note: impl Fn(Removal) + Send + Sync,
     ) -> Result<(), ClientError> {
         let changing = &self.services.changing;
-        changing
-            .remove_all(path, at_once, HiddenData::Remove, note)
-            .await
-    }
-
-    /// As [`remove_all`](Self::remove_all), for a caller that knows only what listings show. Other objects with data
-    /// stay, and `note` gets an error for their directories.
-    ///
-    /// # Errors
-    /// The errors of [`remove_all`](Self::remove_all).
-    pub async fn remove_listed(
-        &self,
-        path: &str,
-        at_once: usize,
-        note: impl Fn(Removal) + Send + Sync,
-    ) -> Result<(), ClientError> {
-        let changing = &self.services.changing;
-        changing
-            .remove_all(path, at_once, HiddenData::Keep, note)
-            .await
+        changing.remove_all(path, at_once, hidden, note).await
     }
 
     /// Renames `from` to `to`, and replaces what POSIX allows to be replaced.

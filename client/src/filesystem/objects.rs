@@ -249,7 +249,7 @@ impl FileSystem {
     /// Asks the coordinators for the cluster's access keys. A standalone client has none.
     ///
     /// # Errors
-    /// `Unavailable` if no coordinator leads; `Unsupported` if they run an earlier release.
+    /// `Unavailable` if no coordinator leads.
     pub fn access_keys(&self) -> BoxFuture<'_, Result<AccessKeyList, ClientError>> {
         Box::pin(async {
             match &self.services.cluster.peers {

@@ -166,20 +166,12 @@ impl FileSystem {
     }
 
     /// Fills the cache nodes with the file `path`; returns when they hold it. Its data does not pass through this
-    /// client.
+    /// client. Calls `on_block` with the length of each block that a node holds.
     ///
     /// # Errors
     /// The errors of [`FileSystem::open`]; `Stale` if the file is replaced meanwhile; `Unavailable` if no node is in
     /// service; the error by which a node could not fill a block.
-    pub fn load<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<LoadSummary, ClientError>> {
-        Box::pin(self.services.reading.load(path, &|_| {}))
-    }
-
-    /// Does the same as [`load`](Self::load), and calls `on_block` with the length of each block that a node holds.
-    ///
-    /// # Errors
-    /// The errors of [`load`](Self::load).
-    pub async fn load_and_tell(
+    pub async fn load(
         &self,
         path: &str,
         on_block: impl Fn(u64) + Sync,

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::FileSystem;
 use crate::cluster::peers::Peers;
 use crate::data::disk::LocalDisk;
-use crate::data::location::{FileLocation, LocationReport};
+use crate::data::location::LocationReport;
 use crate::data::memory::TierReservation;
 use crate::error::ClientError;
 use crate::metadata::outage::StoreOutage;
@@ -98,13 +98,14 @@ impl FileSystem {
         let (view, now) = (self.view(), SystemTime::now());
         let complaints = self.services.cluster.accounts.stores.complaints();
         let troubles = complaints.into_iter().filter_map(|complaint| {
-            let mut health = StoreHealth::default();
-            health.mount = view.mounts.by_id(complaint.mount)?.path.to_string();
-            health.state = complaint.state;
-            health.since_ms = Some(unix_ms(now - complaint.duration));
-            health.clients = 1;
-            health.last_error = Some(complaint.last_error);
-            Some(health)
+            Some(StoreHealth {
+                mount: view.mounts.by_id(complaint.mount)?.path.to_string(),
+                state: complaint.state,
+                since_ms: Some(unix_ms(now - complaint.duration)),
+                clients: 1,
+                last_error: Some(complaint.last_error),
+                ..StoreHealth::default()
+            })
         });
         troubles.collect()
     }
@@ -203,29 +204,13 @@ impl FileSystem {
     ///
     /// # Errors
     /// The errors of [`FileSystem::open`]. A node that does not answer is no error, but listed in
-    /// [`BlockLocation::silent`](crate::BlockLocation::silent).
-    pub fn locate<'a>(
-        &'a self,
-        path: &'a str,
-        blocks: Range<u64>,
-    ) -> BoxFuture<'a, Result<FileLocation, ClientError>> {
-        Box::pin(self.services.reading.locate(path, blocks))
-    }
-
-    /// Returns the same as [`locate`](Self::locate) in the form that is printed and sent to other programs.
-    ///
-    /// # Errors
-    /// The errors of [`FileSystem::locate`].
+    /// [`BlockReport::silent`](crate::BlockReport::silent).
     pub fn location_report<'a>(
         &'a self,
         path: &'a str,
         blocks: Range<u64>,
     ) -> BoxFuture<'a, Result<LocationReport, ClientError>> {
-        Box::pin(async move {
-            let location = self.locate(path, blocks).await?;
-            let epoch = self.view().epoch.0;
-            Ok(LocationReport::new(path.to_owned(), epoch, location))
-        })
+        Box::pin(self.services.reading.locate(path, blocks))
     }
 
     /// Asks `node` for its counters.

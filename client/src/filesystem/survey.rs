@@ -1,5 +1,7 @@
 //! Whole directory trees: their files, and their cached part.
 
+use std::io::{Read, Seek};
+
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use millpond_proto::MountPath;
@@ -27,18 +29,10 @@ impl FileSystem {
         survey::walk_in_order(&self.services.changing, path.to_owned())
     }
 
-    /// Does the same as [`walk`](Self::walk) as a reader would: follows links, and returns each file
+    /// [Walks](Self::walk) as a reader would: follows links, and returns each file
     /// once, under its real path. A root that does not exist is taken as a shell pattern.
+    /// Roots, links and patterns that lead out of the paths `within` are like broken links.
     pub fn find_files(
-        &self,
-        roots: Box<dyn Iterator<Item = String> + Send>,
-        purpose: FindPurpose,
-    ) -> BoxStream<'static, WalkStep> {
-        self.find_files_within(roots, purpose, None)
-    }
-
-    /// Does the same. Roots, links and patterns that lead out of the paths `within` are like broken links.
-    pub fn find_files_within(
         &self,
         roots: Box<dyn Iterator<Item = String> + Send>,
         purpose: FindPurpose,
@@ -82,28 +76,15 @@ impl FileSystem {
         ))
     }
 
-    /// Stores a list from [`encode_list`](crate::encode_list) on several cache nodes, so that a job can name it. Nodes delete
-    /// a list an hour after no job needs it any more.
+    /// Stores the [list](crate::ListWriter) `id` on several cache nodes, so that a job can name it. Nodes
+    /// delete a list an hour after no job needs it any more.
     ///
     /// # Errors
     /// `Unavailable` if no node takes it.
-    pub fn share_list<'a>(&'a self, list: &'a [u8]) -> BoxFuture<'a, Result<ListId, ClientError>> {
-        let id = ListId::of(list);
-        Box::pin(survey::share(
-            &self.services.cluster,
-            id,
-            std::io::Cursor::new(list),
-        ))
-    }
-
-    /// Does the same as [`share_list`](Self::share_list) for the list `id` in a local file.
-    ///
-    /// # Errors
-    /// The same.
-    pub fn share_list_file<'a>(
+    pub fn share_list<'a>(
         &'a self,
         id: ListId,
-        list: &'a std::fs::File,
+        list: impl Read + Seek + Send + 'a,
     ) -> BoxFuture<'a, Result<ListId, ClientError>> {
         Box::pin(survey::share(&self.services.cluster, id, list))
     }

@@ -128,28 +128,15 @@ impl FileSystem {
         Box::pin(self.services.changing.follow(path))
     }
 
-    /// Replaces the whole content of the file `path` by `source`, in one step. Returns the new attributes. A long file
-    /// is sent in parts, several at once. Only stores with real directories check that the parent exists.
+    /// Replaces the whole content of the file `path` by `source`, in one step, if `condition`
+    /// holds for the present file. Returns the new attributes. A long file is sent in parts, several at
+    /// once. Only stores with real directories check that the parent exists.
     ///
     /// # Errors
     /// The errors of `source`; refused as `ReadOnly`, `IsADirectory`, `TooLarge`, or `Exists` if the file is being
     /// written here; an error of the store. The old file stays then, but after `Timeout` and `Unavailable` the new one
-    /// may be there.
+    /// may be there. Refused as `Exists`, or `Stale`, if the condition does not hold.
     pub async fn send<S: UploadSource>(
-        &self,
-        path: &str,
-        attributes: &Attributes,
-        source: &S,
-    ) -> Result<Attr, S::Error> {
-        self.send_if(path, attributes, &Condition::Any, source)
-            .await
-    }
-
-    /// Does the same as [`send`](Self::send) if `condition` holds for the present file.
-    ///
-    /// # Errors
-    /// The errors of [`send`](Self::send); refused as `Exists`, or `Stale`, if the condition does not hold.
-    pub async fn send_if<S: UploadSource>(
         &self,
         path: &str,
         attributes: &Attributes,

@@ -5,7 +5,7 @@
 //! | `change_batches` | the changes that wait for the next message |
 //! | `node_notices` | one message to all nodes, and what a silent node has missed |
 
-mod change_batches;
+pub(super) mod change_batches;
 mod node_notices;
 
 use std::fmt;

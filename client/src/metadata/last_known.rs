@@ -159,7 +159,7 @@ impl MetadataService {
             }) = service.ask_node(&peer, call, deadline).await
                 && found.contradicts(&known)
             {
-                let _ = service.refresh(&path, false).await;
+                let _ = service.refresh(None, &path, false).await;
             }
         });
     }

@@ -1,17 +1,21 @@
 //! Makes this client's changes known: to its own cache, to the nodes and to other clients.
 //!
-//! Followers of this client's own [`FileSystem::changes`](crate::FileSystem::changes) are not told. The kernel of a mount
+//! Followers of this client's own [`Changes`](crate::Changes) are not told. The kernel of a mount
 //! takes a change over when its call is answered.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
 use futures::FutureExt as _;
+use futures::future::{Either, select};
 use millpond_net::clock::Age as _;
 use millpond_proto::change::{is_below, parent};
 use millpond_proto::lease::LEASE;
+use millpond_proto::timeouts::Timeouts;
 use millpond_proto::{MetadataMode, MountId, PathChange};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::attr::Attr;
@@ -21,24 +25,16 @@ use crate::coherence::reader::{Event, Scope};
 use crate::error::ClientError;
 use crate::metadata::MetadataService;
 use crate::metadata::announcements::Refreshed;
+use crate::metadata::announcements::change_batches::{Begun, Confirmation};
 use crate::metadata::cache::{LookupContext, PathState};
 use crate::metadata::turns::{Turn, TurnRounds};
 
 impl MetadataService {
     /// Forgets `path`, and everything below it if `recursive`: here, at the nodes, and at all clients.
+    /// The notices have the id `origin`, or else that of this client.
     pub(crate) async fn refresh(
         self: &Arc<Self>,
-        path: &str,
-        recursive: bool,
-    ) -> Result<Refreshed, ClientError> {
-        self.refresh_as(self.announcements.origin(), path, recursive)
-            .await
-    }
-
-    /// Does the same as [`refresh`](Self::refresh) under the id `origin`.
-    pub(crate) async fn refresh_as(
-        self: &Arc<Self>,
-        origin: u64,
+        origin: Option<u64>,
         path: &str,
         recursive: bool,
     ) -> Result<Refreshed, ClientError> {
@@ -48,7 +44,7 @@ impl MetadataService {
         };
         let refreshed = self
             .announcements
-            .forget_at_nodes_as(origin, std::slice::from_ref(&change))
+            .forget_at_nodes(origin, std::slice::from_ref(&change))
             .await;
         self.publish_and_wait(change).await;
         Ok(refreshed)
@@ -90,7 +86,7 @@ impl MetadataService {
             .await
     }
 
-    /// Does the same for a call that takes names. Before its turn ends, announces the
+    /// Makes a [change](Self::change) by a call that takes names. Before its turn ends, announces the
     /// [notes](super::unlinks) that `report` makes of its outcome.
     pub(crate) async fn change_and_report<T>(
         self: &Arc<Self>,
@@ -104,51 +100,27 @@ impl MetadataService {
             return call.await;
         }
         self.hear_own_unlinks(changes);
+        // This function is compiled for each call, so the work is in methods that are not generic.
         let timeouts = self.cluster.timeouts();
         let mut node_returns = self.announcements.node_returns();
         let rounds = self.request_turn(own.number, changes, turn);
-        let begin = || {
-            let request = rounds.as_ref().map(TurnRounds::request);
-            self.announcements
-                .begin_at_nodes(own.number, changes, request)
-        };
-        let first = begin().await;
+        let first = own.begin_at_nodes(rounds.as_ref()).await;
         let mut confirmed = first.confirmation;
-        let mut call = pin!(async {
+        let call = pin!(async {
             if let Some(rounds) = &rounds {
                 self.take_turn(rounds, first.must_wait).await;
             }
             call.await
         });
-        let outcome = loop {
-            let renewal = async {
-                let _ = timeout(timeouts.pending() / 3, node_returns.changed()).await;
-                begin().await
-            };
-            tokio::select! {
-                biased;
-                outcome = &mut call => break outcome,
-                renewed = renewal => confirmed = renewed.confirmation,
+        let outcome = {
+            let renewing =
+                pin!(own.renew(timeouts, rounds.as_ref(), &mut node_returns, &mut confirmed));
+            match select(call, renewing).await {
+                Either::Left((outcome, _)) => outcome,
+                Either::Right((never, _)) => match never {},
             }
         };
-        let mut notes = report(&outcome);
-        if !notes.is_empty() {
-            self.hear_own_unlinks(&notes);
-            // Nodes wait for the clients that watch the changed paths, and nobody watches a note's.
-            notes.extend_from_slice(changes);
-            self.announcements
-                .begin_at_nodes(own.number, &notes, None)
-                .boxed()
-                .await;
-        }
-        let arrivals = self.announcements.node_arrivals();
-        let has_held = confirmed.is_some_and(|it| {
-            it.arrivals == arrivals
-                && it.asked.into_std().age() + timeouts.writer_patience() < timeouts.pending()
-        });
-        if !has_held {
-            self.announcements.forget_at_nodes(changes).boxed().await;
-        }
+        own.finish(timeouts, report(&outcome), confirmed).await;
         outcome
     }
 
@@ -230,6 +202,59 @@ impl<'a> OwnChange<'a> {
             service,
             number,
             changes,
+        }
+    }
+
+    /// Tells the nodes that the change is pending, and asks for its turn if it has `rounds`.
+    async fn begin_at_nodes(&self, rounds: Option<&TurnRounds>) -> Begun {
+        let request = rounds.map(TurnRounds::request);
+        (self.service.announcements)
+            .begin_at_nodes(self.number, self.changes, request)
+            .await
+    }
+
+    /// Keeps the change pending at the nodes, and their last confirmation in `confirmed`.
+    async fn renew(
+        &self,
+        timeouts: Timeouts,
+        rounds: Option<&TurnRounds>,
+        node_returns: &mut watch::Receiver<()>,
+        confirmed: &mut Option<Confirmation>,
+    ) -> Infallible {
+        loop {
+            let _ = timeout(timeouts.pending() / 3, node_returns.changed()).await;
+            *confirmed = self.begin_at_nodes(rounds).await.confirmation;
+        }
+    }
+
+    /// Announces the `notes` about the outcome. Makes the nodes forget the paths, unless they have
+    /// `confirmed` that the change was pending all the time.
+    async fn finish(
+        &self,
+        timeouts: Timeouts,
+        mut notes: Vec<PathChange>,
+        confirmed: Option<Confirmation>,
+    ) {
+        let announcements = &self.service.announcements;
+        if !notes.is_empty() {
+            self.service.hear_own_unlinks(&notes);
+            // Nodes wait for the clients that watch the changed paths, and nobody watches a note's.
+            notes.extend_from_slice(self.changes);
+            announcements
+                .begin_at_nodes(self.number, &notes, None)
+                .boxed()
+                .await;
+        }
+        let arrivals = announcements.node_arrivals();
+        let has_held = confirmed.is_some_and(|it| {
+            it.arrivals == arrivals
+                && it.asked.into_std().age() + timeouts.writer_patience() < timeouts.pending()
+        });
+        if !has_held {
+            announcements
+                .forget_at_nodes(None, self.changes)
+                .boxed()
+                .await;
         }
     }
 }

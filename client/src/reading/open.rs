@@ -16,7 +16,7 @@ use crate::cluster::target::Target;
 use crate::data::block_names::{BlockNames, shares_blocks};
 use crate::data::fetch::OpenFile;
 use crate::data::load::LoadSummary;
-use crate::data::location::FileLocation;
+use crate::data::location::LocationReport;
 use crate::error::ClientError;
 use crate::metadata::cache::PathState;
 use crate::metrics::CacheOutcome;
@@ -157,13 +157,9 @@ impl ReadService {
         self: &Arc<Self>,
         path: &str,
         blocks: Range<u64>,
-    ) -> Result<FileLocation, ClientError> {
+    ) -> Result<LocationReport, ClientError> {
         let (file, attr) = self.open_file(namespace::normalize(path)?).await?;
-        Ok(FileLocation {
-            block_size: self.data.layout.block_size(),
-            blocks: self.data.locate(&file, blocks).await,
-            attr: (*attr).clone(),
-        })
+        Ok(self.data.locate(path, &file, &attr, blocks).await)
     }
 
     /// Returns everything needed to read the normalized `path` in its present version.

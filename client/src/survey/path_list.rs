@@ -2,7 +2,7 @@
 //!
 //! A list is one zstd frame of paths that each end with NUL, the only byte that no path contains.
 
-use std::io::{self, BufRead as _, BufReader, Cursor, Read, Seek, Write};
+use std::io::{self, BufRead as _, BufReader, Read, Seek, Write};
 use std::time::Duration;
 
 use millpond_net::block_client::{BlockClient, PeerAddr};
@@ -74,14 +74,6 @@ pub fn encode_list(paths: impl IntoIterator<Item = impl AsRef<str>>) -> io::Resu
 ///
 /// # Errors
 /// The decompressor has no memory. A damaged list ends with an error in place of a path.
-pub fn decode_list(list: Vec<u8>) -> io::Result<impl Iterator<Item = io::Result<String>> + Send> {
-    read_list(Cursor::new(list))
-}
-
-/// Does the same as [`decode_list`] for a list that is not in memory.
-///
-/// # Errors
-/// The same.
 pub fn read_list(
     list: impl Read + Send,
 ) -> io::Result<impl Iterator<Item = io::Result<String>> + Send> {
@@ -168,7 +160,7 @@ mod tests {
     #[test]
     fn a_small_list_with_an_endless_path_takes_no_memory() {
         let list = encode_list(["/a", &"x".repeat(10 << 20)]).unwrap();
-        let mut paths = decode_list(list).unwrap();
+        let mut paths = read_list(&*list).unwrap();
         assert_eq!(paths.next().unwrap().unwrap(), "/a");
         paths.next().unwrap().unwrap_err();
     }
@@ -176,7 +168,8 @@ mod tests {
     #[test]
     fn a_list_keeps_any_path() {
         let paths = ["/a b", "/line\nbreak", "/é"];
-        let decoded = decode_list(encode_list(paths).unwrap()).unwrap();
+        let list = encode_list(paths).unwrap();
+        let decoded = read_list(&*list).unwrap();
         assert_eq!(decoded.collect::<io::Result<Vec<_>>>().unwrap(), paths);
     }
 }

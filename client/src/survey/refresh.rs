@@ -90,11 +90,7 @@ impl Refresher {
                 Ok(_) | Err(_) => {}
             }
         }
-        let refreshed = match renewal {
-            Some(id) => self.metadata.refresh_as(id, tree, true).await,
-            None => self.metadata.refresh(tree, true).await,
-        };
-        refreshed.map(drop)
+        self.metadata.refresh(renewal, tree, true).await.map(drop)
     }
 
     /// Asks `ufs` for `tree`, which it calls `below`. A late answer is asked for again until the

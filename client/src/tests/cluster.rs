@@ -29,8 +29,8 @@ async fn read_all(cluster: &Cluster, data: &[u8]) {
 
 /// Returns the two nodes in the order in which they are asked for the first block of the file.
 async fn owners(cluster: &Cluster) -> (&Node, &Node) {
-    let location = cluster.fs.locate("/data/f", 0..1).await.unwrap();
-    match cluster.nodes[0].id == location.blocks[0].owners[0] {
+    let location = cluster.fs.location_report("/data/f", 0..1).await.unwrap();
+    match cluster.nodes[0].id.to_string() == location.blocks[0].owners[0] {
         true => (&cluster.nodes[0], &cluster.nodes[1]),
         false => (&cluster.nodes[1], &cluster.nodes[0]),
     }
@@ -67,13 +67,14 @@ async fn reads_through_nodes_are_counted_by_their_origin() {
 async fn blocks_cached_by_nodes_count_as_read_from_peers() {
     let (cluster, data) = cluster(2).await;
     read_all(&cluster, &data).await;
-    let location = cluster.fs.locate("/data/f", 0..100).await.unwrap();
+    let location = cluster.fs.location_report("/data/f", 0..100).await.unwrap();
     assert_eq!(location.blocks.len(), 25);
     for block in &location.blocks {
-        assert_eq!(block.cached, [(block.owners[0], Tier::Memory)]);
+        let cached = Vec::from_iter(block.cached.iter().map(|it| (&it.node, it.tier)));
+        assert_eq!(cached, [(&block.owners[0], Tier::Memory)]);
         assert_eq!(block.owners.len(), 2);
-        assert_eq!(block.local, Tier::Memory);
-        assert_eq!(block.silent, []);
+        assert_eq!(block.here, Tier::Memory);
+        assert!(block.silent.is_empty());
     }
     // Without the local tier, all blocks come from the nodes.
     cluster.fs.services.data.memory.clear();
@@ -93,10 +94,10 @@ async fn corrupt_data_is_read_again_from_the_next_source() {
     // range again. Only the last block is short.
     let last = cluster
         .fs
-        .locate("/data/f", SIZE / BLOCK..SIZE / BLOCK + 1)
+        .location_report("/data/f", SIZE / BLOCK..SIZE / BLOCK + 1)
         .await
         .unwrap();
-    let short = u64::from(last.blocks[0].owners[0] == cluster.nodes[0].id);
+    let short = u64::from(last.blocks[0].owners[0] == cluster.nodes[0].id.to_string());
     assert_eq!(3 * (corrupt - short) + short, bad);
     assert_eq!(cluster.fs.ufs_bytes(), 0, "the client read the store");
 }

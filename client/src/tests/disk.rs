@@ -159,7 +159,13 @@ async fn a_cached_file_is_one_sparse_file_of_the_same_length() {
     assert!(page == data[5 * MIB as usize..][..page.len()]);
 
     fs.services.data.memory.clear();
-    let local = async |block| fs.locate("/f", block..block + 1).await.unwrap().blocks[0].local;
+    let local = async |block| {
+        fs.location_report("/f", block..block + 1)
+            .await
+            .unwrap()
+            .blocks[0]
+            .here
+    };
     assert_eq!(local(5 * MIB / (256 * KIB)).await, Tier::Disk);
     assert_eq!(local(0).await, Tier::None);
     fs.shutdown().await;

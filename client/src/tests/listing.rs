@@ -173,7 +173,7 @@ async fn a_listing_continues_after_an_interruption_without_gaps() {
     }
     let mut pages = fs.pages("/d");
     let mut seen: Vec<String> = Vec::new();
-    let mut take = |page: crate::Page| {
+    let mut take = |page: crate::ListingPage| {
         seen.extend(page.entries().iter().map(|e| e.name.to_string()));
     };
     take(pages.next().await.unwrap().unwrap());

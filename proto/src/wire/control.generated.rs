@@ -1059,10 +1059,10 @@ pub mod control_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct ControlClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1101,13 +1101,14 @@ pub mod control_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ControlClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1147,26 +1148,40 @@ pub mod control_client {
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/Join");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("millpond.v1.Control", "Join"));
+            req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Control", "Join"));
             self.inner.unary(req, path, codec).await
         }
         /// Soft state: the node lives. Answers Stale when the node must join again.
         pub async fn heartbeat(
             &mut self,
             request: impl tonic::IntoRequest<super::HeartbeatRequest>,
-        ) -> std::result::Result<tonic::Response<super::HeartbeatResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::HeartbeatResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/Heartbeat");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/Heartbeat",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "Heartbeat"));
@@ -1177,26 +1192,42 @@ pub mod control_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveRequest>,
         ) -> std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/Leave");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/Leave",
+            );
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("millpond.v1.Control", "Leave"));
+            req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Control", "Leave"));
             self.inner.unary(req, path, codec).await
         }
         /// Signs a certificate for the key in a certificate request.
         pub async fn certify(
             &mut self,
             request: impl tonic::IntoRequest<super::CertifyRequest>,
-        ) -> std::result::Result<tonic::Response<super::CertifyResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CertifyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/Certify");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/Certify",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "Certify"));
@@ -1206,27 +1237,42 @@ pub mod control_client {
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
-        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::View>>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::View>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/Watch");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/Watch",
+            );
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("millpond.v1.Control", "Watch"));
+            req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Control", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
         pub async fn add_mount(
             &mut self,
             request: impl tonic::IntoRequest<super::AddMountRequest>,
         ) -> std::result::Result<tonic::Response<super::MountResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/AddMount");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/AddMount",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "AddMount"));
@@ -1236,11 +1282,18 @@ pub mod control_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateMountRequest>,
         ) -> std::result::Result<tonic::Response<super::MountResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/UpdateMount");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/UpdateMount",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "UpdateMount"));
@@ -1250,11 +1303,18 @@ pub mod control_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveMountRequest>,
         ) -> std::result::Result<tonic::Response<super::MountResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/RemoveMount");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/RemoveMount",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "RemoveMount"));
@@ -1266,11 +1326,18 @@ pub mod control_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/Status");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/Status",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "Status"));
@@ -1280,13 +1347,22 @@ pub mod control_client {
         pub async fn coordinators(
             &mut self,
             request: impl tonic::IntoRequest<super::CoordinatorsRequest>,
-        ) -> std::result::Result<tonic::Response<super::CoordinatorsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CoordinatorsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/Coordinators");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/Coordinators",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "Coordinators"));
@@ -1296,13 +1372,22 @@ pub mod control_client {
         pub async fn add_coordinator(
             &mut self,
             request: impl tonic::IntoRequest<super::AddCoordinatorRequest>,
-        ) -> std::result::Result<tonic::Response<super::CoordinatorsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CoordinatorsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/AddCoordinator");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/AddCoordinator",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "AddCoordinator"));
@@ -1312,14 +1397,22 @@ pub mod control_client {
         pub async fn remove_coordinator(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveCoordinatorRequest>,
-        ) -> std::result::Result<tonic::Response<super::CoordinatorsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CoordinatorsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/millpond.v1.Control/RemoveCoordinator");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/RemoveCoordinator",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "RemoveCoordinator"));
@@ -1329,13 +1422,22 @@ pub mod control_client {
         pub async fn transfer_lead(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadRequest>,
-        ) -> std::result::Result<tonic::Response<super::CoordinatorsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CoordinatorsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/TransferLead");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/TransferLead",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "TransferLead"));
@@ -1345,13 +1447,22 @@ pub mod control_client {
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/CreateToken");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/CreateToken",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "CreateToken"));
@@ -1360,13 +1471,22 @@ pub mod control_client {
         pub async fn list_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTokensRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListTokensResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/ListTokens");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/ListTokens",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "ListTokens"));
@@ -1375,13 +1495,22 @@ pub mod control_client {
         pub async fn revoke_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/RevokeToken");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/RevokeToken",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "RevokeToken"));
@@ -1392,12 +1521,22 @@ pub mod control_client {
         pub async fn open_locks(
             &mut self,
             request: impl tonic::IntoRequest<super::OpenLocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::OpenLocksResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::OpenLocksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/OpenLocks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/OpenLocks",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "OpenLocks"));
@@ -1407,13 +1546,22 @@ pub mod control_client {
         pub async fn change_locks(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeLocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeLocksResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeLocksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/ChangeLocks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/ChangeLocks",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "ChangeLocks"));
@@ -1423,13 +1571,22 @@ pub mod control_client {
         pub async fn await_locks(
             &mut self,
             request: impl tonic::IntoRequest<super::AwaitLocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::AwaitLocksResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitLocksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/AwaitLocks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/AwaitLocks",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "AwaitLocks"));
@@ -1439,14 +1596,22 @@ pub mod control_client {
         pub async fn revoke_certificates(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeCertificatesRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeCertificatesResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeCertificatesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/millpond.v1.Control/RevokeCertificates");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/RevokeCertificates",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "RevokeCertificates"));
@@ -1457,27 +1622,42 @@ pub mod control_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AuditRequest>,
         ) -> std::result::Result<tonic::Response<super::AuditResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/Audit");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/Audit",
+            );
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("millpond.v1.Control", "Audit"));
+            req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Control", "Audit"));
             self.inner.unary(req, path, codec).await
         }
         /// Carries out what an operator decides about a cache node.
         pub async fn change_node(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeNodeResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/ChangeNode");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/ChangeNode",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "ChangeNode"));
@@ -1487,13 +1667,22 @@ pub mod control_client {
         pub async fn close_locks(
             &mut self,
             request: impl tonic::IntoRequest<super::CloseLocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::CloseLocksResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CloseLocksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/CloseLocks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/CloseLocks",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "CloseLocks"));
@@ -1503,12 +1692,22 @@ pub mod control_client {
         pub async fn list_locks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListLocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListLocksResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListLocksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/ListLocks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/ListLocks",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "ListLocks"));
@@ -1518,13 +1717,22 @@ pub mod control_client {
         pub async fn report_trial(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportTrialRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportTrialResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ReportTrialResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/ReportTrial");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/ReportTrial",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "ReportTrial"));
@@ -1535,13 +1743,22 @@ pub mod control_client {
         pub async fn list_access_keys(
             &mut self,
             request: impl tonic::IntoRequest<super::ListAccessKeysRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListAccessKeysResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListAccessKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/ListAccessKeys");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/ListAccessKeys",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "ListAccessKeys"));
@@ -1551,12 +1768,22 @@ pub mod control_client {
         pub async fn disk_key(
             &mut self,
             request: impl tonic::IntoRequest<super::DiskKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::DiskKeyResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DiskKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Control/DiskKey");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Control/DiskKey",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Control", "DiskKey"));
@@ -1572,7 +1799,7 @@ pub mod control_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ControlServer.
@@ -1587,7 +1814,10 @@ pub mod control_server {
         async fn heartbeat(
             &self,
             request: tonic::Request<super::HeartbeatRequest>,
-        ) -> std::result::Result<tonic::Response<super::HeartbeatResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::HeartbeatResponse>,
+            tonic::Status,
+        >;
         /// The node leaves in good order.
         async fn leave(
             &self,
@@ -1601,7 +1831,8 @@ pub mod control_server {
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::View, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// The current view at once, then every later one. Intermediate views may be skipped.
         async fn watch(
@@ -1630,56 +1861,89 @@ pub mod control_server {
         async fn coordinators(
             &self,
             request: tonic::Request<super::CoordinatorsRequest>,
-        ) -> std::result::Result<tonic::Response<super::CoordinatorsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CoordinatorsResponse>,
+            tonic::Status,
+        >;
         /// Takes in a coordinator that waits for it. Answers the group with it, once it votes.
         async fn add_coordinator(
             &self,
             request: tonic::Request<super::AddCoordinatorRequest>,
-        ) -> std::result::Result<tonic::Response<super::CoordinatorsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CoordinatorsResponse>,
+            tonic::Status,
+        >;
         /// Takes a coordinator out of the group. Answers the group without it.
         async fn remove_coordinator(
             &self,
             request: tonic::Request<super::RemoveCoordinatorRequest>,
-        ) -> std::result::Result<tonic::Response<super::CoordinatorsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CoordinatorsResponse>,
+            tonic::Status,
+        >;
         /// Has another coordinator lead. Answers the group once it does.
         async fn transfer_lead(
             &self,
             request: tonic::Request<super::TransferLeadRequest>,
-        ) -> std::result::Result<tonic::Response<super::CoordinatorsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CoordinatorsResponse>,
+            tonic::Status,
+        >;
         /// Makes a token, with which a process that has no certificate yet may ask for one.
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        >;
         async fn list_tokens(
             &self,
             request: tonic::Request<super::ListTokensRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListTokensResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        >;
         async fn revoke_token(
             &self,
             request: tonic::Request<super::RevokeTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        >;
         /// A client begins to take locks of files. It has them for as long as it renews its lease: each
         /// of the next two calls does.
         async fn open_locks(
             &self,
             request: tonic::Request<super::OpenLocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::OpenLocksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::OpenLocksResponse>,
+            tonic::Status,
+        >;
         /// Takes, tests and gives up locks, in order. Answers Stale when the client's locks have ended.
         async fn change_locks(
             &self,
             request: tonic::Request<super::ChangeLocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeLocksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeLocksResponse>,
+            tonic::Status,
+        >;
         /// Answers when one of those that wait has its lock, or after a moment. Stale as above.
         async fn await_locks(
             &self,
             request: tonic::Request<super::AwaitLocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::AwaitLocksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitLocksResponse>,
+            tonic::Status,
+        >;
         /// Makes all certificates of one holder worthless, and the token that brought them.
         async fn revoke_certificates(
             &self,
             request: tonic::Request<super::RevokeCertificatesRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeCertificatesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeCertificatesResponse>,
+            tonic::Status,
+        >;
         /// Returns the latest changes of the cluster, with their authors.
         async fn audit(
             &self,
@@ -1689,28 +1953,43 @@ pub mod control_server {
         async fn change_node(
             &self,
             request: tonic::Request<super::ChangeNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeNodeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeNodeResponse>,
+            tonic::Status,
+        >;
         /// All locks of a client end.
         async fn close_locks(
             &self,
             request: tonic::Request<super::CloseLocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::CloseLocksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CloseLocksResponse>,
+            tonic::Status,
+        >;
         /// Returns all locks, held and waiting, with their owners.
         async fn list_locks(
             &self,
             request: tonic::Request<super::ListLocksRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListLocksResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListLocksResponse>,
+            tonic::Status,
+        >;
         /// A cache node has tried a store that it was asked to try.
         async fn report_trial(
             &self,
             request: tonic::Request<super::ReportTrialRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportTrialResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReportTrialResponse>,
+            tonic::Status,
+        >;
         /// Returns the access keys that a gateway accepts, with their secrets. A caller that is limited to
         /// some mounts gets only the keys that are limited to those.
         async fn list_access_keys(
             &self,
             request: tonic::Request<super::ListAccessKeysRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListAccessKeysResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListAccessKeysResponse>,
+            tonic::Status,
+        >;
         /// Returns the key with which a cache node encrypts its disks. A node always gets the same one.
         async fn disk_key(
             &self,
@@ -1738,7 +2017,10 @@ pub mod control_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1793,15 +2075,21 @@ pub mod control_server {
                 "/millpond.v1.Control/Join" => {
                     #[allow(non_camel_case_types)]
                     struct JoinSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::JoinRequest> for JoinSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
                         type Response = super::JoinResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::JoinRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Control>::join(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::join(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1830,16 +2118,21 @@ pub mod control_server {
                 "/millpond.v1.Control/Heartbeat" => {
                     #[allow(non_camel_case_types)]
                     struct HeartbeatSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::HeartbeatRequest> for HeartbeatSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::HeartbeatRequest>
+                    for HeartbeatSvc<T> {
                         type Response = super::HeartbeatResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::HeartbeatRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::heartbeat(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::heartbeat(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1868,15 +2161,21 @@ pub mod control_server {
                 "/millpond.v1.Control/Leave" => {
                     #[allow(non_camel_case_types)]
                     struct LeaveSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::LeaveRequest> for LeaveSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::LeaveRequest>
+                    for LeaveSvc<T> {
                         type Response = super::LeaveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LeaveRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Control>::leave(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::leave(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1905,15 +2204,21 @@ pub mod control_server {
                 "/millpond.v1.Control/Certify" => {
                     #[allow(non_camel_case_types)]
                     struct CertifySvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::CertifyRequest> for CertifySvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::CertifyRequest>
+                    for CertifySvc<T> {
                         type Response = super::CertifyResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CertifyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Control>::certify(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::certify(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1942,17 +2247,24 @@ pub mod control_server {
                 "/millpond.v1.Control/Watch" => {
                     #[allow(non_camel_case_types)]
                     struct WatchSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::ServerStreamingService<super::WatchRequest> for WatchSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::ServerStreamingService<super::WatchRequest>
+                    for WatchSvc<T> {
                         type Response = super::View;
                         type ResponseStream = T::WatchStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WatchRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Control>::watch(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::watch(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1981,16 +2293,21 @@ pub mod control_server {
                 "/millpond.v1.Control/AddMount" => {
                     #[allow(non_camel_case_types)]
                     struct AddMountSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::AddMountRequest> for AddMountSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::AddMountRequest>
+                    for AddMountSvc<T> {
                         type Response = super::MountResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AddMountRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::add_mount(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::add_mount(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2019,16 +2336,23 @@ pub mod control_server {
                 "/millpond.v1.Control/UpdateMount" => {
                     #[allow(non_camel_case_types)]
                     struct UpdateMountSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::UpdateMountRequest> for UpdateMountSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::UpdateMountRequest>
+                    for UpdateMountSvc<T> {
                         type Response = super::MountResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UpdateMountRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::update_mount(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::update_mount(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2057,16 +2381,23 @@ pub mod control_server {
                 "/millpond.v1.Control/RemoveMount" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveMountSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::RemoveMountRequest> for RemoveMountSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RemoveMountRequest>
+                    for RemoveMountSvc<T> {
                         type Response = super::MountResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveMountRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::remove_mount(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::remove_mount(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2095,15 +2426,21 @@ pub mod control_server {
                 "/millpond.v1.Control/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::StatusRequest> for StatusSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::StatusRequest>
+                    for StatusSvc<T> {
                         type Response = super::StatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Control>::status(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::status(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2132,16 +2469,23 @@ pub mod control_server {
                 "/millpond.v1.Control/Coordinators" => {
                     #[allow(non_camel_case_types)]
                     struct CoordinatorsSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::CoordinatorsRequest> for CoordinatorsSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CoordinatorsRequest>
+                    for CoordinatorsSvc<T> {
                         type Response = super::CoordinatorsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CoordinatorsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::coordinators(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::coordinators(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2170,11 +2514,15 @@ pub mod control_server {
                 "/millpond.v1.Control/AddCoordinator" => {
                     #[allow(non_camel_case_types)]
                     struct AddCoordinatorSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::AddCoordinatorRequest>
-                        for AddCoordinatorSvc<T>
-                    {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::AddCoordinatorRequest>
+                    for AddCoordinatorSvc<T> {
                         type Response = super::CoordinatorsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AddCoordinatorRequest>,
@@ -2211,11 +2559,15 @@ pub mod control_server {
                 "/millpond.v1.Control/RemoveCoordinator" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveCoordinatorSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::RemoveCoordinatorRequest>
-                        for RemoveCoordinatorSvc<T>
-                    {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RemoveCoordinatorRequest>
+                    for RemoveCoordinatorSvc<T> {
                         type Response = super::CoordinatorsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveCoordinatorRequest>,
@@ -2252,16 +2604,23 @@ pub mod control_server {
                 "/millpond.v1.Control/TransferLead" => {
                     #[allow(non_camel_case_types)]
                     struct TransferLeadSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::TransferLeadRequest> for TransferLeadSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::TransferLeadRequest>
+                    for TransferLeadSvc<T> {
                         type Response = super::CoordinatorsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TransferLeadRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::transfer_lead(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::transfer_lead(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2290,16 +2649,23 @@ pub mod control_server {
                 "/millpond.v1.Control/CreateToken" => {
                     #[allow(non_camel_case_types)]
                     struct CreateTokenSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::CreateTokenRequest> for CreateTokenSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CreateTokenRequest>
+                    for CreateTokenSvc<T> {
                         type Response = super::CreateTokenResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateTokenRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::create_token(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::create_token(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2328,16 +2694,23 @@ pub mod control_server {
                 "/millpond.v1.Control/ListTokens" => {
                     #[allow(non_camel_case_types)]
                     struct ListTokensSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ListTokensRequest> for ListTokensSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ListTokensRequest>
+                    for ListTokensSvc<T> {
                         type Response = super::ListTokensResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListTokensRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::list_tokens(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::list_tokens(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2366,16 +2739,23 @@ pub mod control_server {
                 "/millpond.v1.Control/RevokeToken" => {
                     #[allow(non_camel_case_types)]
                     struct RevokeTokenSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::RevokeTokenRequest> for RevokeTokenSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RevokeTokenRequest>
+                    for RevokeTokenSvc<T> {
                         type Response = super::RevokeTokenResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RevokeTokenRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::revoke_token(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::revoke_token(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2404,16 +2784,21 @@ pub mod control_server {
                 "/millpond.v1.Control/OpenLocks" => {
                     #[allow(non_camel_case_types)]
                     struct OpenLocksSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::OpenLocksRequest> for OpenLocksSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::OpenLocksRequest>
+                    for OpenLocksSvc<T> {
                         type Response = super::OpenLocksResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::OpenLocksRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::open_locks(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::open_locks(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2442,16 +2827,23 @@ pub mod control_server {
                 "/millpond.v1.Control/ChangeLocks" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeLocksSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ChangeLocksRequest> for ChangeLocksSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ChangeLocksRequest>
+                    for ChangeLocksSvc<T> {
                         type Response = super::ChangeLocksResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangeLocksRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::change_locks(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::change_locks(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2480,16 +2872,23 @@ pub mod control_server {
                 "/millpond.v1.Control/AwaitLocks" => {
                     #[allow(non_camel_case_types)]
                     struct AwaitLocksSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::AwaitLocksRequest> for AwaitLocksSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::AwaitLocksRequest>
+                    for AwaitLocksSvc<T> {
                         type Response = super::AwaitLocksResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AwaitLocksRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::await_locks(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::await_locks(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2518,11 +2917,15 @@ pub mod control_server {
                 "/millpond.v1.Control/RevokeCertificates" => {
                     #[allow(non_camel_case_types)]
                     struct RevokeCertificatesSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::RevokeCertificatesRequest>
-                        for RevokeCertificatesSvc<T>
-                    {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RevokeCertificatesRequest>
+                    for RevokeCertificatesSvc<T> {
                         type Response = super::RevokeCertificatesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RevokeCertificatesRequest>,
@@ -2559,15 +2962,21 @@ pub mod control_server {
                 "/millpond.v1.Control/Audit" => {
                     #[allow(non_camel_case_types)]
                     struct AuditSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::AuditRequest> for AuditSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::AuditRequest>
+                    for AuditSvc<T> {
                         type Response = super::AuditResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuditRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Control>::audit(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::audit(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2596,16 +3005,23 @@ pub mod control_server {
                 "/millpond.v1.Control/ChangeNode" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeNodeSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ChangeNodeRequest> for ChangeNodeSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ChangeNodeRequest>
+                    for ChangeNodeSvc<T> {
                         type Response = super::ChangeNodeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangeNodeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::change_node(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::change_node(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2634,16 +3050,23 @@ pub mod control_server {
                 "/millpond.v1.Control/CloseLocks" => {
                     #[allow(non_camel_case_types)]
                     struct CloseLocksSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::CloseLocksRequest> for CloseLocksSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CloseLocksRequest>
+                    for CloseLocksSvc<T> {
                         type Response = super::CloseLocksResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CloseLocksRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::close_locks(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::close_locks(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2672,16 +3095,21 @@ pub mod control_server {
                 "/millpond.v1.Control/ListLocks" => {
                     #[allow(non_camel_case_types)]
                     struct ListLocksSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ListLocksRequest> for ListLocksSvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::ListLocksRequest>
+                    for ListLocksSvc<T> {
                         type Response = super::ListLocksResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListLocksRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::list_locks(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::list_locks(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2710,16 +3138,23 @@ pub mod control_server {
                 "/millpond.v1.Control/ReportTrial" => {
                     #[allow(non_camel_case_types)]
                     struct ReportTrialSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ReportTrialRequest> for ReportTrialSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ReportTrialRequest>
+                    for ReportTrialSvc<T> {
                         type Response = super::ReportTrialResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReportTrialRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::report_trial(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::report_trial(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2748,11 +3183,15 @@ pub mod control_server {
                 "/millpond.v1.Control/ListAccessKeys" => {
                     #[allow(non_camel_case_types)]
                     struct ListAccessKeysSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ListAccessKeysRequest>
-                        for ListAccessKeysSvc<T>
-                    {
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ListAccessKeysRequest>
+                    for ListAccessKeysSvc<T> {
                         type Response = super::ListAccessKeysResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListAccessKeysRequest>,
@@ -2789,16 +3228,21 @@ pub mod control_server {
                 "/millpond.v1.Control/DiskKey" => {
                     #[allow(non_camel_case_types)]
                     struct DiskKeySvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::DiskKeyRequest> for DiskKeySvc<T> {
+                    impl<T: Control> tonic::server::UnaryService<super::DiskKeyRequest>
+                    for DiskKeySvc<T> {
                         type Response = super::DiskKeyResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DiskKeyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Control>::disk_key(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::disk_key(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2824,19 +3268,25 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -2866,10 +3316,10 @@ pub mod cache_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Cache jobs, usage and backups. A Document is the JSON form of the type that the call names, from
     /// the crate millpond-proto. Jobs, cached shares and usage have the same form in the REST API.
     #[derive(Debug, Clone)]
@@ -2910,13 +3360,14 @@ pub mod cache_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             CacheClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2956,11 +3407,18 @@ pub mod cache_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SubmitJobRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Cache/SubmitJob");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Cache/SubmitJob",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Cache", "SubmitJob"));
@@ -2971,11 +3429,18 @@ pub mod cache_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ListJobsRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Cache/ListJobs");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Cache/ListJobs",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Cache", "ListJobs"));
@@ -2986,11 +3451,18 @@ pub mod cache_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeJobRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Cache/ChangeJob");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Cache/ChangeJob",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Cache", "ChangeJob"));
@@ -3001,11 +3473,18 @@ pub mod cache_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Document>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Cache/MeasureCached");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Cache/MeasureCached",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Cache", "MeasureCached"));
@@ -3016,11 +3495,18 @@ pub mod cache_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Document>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Cache/ExchangeWork");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Cache/ExchangeWork",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Cache", "ExchangeWork"));
@@ -3031,11 +3517,18 @@ pub mod cache_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Document>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Cache/ReportUsage");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Cache/ReportUsage",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Cache", "ReportUsage"));
@@ -3046,14 +3539,18 @@ pub mod cache_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UsageRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/millpond.v1.Cache/Usage");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("millpond.v1.Cache", "Usage"));
+            req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Cache", "Usage"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the text of a backup of the coordinators' state, as a JSON string.
@@ -3061,14 +3558,18 @@ pub mod cache_client {
             &mut self,
             request: impl tonic::IntoRequest<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/millpond.v1.Cache/Backup");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("millpond.v1.Cache", "Backup"));
+            req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Cache", "Backup"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the cluster to the state of a backup. Returns the changes, as a list of strings.
@@ -3076,14 +3577,20 @@ pub mod cache_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Cache/Restore");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Cache/Restore",
+            );
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("millpond.v1.Cache", "Restore"));
+            req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Cache", "Restore"));
             self.inner.unary(req, path, codec).await
         }
         /// Takes a LogCall about the logs of write-back mounts. Returns a LogAnswer, or a list of LogStatus.
@@ -3091,11 +3598,18 @@ pub mod cache_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Document>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Cache/WriteBack");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Cache/WriteBack",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Cache", "WriteBack"));
@@ -3111,7 +3625,7 @@ pub mod cache_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with CacheServer.
@@ -3191,7 +3705,10 @@ pub mod cache_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3246,16 +3763,21 @@ pub mod cache_server {
                 "/millpond.v1.Cache/SubmitJob" => {
                     #[allow(non_camel_case_types)]
                     struct SubmitJobSvc<T: Cache>(pub Arc<T>);
-                    impl<T: Cache> tonic::server::UnaryService<super::SubmitJobRequest> for SubmitJobSvc<T> {
+                    impl<T: Cache> tonic::server::UnaryService<super::SubmitJobRequest>
+                    for SubmitJobSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SubmitJobRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cache>::submit_job(&inner, request).await };
+                            let fut = async move {
+                                <T as Cache>::submit_job(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3284,15 +3806,21 @@ pub mod cache_server {
                 "/millpond.v1.Cache/ListJobs" => {
                     #[allow(non_camel_case_types)]
                     struct ListJobsSvc<T: Cache>(pub Arc<T>);
-                    impl<T: Cache> tonic::server::UnaryService<super::ListJobsRequest> for ListJobsSvc<T> {
+                    impl<T: Cache> tonic::server::UnaryService<super::ListJobsRequest>
+                    for ListJobsSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListJobsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Cache>::list_jobs(&inner, request).await };
+                            let fut = async move {
+                                <T as Cache>::list_jobs(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3321,16 +3849,21 @@ pub mod cache_server {
                 "/millpond.v1.Cache/ChangeJob" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeJobSvc<T: Cache>(pub Arc<T>);
-                    impl<T: Cache> tonic::server::UnaryService<super::ChangeJobRequest> for ChangeJobSvc<T> {
+                    impl<T: Cache> tonic::server::UnaryService<super::ChangeJobRequest>
+                    for ChangeJobSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangeJobRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cache>::change_job(&inner, request).await };
+                            let fut = async move {
+                                <T as Cache>::change_job(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3359,16 +3892,21 @@ pub mod cache_server {
                 "/millpond.v1.Cache/MeasureCached" => {
                     #[allow(non_camel_case_types)]
                     struct MeasureCachedSvc<T: Cache>(pub Arc<T>);
-                    impl<T: Cache> tonic::server::UnaryService<super::Document> for MeasureCachedSvc<T> {
+                    impl<T: Cache> tonic::server::UnaryService<super::Document>
+                    for MeasureCachedSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::Document>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cache>::measure_cached(&inner, request).await };
+                            let fut = async move {
+                                <T as Cache>::measure_cached(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3397,16 +3935,21 @@ pub mod cache_server {
                 "/millpond.v1.Cache/ExchangeWork" => {
                     #[allow(non_camel_case_types)]
                     struct ExchangeWorkSvc<T: Cache>(pub Arc<T>);
-                    impl<T: Cache> tonic::server::UnaryService<super::Document> for ExchangeWorkSvc<T> {
+                    impl<T: Cache> tonic::server::UnaryService<super::Document>
+                    for ExchangeWorkSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::Document>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cache>::exchange_work(&inner, request).await };
+                            let fut = async move {
+                                <T as Cache>::exchange_work(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3435,16 +3978,21 @@ pub mod cache_server {
                 "/millpond.v1.Cache/ReportUsage" => {
                     #[allow(non_camel_case_types)]
                     struct ReportUsageSvc<T: Cache>(pub Arc<T>);
-                    impl<T: Cache> tonic::server::UnaryService<super::Document> for ReportUsageSvc<T> {
+                    impl<T: Cache> tonic::server::UnaryService<super::Document>
+                    for ReportUsageSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::Document>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cache>::report_usage(&inner, request).await };
+                            let fut = async move {
+                                <T as Cache>::report_usage(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3473,15 +4021,21 @@ pub mod cache_server {
                 "/millpond.v1.Cache/Usage" => {
                     #[allow(non_camel_case_types)]
                     struct UsageSvc<T: Cache>(pub Arc<T>);
-                    impl<T: Cache> tonic::server::UnaryService<super::UsageRequest> for UsageSvc<T> {
+                    impl<T: Cache> tonic::server::UnaryService<super::UsageRequest>
+                    for UsageSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UsageRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Cache>::usage(&inner, request).await };
+                            let fut = async move {
+                                <T as Cache>::usage(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3510,15 +4064,21 @@ pub mod cache_server {
                 "/millpond.v1.Cache/Backup" => {
                     #[allow(non_camel_case_types)]
                     struct BackupSvc<T: Cache>(pub Arc<T>);
-                    impl<T: Cache> tonic::server::UnaryService<super::BackupRequest> for BackupSvc<T> {
+                    impl<T: Cache> tonic::server::UnaryService<super::BackupRequest>
+                    for BackupSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::BackupRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Cache>::backup(&inner, request).await };
+                            let fut = async move {
+                                <T as Cache>::backup(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3547,15 +4107,21 @@ pub mod cache_server {
                 "/millpond.v1.Cache/Restore" => {
                     #[allow(non_camel_case_types)]
                     struct RestoreSvc<T: Cache>(pub Arc<T>);
-                    impl<T: Cache> tonic::server::UnaryService<super::RestoreRequest> for RestoreSvc<T> {
+                    impl<T: Cache> tonic::server::UnaryService<super::RestoreRequest>
+                    for RestoreSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RestoreRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Cache>::restore(&inner, request).await };
+                            let fut = async move {
+                                <T as Cache>::restore(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3584,16 +4150,21 @@ pub mod cache_server {
                 "/millpond.v1.Cache/WriteBack" => {
                     #[allow(non_camel_case_types)]
                     struct WriteBackSvc<T: Cache>(pub Arc<T>);
-                    impl<T: Cache> tonic::server::UnaryService<super::Document> for WriteBackSvc<T> {
+                    impl<T: Cache> tonic::server::UnaryService<super::Document>
+                    for WriteBackSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::Document>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Cache>::write_back(&inner, request).await };
+                            let fut = async move {
+                                <T as Cache>::write_back(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3619,19 +4190,25 @@ pub mod cache_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -3661,10 +4238,10 @@ pub mod monitor_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The views of an operator. Documents are as in the service Cache.
     #[derive(Debug, Clone)]
     pub struct MonitorClient<T> {
@@ -3704,13 +4281,14 @@ pub mod monitor_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             MonitorClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -3750,11 +4328,18 @@ pub mod monitor_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UsageRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Monitor/Stores");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Monitor/Stores",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Monitor", "Stores"));
@@ -3765,11 +4350,18 @@ pub mod monitor_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UsageRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Monitor/History");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Monitor/History",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Monitor", "History"));
@@ -3780,11 +4372,18 @@ pub mod monitor_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UsageRequest>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Monitor/Clients");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Monitor/Clients",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Monitor", "Clients"));
@@ -3795,11 +4394,18 @@ pub mod monitor_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Document>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Monitor/Browse");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Monitor/Browse",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Monitor", "Browse"));
@@ -3815,7 +4421,7 @@ pub mod monitor_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MonitorServer.
@@ -3864,7 +4470,10 @@ pub mod monitor_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3919,15 +4528,21 @@ pub mod monitor_server {
                 "/millpond.v1.Monitor/Stores" => {
                     #[allow(non_camel_case_types)]
                     struct StoresSvc<T: Monitor>(pub Arc<T>);
-                    impl<T: Monitor> tonic::server::UnaryService<super::UsageRequest> for StoresSvc<T> {
+                    impl<T: Monitor> tonic::server::UnaryService<super::UsageRequest>
+                    for StoresSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UsageRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Monitor>::stores(&inner, request).await };
+                            let fut = async move {
+                                <T as Monitor>::stores(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3956,15 +4571,21 @@ pub mod monitor_server {
                 "/millpond.v1.Monitor/History" => {
                     #[allow(non_camel_case_types)]
                     struct HistorySvc<T: Monitor>(pub Arc<T>);
-                    impl<T: Monitor> tonic::server::UnaryService<super::UsageRequest> for HistorySvc<T> {
+                    impl<T: Monitor> tonic::server::UnaryService<super::UsageRequest>
+                    for HistorySvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UsageRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Monitor>::history(&inner, request).await };
+                            let fut = async move {
+                                <T as Monitor>::history(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3993,15 +4614,21 @@ pub mod monitor_server {
                 "/millpond.v1.Monitor/Clients" => {
                     #[allow(non_camel_case_types)]
                     struct ClientsSvc<T: Monitor>(pub Arc<T>);
-                    impl<T: Monitor> tonic::server::UnaryService<super::UsageRequest> for ClientsSvc<T> {
+                    impl<T: Monitor> tonic::server::UnaryService<super::UsageRequest>
+                    for ClientsSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UsageRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Monitor>::clients(&inner, request).await };
+                            let fut = async move {
+                                <T as Monitor>::clients(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4030,15 +4657,21 @@ pub mod monitor_server {
                 "/millpond.v1.Monitor/Browse" => {
                     #[allow(non_camel_case_types)]
                     struct BrowseSvc<T: Monitor>(pub Arc<T>);
-                    impl<T: Monitor> tonic::server::UnaryService<super::Document> for BrowseSvc<T> {
+                    impl<T: Monitor> tonic::server::UnaryService<super::Document>
+                    for BrowseSvc<T> {
                         type Response = super::Document;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::Document>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Monitor>::browse(&inner, request).await };
+                            let fut = async move {
+                                <T as Monitor>::browse(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4064,19 +4697,25 @@ pub mod monitor_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -4106,10 +4745,10 @@ pub mod group_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Between the coordinators of one group: served to those alone who hold its secret.
     #[derive(Debug, Clone)]
     pub struct GroupClient<T> {
@@ -4149,13 +4788,14 @@ pub mod group_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             GroupClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4194,12 +4834,22 @@ pub mod group_client {
         pub async fn consensus(
             &mut self,
             request: impl tonic::IntoRequest<super::ConsensusRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConsensusResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ConsensusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Group/Consensus");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Group/Consensus",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Group", "Consensus"));
@@ -4210,26 +4860,40 @@ pub mod group_client {
             &mut self,
             request: impl tonic::IntoRequest<super::EnterRequest>,
         ) -> std::result::Result<tonic::Response<super::EnterResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/millpond.v1.Group/Enter");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("millpond.v1.Group", "Enter"));
+            req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Group", "Enter"));
             self.inner.unary(req, path, codec).await
         }
         /// Answers who the callee is, and whether it knows of a group.
         pub async fn introduce(
             &mut self,
             request: impl tonic::IntoRequest<super::IntroduceRequest>,
-        ) -> std::result::Result<tonic::Response<super::IntroduceResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::IntroduceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/millpond.v1.Group/Introduce");
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Group/Introduce",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("millpond.v1.Group", "Introduce"));
@@ -4240,14 +4904,18 @@ pub mod group_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LeadRequest>,
         ) -> std::result::Result<tonic::Response<super::LeadResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/millpond.v1.Group/Lead");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("millpond.v1.Group", "Lead"));
+            req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Group", "Lead"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -4260,7 +4928,7 @@ pub mod group_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with GroupServer.
@@ -4270,7 +4938,10 @@ pub mod group_server {
         async fn consensus(
             &self,
             request: tonic::Request<super::ConsensusRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConsensusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ConsensusResponse>,
+            tonic::Status,
+        >;
         /// The caller wants to be in the group, or has another address. Answers when it is a voter.
         async fn enter(
             &self,
@@ -4280,7 +4951,10 @@ pub mod group_server {
         async fn introduce(
             &self,
             request: tonic::Request<super::IntroduceRequest>,
-        ) -> std::result::Result<tonic::Response<super::IntroduceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::IntroduceResponse>,
+            tonic::Status,
+        >;
         /// The callee is to stand for election. Answers when it leads.
         async fn lead(
             &self,
@@ -4309,7 +4983,10 @@ pub mod group_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -4364,15 +5041,21 @@ pub mod group_server {
                 "/millpond.v1.Group/Consensus" => {
                     #[allow(non_camel_case_types)]
                     struct ConsensusSvc<T: Group>(pub Arc<T>);
-                    impl<T: Group> tonic::server::UnaryService<super::ConsensusRequest> for ConsensusSvc<T> {
+                    impl<T: Group> tonic::server::UnaryService<super::ConsensusRequest>
+                    for ConsensusSvc<T> {
                         type Response = super::ConsensusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ConsensusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Group>::consensus(&inner, request).await };
+                            let fut = async move {
+                                <T as Group>::consensus(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4401,15 +5084,21 @@ pub mod group_server {
                 "/millpond.v1.Group/Enter" => {
                     #[allow(non_camel_case_types)]
                     struct EnterSvc<T: Group>(pub Arc<T>);
-                    impl<T: Group> tonic::server::UnaryService<super::EnterRequest> for EnterSvc<T> {
+                    impl<T: Group> tonic::server::UnaryService<super::EnterRequest>
+                    for EnterSvc<T> {
                         type Response = super::EnterResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EnterRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Group>::enter(&inner, request).await };
+                            let fut = async move {
+                                <T as Group>::enter(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4438,15 +5127,21 @@ pub mod group_server {
                 "/millpond.v1.Group/Introduce" => {
                     #[allow(non_camel_case_types)]
                     struct IntroduceSvc<T: Group>(pub Arc<T>);
-                    impl<T: Group> tonic::server::UnaryService<super::IntroduceRequest> for IntroduceSvc<T> {
+                    impl<T: Group> tonic::server::UnaryService<super::IntroduceRequest>
+                    for IntroduceSvc<T> {
                         type Response = super::IntroduceResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::IntroduceRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Group>::introduce(&inner, request).await };
+                            let fut = async move {
+                                <T as Group>::introduce(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4475,15 +5170,21 @@ pub mod group_server {
                 "/millpond.v1.Group/Lead" => {
                     #[allow(non_camel_case_types)]
                     struct LeadSvc<T: Group>(pub Arc<T>);
-                    impl<T: Group> tonic::server::UnaryService<super::LeadRequest> for LeadSvc<T> {
+                    impl<T: Group> tonic::server::UnaryService<super::LeadRequest>
+                    for LeadSvc<T> {
                         type Response = super::LeadResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::LeadRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Group>::lead(&inner, request).await };
+                            let fut = async move {
+                                <T as Group>::lead(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4509,19 +5210,25 @@ pub mod group_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

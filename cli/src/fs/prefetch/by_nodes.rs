@@ -35,7 +35,7 @@ async fn load(
     monitor: &PrefetchMonitor,
 ) -> Result<(), ClientError> {
     let mut files = Vec::new();
-    let mut steps = fs.find_files(Box::new(paths.into_iter()), FindPurpose::Load);
+    let mut steps = fs.find_files(Box::new(paths.into_iter()), FindPurpose::Load, None);
     while let Some(step) = steps.next().await {
         match step {
             WalkStep::Files(found) => {
@@ -48,13 +48,11 @@ async fn load(
         }
     }
     files.sort_unstable();
-    // Ordinary reads would not do. A client may bypass a slow node, which then gets none of the blocks. `load_and_tell`
+    // Ordinary reads would not do. A client may bypass a slow node, which then gets none of the blocks. `load`
     // asks each block's owner for one byte, and checks that the owner keeps the block.
     let mut loading = stream::iter(files)
         .map(|path| async move {
-            let loaded = fs
-                .load_and_tell(&path, |bytes| monitor.advance(bytes))
-                .await;
+            let loaded = fs.load(&path, |bytes| monitor.advance(bytes)).await;
             (path, loaded)
         })
         .buffer_unordered(PARALLEL_FILES);

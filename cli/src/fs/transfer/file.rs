@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::stream::StreamExt;
-use millpond_client::{Attr, Attributes, ClientError, FileKind, UploadSource};
+use millpond_client::{Attr, Attributes, ClientError, Condition, FileKind, UploadSource};
 use millpond_proto::{ErrorKind, Refusal};
 
 use super::comparison::{self, TimeVerdict};
@@ -126,7 +126,9 @@ impl Transfer {
                     transfer: self,
                     reader: &reader,
                 };
-                let attr = fs.send(&to.path, &attributes, &sending).await?;
+                let attr = fs
+                    .send(&to.path, &attributes, &Condition::Any, &sending)
+                    .await?;
                 let bytes = attr.size;
                 self.verify(from, to, attr).await?;
                 Ok(bytes)

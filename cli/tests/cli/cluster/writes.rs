@@ -226,7 +226,10 @@ fn what_was_written_is_read_elsewhere_without_the_store() {
     });
     let reader = world.client();
     seen("all blocks in their nodes", || {
-        let located = world.runtime.block_on(reader.locate(&path, 0..4)).unwrap();
+        let located = world
+            .runtime
+            .block_on(reader.location_report(&path, 0..4))
+            .unwrap();
         let blocks = located.blocks;
         blocks.len() == 4 && blocks.iter().all(|block| !block.cached.is_empty())
     });

@@ -58,7 +58,7 @@ impl NewObject {
             max_new_dirs: served.max_new_dirs(path),
             ..Attributes::default()
         };
-        let send = || Box::pin(fs.send_if(path, &attributes, &for_store, &self.source));
+        let send = || Box::pin(fs.send(path, &attributes, &for_store, &self.source));
         let attr = NewPlace::of_put(fs, path, &self.condition)
             .await?
             .write(served, &self.condition, send)

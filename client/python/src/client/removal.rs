@@ -1,5 +1,6 @@
 //! Removes whole trees.
 
+use millpond_client::HiddenData;
 use millpond_proto::ErrorKind;
 use parking_lot::Mutex;
 
@@ -15,15 +16,15 @@ pub(super) async fn remove_tree(at: Location) -> Result<(), Failure> {
         return at.client.unlink(&at.path).await.at(&at.url);
     }
     let first_error = Mutex::new(None);
-    let removed = at
-        .client
-        .remove_all(&at.path, PARALLEL_REMOVALS, |removal| {
-            if let Err(error) = removal.result
-                && error.kind() != ErrorKind::NotFound
-            {
-                first_error.lock().get_or_insert(error);
-            }
-        });
+    let removed =
+        at.client
+            .remove_all(&at.path, PARALLEL_REMOVALS, HiddenData::Remove, |removal| {
+                if let Err(error) = removal.result
+                    && error.kind() != ErrorKind::NotFound
+                {
+                    first_error.lock().get_or_insert(error);
+                }
+            });
     removed.await.at(&at.url)?;
     first_error.into_inner().map_or(Ok(()), Err).at(&at.url)
 }

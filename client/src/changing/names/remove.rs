@@ -99,7 +99,7 @@ impl ChangeService {
         let Some(note) = self.metadata.unlink_note(target) else {
             return self.make_change("removing", target, &changes, call).await;
         };
-        // Programs try to remove directories that are in use, and release 0.8.0 believes a first note.
+        // Programs try to remove directories that are in use, so those get no first note.
         if kind == Removed::File {
             changes.push(note.to_change());
         }

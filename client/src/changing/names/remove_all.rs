@@ -34,7 +34,8 @@ pub struct Removal {
 
 /// The fate of the objects with data in a tree that no listing shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HiddenData {
+pub enum HiddenData {
+    /// They are removed too.
     Remove,
     /// They stay with their directories, which are reported as failures.
     Keep,

@@ -102,16 +102,13 @@ impl Announcements {
     }
 
     /// Makes all nodes and their clients forget what `changes` concern, which the store has already.
-    pub(crate) async fn forget_at_nodes(self: &Arc<Self>, changes: &[PathChange]) -> Refreshed {
-        self.forget_at_nodes_as(self.origin, changes).await
-    }
-
-    /// Does the same as [`forget_at_nodes`](Self::forget_at_nodes) under the id `origin`.
-    pub(in crate::metadata) async fn forget_at_nodes_as(
+    /// The notices have the id `origin`, or else that of this client.
+    pub(in crate::metadata) async fn forget_at_nodes(
         self: &Arc<Self>,
-        origin: u64,
+        origin: Option<u64>,
         changes: &[PathChange],
     ) -> Refreshed {
+        let origin = origin.unwrap_or(self.origin);
         // First all nodes forget, then all tell their clients: a client asks again at once, and may ask any node.
         self.tell_all(&forget_notice(origin, changes, false), changes)
             .await;
@@ -280,7 +277,8 @@ impl Announcements {
                 let missed = peers.audience.lock().take_missed(node);
                 this.node_returns.send_replace(());
                 if let (Some(missed), Some(_)) = (missed, peer) {
-                    this.forget_at_nodes(std::slice::from_ref(&missed)).await;
+                    this.forget_at_nodes(None, std::slice::from_ref(&missed))
+                        .await;
                     (this.observer)(missed);
                 }
                 return;

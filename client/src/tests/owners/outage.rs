@@ -137,7 +137,7 @@ async fn a_new_client_gets_the_last_known_state_from_the_nodes() {
     cluster.store.put("empty/", "");
     let first = cluster.client().await;
     listed_names(&first, "/data/empty").await;
-    first.load("/data/loaded").await.unwrap();
+    first.load("/data/loaded", |_| {}).await.unwrap();
     first.stat("/data/changed").await.unwrap();
     first.refresh("/data/changed", false).await.unwrap();
     listed_names(&first, "/data/d").await;

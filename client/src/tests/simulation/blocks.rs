@@ -37,7 +37,7 @@ fn loaded_cluster() -> SimulatedCluster {
     for file in 0..FILES {
         cluster.store.put(&path_of(file)[6..], pattern(file, SIZE));
         let loader = cluster.programs[0].fs.clone();
-        let loading = async move { loader.load(&path_of(file)).await.unwrap() };
+        let loading = async move { loader.load(&path_of(file), |_| {}).await.unwrap() };
         cluster.call(CLIENTS[0], loading);
     }
     cluster.store.forget_requests();

@@ -15,7 +15,6 @@ use millpond_proto::{BlockId, ClusterId, ClusterView, MemberState, NodeId};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::history::History;

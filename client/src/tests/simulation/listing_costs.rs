@@ -116,7 +116,7 @@ struct Job {
 impl Job {
     async fn load(self) {
         let paths = Box::new([format!("{}/set", self.root)].into_iter());
-        let mut steps = self.fs.find_files(paths, FindPurpose::Load);
+        let mut steps = self.fs.find_files(paths, FindPurpose::Load, None);
         let mut count = 0;
         while let Some(WalkStep::Files(found)) = steps.next().await {
             count += found.files().count();

@@ -114,7 +114,10 @@ fn read_listed(way: Way, place: Place, meanwhile: impl Fn(&SimulatedStore)) -> O
         .filter(|_| place == Place::WarmNodes)
     {
         let fs = loader.clone();
-        cluster.call(CLIENTS[1], async move { fs.load(&path).await.unwrap() });
+        cluster.call(
+            CLIENTS[1],
+            async move { fs.load(&path, |_| {}).await.unwrap() },
+        );
     }
     let fs = reader.clone();
     cluster.call(CLIENTS[0], async move { list(&fs, "/data").await });

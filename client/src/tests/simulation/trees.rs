@@ -51,7 +51,7 @@ fn start_loaded_with(options: &[(&str, &str)]) -> SimulatedCluster {
 fn load(cluster: &mut SimulatedCluster, paths: Vec<String>) -> usize {
     let fs = cluster.programs[0].fs.clone();
     cluster.call(CLIENTS[0], async move {
-        let steps = fs.find_files(Box::new(paths.into_iter()), FindPurpose::Load);
+        let steps = fs.find_files(Box::new(paths.into_iter()), FindPurpose::Load, None);
         let count = |step| match step {
             WalkStep::Files(found) => found.files().count(),
             WalkStep::Failed(path, error) => panic!("{path}: {error}"),

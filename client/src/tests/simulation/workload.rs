@@ -147,7 +147,10 @@ impl Program {
             metadata.begin_flat_listing("/data", clock::now()).await;
             sleep(Duration::from_millis(700)).await;
             let renewal = metadata.renew_flat_listing("/data").await;
-            metadata.refresh_as(renewal, "/data", true).await.unwrap();
+            metadata
+                .refresh(Some(renewal), "/data", true)
+                .await
+                .unwrap();
             sleep(Duration::from_millis(1500)).await;
         }
     }

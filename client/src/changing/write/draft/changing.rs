@@ -286,7 +286,8 @@ impl Draft {
     pub(super) fn write_in_memory(&self, range: &Range<u64>, data: &[u8]) -> bool {
         let mut state = self.state();
         let staging = &self.service.staging;
-        if state.is_too_scattered_to_save() || !state.content.write_in_memory(staging, range, data)
+        if state.is_too_scattered_to_save()
+            || !state.content.write_in_memory(staging, range, data, false)
         {
             return false;
         }
@@ -300,7 +301,7 @@ impl Draft {
         {
             let mut state = self.state();
             state.pages.on_current(range.clone());
-            state.content.on_file_written(range);
+            state.content.on_staged(range, false);
             state.touch();
         }
         early_parts::send(self);

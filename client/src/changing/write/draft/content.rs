@@ -164,31 +164,18 @@ impl Content {
         self.buffer().map(Buffer::take_changes)
     }
 
-    /// Writes `data` to `range`. Returns `false` if there is a staging file, or no room.
+    /// Writes `data` to `range`. `copied` says that the bytes come from the base version. Returns
+    /// `false` if there is a staging file, or no room.
     pub(super) fn write_in_memory(
         &mut self,
         staging: &Arc<Staging>,
         range: &Range<u64>,
         data: &[u8],
+        copied: bool,
     ) -> bool {
         let is_staged = self.stage_in_memory(staging, range, data);
         if is_staged {
-            self.map.write(range.clone());
-        }
-        is_staged
-    }
-
-    /// Stages `data`, which the base version has in `range`. Returns `false` if there is a staging
-    /// file, or no room.
-    pub(super) fn copy_up_in_memory(
-        &mut self,
-        staging: &Arc<Staging>,
-        range: &Range<u64>,
-        data: &[u8],
-    ) -> bool {
-        let is_staged = self.stage_in_memory(staging, range, data);
-        if is_staged {
-            self.map.copy_up(range.clone());
+            self.on_staged(range.clone(), copied);
         }
         is_staged
     }
@@ -260,14 +247,12 @@ impl Content {
         self.staged = Staged::File(file);
     }
 
-    /// Records that `range` of the staging file was written.
-    pub(super) fn on_file_written(&mut self, range: Range<u64>) {
-        self.map.write(range);
-    }
-
-    /// Records that `range` of the staging file has got the bytes of the base version.
-    pub(super) fn on_file_copied(&mut self, range: Range<u64>) {
-        self.map.copy_up(range);
+    /// Records that `range` was written, or `copied` from the base version.
+    pub(super) fn on_staged(&mut self, range: Range<u64>, copied: bool) {
+        match copied {
+            true => self.map.copy_up(range),
+            false => self.map.write(range),
+        }
     }
 
     /// Records that `range` of the staging file was filled with zeros.

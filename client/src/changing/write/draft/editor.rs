@@ -412,12 +412,12 @@ impl<'a> Editor<'a> {
             let data = self.io.read_base(stretch.range.clone()).await?;
             let staging = &self.draft.service.staging;
             let in_memory =
-                (self.draft.state().content).copy_up_in_memory(staging, &stretch.range, &data);
+                (self.draft.state().content).write_in_memory(staging, &stretch.range, &data, true);
             if !in_memory {
                 let file = self.draft.staged_file().await?;
                 self.write_to_file(&file, &stretch.range, data, true)
                     .await?;
-                self.draft.state().content.on_file_copied(stretch.range);
+                self.draft.state().content.on_staged(stretch.range, true);
             }
         }
         Ok(())

@@ -208,7 +208,7 @@ impl PartUpload {
     /// upload can be completed again; only with the same parts if the store had so little room that it has moved them.
     ///
     /// # Errors
-    /// The errors of [`FileSystem::send_if`](crate::FileSystem::send_if).
+    /// The errors of [`FileSystem::send`](crate::FileSystem::send).
     pub fn complete<'a>(
         &'a self,
         parts: &'a [StoredPart],
