@@ -25,7 +25,7 @@ impl Missed {
 /// [`MISSED`] if the error is a [`Missed`] or caused by one.
 pub fn main(future: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     let mut missed = false;
-    let code = run::main(async {
+    let code = run::main(None, None, async {
         match future.await {
             Err(error) if is_missed(&error) => {
                 missed = true;

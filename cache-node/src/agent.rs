@@ -83,12 +83,12 @@ impl LeaveNotice {
     /// `Unavailable` when no coordinator answers. `Stale` when the cluster does not know the node.
     pub async fn send(&self) -> Result<(), NetError> {
         let control = &self.control;
-        control.announce_leave(self.node, self.incarnation).await
+        control.leave(self.node, self.incarnation, true).await
     }
 
     /// Takes the announcement back. The node leaves, so its agent joins again at the next heartbeat.
     pub(crate) async fn withdraw(&self) -> Result<(), NetError> {
-        self.control.leave(self.node, self.incarnation).await
+        self.control.leave(self.node, self.incarnation, false).await
     }
 }
 
@@ -141,8 +141,9 @@ impl Agent {
             patience: Duration::ZERO,
         };
         // With the certificate of an earlier join the node needs no token.
-        let access = ControlAccess::from_saved(about.token_file.as_deref(), data_dir.identity()?)?;
-        let coordinators = about.coordinators.clone();
+        let access =
+            ControlAccess::from_saved(about.config.token_file.as_deref(), data_dir.identity()?)?;
+        let coordinators = about.config.coordinators.clone();
         let control = ControlClient::with_access(coordinators, config, access)?;
         // The coordinators that the operator named may be gone for good. The last view names the others.
         control.add_saved_coordinators(&data_dir.view_file());
@@ -386,7 +387,9 @@ impl Agent {
         let Some(member) = self.data_dir.member() else {
             return;
         };
-        let leave = self.control.leave(member.node, self.about.incarnation);
+        let leave = self
+            .control
+            .leave(member.node, self.about.incarnation, false);
         match timeout(member.cluster.timeouts().leave(), leave).await {
             Ok(Ok(())) => info!(node = %member.node, "left the cluster"),
             Ok(Err(error)) => {

@@ -320,21 +320,17 @@ impl FileCatalog {
         if self.is_loading() || !self.changed.swap(false, Relaxed) {
             return Ok(());
         }
-        // Written to another file and renamed, so that a crash leaves either the old or the new content.
-        let aside = dir.join("catalog.new");
-        let write = || {
-            let mut out = io::BufWriter::new(millpond_disk::create_private(&aside)?);
+        let write = |file: &File| {
+            let mut out = io::BufWriter::new(file);
             let mut encoded = Vec::new();
             for file in self.files() {
                 encoded.clear();
                 postcard::to_extend(&file, &mut encoded).map_err(io::Error::other)?;
                 out.write_all(&encoded)?;
             }
-            // Without it, a power failure could leave the new name with a part of the content.
-            out.into_inner()?.sync_data()?;
-            std::fs::rename(&aside, dir.join(FILE))
+            out.flush()
         };
-        write().inspect_err(|_| self.mark_changed())
+        millpond_disk::replace_private(&dir.join(FILE), write).inspect_err(|_| self.mark_changed())
     }
 
     /// Waits until there may be entries for [`save_new`](Self::save_new).

@@ -2,8 +2,10 @@
 
 use std::fmt::Display;
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -12,11 +14,11 @@ use millpond_net::address::all_addresses;
 use millpond_net::block_client::Transport;
 use millpond_net::block_server::ServerLimits;
 use millpond_net::tcp::Encryption;
-use millpond_process::config::{ENV_PREFIX, load, peek};
+use millpond_process::config::{load, peek};
 use millpond_process::limits::{default_memory, this_host};
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::memory::SystemMemory;
-use millpond_process::{ConfigError, Size, UsageError, admin_address, default_data_dir};
+use millpond_process::{Size, UsageError, admin_address, default_data_dir};
 use millpond_proto::ring::MAX_WEIGHT;
 
 use crate::memory::MIN_MEMORY;
@@ -256,68 +258,43 @@ impl NodeArgs {
     }
 }
 
-/// The checked settings of a node.
+/// The checked settings of a node. Its own fields are derived, and hide settings of the same name.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeConfig {
+    settings: Arc<NodeSettings>,
     /// Coordinators as `host:port`, at least one.
     pub coordinators: Vec<String>,
-    /// File with a token that admits the node. `None` if it needs none.
-    pub token_file: Option<PathBuf>,
-    /// Directory of the node's identity and last cluster view.
-    pub data_dir: PathBuf,
-    /// Address at which the node answers block requests. Port 0 picks a free one.
-    pub listen: SocketAddr,
-    /// Address that clients and other nodes are told as `host:port`. `None` to derive it.
-    pub advertise: Option<String>,
     /// Address of metrics and health. `None` for no endpoint.
     pub admin: Option<SocketAddr>,
     /// Limit of the memory for block data, including fills and replies.
     pub memory: Size,
     /// Directories of the disk tier. Empty for no disk tier.
     pub disks: Vec<PathBuf>,
-    /// Limit of the disk tier in each directory. `None` for half of the free space, at most 20 GiB.
-    pub disk_capacity: Option<Size>,
-    /// Percentage of each disk that stays free.
-    pub disk_reserve: Option<u8>,
-    /// `true` if the blocks on disk are encrypted.
-    pub encrypt_disks: bool,
-    /// Largest rate of the scrub in bytes per second. 0 for no scrub.
-    pub scrub_rate: Size,
     /// User ids that the Unix socket admits besides root and the node's own user. `None` for no socket.
     pub local_users: Option<Vec<u32>>,
     /// Transport for requests to other nodes.
     pub transport: Transport,
-    /// Number of QUIC endpoints. 0 for as many as suit the host.
-    pub quic_endpoints: u8,
     /// [`Encryption::Off`] if clients may read without encryption, and this node reads so from others.
     pub encryption: Encryption,
-    /// Most connections over each transport.
-    pub max_connections: u32,
-    /// Failure domain. Empty for none.
-    pub zone: String,
-    /// `true` if blocks are looked for in all zones, and handed over between them.
-    pub cross_zone_fills: bool,
-    /// Share of the blocks relative to an ordinary node's 100. `None` lets the cluster choose by capacity.
-    pub weight: Option<u32>,
-    /// `true` if the node hands its blocks over before it stops.
-    pub drain_on_exit: bool,
-    /// Largest rate at which blocks are handed over, in bytes per second. Never 0.
-    pub drain_rate: Size,
     /// Directory of the shards of write-back mounts.
     pub shard_dir: PathBuf,
-    /// Most bytes of shards. `None` means half of the file system.
-    pub shard_size: Option<Size>,
-    /// Longest time for handing blocks over after a signal. `None` means no limit.
-    pub drain_timeout: Option<Duration>,
+}
+
+impl Deref for NodeConfig {
+    type Target = NodeSettings;
+
+    fn deref(&self) -> &NodeSettings {
+        &self.settings
+    }
 }
 
 impl NodeSettings {
     /// Combines `args` with the environment and the configuration file.
     ///
     /// # Errors
-    /// [`ConfigError`] for a file that cannot be read, an unknown key, or a malformed value.
-    pub(crate) fn load(args: &NodeArgs) -> Result<Self, ConfigError> {
-        load(args.config.as_deref(), ENV_PREFIX, args)
+    /// [`UsageError`] for a file that cannot be read, an unknown key, or a malformed value.
+    pub(crate) fn load(args: &NodeArgs) -> Result<Self, UsageError> {
+        load(args.config.as_deref(), args)
     }
 
     /// Checks the settings and derives those that are absent.
@@ -369,12 +346,12 @@ impl NodeSettings {
                 )));
             }
             _ if self.disk.is_empty() => vec![self.data_dir.join("blocks")],
-            _ => self.disk,
+            _ => self.disk.clone(),
         };
         let local_users = match self.local_socket.as_str() {
             // Clients of the socket read the files of blocks themselves.
             "auto" if self.encrypt_disks => None,
-            "auto" => Some(self.local_users),
+            "auto" => Some(self.local_users.clone()),
             "off" => None,
             text => {
                 return Err(UsageError::new(format!(
@@ -397,31 +374,16 @@ impl NodeSettings {
         Ok(NodeConfig {
             local_users,
             transport,
-            quic_endpoints: self.quic_endpoints,
             encryption,
             coordinators,
-            token_file: self.token_file,
             shard_dir: self
                 .shard_dir
+                .clone()
                 .unwrap_or_else(|| self.data_dir.join("shards")),
-            shard_size: self.shard_size,
-            data_dir: self.data_dir,
-            listen: self.listen,
-            advertise: self.advertise,
             admin,
             memory,
             disks,
-            disk_capacity: self.disk_capacity,
-            disk_reserve: self.disk_reserve,
-            encrypt_disks: self.encrypt_disks,
-            scrub_rate: self.scrub_rate,
-            max_connections: self.max_connections,
-            zone: self.zone,
-            cross_zone_fills: self.cross_zone_fills,
-            weight: self.weight,
-            drain_on_exit: self.drain_on_exit,
-            drain_rate: self.drain_rate,
-            drain_timeout: self.drain_timeout,
+            settings: Arc::new(self),
         })
     }
 }

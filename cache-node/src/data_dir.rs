@@ -47,7 +47,7 @@ impl NodeDataDir {
     /// Opens and locks the directory at `path`. Creates it if it does not exist.
     ///
     /// # Errors
-    /// [`NodeError::InUse`] if another process has locked it, [`NodeError::Damaged`] if `node.json` is malformed,
+    /// [`NodeError::Unusable`] if another process has locked it or `node.json` is malformed,
     /// [`NodeError::Io`] if it cannot be read or written.
     pub(crate) fn open(path: &Path) -> Result<Self, NodeError> {
         let failed = |doing| NodeError::io(path, doing);
@@ -55,9 +55,11 @@ impl NodeDataDir {
         let lock = lock(path)?;
         let file = path.join(NODE_FILE);
         let node = match fs::read_to_string(&file) {
-            Ok(text) => parse_node_file(&text).map_err(|why| NodeError::Damaged {
-                path: file.clone(),
-                why,
+            Ok(text) => parse_node_file(&text).map_err(|why| {
+                let file = file.display();
+                NodeError::Unusable(format!(
+                    "{file} is damaged: {why}; move it away to start as a new node"
+                ))
             })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let id = rand::random();
@@ -105,7 +107,7 @@ impl NodeDataDir {
     /// Stores the identity that a join granted.
     ///
     /// # Errors
-    /// [`NodeError::OtherCluster`] if the directory belongs to another cluster. [`NodeError::Io`] if it cannot be
+    /// [`NodeError::Unusable`] if the directory belongs to another cluster. [`NodeError::Io`] if it cannot be
     /// written.
     pub(crate) fn save_join(
         &mut self,
@@ -115,11 +117,13 @@ impl NodeDataDir {
         if let Some(own) = self.member
             && own.cluster != member.cluster
         {
-            return Err(NodeError::OtherCluster {
-                path: self.path.clone(),
-                ours: own.cluster,
-                theirs: member.cluster,
-            });
+            return Err(NodeError::Unusable(format!(
+                "data directory {} belongs to cluster {}, but the coordinator is of cluster {}; \
+                 give another --data-dir, or --join the right coordinator",
+                self.path.display(),
+                own.cluster,
+                member.cluster
+            )));
         }
         match identity.save(&self.path) {
             Err(NetError::File { source, .. })
@@ -150,8 +154,13 @@ fn lock(dir: &Path) -> Result<LockableFile, NodeError> {
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            let (path, pid) = (dir.to_owned(), file.read_pid());
-            return Err(NodeError::InUse { path, pid });
+            let pid = file.read_pid().map(|pid| format!(" (pid {pid})"));
+            return Err(NodeError::Unusable(format!(
+                "data directory {} is in use by another cache-node{}; stop it, or give this one a \
+                 directory of its own with --data-dir",
+                dir.display(),
+                pid.unwrap_or_default()
+            )));
         }
         Err(TryLockError::Error(error)) => return Err(failed(error)),
     }
@@ -184,17 +193,12 @@ fn write_node_file(dir: &Path, id: [u8; 16], member: Option<Membership>) -> Resu
         cluster: member.map(|m| m.cluster.to_string()),
         node: member.map(|m| m.node),
     };
+    let path = dir.join(NODE_FILE);
     let write = || {
-        // Written to another file, synced and renamed: after a crash there is either the old or the new content.
-        let aside = dir.join("node.json.tmp");
-        let mut out = File::create(&aside)?;
-        serde_json::to_writer_pretty(&mut out, &file)?;
-        out.sync_all()?;
-        fs::rename(&aside, dir.join(NODE_FILE))?;
+        millpond_disk::replace_private(&path, |out| Ok(serde_json::to_writer_pretty(out, &file)?))?;
         // The rename is a change of the directory, which has to be synced for itself.
         File::open(dir)?.sync_all()
     };
-    let path = dir.join(NODE_FILE);
     write().map_err(NodeError::io(&path, "write the data directory"))
 }
 
@@ -232,7 +236,7 @@ mod tests {
         let _first = NodeDataDir::open(dir.path()).unwrap();
         let error = NodeDataDir::open(dir.path()).unwrap_err();
         let text = error.to_string();
-        assert!(matches!(error, NodeError::InUse { .. }), "{text}");
+        assert!(matches!(error, NodeError::Unusable(_)), "{text}");
         assert!(
             text.contains(&format!("pid {}", std::process::id())),
             "{text}"
@@ -246,7 +250,7 @@ mod tests {
         let mut data = NodeDataDir::open(dir.path()).unwrap();
         data.save_join(member(1), &identity()).unwrap();
         let error = data.save_join(member(2), &identity()).unwrap_err();
-        assert!(matches!(error, NodeError::OtherCluster { .. }), "{error}");
+        assert!(error.to_string().contains("belongs to cluster"), "{error}");
         assert_eq!(data.member(), Some(member(1)));
     }
 

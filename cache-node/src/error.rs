@@ -5,46 +5,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use millpond_net::{NetError, io_kind};
-use millpond_proto::{ClusterId, ErrorKind};
+use millpond_proto::ErrorKind;
 
 /// The reason why a node cannot start or go on.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NodeError {
-    /// Another process has locked the data directory.
-    #[error(
-        "data directory {path} is in use by another cache-node{}; stop it, or give this one a \
-         directory of its own with --data-dir",
-        .pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default(),
-        path = .path.display()
-    )]
-    InUse {
-        /// The data directory.
-        path: PathBuf,
-        /// Process id of the other process, if known.
-        pid: Option<u32>,
-    },
-    /// The data directory belongs to a node of another cluster.
-    #[error(
-        "data directory {path} belongs to cluster {ours}, but the coordinator is of cluster \
-         {theirs}; give another --data-dir, or --join the right coordinator",
-        path = .path.display()
-    )]
-    OtherCluster {
-        /// The data directory.
-        path: PathBuf,
-        /// Cluster of the data directory.
-        ours: ClusterId,
-        /// Cluster of the coordinator.
-        theirs: ClusterId,
-    },
-    /// A file in the data directory is malformed.
-    #[error("{path} is damaged: {why}; move it away to start as a new node", path = .path.display())]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// Description of the mistake.
-        why: String,
-    },
+    /// The data directory or a setting cannot be used. The message says what to do.
+    #[error("{0}")]
+    Unusable(String),
     /// A file or directory cannot be used.
     #[error("cannot {doing} {path}", path = .path.display())]
     Io {
@@ -82,16 +50,6 @@ pub(crate) enum NodeError {
         /// Error of the last name look-up.
         source: io::Error,
     },
-    /// The node listens at IPv4 alone, and the coordinators have only addresses of IPv6.
-    #[error(
-        "this node listens at {listen}, which is IPv4 alone, but reaches the coordinators only over IPv6; use \
-         --listen [::]:{port}, or name its address of IPv4 with --advertise HOST:{port}",
-        port = .listen.port()
-    )]
-    OnlyIpv6 {
-        /// The address at which the node listens.
-        listen: SocketAddr,
-    },
     /// The network layer failed.
     #[error(transparent)]
     Net(#[from] NetError),
@@ -113,10 +71,7 @@ impl NodeError {
     /// Returns the error's kind, which tells the caller what to do.
     pub(crate) fn kind(&self) -> ErrorKind {
         match self {
-            Self::InUse { .. } => ErrorKind::Busy,
-            Self::OtherCluster { .. } | Self::Damaged { .. } | Self::OnlyIpv6 { .. } => {
-                ErrorKind::Invalid
-            }
+            Self::Unusable(_) => ErrorKind::Invalid,
             Self::Io { source, .. } => io_kind(source),
             Self::NoAddress { source } => io_kind(source),
             Self::Listen { source, .. } | Self::Refused { source, .. } | Self::Net(source) => {

@@ -31,14 +31,13 @@ use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, info_span, warn};
 
 use millpond_net::clock::{self, Age as _};
-use millpond_proto::error::error_chain;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::{BlockId, ErrorKind, MountId};
 use millpond_store::{BlockStore, Policy};
 
 use crate::metrics::NodeMetrics;
+use crate::refusal::RequestRefusal;
 
-pub use self::error::FillError;
 pub use self::progress::{FillChunk, FillReader};
 pub use self::source::Peek;
 pub use self::types::FillJob;
@@ -145,8 +144,8 @@ impl Fills {
     /// Joins the running fill of the job's block, or starts one. Returns at once.
     ///
     /// # Errors
-    /// [`FillError::Busy`] if there are too many fills, [`FillError::ShuttingDown`] after [`shutdown`](Self::shutdown).
-    pub fn join(&self, job: FillJob) -> Result<JoinedFill, FillError> {
+    /// `Busy` if there are too many fills, `Unavailable` after [`shutdown`](Self::shutdown).
+    pub fn join(&self, job: FillJob) -> Result<JoinedFill, RequestRefusal> {
         let block = job.block;
         let memory: Arc<FillMemory>;
         let fill = {
@@ -160,11 +159,11 @@ impl Fills {
                 return Ok(JoinedFill::Present);
             }
             if self.inner.stop.is_cancelled() {
-                return Err(FillError::ShuttingDown { block });
+                return Err(error::shutting_down(block));
             }
             if in_flight.len() >= self.inner.limits.queued {
                 let why = "too many blocks are being read from the UFS";
-                return Err(FillError::Busy { block, why });
+                return Err(error::busy(block, why));
             }
             memory = Arc::default();
             let fill = Fill::new(block, job.policy, &memory);
@@ -197,7 +196,7 @@ impl Fills {
         &self,
         mount: MountId,
         job: FillJob,
-    ) -> Result<JoinedFill, FillError> {
+    ) -> Result<JoinedFill, RequestRefusal> {
         let inner = &self.inner;
         let block = job.block;
         if self.is_filling_or_cached(&block) {
@@ -205,7 +204,7 @@ impl Fills {
         }
         let admitted = inner.background.admit(mount, &job, inner.limits.patience);
         let why = "other fills use all that the store and the memory allow";
-        let permit = admitted.await.ok_or(FillError::Busy { block, why })?;
+        let permit = admitted.await.ok_or_else(|| error::busy(block, why))?;
         let joined = self.join(job)?;
         // Several requests may have waited for this block, and it counts once.
         if let JoinedFill::Filling(reader) = &joined
@@ -305,7 +304,7 @@ struct FillGuard {
 
 impl FillGuard {
     /// Removes the fill from the table and tells its callers the outcome. A second call has no effect.
-    fn finish(&self, outcome: Result<(), FillError>) {
+    fn finish(&self, outcome: Result<(), RequestRefusal>) {
         // Removed first, so that a caller that hears of a failure can start a new fill.
         match self.inner.in_flight.lock().entry(self.fill.block()) {
             Entry::Occupied(entry) if Arc::ptr_eq(entry.get(), &self.fill) => entry.remove(),
@@ -319,7 +318,7 @@ impl FillGuard {
 impl Drop for FillGuard {
     fn drop(&mut self) {
         let block = self.fill.block();
-        self.finish(Err(FillError::Lost { block }));
+        self.finish(Err(error::lost(block)));
     }
 }
 
@@ -331,7 +330,7 @@ async fn run_fill(guard: FillGuard, job: FillJob) {
     // `biased`, so that a fill whose task starts only after the shutdown sends no request.
     let outcome = tokio::select! {
         biased;
-        () = inner.stop.cancelled() => Err(FillError::ShuttingDown { block }),
+        () = inner.stop.cancelled() => Err(error::shutting_down(block)),
         outcome = fill_block(&guard, &job) => outcome,
     };
     let elapsed = started.age();
@@ -341,11 +340,10 @@ async fn run_fill(guard: FillGuard, job: FillJob) {
             inner.metrics.count_fill(*tier, None, elapsed);
             debug!(?tier, bytes = job.block_len(), elapsed_ms, "filled");
         }
-        Err(error) => {
-            let kind = error.kind();
+        Err(cause) => {
+            let kind = cause.kind;
             inner.metrics.count_fill(Tier::Ufs, Some(kind), elapsed);
             // The callers get the error. Only a bug is worth a warning in this node's log.
-            let cause = error_chain(error);
             match kind {
                 ErrorKind::Internal => warn!(%cause, elapsed_ms, "fill failed"),
                 _ => debug!(%cause, elapsed_ms, "fill failed"),
@@ -356,7 +354,7 @@ async fn run_fill(guard: FillGuard, job: FillJob) {
 }
 
 /// Reads the block from another node or from the UFS and inserts it into the store. Returns the tier that it came from.
-async fn fill_block(guard: &FillGuard, job: &FillJob) -> Result<Tier, FillError> {
+async fn fill_block(guard: &FillGuard, job: &FillJob) -> Result<Tier, RequestRefusal> {
     let FillGuard {
         inner,
         fill,
@@ -365,10 +363,8 @@ async fn fill_block(guard: &FillGuard, job: &FillJob) -> Result<Tier, FillError>
     let limits = &inner.limits;
     if memory.0.get().is_none() {
         let permit = inner.budget.reserve(job.block_len(), limits.patience).await;
-        let permit = permit.ok_or(FillError::Busy {
-            block: job.block,
-            why: "slower fills use all of the memory for fills",
-        })?;
+        let why = "slower fills use all of the memory for fills";
+        let permit = permit.ok_or_else(|| error::busy(job.block, why))?;
         memory.0.get_or_init(|| permit);
         fill.notify_readers();
     }

@@ -6,9 +6,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use millpond_client::ClientConfig;
-use millpond_gateway::{
-    Bucket, Buckets, CertificateFiles, GatewayError, GatewayOptions, GatewayServer,
-};
+use millpond_gateway::{Bucket, Buckets, CertificateFiles, GatewayOptions, GatewayServer};
 use millpond_process::memory::allow_beyond_limit;
 use millpond_process::{Size, UsageError};
 
@@ -54,6 +52,7 @@ pub(crate) fn options(settings: &NodeSettings) -> Result<Option<GatewayOptions>,
         certificate,
         insecure_plaintext: settings.insecure_plaintext,
         staging_dir: settings.data_dir.join(STATE_DIR).join("staging"),
+        web: millpond_gateway::WebOptions::default(),
     };
     options
         .check()
@@ -106,8 +105,9 @@ async fn serve(
     allow_beyond_limit(GATEWAY_MEMORY.bytes());
     let fs = own_client::connect(node, STATE_DIR, config).await?;
     let served = async {
-        let server = GatewayServer::start(fs.clone(), options).await;
-        let server = server.map_err(|error| anyhow::anyhow!(with_node_flags(&error)))?;
+        let server =
+            GatewayServer::start(fs.clone(), options, millpond_process::shared_registry()).await;
+        let server = server.map_err(|error| anyhow::anyhow!(with_node_flags(&*error)))?;
         on_ready(server.addr());
         stop.cancelled().await;
         server.shutdown().await;
@@ -119,7 +119,7 @@ async fn serve(
 }
 
 /// Returns the message of `error` with the flags of `cache-node` in place of those of `millpond gateway`.
-fn with_node_flags(error: &GatewayError) -> String {
+fn with_node_flags(error: &(dyn std::error::Error + 'static)) -> String {
     let message = millpond_proto::error::error_chain(error);
     message
         .replace("--tls-", "--s3-tls-")

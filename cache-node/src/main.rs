@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use millpond_cache_node::{NodeArgs, run_command};
-use millpond_process::run::{RunOptions, main_within};
 
 /// Run a cache node, which caches blocks of a cluster's files and serves them to clients
 ///
@@ -25,5 +24,5 @@ struct NodeCli {
 fn main() -> ExitCode {
     let cli = NodeCli::parse();
     let memory = cli.args.memory();
-    main_within(memory, RunOptions::default(), run_command(cli.args))
+    millpond_process::run::main(memory, None, run_command(cli.args))
 }

@@ -48,7 +48,6 @@ use self::coherence::Coherence;
 use self::digests::ListingDigests;
 pub(crate) use self::leases::LeaseHolder;
 use self::leases::{Confirmations, Leases};
-pub(crate) use self::listings::PageError;
 use self::listings::RunningListings;
 pub(crate) use self::lookups::LookUpRules;
 use self::lookups::StoreAnswer;

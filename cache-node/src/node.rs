@@ -29,7 +29,7 @@ use millpond_process::{AdminServer, Readiness, shared_registry};
 use millpond_proto::{MetadataOptions, NodeId, NodeStats};
 use millpond_stack::Role;
 use millpond_store::DiskReserve;
-use millpond_ufs::trial::try_out_opened;
+use millpond_ufs::trial::try_out;
 use millpond_ufs::{UfsContext, UfsMetrics};
 
 use crate::agent::{AgentHost, TrialReporter};
@@ -295,8 +295,9 @@ impl AgentHost for NodeHost {
             info!(ufs = trial.ufs, "trying a store that is to be mounted");
             let attempt = async {
                 let options = MetadataOptions::store_options(&trial.ufs, &trial.options);
-                let opening = millpond_stack::open(&trial.ufs, &options, context, Role::Trial);
-                let mut findings = try_out_opened(&trial.ufs, opening).await;
+                let opening =
+                    millpond_stack::open(&trial.ufs, &options, context, Role::Trial, None);
+                let mut findings = try_out(&trial.ufs, opening).await;
                 findings.extend(millpond_write_back::owner_finding(&trial.ufs, &options));
                 report.send(findings).await;
             };

@@ -8,8 +8,9 @@ use millpond_proto::wire::frame::FrameError;
 const WARMING_UP: &str = "it has just started, and is still scanning its disks";
 
 /// The answer to a request that is not served. The kind tells the caller what to do.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RequestRefusal {
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct RequestRefusal {
     pub(crate) kind: ErrorKind,
     pub(crate) message: String,
 }

@@ -343,8 +343,8 @@ impl NodeService {
                     body.data(reader.chunk_to_send(chunk.data)).await?;
                 }
                 Err(error) => {
-                    let kind = error.kind();
-                    debug!(error = %error_chain(&error), "broke off in the middle of a block");
+                    let kind = error.kind;
+                    debug!(%error, "broke off in the middle of a block");
                     if counts {
                         self.metrics.count_failed(kind);
                     }

@@ -19,9 +19,6 @@ pub(crate) const MAX_LOADS: usize = 16;
 #[derive(Debug, Clone)]
 pub struct Suspects(Arc<Queues>);
 
-// No panic can leave a queue half changed.
-impl std::panic::UnwindSafe for Suspects {}
-
 #[derive(Debug)]
 struct Queues {
     /// The paths to check, each with the earliest time for that.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use millpond_stack::{ClusterFiles, Role, open_in_cluster};
+use millpond_stack::{ClusterFiles, Role};
 use millpond_write_back::{WriteBackNode, log_of};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -64,7 +64,7 @@ impl UfsTable {
                 mount: self.write_back.as_ref().map(|node| (mount, node.cluster())),
                 is_read_only: false,
             };
-            let ufs = open_in_cluster(
+            let ufs = millpond_stack::open(
                 &uri,
                 &options,
                 self.context_of(mount.id),

@@ -30,9 +30,6 @@ const NEIGHBOUR_CHECK_PAUSE: Duration = Duration::from_secs(5);
 #[derive(Debug, Default, Clone)]
 pub struct NodeUsage(Arc<Counters>);
 
-// No panic can leave a counter half changed.
-impl std::panic::UnwindSafe for NodeUsage {}
-
 #[derive(Debug, Default)]
 struct Counters {
     reads: AtomicU64,

@@ -1,6 +1,7 @@
 //! The `millpond audit` command: lists the latest changes of the cluster, with their time, author and resulting epoch.
 
-use millpond_net::control::AuditRecord;
+use millpond_proto::clock::from_unix_ms;
+use millpond_proto::wire::pb;
 use serde::Serialize;
 
 use crate::connect::ClusterArgs;
@@ -44,13 +45,13 @@ pub(crate) async fn run(args: AuditArgs) -> anyhow::Result<()> {
     args.output.print_rows(rows, header, cells)
 }
 
-impl From<AuditRecord> for ChangeRow {
-    fn from(change: AuditRecord) -> Self {
+impl From<pb::Change> for ChangeRow {
+    fn from(change: pb::Change) -> Self {
         Self {
-            at: humantime::format_rfc3339_seconds(change.at).to_string(),
+            at: humantime::format_rfc3339_seconds(from_unix_ms(change.at_ms)).to_string(),
             by: change.by,
             what: change.what,
-            epoch: change.epoch.0,
+            epoch: change.epoch,
         }
     }
 }

@@ -4,7 +4,6 @@ use std::io;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use millpond_process::logging::{self, LogArgs, LogConfig};
-use millpond_process::run::RunOptions;
 use millpond_process::{Size, shutdown, telemetry};
 
 use crate::{
@@ -102,13 +101,11 @@ impl MillpondCli {
         }
     }
 
-    /// Returns the settings of the runtime for this command.
-    pub(crate) fn run_options(&self) -> RunOptions {
+    /// Returns the number of the runtime's threads; `None` for one for each CPU.
+    pub(crate) fn worker_threads(&self) -> Option<usize> {
         // A thread for each CPU of a large host would be most of a supervisor's memory.
         let only_waits = matches!(&self.command, MillpondCommand::Mount(args) if args.only_waits());
-        RunOptions {
-            worker_threads: only_waits.then_some(2),
-        }
+        only_waits.then_some(2)
     }
 
     /// Returns the memory limit of this command. `None` if it has none, or if its settings are

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use comfy_table::Table;
-use millpond_net::control::{ControlClient, ControlConfig, CoordinatorInfo};
+use millpond_net::control::{ControlClient, ControlConfig};
 use millpond_process::UsageError;
+use millpond_proto::wire::pb;
 use serde::Serialize;
 
 use crate::connect::ClusterArgs;
@@ -167,8 +168,8 @@ impl CoordinatorRow {
     }
 }
 
-impl From<CoordinatorInfo> for CoordinatorRow {
-    fn from(info: CoordinatorInfo) -> Self {
+impl From<pb::Coordinator> for CoordinatorRow {
+    fn from(info: pb::Coordinator) -> Self {
         // A coordinator that has just died is recorded as the leader until the others have elected another one.
         let state = match (info.silent, info.leads, info.votes) {
             (true, ..) => "dead",
@@ -195,7 +196,7 @@ mod tests {
     #[test]
     fn a_coordinator_that_does_not_answer_is_dead_whatever_it_was() {
         let row = |leads, votes, silent| {
-            CoordinatorRow::from(CoordinatorInfo {
+            CoordinatorRow::from(pb::Coordinator {
                 id: 7,
                 addr: "10.0.0.1:7000".to_owned(),
                 leads,

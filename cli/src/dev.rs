@@ -24,7 +24,6 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use args::DevArgs;
-use args::{DatasetOrigin, DevPlan, MountPlan};
 use dataset::Recipe;
 use environment::{DevEnvironment, NAMESPACE_DIR};
 use passes::{DevWorkload, ReadAccess};
@@ -43,8 +42,7 @@ const SAMPLE_SHAPE: &str = "s3-same-region";
 
 /// Runs `millpond dev`.
 pub(crate) async fn run(args: DevArgs) -> anyhow::Result<()> {
-    let plan = args.plan()?;
-    if let MountPlan::At(dir) = &plan.mount {
+    if let Some(dir) = &args.mount {
         // Checked first: the dataset takes minutes, and a wrong mount point does not improve meanwhile.
         dead::clear(dir)?;
         preflight::check_mount_point(dir)?;
@@ -55,10 +53,10 @@ pub(crate) async fn run(args: DevArgs) -> anyhow::Result<()> {
         // `start_and_measure` comes first. Once the report is printed, a signal is the ordinary end, and it returns
         // success.
         biased;
-        result = Box::pin(start_and_measure(&plan, &mut environment, &stop)) => result,
+        result = Box::pin(start_and_measure(&args, &mut environment, &stop)) => result,
         () = stop.cancelled() => Err(anyhow::anyhow!("interrupted")),
     };
-    if let Some(kept) = environment.tear_down(plan.keep).await {
+    if let Some(kept) = environment.tear_down(args.keep).await {
         notice(format!("kept: {}", kept.display()));
     }
     result
@@ -66,37 +64,37 @@ pub(crate) async fn run(args: DevArgs) -> anyhow::Result<()> {
 
 /// Starts everything, reads the dataset, and prints the report. Then waits for a signal, except with `--once`.
 async fn start_and_measure(
-    plan: &DevPlan,
+    args: &DevArgs,
     environment: &mut DevEnvironment,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let dataset = SourceDataset::prepare(plan, environment, stop).await?;
-    let checksums = dataset.checksums(plan.readers).await?;
+    let dataset = SourceDataset::prepare(args, environment, stop).await?;
+    let checksums = dataset.checksums(args.readers()).await?;
     let bytes: u64 = dataset.files.iter().map(|file| file.size).sum();
     notice(format!(
         "starting a coordinator and {} cache nodes",
-        plan.nodes
+        args.nodes
     ));
     // The remaining nodes must be able to hold the dataset after one was killed.
     let enough = Size((2 * bytes).max(MIN_NODE_DISK));
-    let disk = plan.node_disk.unwrap_or(enough);
-    environment.start_cluster(plan, disk).await?;
+    let disk = args.node_disk.unwrap_or(enough);
+    environment.start_cluster(args, disk).await?;
     let fs = environment
-        .connect(plan, &dataset.uri, dataset.options.clone())
+        .connect(args, &dataset.uri, dataset.options.clone())
         .await?;
-    let mount = environment.mount(&plan.mount).await?;
-    let workload = Arc::new(dataset.workload(plan, &fs, &mount, checksums, stop));
+    let mount = environment.mount(args).await?;
+    let workload = Arc::new(dataset.workload(args, &fs, &mount, checksums, stop));
     let report = measure(
-        plan,
+        args,
         environment,
         &workload,
         &dataset.uri,
         mount.as_ref().err(),
     )
     .await?;
-    report.print(plan.json)?;
+    report.print(args.json)?;
     let (errors, mismatches) = report.faults();
-    if plan.once {
+    if args.once {
         anyhow::ensure!(
             errors + mismatches == 0,
             "{errors} files could not be read and {mismatches} were read wrong"
@@ -108,7 +106,7 @@ async fn start_and_measure(
 
 /// Reads the dataset three times: from the store, from the nodes, and while a node is killed.
 async fn measure(
-    plan: &DevPlan,
+    args: &DevArgs,
     environment: &mut DevEnvironment,
     workload: &Arc<DevWorkload>,
     uri: &str,
@@ -145,10 +143,10 @@ async fn measure(
             ufs: uri.to_owned(),
             files: workload.files.len(),
             bytes: workload.bytes(),
-            shape: matches!(plan.origin, DatasetOrigin::Sample { .. }).then_some(SAMPLE_SHAPE),
+            shape: args.ufs.is_none().then_some(SAMPLE_SHAPE),
         },
         nodes: nodes.len(),
-        block_size: plan.block_size.bytes(),
+        block_size: args.block_size.bytes(),
         readers: workload.readers,
         access: if no_mount.is_none() {
             "mount"
@@ -202,29 +200,27 @@ struct SourceDataset {
 impl SourceDataset {
     /// Lists the user's store, or generates the sample dataset.
     async fn prepare(
-        plan: &DevPlan,
+        args: &DevArgs,
         environment: &DevEnvironment,
         stop: &CancellationToken,
     ) -> anyhow::Result<Self> {
-        match &plan.origin {
-            DatasetOrigin::Store { uri, options } => {
-                notice(format!("listing {uri}"));
-                let (source, files) = open_store(uri, options).await?;
-                Ok(Self {
-                    source,
-                    files,
-                    uri: uri.clone(),
-                    options: options.clone(),
-                })
-            }
-            DatasetOrigin::Sample { size, dir } => {
-                let root = match dir {
-                    Some(dir) => std::path::absolute(dir)?,
-                    None => environment.root().join("dataset"),
-                };
-                create_sample(Recipe::of_size(*size), root, environment, stop.clone()).await
-            }
-        }
+        let Some(uri) = &args.ufs else {
+            let root = match &args.dataset {
+                Some(dir) => std::path::absolute(dir)?,
+                None => environment.root().join("dataset"),
+            };
+            let recipe = Recipe::of_size(args.dataset_size.bytes());
+            return create_sample(recipe, root, environment, stop.clone()).await;
+        };
+        let options = crate::options::option_map(args.options.clone())?;
+        notice(format!("listing {uri}"));
+        let (source, files) = open_store(uri, &options).await?;
+        Ok(Self {
+            source,
+            files,
+            uri: uri.clone(),
+            options,
+        })
     }
 
     /// Reads all files from the source, `readers` at once, and returns their checksums. No pass then has to wait for
@@ -243,7 +239,7 @@ impl SourceDataset {
     /// Returns the reads to be made, through the mount if there is one.
     fn workload(
         &self,
-        plan: &DevPlan,
+        args: &DevArgs,
         fs: &FileSystem,
         mount: &Result<PathBuf, String>,
         checksums: Vec<Vec<u32>>,
@@ -263,7 +259,7 @@ impl SourceDataset {
             access,
             files: self.files.clone(),
             checksums,
-            readers: plan.readers,
+            readers: args.readers(),
             stop: stop.clone(),
         }
     }

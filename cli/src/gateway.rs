@@ -99,7 +99,8 @@ pub(crate) async fn run(args: GatewayArgs, log: &LogArgs) -> anyhow::Result<()> 
     )?;
     let gateway = &settings.gateway;
     let options = gateway.server(args.keys_of_environment.as_deref())?;
-    let (web, client, admin) = (gateway.web()?, gateway.client()?, gateway.admin()?);
+    let client = gateway.client()?;
+    let admin = gateway.admin()?;
     let stop = shutdown::token();
     let registry = shared_registry();
     telemetry::export_metrics(&registry);
@@ -107,7 +108,7 @@ pub(crate) async fn run(args: GatewayArgs, log: &LogArgs) -> anyhow::Result<()> 
     let admin = match admin {
         Some(addr) => {
             let registry = Arc::clone(&registry);
-            Some(AdminServer::start(addr, registry, readiness.clone()).await?)
+            Some(AdminServer::start(addr, registry, readiness.clone(), Default::default()).await?)
         }
         None => None,
     };
@@ -119,7 +120,7 @@ pub(crate) async fn run(args: GatewayArgs, log: &LogArgs) -> anyhow::Result<()> 
     registry.lock().register_collector(Box::new(collector));
     let serve = async {
         check_buckets(&fs, &options.buckets).await?;
-        let server = GatewayServer::start_with_registry(fs.clone(), options, web, registry).await?;
+        let server = GatewayServer::start(fs.clone(), options, registry).await?;
         readiness.set_ready();
         let admin = address_or_none(admin.as_ref().map(AdminServer::addr));
         announce_ready(&[("listen", server.addr().to_string()), ("admin", admin)]);

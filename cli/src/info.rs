@@ -101,7 +101,7 @@ async fn ask_cluster(args: &InfoArgs) -> anyhow::Result<InfoReport> {
             _ => error.into(),
         })?;
         let location = match attr.is_file() {
-            true => Some(fs.location_report(&path, 0..ring::DEFAULT_BLOCKS).await?),
+            true => Some(fs.reading().locate(&path, 0..ring::DEFAULT_BLOCKS).await?),
             false => None,
         };
         Ok(InfoReport {

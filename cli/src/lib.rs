@@ -118,5 +118,5 @@ fn run(args: Vec<OsString>) -> ExitCode {
         // Without the runtime's threads, with which no process can enter a namespace.
         return mount::job::run(run_args, &args, &command);
     }
-    millpond_process::run::main_within(cli.memory_limit(), cli.run_options(), cli::run(cli))
+    millpond_process::run::main(cli.memory_limit(), cli.worker_threads(), cli::run(cli))
 }

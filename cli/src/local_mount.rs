@@ -29,18 +29,9 @@ pub(crate) struct LocalMount {
     dir: PathBuf,
 }
 
-/// The stores about which a mount has something to say.
-#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
-#[serde(default)]
-pub(crate) struct StoreFindings {
-    stores_in_trouble: Vec<StoreHealth>,
-    stores_with_slow_opens: Vec<StoreHealth>,
-}
-
-impl StoreFindings {
-    pub(crate) fn all(self) -> Vec<StoreHealth> {
-        [self.stores_in_trouble, self.stores_with_slow_opens].concat()
-    }
+/// Returns what a mount has noticed about its stores.
+pub(crate) fn troubles_of(stats: &Stats) -> Vec<StoreHealth> {
+    [&stats.stores_in_trouble[..], &stats.stores_with_slow_opens].concat()
 }
 
 impl LocalMount {
@@ -138,11 +129,6 @@ impl LocalMount {
     /// Reads the metrics of the mount, in the text format of Prometheus.
     pub(crate) fn metrics(&self) -> io::Result<String> {
         std::fs::read_to_string(self.dir.join(DIRECTORY).join("metrics"))
-    }
-
-    /// Reads what the mount has noticed about its stores.
-    pub(crate) fn store_findings(&self) -> anyhow::Result<StoreFindings> {
-        self.read("stats")
     }
 
     /// Reads the settings and the state of the mount.

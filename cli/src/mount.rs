@@ -281,7 +281,7 @@ async fn run_in_role(args: &MountArgs, supervisor: &SupervisorLink) -> anyhow::R
     let admin = match setup.admin {
         Some(addr) => {
             let registry = Arc::clone(&registry);
-            Some(AdminServer::start(addr, registry, readiness.clone()).await?)
+            Some(AdminServer::start(addr, registry, readiness.clone(), Default::default()).await?)
         }
         None => None,
     };

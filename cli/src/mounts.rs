@@ -193,7 +193,7 @@ async fn add(args: MountsAddArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     let control = cluster.control()?;
     let control = args.trial.prepare(&control, &uri, &options).await?;
     let care = args.trial.requested();
-    let mounted = control.add_mount_with(&path, &uri, options, care).await?;
+    let mounted = control.add_mount(&path, &uri, options, care).await?;
     if !care.dry_run {
         wait_for_mark(&control, &mounted.mount).await;
     }
@@ -355,7 +355,7 @@ impl StoreTrialArgs {
         // Options about the freshness of metadata are for clients. The driver of the store does not know them.
         let own = MetadataOptions::store_options(uri, options);
         let context = crate::connect::ufs_context();
-        let opened = millpond_stack::open(uri, &own, context, Role::Trial).await;
+        let opened = millpond_stack::open(uri, &own, context, Role::Trial, None).await;
         if let Some(volume) = opened.as_ref().ok().and_then(|ufs| ufs.inodes()) {
             volume.close().await;
         }

@@ -48,7 +48,6 @@ enum NodeCommand {
     /// If the node is started again with the same data directory, it rejoins under the same number.
     #[command(after_help = "Example:
   millpond node rm node-3")]
-    #[command(alias = "remove")]
     Rm(OneNodeArgs),
 }
 

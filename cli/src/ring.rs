@@ -52,7 +52,7 @@ pub(crate) async fn run(args: RingArgs) -> anyhow::Result<()> {
     let path = normalize_path(&args.path)?;
     let session = cluster.file_system().await?;
     let range = args.from..args.from.saturating_add(args.blocks);
-    let report = session.fs().location_report(&path, range).await;
+    let report = session.fs().reading().locate(&path, range).await;
     session.close().await;
     let report = report?;
     if args.output.is_json() {

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 
 use comfy_table::Table;
 use millpond_net::NetError;
-use millpond_net::control::{ClusterStatus, ControlClient, CoordinatorInfo, NodeStatus};
+use millpond_net::control::{ClusterStatus, ControlClient, NodeStatus};
 use millpond_proto::health::{StoreHealth, StoreState};
 use millpond_proto::pinned_load::{LoadState, PinnedLoad};
 use millpond_proto::process::describe_scans;
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::usage::{Usage, UsageRow};
+use millpond_proto::wire::pb;
 use millpond_proto::{Member, MemberState, NodeId, NodeStats};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
@@ -172,12 +173,12 @@ async fn if_answered<T: Default>(call: impl Future<Output = Result<T, NetError>>
     }
 }
 
-fn is_led(group: &[CoordinatorInfo]) -> bool {
+fn is_led(group: &[pb::Coordinator]) -> bool {
     group.iter().any(|one| one.leads && !one.silent)
 }
 
 /// Lists the coordinators. If enough of them answer to elect a leader, waits until they have.
-async fn group_after_election(control: &ControlClient) -> Result<Vec<CoordinatorInfo>, NetError> {
+async fn group_after_election(control: &ControlClient) -> Result<Vec<pb::Coordinator>, NetError> {
     let start = Instant::now();
     loop {
         let group = control.coordinators().await?;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use millpond_net::control::{TokenInfo, TokenRequest};
+use millpond_proto::clock::from_unix_ms;
+use millpond_proto::wire::pb;
 use serde::Serialize;
 
 use crate::connect::ClusterArgs;
@@ -137,12 +138,13 @@ pub(crate) async fn run(args: TokenArgs) -> anyhow::Result<()> {
                 TokenRoleArg::Viewer => "viewer",
                 TokenRoleArg::S3 => "s3",
             };
-            let order = TokenRequest {
-                uses: args.uses,
+            let order = pb::CreateTokenRequest {
+                role: role.to_owned(),
+                ttl_ms: args.ttl.as_millis() as u64,
+                uses: args.uses.unwrap_or(0),
                 mounts: args.mounts,
                 nodes_only: args.nodes_only,
                 read_only: args.read_only,
-                ..TokenRequest::new(role, args.ttl)
             };
             let (token, info) = control.create_token(order).await?;
             let row = TokenRow::new(info, Some(token.clone()));
@@ -178,7 +180,7 @@ pub(crate) async fn run(args: TokenArgs) -> anyhow::Result<()> {
 
 impl TokenRow {
     /// Converts a token. `token` is its secret text, which only the creation returns.
-    fn new(info: TokenInfo, token: Option<String>) -> Self {
+    fn new(info: pb::Token, token: Option<String>) -> Self {
         let halves = token.as_deref().and_then(|token| token.split_once(':'));
         Self {
             access_key_id: halves.map(|(id, _)| id.to_owned()),
@@ -187,7 +189,7 @@ impl TokenRow {
             token,
             id: info.id,
             role: info.role,
-            expires: humantime::format_rfc3339_seconds(info.expires).to_string(),
+            expires: humantime::format_rfc3339_seconds(from_unix_ms(info.expires_ms)).to_string(),
             uses_left: info.uses_left,
             mounts: info.mounts,
             nodes_only: info.nodes_only,

@@ -53,7 +53,6 @@ enum Table {
     /// By cache node
     Node,
     /// By directory, at most two levels below a mount
-    #[value(alias = "path")]
     Prefix,
 }
 

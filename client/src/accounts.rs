@@ -31,7 +31,7 @@ pub(crate) struct Accounts {
 }
 
 /// The reads below one directory. An open file holds its account, so that a read needs no look-up.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ReadAccount {
     reads: AtomicU64,
     bytes: [AtomicU64; 5],
@@ -138,12 +138,8 @@ impl Accounts {
 impl ReadAccount {
     fn new(store: Arc<StoreUsage>) -> Self {
         Self {
-            reads: AtomicU64::default(),
-            bytes: Default::default(),
-            wait_us: AtomicU64::default(),
-            direct: StoreReads::default(),
-            fills: StoreReads::default(),
             store,
+            ..Self::default()
         }
     }
 

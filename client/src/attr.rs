@@ -1,57 +1,14 @@
 //! Attributes of files and directories.
 
-use std::fmt;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::time::SystemTime;
 
-use millpond_proto::{FileId, FileVersion, MountId, SpecialFile};
+use millpond_proto::{FileId, MountId};
 use millpond_ufs::{EntryKind, Metadata, Ufs, UfsEntry};
 use serde::Serialize;
 
 /// The mount of a formatted volume, and the number of an inode in it.
 pub type InodeId = (MountId, u64);
-
-/// The kind of file that a path names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
-#[serde(into = "String")]
-pub enum FileKind {
-    /// A file with bytes.
-    File,
-    /// A directory.
-    Directory,
-    /// A symbolic link.
-    Symlink,
-    /// A pipe, socket or device (local directories only). It has a name and attributes, but no bytes here.
-    Special(SpecialFile),
-}
-
-impl fmt::Display for FileKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File => f.write_str("file"),
-            Self::Directory => f.write_str("directory"),
-            Self::Symlink => f.write_str("symlink"),
-            Self::Special(special) => special.fmt(f),
-        }
-    }
-}
-
-impl From<FileKind> for String {
-    fn from(kind: FileKind) -> Self {
-        kind.to_string()
-    }
-}
-
-impl From<EntryKind> for FileKind {
-    fn from(kind: EntryKind) -> Self {
-        match kind {
-            EntryKind::File => Self::File,
-            EntryKind::Directory => Self::Directory,
-            EntryKind::Symlink => Self::Symlink,
-            EntryKind::Special(special) => Self::Special(special),
-        }
-    }
-}
 
 /// The attributes of a file, directory or link.
 ///
@@ -61,26 +18,8 @@ impl From<EntryKind> for FileKind {
 ///   defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attr {
-    /// The kind of file.
-    pub kind: FileKind,
-    /// Length in bytes; for links that of the target, and 0 for everything else that is no file.
-    pub size: u64,
-    /// Time of the last change of the content.
-    pub mtime: Option<SystemTime>,
-    /// Time of the last access, where the store has that.
-    pub atime: Option<SystemTime>,
-    /// Time of the last change of content or attributes, where the store has that.
-    pub ctime: Option<SystemTime>,
-    /// Permission bits (the lower 12 of `st_mode`).
-    pub mode: Option<u32>,
-    /// Owner.
-    pub uid: Option<u32>,
-    /// Group.
-    pub gid: Option<u32>,
-    /// Number of hard links.
-    pub nlink: Option<u32>,
-    /// The version of the object, as its store names it.
-    pub version: Option<FileVersion>,
+    /// The attributes that the store has told. Their fields can be named directly.
+    pub metadata: Metadata,
     /// The identity of the content: equal ids mean equal bytes.
     pub file_id: Option<FileId>,
     /// The mount that holds it; `None` for directories above all mounts.
@@ -89,24 +28,34 @@ pub struct Attr {
     pub ufs_uri: Arc<str>,
 }
 
+impl Deref for Attr {
+    type Target = Metadata;
+
+    fn deref(&self) -> &Metadata {
+        &self.metadata
+    }
+}
+
+impl DerefMut for Attr {
+    fn deref_mut(&mut self) -> &mut Metadata {
+        &mut self.metadata
+    }
+}
+
 impl Attr {
-    /// Returns the attributes of a directory above a mount, which no store knows.
-    pub(crate) fn virtual_directory() -> Self {
+    /// Returns the attributes of something that lies in no mount.
+    pub fn unmounted(metadata: Metadata) -> Self {
         Self {
-            kind: FileKind::Directory,
-            size: 0,
-            mtime: None,
-            atime: None,
-            ctime: None,
-            mode: None,
-            uid: None,
-            gid: None,
-            nlink: None,
-            version: None,
+            metadata,
             file_id: None,
             mount: None,
             ufs_uri: Arc::from(""),
         }
+    }
+
+    /// Returns the attributes of a directory above a mount, which no store knows.
+    pub(crate) fn virtual_directory() -> Self {
+        Self::unmounted(Metadata::directory())
     }
 
     /// Returns the attributes of a mount's root whose store has none for it, or is down.
@@ -132,40 +81,10 @@ impl Attr {
             .filter(|version| version.inode().is_none() || metadata.kind == EntryKind::File)
             .map(|version| ufs.file_id(&ufs_uri, version, metadata.size));
         Self {
-            kind: metadata.kind.into(),
-            size: metadata.size,
-            mtime: metadata.mtime,
-            atime: metadata.atime,
-            ctime: metadata.ctime,
-            mode: metadata.mode,
-            uid: metadata.uid,
-            gid: metadata.gid,
-            nlink: metadata.nlink,
-            version: metadata.version,
+            metadata,
             file_id,
             mount: Some(mount),
             ufs_uri: Arc::from(ufs_uri),
-        }
-    }
-
-    /// Returns the attributes as the store has told them.
-    pub(crate) fn to_metadata(&self) -> Metadata {
-        Metadata {
-            kind: match self.kind {
-                FileKind::File => EntryKind::File,
-                FileKind::Directory => EntryKind::Directory,
-                FileKind::Symlink => EntryKind::Symlink,
-                FileKind::Special(special) => EntryKind::Special(special),
-            },
-            size: self.size,
-            version: self.version.clone(),
-            mtime: self.mtime,
-            atime: self.atime,
-            ctime: self.ctime,
-            mode: self.mode,
-            uid: self.uid,
-            gid: self.gid,
-            nlink: self.nlink,
         }
     }
 
@@ -181,12 +100,7 @@ impl Attr {
 
     /// Reports whether it is a directory.
     pub fn is_dir(&self) -> bool {
-        self.kind == FileKind::Directory
-    }
-
-    /// Reports whether it is a directory whose rename may be unfinished.
-    pub(crate) fn is_flagged(&self) -> bool {
-        self.is_dir() && self.to_metadata().is_flagged()
+        self.kind == EntryKind::Directory
     }
 
     /// Reports whether this is a file with hard links. A change through another name gives it a new version, which the
@@ -197,7 +111,7 @@ impl Attr {
 
     /// Reports whether it is a file.
     pub fn is_file(&self) -> bool {
-        self.kind == FileKind::File
+        self.kind == EntryKind::File
     }
 }
 

@@ -29,7 +29,7 @@ use write::{Drafts, Staging};
 
 /// Changes of one client that are in progress.
 #[derive(Debug)]
-pub(crate) struct ChangeService {
+pub struct ChangeService {
     cluster: Arc<ClusterService>,
     metadata: Arc<MetadataService>,
     data: Arc<DataService>,

@@ -58,7 +58,7 @@ use snapshot::Snapshot;
 
 /// The client's knowledge of its cluster, with the settings, metrics and tasks that all services share.
 #[derive(Debug)]
-pub(crate) struct ClusterService {
+pub struct ClusterService {
     /// A reference to this service, for stores that are reached through the nodes.
     // The snapshot owns these stores, so a strong reference would keep the service alive for ever.
     me: Weak<Self>,
@@ -121,8 +121,9 @@ impl ClusterService {
         })
     }
 
-    /// Has local directories take changes as an object store does.
-    pub(crate) fn serve_objects(&self) {
+    /// Has local directories take this client's changes as an object store does: each survives a power failure when it
+    /// returns, unless the store has `gateway_sync=false`, and a new file brings its directories along.
+    pub fn serve_objects(&self) {
         (self.ufs_context.serves_objects).store(true, std::sync::atomic::Ordering::Relaxed);
     }
 

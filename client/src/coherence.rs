@@ -53,7 +53,7 @@ impl Coherence {
 
     /// Gives the reader `event`, and returns the actions that the caller must carry out in order.
     pub(crate) fn on(&self, event: Event) -> Vec<Action> {
-        let ends_renewal = event.ends_renewal();
+        let ends_renewal = matches!(event, Event::Forgotten);
         let mut reader = self.reader.write();
         let actions = reader.on(event, BootTime::now());
         // The number comes first: a change is logged when it stops being pending.

@@ -60,7 +60,7 @@ pub struct ClientConfig {
     /// True if all changes are refused, before a store is asked.
     pub read_only: bool,
     /// Directory for written bytes that are not in a store yet. If this client dies, the next one with the same
-    /// directory [finishes](crate::FileSystem::finish_writes) its files. With `None` the bytes are in unnamed files in
+    /// directory [finishes](crate::ChangeService::finish_writes) its files. With `None` the bytes are in unnamed files in
     /// the system's directory for temporary files, and are lost then.
     pub staging_dir: Option<PathBuf>,
     /// Most bytes of all files in the staging directory.

@@ -37,7 +37,7 @@ use memory::LocalMemory;
 
 /// File data of one client: its tiers, and its fetches in flight.
 #[derive(Debug)]
-pub(crate) struct DataService {
+pub struct DataService {
     pub(crate) cluster: Arc<ClusterService>,
     metadata: Arc<MetadataService>,
     pub(crate) layout: Layout,
@@ -71,19 +71,13 @@ impl DataService {
     /// Divides the memory limit, and opens the local disk tier if one is configured.
     ///
     /// # Errors
-    /// [`ClientError::Config`] for too little memory; [`ClientError::Disk`].
+    /// [`ClientError::Disk`].
     pub(crate) async fn open(
         cluster: Arc<ClusterService>,
         metadata: Arc<MetadataService>,
     ) -> Result<Arc<Self>, ClientError> {
         let config = &cluster.config;
-        let budget =
-            MemoryBudget::divide(config.memory, config.disk.is_some()).map_err(|least| {
-                ClientError::Config {
-                    setting: "memory",
-                    why: format!("at least {least} bytes are needed"),
-                }
-            })?;
+        let budget = MemoryBudget::divide(config.memory, config.disk.is_some());
         let view = Arc::clone(cluster.snapshot().view());
         let disk = match &config.disk {
             Some((dir, capacity)) => {

@@ -45,12 +45,6 @@ pub enum ClientError {
         /// The path.
         path: String,
     },
-    /// Something other than a symbolic link was used as one.
-    #[error("{path} is not a symbolic link")]
-    NotALink {
-        /// The path.
-        path: String,
-    },
     /// The object was replaced or removed after it was opened.
     #[error("{path} changed in its store since it was opened; open it again")]
     Stale {
@@ -89,18 +83,6 @@ pub enum ClientError {
     /// A node or a coordinator failed.
     #[error(transparent)]
     Net(Arc<NetError>),
-    /// This client cannot read a node's answer.
-    #[error("{node} gave an answer that this client cannot read")]
-    Answer {
-        /// The node.
-        node: NodeId,
-    },
-    /// The current view has no such node.
-    #[error("{node} is no member of this cluster")]
-    NoSuchNode {
-        /// The node.
-        node: NodeId,
-    },
     /// No cache node is in service, and one is needed.
     #[error("there is no cache node to load {path} into: start one, or wait until it has joined")]
     NoNodes {
@@ -139,32 +121,6 @@ pub enum ClientError {
         /// The reason.
         refusal: Refusal,
     },
-    /// The directory would come to lie below itself.
-    #[error("cannot rename {path} to a place below itself")]
-    BelowItself {
-        /// The directory.
-        path: String,
-    },
-    /// The source and the target of a copy are one file.
-    #[error("cannot copy {path} onto itself")]
-    OntoItself {
-        /// The source.
-        path: String,
-    },
-    /// The store cannot exchange two paths in one step.
-    #[error("cannot exchange {path} with another path: its store cannot do that in one step")]
-    NoExchange {
-        /// One of the two.
-        path: String,
-    },
-    /// The store keeps no extended attributes.
-    #[error(
-        "{path} cannot have extended attributes: its store does not keep them with this mount's options (see posix_attributes)"
-    )]
-    NoAttributes {
-        /// The path.
-        path: String,
-    },
     /// The store would have to copy more files than the limit allows.
     #[error(
         "cannot rename the directory {path}: its store has to copy each file, and it has more \
@@ -194,15 +150,12 @@ pub enum ClientError {
         /// The file.
         path: String,
     },
-    /// This host has another directory at the path of a cluster's store.
-    #[error("{uri} is another directory on this host than on the cache nodes: mount the share")]
-    OtherDirectory {
-        /// The store.
-        uri: String,
-    },
     /// The client was shut down.
     #[error("the client is shut down")]
     ShutDown,
+    /// A failure that callers tell from others only by its kind.
+    #[error("{1}")]
+    Other(ErrorKind, String),
 }
 
 impl ClientError {
@@ -238,6 +191,17 @@ impl ClientError {
         Self::Stale { path }
     }
 
+    /// Returns the error for a call that makes no sense, as `message` says.
+    pub(crate) const fn invalid(message: String) -> Self {
+        Self::Other(ErrorKind::Invalid, message)
+    }
+
+    /// Returns the error for a node that the current view lacks.
+    pub(crate) fn no_such_node(node: NodeId) -> Self {
+        let why = format!("{node} is no member of this cluster");
+        Self::Other(ErrorKind::NotFound, why)
+    }
+
     /// Converts the store's error for the open file `path`: if its object is gone or replaced, the file is stale.
     pub(crate) fn of_ufs(error: UfsError, path: &str) -> Self {
         match error.kind() {
@@ -268,25 +232,19 @@ impl ClientError {
             | Self::BadPath { .. }
             | Self::NotADirectory { .. }
             | Self::NotAFile { .. }
-            | Self::NotALink { .. }
-            | Self::BelowItself { .. }
-            | Self::OntoItself { .. }
-            | Self::NoExchange { .. }
             | Self::TooManyToRename { .. } => ErrorKind::Invalid,
-            Self::NoAttributes { .. } => ErrorKind::Unsupported,
             Self::Refused { refusal, .. } => refusal.kind(),
             Self::WouldSplitLinks { .. } => Refusal::NotPermitted.kind(),
-            // Callers neither repeat these, nor take them for a missing file.
-            Self::UnfinishedRename { .. } | Self::OtherDirectory { .. } => ErrorKind::Internal,
+            // Callers neither repeat this, nor take it for a missing file.
+            Self::UnfinishedRename { .. } => ErrorKind::Internal,
             Self::NotFound { .. } => ErrorKind::NotFound,
             Self::Stale { .. } => ErrorKind::Stale,
             Self::WrongHash { .. } => ErrorKind::Corrupt,
             Self::Timeout { .. } => ErrorKind::Timeout,
             Self::State { .. } | Self::Unfinished { .. } => ErrorKind::Internal,
+            Self::Other(kind, _) => *kind,
             Self::Ufs(source) => source.kind(),
             Self::Net(source) => source.kind(),
-            Self::Answer { .. } => ErrorKind::Unsupported,
-            Self::NoSuchNode { .. } => ErrorKind::NotFound,
             Self::Sent { .. } => ErrorKind::Busy,
             Self::Disk(source) => source.kind(),
             Self::NoNodes { .. } | Self::ShutDown => ErrorKind::Unavailable,

@@ -1,4 +1,5 @@
-//! The public face of the client. Each method calls the service that does the work.
+//! The public face of the client: the calls of a file system, and those that need several services.
+//! For all else, callers go to the service that does the work, such as [`FileSystem::changing`].
 //!
 //! | module | methods |
 //! |---|---|
@@ -30,17 +31,21 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use millpond_net::block_client::BlockClient;
-use millpond_proto::{ClusterView, MetadataTrust};
+use millpond_proto::ClusterView;
 use millpond_ufs::{Abilities, Space};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
 use crate::attr::StatFs;
-use crate::cluster::locks::{self, ClusterLocks};
+use crate::changing::ChangeService;
+use crate::cluster::locks::{self};
 use crate::cluster::{ClusterService, connect};
 use crate::config::ClientConfig;
+use crate::data::DataService;
 use crate::error::ClientError;
+use crate::metadata::MetadataService;
+use crate::reading::ReadService;
 use crate::services::Services;
 
 pub use stats::{ClientStats, MemoryUse};
@@ -109,7 +114,7 @@ impl FileSystem {
     ///
     /// - Files that were closed and are not in their stores yet are sent first, which may take up to 20 s.
     /// - Files that are still open for writing are not sent. Their bytes stay in the staging directory, where the next
-    ///   client [finds](Self::finish_writes) them.
+    ///   client [finds](crate::ChangeService::finish_writes) them.
     /// - A test of a store's conditional writes gets up to 5 s to remove its object.
     /// - Reads under way fail with [`ClientError::ShutDown`]. Blocks on their way to the local disk tier get a moment
     ///   to arrive.
@@ -124,6 +129,31 @@ impl FileSystem {
     /// cancelled.
     pub fn shutdown_after_uploads(&self, hurry: CancellationToken) -> BoxFuture<'_, ()> {
         Box::pin(async move { self.services.shutdown(&hurry).await })
+    }
+
+    /// Returns the service for the view, the stores and the locks.
+    pub fn cluster(&self) -> &Arc<ClusterService> {
+        &self.services.cluster
+    }
+
+    /// Returns the service for cached metadata and the reports of changes.
+    pub fn metadata(&self) -> &Arc<MetadataService> {
+        &self.services.metadata
+    }
+
+    /// Returns the service for the local tiers and the nodes' blocks.
+    pub fn data(&self) -> &Arc<DataService> {
+        &self.services.data
+    }
+
+    /// Returns the service for open files and prefetching.
+    pub fn reading(&self) -> &Arc<ReadService> {
+        &self.services.reading
+    }
+
+    /// Returns the service for writes, renames, and their recovery after a crash.
+    pub fn changing(&self) -> &Arc<ChangeService> {
+        &self.services.changing
     }
 
     /// Reports whether `other` is a clone of this file system.
@@ -145,7 +175,7 @@ impl FileSystem {
     /// as connected, since it needs no coordinator.
     pub fn is_live(&self) -> bool {
         let peers = self.services.cluster.peers.as_ref();
-        peers.is_none_or(|peers| peers.is_live())
+        peers.is_none_or(|peers| peers.watch.is_live())
     }
 
     /// Reports whether there is a local disk tier.
@@ -165,14 +195,6 @@ impl FileSystem {
         let snapshot = self.services.cluster.snapshot();
         let found = snapshot.view().mounts.resolve(path);
         found.is_some_and(|(mount, _)| locks::must_exclude_hosts(mount, is_writer))
-    }
-
-    /// Returns locks that hold for all clients of the cluster. Lists of locks show them as those of `client`.
-    ///
-    /// # Errors
-    /// `Invalid` for a client without a cluster, since the coordinators keep the locks.
-    pub fn cluster_locks(&self, client: &str) -> Result<ClusterLocks, ClientError> {
-        self.services.cluster.cluster_locks(client)
     }
 
     /// Returns the figures for `statfs`.
@@ -197,31 +219,8 @@ impl FileSystem {
         Box::pin(self.services.cluster.abilities(path))
     }
 
-    /// Reports whether anything in the namespace can be written, as far as is known: `false` if this client or all
-    /// mounts are read-only. Opens the stores.
-    pub fn can_be_written(&self) -> BoxFuture<'_, bool> {
-        Box::pin(self.services.cluster.can_be_written())
-    }
-
-    /// Tests in the background whether the store of a standalone client honours conditional writes. The stores of a
-    /// cluster are tested when they are mounted, and by each client that relies on it.
-    pub fn find_conditions(&self) {
-        self.services.cluster.find_conditions();
-    }
-
-    /// Returns what programs cannot rely on, as far as is known: for each mount whose store lacks something, the path
-    /// of the mount and a sentence.
-    pub fn caveats(&self) -> Vec<(String, String)> {
-        self.services.cluster.caveats()
-    }
-
     /// Returns how long attributes are believed on mounts that do not set it themselves.
     pub fn metadata_ttl(&self) -> Duration {
         self.services.metadata.cache.default_trust().presence()
-    }
-
-    /// Returns how long answers about `path` are believed, as its mount sets it.
-    pub fn trust(&self, path: &str) -> MetadataTrust {
-        self.services.metadata.trust_of(path)
     }
 }

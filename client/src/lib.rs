@@ -59,14 +59,17 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
-pub use attr::{Attr, DirEntry, FileKind, InodeId, StatFs};
+pub use attr::{Attr, DirEntry, InodeId, StatFs};
+pub use changing::ChangeService;
 pub use changing::file_ref::{FileRef, NewEntry};
 pub use changing::names::{HiddenData, Removal};
 pub use changing::write::{
     Draft, PARALLEL_PARTS, PartUpload, ResumedDraft, Unsent, UploadSource, Writer, WriterDeath,
 };
+pub use cluster::ClusterService;
 pub use cluster::locks::{ClusterLocks, LockError, LockGrant, LockLease, PathLocks};
 pub use config::ClientConfig;
+pub use data::DataService;
 pub use data::block_names::{BlockName, BlockNames};
 pub use data::disk::Backing;
 pub use data::load::LoadSummary;
@@ -75,6 +78,7 @@ pub use data::memory::TierReservation;
 pub use errno::{kind_errno, refusal_errno};
 pub use error::ClientError;
 pub use filesystem::{ClientStats, FileSystem, MemoryUse};
+pub use metadata::MetadataService;
 pub use metadata::announcements::Refreshed;
 pub use metadata::append_note::AppendNote;
 pub use metadata::cache::Directory;
@@ -86,9 +90,12 @@ pub use metrics::disk::DiskStats;
 pub use millpond_disk::DiskError;
 pub use millpond_net::block_client::BlockMapping;
 pub use millpond_ufs::inodes::{LockOutcome, locks_conflict};
-pub use millpond_ufs::{Abilities, AttributeChange, Attributes, Condition, RenameMode, Space};
+pub use millpond_ufs::{
+    Abilities, AttributeChange, Attributes, Condition, EntryKind, RenameMode, Space,
+};
 pub use millpond_volume::ForkGuard;
 pub use read_times::{HopTimes, ReadTimes};
+pub use reading::ReadService;
 pub use reading::cached_object::CachedObject;
 pub use reading::file::FileHandle;
 pub use reading::open_object::ObjectUse;

@@ -23,7 +23,7 @@ pub(crate) mod append_note;
 pub(crate) mod cache;
 pub(crate) mod change_feed;
 mod expired_files;
-mod flat_trees;
+pub(crate) mod flat_trees;
 pub(crate) mod key_answers;
 mod last_known;
 mod late_owner;
@@ -67,7 +67,7 @@ use name_search::GroupKey;
 
 /// Metadata of one client: its cache, and its questions and changes in flight.
 #[derive(Debug)]
-pub(crate) struct MetadataService {
+pub struct MetadataService {
     cluster: Arc<ClusterService>,
     pub(crate) coherence: Arc<Coherence>,
     pub(crate) cache: MetadataCache,

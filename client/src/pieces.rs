@@ -38,14 +38,34 @@ impl Piece {
     }
 }
 
-/// The part of a piece that a read needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PieceSpan {
+/// A part of a piece.
+#[derive(Debug, Clone)]
+pub(crate) struct PieceRange {
     pub(crate) piece: Piece,
-    /// Offset of the part in the piece.
-    pub(crate) from: u32,
-    /// The length of the part, at least 1.
-    pub(crate) len: u32,
+    /// The byte range within the piece; not empty.
+    pub(crate) range: Range<u32>,
+}
+
+impl PieceRange {
+    /// Returns the length in bytes.
+    pub(crate) const fn len(&self) -> u32 {
+        self.range.end - self.range.start
+    }
+
+    /// Returns the block that holds the range.
+    pub(crate) const fn block(&self) -> BlockId {
+        self.piece.id.block
+    }
+
+    /// Returns where the range starts in its block.
+    pub(crate) const fn in_block(&self) -> u32 {
+        self.piece.offset + self.range.start
+    }
+
+    /// Returns the byte range within the file.
+    pub(crate) fn in_file(&self) -> Range<u64> {
+        self.piece.start + u64::from(self.range.start)..self.piece.start + u64::from(self.range.end)
+    }
 }
 
 /// The sizes of blocks and pieces.
@@ -98,7 +118,7 @@ impl Layout {
         size: u64,
         offset: u64,
         len: u64,
-    ) -> impl Iterator<Item = PieceSpan> {
+    ) -> impl Iterator<Item = PieceRange> {
         let end = offset.saturating_add(len).min(size);
         let mut at = offset;
         std::iter::from_fn(move || {
@@ -107,13 +127,9 @@ impl Layout {
             }
             let piece = self.piece_at(file, size, at);
             let stop = piece.range().end.min(end);
-            let span = PieceSpan {
-                piece,
-                from: (at - piece.start) as u32,
-                len: (stop - at) as u32,
-            };
+            let range = (at - piece.start) as u32..(stop - piece.start) as u32;
             at = stop;
-            Some(span)
+            Some(PieceRange { piece, range })
         })
     }
 
@@ -146,15 +162,15 @@ mod tests {
             let layout = Layout::new(block);
             let mut at = offset.min(size);
             for span in layout.plan(FILE, size, offset, len) {
-                prop_assert_eq!(span.piece.start + u64::from(span.from), at);
-                prop_assert!(span.len >= 1);
-                prop_assert!(span.from + span.len <= span.piece.len);
+                prop_assert_eq!(span.in_file().start, at);
+                prop_assert!(!span.range.is_empty());
+                prop_assert!(span.range.end <= span.piece.len);
                 prop_assert!(u64::from(span.piece.len) <= TRANSFER);
                 let block_start = span.piece.id.block.index * block.bytes();
                 prop_assert_eq!(block_start + u64::from(span.piece.offset), span.piece.start);
                 let block_len = block.block_len(span.piece.id.block.index, size);
                 prop_assert!(span.piece.offset + span.piece.len <= block_len);
-                at += u64::from(span.len);
+                at += u64::from(span.len());
             }
             prop_assert_eq!(at, offset.saturating_add(len).min(size).max(offset.min(size)));
         }

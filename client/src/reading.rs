@@ -34,7 +34,7 @@ use shared_plans::SharedPlans;
 
 /// The open files of one client, and its prefetching.
 #[derive(Debug)]
-pub(crate) struct ReadService {
+pub struct ReadService {
     pub(crate) cluster: Arc<ClusterService>,
     pub(crate) metadata: Arc<MetadataService>,
     pub(crate) data: Arc<DataService>,

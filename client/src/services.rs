@@ -72,7 +72,8 @@ impl Services {
             let flushed =
                 tokio::time::timeout(LAST_NOTICES, self.metadata.announcements.flush_batches());
             let _ = tokio::join!(flushed, cluster.report_last_usage());
-            peers.stop_watching().await;
+            // The coordinators may shut down next, which is then not reported as a failure.
+            peers.watch.stop().await;
         }
         if let Some(disk) = disk {
             // With the limit for the tasks this stays below the second that callers of `shutdown` are promised.
@@ -88,7 +89,7 @@ impl Services {
             }
         }
         if let Some(peers) = &cluster.peers {
-            peers.shutdown().await;
+            peers.client.clone().shutdown().await;
         }
         if let Some(disk) = disk {
             disk.close();

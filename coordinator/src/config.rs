@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use millpond_net::address::{all_addresses, host_and_port};
-use millpond_process::config::{ENV_PREFIX, load};
+use millpond_process::config::{invalid, load};
 use millpond_process::logging::{LogArgs, LogConfig};
-use millpond_process::{ConfigError, Size, admin_address, default_data_dir};
+use millpond_process::{Size, UsageError, admin_address, default_data_dir};
 use millpond_proto::BlockSize;
 use millpond_proto::timeouts::Timeouts;
 
@@ -214,9 +214,9 @@ impl CoordinatorArgs {
     /// Merges defaults, configuration file, environment and flags.
     ///
     /// # Errors
-    /// [`ConfigError`] names the key and the source of its value.
-    pub fn settings(&self) -> Result<CoordinatorSettings, ConfigError> {
-        load(self.config.as_deref(), ENV_PREFIX, self)
+    /// [`UsageError`] names the key and the source of its value.
+    pub fn settings(&self) -> Result<CoordinatorSettings, UsageError> {
+        load(self.config.as_deref(), self)
     }
 }
 
@@ -224,15 +224,15 @@ impl CoordinatorSettings {
     /// Checks all values, and converts them.
     ///
     /// # Errors
-    /// [`ConfigError::Value`] names the wrong key and says why it is wrong.
-    pub fn validate(&self) -> Result<CoordinatorConfig, ConfigError> {
+    /// [`UsageError`] names the wrong key and says why it is wrong.
+    pub fn validate(&self) -> Result<CoordinatorConfig, UsageError> {
         let admin = admin_address(&self.admin, self.insecure_plaintext)
-            .map_err(|why| ConfigError::invalid("admin", why))?;
+            .map_err(|why| invalid("admin", why))?;
         let block_size = self.block_size.map(|size| BlockSize::new(size.bytes()));
         let block_size = block_size.transpose();
         if self.heartbeat_interval < Duration::from_millis(10) {
             let why = "it must be at least 10ms";
-            return Err(ConfigError::invalid("heartbeat_interval", why));
+            return Err(invalid("heartbeat_interval", why));
         }
         if self.death_timeout < self.heartbeat_interval * 2 {
             let why = format!(
@@ -241,34 +241,31 @@ impl CoordinatorSettings {
                 humantime::format_duration(self.death_timeout),
                 humantime::format_duration(self.heartbeat_interval)
             );
-            return Err(ConfigError::invalid("death_timeout", why));
+            return Err(invalid("death_timeout", why));
         }
         if self.death_timeout > Duration::from_secs(3600) {
-            return Err(ConfigError::invalid(
-                "death_timeout",
-                "it must be at most 1h",
-            ));
+            return Err(invalid("death_timeout", "it must be at most 1h"));
         }
         let leases = Duration::from_secs(1)..=Duration::from_secs(3600);
         if !leases.contains(&self.lock_lease) {
-            return Err(ConfigError::invalid("lock_lease", "it must be 1s to 1h"));
+            return Err(invalid("lock_lease", "it must be 1s to 1h"));
         }
         let lifetimes = Duration::from_secs(10)..=Duration::from_secs(366 * 24 * 3600);
         if !lifetimes.contains(&self.certificate_ttl) {
             let why = "it must be 10s to 366d";
-            return Err(ConfigError::invalid("certificate_ttl", why));
+            return Err(invalid("certificate_ttl", why));
         }
         let patience = self.patience.unwrap_or(1);
         if !(1..=MAX_PATIENCE).contains(&patience) {
             let why = format!("use a factor from 1 to {MAX_PATIENCE}");
-            return Err(ConfigError::invalid("patience", why));
+            return Err(invalid("patience", why));
         }
         if self.data_dir.as_os_str().is_empty() {
-            return Err(ConfigError::invalid("data_dir", "it is empty"));
+            return Err(invalid("data_dir", "it is empty"));
         }
         if self.old_secret_file.is_some() && self.secret_file.is_none() {
             let why = "it needs secret_file, which names the new secret";
-            return Err(ConfigError::invalid("old_secret_file", why));
+            return Err(invalid("old_secret_file", why));
         }
         let listen = parse_listen_address("listen", &self.listen)?;
         if let Some(advertise) = &self.advertise {
@@ -282,7 +279,7 @@ impl CoordinatorSettings {
             secret_file: self.secret_file.clone(),
             old_secret_file: self.old_secret_file.clone(),
             admin,
-            block_size: block_size.map_err(|e| ConfigError::invalid("block_size", e))?,
+            block_size: block_size.map_err(|e| invalid("block_size", e))?,
             open_join: self.open_join,
             only_own_user: self.only_own_user,
             heartbeat_interval: self.heartbeat_interval,
@@ -295,7 +292,7 @@ impl CoordinatorSettings {
     }
 
     /// Derives the action at the first start from `peers`, `join` and `wait`.
-    fn first_start(&self, listen: SocketAddr) -> Result<FirstStart, ConfigError> {
+    fn first_start(&self, listen: SocketAddr) -> Result<FirstStart, UsageError> {
         for (key, addrs) in [("peers", &self.peers), ("join", &self.join)] {
             for addr in addrs {
                 check_host_and_port(key, addr)?;
@@ -313,7 +310,7 @@ impl CoordinatorSettings {
         if given.next().is_some() {
             let why = "peers founds a group, join enters one, and wait waits for one: give only \
                        one of these";
-            return Err(ConfigError::invalid(key, why));
+            return Err(invalid(key, why));
         }
         if self.secret_file.is_none() {
             let why = format!(
@@ -321,11 +318,11 @@ impl CoordinatorSettings {
                  `openssl rand -hex 32`, give it to each, and name it here (the secret of a \
                  coordinator that began alone is group.secret in its data directory)"
             );
-            return Err(ConfigError::invalid("secret_file", why));
+            return Err(invalid("secret_file", why));
         }
         if self.advertise.is_none() && listen.ip().is_unspecified() {
             let why = format!("{key} needs it: the others cannot reach {listen}");
-            return Err(ConfigError::invalid("advertise", why));
+            return Err(invalid("advertise", why));
         }
         if self.wait {
             return Ok(FirstStart::Wait);
@@ -339,7 +336,7 @@ impl CoordinatorSettings {
         let peers: Vec<String> = peers.into_iter().collect();
         match peers.iter().position(|peer| *peer == own) {
             Some(own_index) => Ok(FirstStart::Together { peers, own_index }),
-            None => Err(ConfigError::invalid(
+            None => Err(invalid(
                 "peers",
                 format!("{own}, which is this coordinator, is not in the list of all"),
             )),
@@ -348,16 +345,16 @@ impl CoordinatorSettings {
 }
 
 /// Checks that `text` has the form `HOST:PORT`. The host may be a name, which is not resolved.
-fn check_host_and_port(key: &str, text: &str) -> Result<(), ConfigError> {
+fn check_host_and_port(key: &str, text: &str) -> Result<(), UsageError> {
     if host_and_port(text).is_some_and(|(_, port)| port != 0) {
         return Ok(());
     }
     let why = format!("{text:?} is not an address; write HOST:PORT, like 10.0.0.1:7000");
-    Err(ConfigError::invalid(key, why))
+    Err(invalid(key, why))
 }
 
 /// Parses the `IP:PORT` of `text`, and names `key` in the error.
-fn parse_listen_address(key: &str, text: &str) -> Result<SocketAddr, ConfigError> {
+fn parse_listen_address(key: &str, text: &str) -> Result<SocketAddr, UsageError> {
     // `localhost` is the one name that needs no resolver.
     let numeric = match text.strip_prefix("localhost:") {
         Some(port) => format!("127.0.0.1:{port}"),
@@ -365,7 +362,7 @@ fn parse_listen_address(key: &str, text: &str) -> Result<SocketAddr, ConfigError
     };
     numeric.parse().map_err(|_| {
         let why = format!("{text:?} is not an address; write IP:PORT, like 127.0.0.1:7000");
-        ConfigError::invalid(key, why)
+        invalid(key, why)
     })
 }
 

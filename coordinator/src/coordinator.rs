@@ -18,27 +18,28 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use anyhow::anyhow;
 use futures::future::BoxFuture;
-use millpond_net::address::{UnservedAddress, check_advertised, listen_tcp};
-use millpond_process::{AdminServer, ProcessError, Readiness, shared_registry};
+use millpond_net::address::{check_advertised, listen_tcp};
+use millpond_process::{AdminServer, Readiness, UsageError, shared_registry};
+use millpond_proto::ClusterId;
 use millpond_proto::clock::unix_ms;
-use millpond_proto::{BlockSize, ClusterId, ErrorKind};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::authority::AuthorityError;
+use crate::authority;
 use crate::config::{CoordinatorConfig, FirstStart};
-use crate::data_dir::{CoordinatorDataDir, DataDirError};
-use crate::engine::CommandRefused;
+use crate::data_dir::{self, CoordinatorDataDir};
 use crate::engine::command::latest_format;
+use crate::failure::Failure;
 use crate::group::{CoordinatorPeers, IncomingConnections, listen_on_loopback};
 use crate::liveness::NodeLiveness;
 use crate::measurements::Measurements;
 use crate::metrics::CoordinatorMetrics;
-use crate::raft::{self, CommitError, Consensus, ConsensusError, FOUNDER_IDS, NEWCOMER_IDS};
-use crate::secret::{GroupSecret, SecretError};
+use crate::raft::{self, Consensus, FOUNDER_IDS, NEWCOMER_IDS};
+use crate::secret::GroupSecret;
 use crate::service::write_back::{BacklogCollector, LogQueue};
 use crate::service::{CoordinatorContext, LatestViewChange};
 use crate::store_trials::StoreTrials;
@@ -69,8 +70,8 @@ impl Coordinator {
     /// of the group, and serves. The first leader of a cluster records the cluster's id and its certificate authority.
     ///
     /// # Errors
-    /// [`StartError`] says what prevents the start, and the remedy.
-    pub fn start(config: CoordinatorConfig) -> BoxFuture<'static, Result<Self, StartError>> {
+    /// The cause, with its remedy. It is a [`UsageError`] if a flag does not fit the cluster.
+    pub fn start(config: CoordinatorConfig) -> BoxFuture<'static, anyhow::Result<Self>> {
         Box::pin(async move {
             // Before everything else, so that a second process with this directory changes nothing.
             let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
@@ -79,12 +80,14 @@ impl Coordinator {
             if let Err(source) = std::fs::remove_file(data_dir.path().join(NO_BACKLOG_FILE))
                 && source.kind() != std::io::ErrorKind::NotFound
             {
-                let path = config.data_dir;
-                return Err(DataDirError::Io { path, source }.into());
+                return Err(data_dir::unusable(&config.data_dir, &source));
             }
-            let failed = |source| StartError::Listen {
-                addr: config.listen,
-                source,
+            let failed = |error: std::io::Error| {
+                anyhow!(
+                    "cannot listen on {}: {error}; stop the process that uses the port, or choose \
+                     another address with --listen IP:PORT",
+                    config.listen
+                )
             };
             let listener = listen_tcp(config.listen).map_err(failed)?;
             let addr = listener.local_addr().map_err(failed)?;
@@ -108,7 +111,7 @@ impl Coordinator {
             // Started early: health checks show what the rest of the start waits for.
             let admin = match config.admin {
                 Some(at) => Some(
-                    AdminServer::start_with(
+                    AdminServer::start(
                         at,
                         Arc::clone(&registry),
                         readiness.clone(),
@@ -121,7 +124,8 @@ impl Coordinator {
             // After the admin endpoint: `--admin` may name the loopback address with the port of `--listen`.
             let loopback = listen_on_loopback(addr).await;
             if let Some(advertise) = &config.advertise {
-                check_advertised(advertise, addr).await?;
+                let checked = check_advertised(advertise, addr).await;
+                checked.map_err(|error| UsageError::new(error.to_string()))?;
             }
 
             let context =
@@ -148,11 +152,11 @@ impl Coordinator {
             // all coordinators, to continue with the one that knows most.
             tasks.spawn(tasks::report_lost_majority(Arc::clone(&context)));
             tasks.spawn(tasks::update_gauges(Arc::clone(&context)));
-            match startup::enter_cluster(&context, &config, data_dir.path(), &readiness).await {
+            match startup::enter_cluster(&context, data_dir.path(), &readiness).await {
                 Ok(cluster) => {
                     startup::warn_of_short_leases(&context);
-                    tasks::start_cluster_tasks(&context, &tasks, config.death_timeout);
-                    website.open(&context, config.only_own_user);
+                    tasks::start_cluster_tasks(&context, &tasks);
+                    website.open(&context);
                     readiness.set_ready();
                     tasks.spawn(tasks::report_fitness(
                         Arc::clone(&context),
@@ -188,8 +192,8 @@ impl Coordinator {
     /// a majority are lost for good. Returns the coordinator's id.
     ///
     /// # Errors
-    /// [`StartError`]: another process has the data directory, or the log in it is empty or unreadable.
-    pub fn recover(config: &CoordinatorConfig) -> BoxFuture<'_, Result<u64, StartError>> {
+    /// Another process has the data directory, or the log in it is empty or unreadable.
+    pub fn recover(config: &CoordinatorConfig) -> BoxFuture<'_, anyhow::Result<u64>> {
         Box::pin(async move {
             let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
             let (secret, old) = read_secrets(config, &data_dir)?;
@@ -269,8 +273,8 @@ async fn open_context(
     (secret, old): (GroupSecret, Option<GroupSecret>),
     addr: SocketAddr,
     (metrics, usage): (CoordinatorMetrics, Arc<Mutex<UsageLedger>>),
-) -> Result<CoordinatorContext, StartError> {
-    let peers = CoordinatorPeers::new(&secret, old.as_ref()).map_err(AuthorityError::from)?;
+) -> Result<CoordinatorContext, Failure> {
+    let peers = CoordinatorPeers::new(&secret, old.as_ref()).map_err(authority::unusable)?;
     let peers = Arc::new(peers);
     let transport = Arc::<CoordinatorPeers>::clone(&peers);
     let sealers = (secret.sealer(), old.as_ref().map(GroupSecret::sealer));
@@ -283,6 +287,7 @@ async fn open_context(
     let consensus = Consensus::open(dir, new_ids, sealers, transport, config.timeouts).await?;
     peers.record_formats([(consensus.id(), latest_format())]);
     Ok(CoordinatorContext {
+        config: config.clone(),
         consensus,
         peers,
         liveness: Mutex::new(NodeLiveness::new(config.death_timeout)),
@@ -295,11 +300,7 @@ async fn open_context(
         measurements: Measurements::default(),
         usage,
         last_view_change: LatestViewChange::default(),
-        lock_lease: config.lock_lease,
-        certificate_ttl: config.certificate_ttl,
         metrics,
-        heartbeat_interval: config.heartbeat_interval,
-        open_join: config.open_join,
         addr,
         advertised: config.advertise.clone().unwrap_or_else(|| addr.to_string()),
         named_peers,
@@ -311,7 +312,7 @@ async fn open_context(
 fn read_secrets(
     config: &CoordinatorConfig,
     data_dir: &CoordinatorDataDir,
-) -> Result<(GroupSecret, Option<GroupSecret>), SecretError> {
+) -> anyhow::Result<(GroupSecret, Option<GroupSecret>)> {
     let secret = match &config.secret_file {
         Some(path) => GroupSecret::read(path)?,
         None => GroupSecret::read_or_create(data_dir.path())?,
@@ -323,78 +324,4 @@ fn read_secrets(
         (None, None) => None,
     };
     Ok((secret, old))
-}
-
-/// The reason why a coordinator cannot start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// The group's secret cannot be used.
-    #[error(transparent)]
-    Secret(#[from] SecretError),
-    /// `--advertise` does not lead to this coordinator.
-    #[error(transparent)]
-    Advertise(#[from] UnservedAddress),
-    /// The port cannot be bound.
-    #[error(
-        "cannot listen on {addr}: {source}; stop the process that uses the port, or choose another address \
-         with --listen IP:PORT"
-    )]
-    Listen {
-        /// The address.
-        addr: SocketAddr,
-        /// The system's error.
-        source: std::io::Error,
-    },
-    /// The admin endpoint cannot be started.
-    #[error(transparent)]
-    Admin(#[from] ProcessError),
-    /// The log cannot be opened, or the consensus cannot continue from it.
-    #[error(transparent)]
-    Consensus(#[from] ConsensusError),
-    /// The certificate authority cannot be used.
-    #[error(transparent)]
-    Authority(#[from] AuthorityError),
-    /// The user asked for a block size that differs from the cluster's.
-    #[error(
-        "block size {requested} differs from the cluster's {fixed}: the block size is fixed at \
-         bootstrap, by the first start; leave out --block-size, or make a new cluster with \
-         another --data-dir"
-    )]
-    BlockSize {
-        /// The size that the user asked for.
-        requested: BlockSize,
-        /// The size of the cluster, fixed at its first start.
-        fixed: BlockSize,
-    },
-    /// The engine refused the commands that create the cluster.
-    #[error("cannot bootstrap the cluster: {0}")]
-    Refused(#[from] CommandRefused),
-    /// The commands that create the cluster were not committed.
-    #[error("cannot bootstrap the cluster: {0}")]
-    NotCommitted(#[from] CommitError),
-}
-
-impl StartError {
-    /// Returns the kind of the error, which tells the caller whether to retry.
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Advertise(_) => ErrorKind::Invalid,
-            Self::DataDir(source) => source.kind(),
-            Self::Secret(source) => source.kind(),
-            Self::Listen { source, .. } => match source.kind() {
-                std::io::ErrorKind::PermissionDenied => ErrorKind::Denied,
-                std::io::ErrorKind::AddrInUse => ErrorKind::Busy,
-                _ => ErrorKind::Unavailable,
-            },
-            Self::Admin(source) => source.kind(),
-            Self::Consensus(source) => source.kind(),
-            Self::Authority(source) => source.kind(),
-            Self::BlockSize { .. } => ErrorKind::Invalid,
-            Self::Refused(source) => source.kind(),
-            Self::NotCommitted(source) => source.kind(),
-        }
-    }
 }

@@ -4,8 +4,8 @@ use std::fs::TryLockError;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use anyhow::{anyhow, bail};
 use millpond_disk::LockableFile;
-use millpond_proto::ErrorKind;
 
 /// Name of the file in the data directory that a running coordinator locks. It holds the process id.
 const LOCK_FILE: &str = "lock";
@@ -23,22 +23,22 @@ impl CoordinatorDataDir {
     /// Creates the directory if it is missing, with access for its owner alone, and locks it.
     ///
     /// # Errors
-    /// [`DataDirError::InUse`] when another coordinator has locked it.
-    pub(crate) fn open(path: &Path) -> Result<Self, DataDirError> {
-        let failed = |source| DataDirError::Io {
-            path: path.to_owned(),
-            source,
-        };
+    /// Another coordinator has locked it.
+    pub(crate) fn open(path: &Path) -> anyhow::Result<Self> {
+        let failed = |error: io::Error| unusable(path, &error);
         millpond_disk::make_private_dir(path).map_err(failed)?;
         let mut lock = LockableFile::open(&path.join(LOCK_FILE), 0o600).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::Error(source)) => return Err(failed(source)),
             Err(TryLockError::WouldBlock) => {
-                return Err(DataDirError::InUse {
-                    path: path.to_owned(),
-                    pid: lock.read_pid(),
-                });
+                let pid = lock.read_pid().map(|pid| format!(" (pid {pid})"));
+                bail!(
+                    "data directory {} is in use by another coordinator{}; stop it, or choose \
+                     another --data-dir",
+                    path.display(),
+                    pid.unwrap_or_default()
+                );
             }
         }
         lock.write_pid().map_err(failed)?;
@@ -54,43 +54,9 @@ impl CoordinatorDataDir {
     }
 }
 
-/// The reason why the data directory cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum DataDirError {
-    /// Another coordinator has locked it.
-    #[error(
-        "data directory {} is in use by another coordinator{}; stop it, or choose another \
-         --data-dir",
-        path.display(),
-        pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default()
-    )]
-    InUse {
-        /// The directory.
-        path: PathBuf,
-        /// The other process, if its id could be read.
-        pid: Option<u32>,
-    },
-    /// The directory cannot be created or written.
-    #[error("cannot use data directory {}: {source}", path.display())]
-    Io {
-        /// The directory.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
-}
-
-impl DataDirError {
-    /// Returns the kind of the error. Only missing permission is permanent: in all other cases a retry may help.
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::InUse { .. } => ErrorKind::Busy,
-            Self::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
-                ErrorKind::Denied
-            }
-            Self::Io { .. } => ErrorKind::Unavailable,
-        }
-    }
+/// Returns the error for a data directory that cannot be created or written.
+pub(crate) fn unusable(path: &Path, error: &io::Error) -> anyhow::Error {
+    anyhow!("cannot use data directory {}: {error}", path.display())
 }
 
 #[cfg(test)]

@@ -50,6 +50,6 @@ pub(crate) use command::{
 };
 pub(crate) use locks::LockRegistry;
 pub(crate) use members::is_live;
-pub(crate) use outcome::{AppliedCommand, CommandAnswer, CommandRefused, Effect};
+pub(crate) use outcome::{AppliedCommand, CommandAnswer, Effect};
 pub(crate) use state::ClusterState;
 pub(crate) use weights::RequestedWeights;

@@ -15,10 +15,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use millpond_proto::wire::pb::GroupKnowledge;
+use millpond_proto::wire::pb::{GroupKnowledge, IntroduceResponse};
 use tokio::time::{Instant, sleep};
 
-use crate::raft::{Consensus, ConsensusError, GroupStanding, PeerError};
+use crate::failure::Failure;
+use crate::raft::{Consensus, GroupStanding};
 
 /// Pause between two rounds of questions to the peers.
 const RETRY: Duration = Duration::from_millis(500);
@@ -31,24 +32,13 @@ pub(crate) const MAJORITY_LOST_REMEDY: &str = "start the missing coordinators ag
     good, stop the coordinator that still has its log, run it once with --recover, and start it again as before: \
     it goes on alone, and the others enter by themselves";
 
-/// A coordinator's answer to the question who it is.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Introduction {
-    /// Its id in its group.
-    pub id: u64,
-    /// Its knowledge of a group: none, one with a leader, or one without.
-    pub group: GroupKnowledge,
-    /// The addresses in its `--peers`, sorted.
-    pub peers: Vec<String>,
-    /// Its release.
-    pub release: String,
-}
-
 /// The calls to other coordinators that work before a coordinator is in a group.
 pub(crate) trait GroupSearch: Sync {
     /// Asks the coordinator at `addr` for its id, its group and its `--peers`.
-    fn introduce(&self, addr: &str)
-    -> impl Future<Output = Result<Introduction, PeerError>> + Send;
+    fn introduce(
+        &self,
+        addr: &str,
+    ) -> impl Future<Output = Result<IntroduceResponse, Failure>> + Send;
 
     /// Asks the coordinator at `addr` to have its group add the coordinator `id`, whose address is `own`.
     fn request_entry(
@@ -56,7 +46,7 @@ pub(crate) trait GroupSearch: Sync {
         addr: &str,
         id: u64,
         own: &str,
-    ) -> impl Future<Output = Result<(), PeerError>> + Send;
+    ) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
 /// The next action of a coordinator that is not in a group.
@@ -84,13 +74,13 @@ impl<'a> GroupSeeker<'a> {
     /// the coordinator was removed from its group. Calls `report_reason` with the reason to wait whenever that changes.
     ///
     /// # Errors
-    /// [`ConsensusError`] when the consensus has stopped.
+    /// The consensus has stopped.
     pub(crate) async fn find_or_found_group(
         self,
         consensus: &Consensus,
         others: &impl GroupSearch,
         report_reason: impl FnMut(&str),
-    ) -> Result<(), ConsensusError> {
+    ) -> Result<(), Failure> {
         let mut waiting = WaitReporter::new(report_reason);
         loop {
             match consensus.standing().await? {
@@ -143,7 +133,10 @@ impl<'a> GroupSeeker<'a> {
     }
 
     /// Asks all other peers at the same time who they are. The value of a peer that did not answer is `None`.
-    async fn ask_peers(self, others: &impl GroupSearch) -> BTreeMap<&'a str, Option<Introduction>> {
+    async fn ask_peers(
+        self,
+        others: &impl GroupSearch,
+    ) -> BTreeMap<&'a str, Option<IntroduceResponse>> {
         let addrs_of_others = self.peers.iter().filter(|addr| *addr != self.own);
         let questions = addrs_of_others.map(|addr| async move {
             let answer = others.introduce(addr).await;
@@ -162,7 +155,7 @@ impl<'a> GroupSeeker<'a> {
         id: u64,
         others: &impl GroupSearch,
         addrs: &[String],
-    ) -> Result<(), PeerError> {
+    ) -> Result<(), Failure> {
         let mut result = Ok(());
         for addr in addrs {
             result = others.request_entry(addr, id, self.own).await;
@@ -175,13 +168,17 @@ impl<'a> GroupSeeker<'a> {
 
     /// Decides on the next step of the coordinator `id` from the answers of all other peers. The value of a peer that
     /// did not answer is `None`.
-    fn next_step(self, id: u64, answers: &BTreeMap<&str, Option<Introduction>>) -> FoundingStep {
+    fn next_step(
+        self,
+        id: u64,
+        answers: &BTreeMap<&str, Option<IntroduceResponse>>,
+    ) -> FoundingStep {
         let answered = || {
             let answers = answers.iter();
             answers.filter_map(|(addr, answer)| Some((*addr, answer.as_ref()?)))
         };
         let peers_with = |wanted: GroupKnowledge| -> Vec<String> {
-            let matching = answered().filter(|(_, answer)| answer.group == wanted);
+            let matching = answered().filter(|(_, answer)| answer.group() == wanted);
             matching.map(|(addr, _)| addr.to_owned()).collect()
         };
         let in_group = peers_with(GroupKnowledge::Led);
@@ -277,9 +274,9 @@ mod tests {
         let peers = addrs(&[1, 2, 3]);
         let all = addrs(&answers.iter().map(|(n, _)| *n).collect::<Vec<_>>());
         let answers = answers.iter().map(|(id, answer)| {
-            answer.map(|(group, peers)| Introduction {
+            answer.map(|(group, peers)| IntroduceResponse {
                 id: *id,
-                group,
+                group: group.into(),
                 peers: addrs(peers),
                 release: String::new(),
             })

@@ -22,4 +22,4 @@ pub use admin::{GroupAdmin, GroupCallError};
 pub use listener::{Caller, IncomingConnections};
 pub(crate) use own_host::{listen_on_loopback, needs_no_token};
 pub use peers::CoordinatorPeers;
-pub(crate) use peers::{ENTER_TIMEOUT, MAX_MESSAGE, call_within};
+pub(crate) use peers::{ENTER_TIMEOUT, MAX_MESSAGE, answer_within};

@@ -20,6 +20,7 @@
 //! | [`group`] | connections from and to the other coordinators |
 //! | [`secret`] | the secret that the coordinators of a group share, and the keys derived from it |
 //! | `data_dir` | the data directory, locked by one process |
+//! | `failure` | the error of a command, of the consensus, and of a call |
 //! | `metrics` | Prometheus metrics |
 //!
 //! A change goes from `service` to `raft`, which writes it to the disks of a majority, then to `engine`, which applies
@@ -30,6 +31,7 @@ mod config;
 mod coordinator;
 mod data_dir;
 mod engine;
+mod failure;
 mod founding;
 pub mod group;
 mod job_board;
@@ -46,5 +48,5 @@ mod usage_ledger;
 mod web;
 
 pub use config::{CoordinatorArgs, CoordinatorConfig, FirstStart};
-pub use coordinator::{Coordinator, StartError};
+pub use coordinator::Coordinator;
 pub use run::run_command;

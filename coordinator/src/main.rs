@@ -32,5 +32,5 @@ struct CoordinatorCli {
 
 fn main() -> ExitCode {
     let cli = CoordinatorCli::parse();
-    millpond_process::run::main(run_command(cli.args))
+    millpond_process::run::main(None, None, run_command(cli.args))
 }

@@ -174,7 +174,7 @@ impl CoordinatorMetrics {
     /// Counts a call that took `took`. `error` is the kind of its error, or `None` if it succeeded.
     pub(crate) fn record_call(&self, rpc: ControlRpc, error: Option<ErrorKind>, took: Duration) {
         let rpc = ("rpc", rpc.name());
-        let outcome = ("outcome", error.map_or("ok", ErrorKind::label));
+        let outcome = ("outcome", error.map_or("ok", ErrorKind::name));
         self.rpcs.get_or_create(&[rpc, outcome]).inc();
         self.rpc_seconds
             .get_or_create(&[rpc])

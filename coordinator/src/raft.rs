@@ -32,6 +32,7 @@ mod tests;
 mod timer;
 mod wire;
 
+use std::fmt::Display;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -46,20 +47,22 @@ use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError
 use openraft::impls::ProgressResponder;
 use openraft::raft::{ClientWriteResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::type_config::alias::{LogIdOf, SnapshotOf, VoteOf};
-use openraft::{Config, Instant as _, ReadPolicy, SnapshotPolicy, StepDownPolicy};
+use openraft::{BasicNode, Config, Instant as _, ReadPolicy, SnapshotPolicy, StepDownPolicy};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
+use crate::engine::state::NOT_BOOTSTRAPPED;
 use crate::engine::write_back::WriteLogs;
-use crate::engine::{AppliedCommand, ClusterCommand, CommandRefused, LockRegistry};
+use crate::engine::{AppliedCommand, ClusterCommand, LockRegistry};
+use crate::failure::Failure;
 use crate::secret::Sealer;
+use db::DbError;
 
 pub(crate) use contact::Unfit;
-pub(crate) use db::DbError;
-pub(crate) use membership::{GroupError, GroupMember, GroupStanding};
-pub(crate) use network::{PeerError, RaftTransport};
+pub(crate) use membership::{GroupMember, GroupStanding, unknown_member};
+pub(crate) use network::RaftTransport;
 pub(crate) use recovery::recover;
 pub(crate) use state_machine::PublishedState;
 
@@ -95,6 +98,12 @@ const MAX_PROPOSALS: usize = 256;
 
 /// Time limit for a command, including its commit to the disks of a majority.
 const PROPOSAL_DEADLINE: Duration = Duration::from_secs(10);
+
+/// The error of a commit that took too long, or whose leader was replaced meanwhile.
+const NOT_IN_TIME: Failure = Failure::fixed(
+    ErrorKind::Timeout,
+    "the change was not committed in time; it may still take effect",
+);
 
 /// Name of the database file in the data directory.
 const DB_FILE: &str = "raft.redb";
@@ -155,15 +164,14 @@ impl Consensus {
     /// [`found_group`](Self::found_group) or [`add_member`](Self::add_member).
     ///
     /// # Errors
-    /// [`ConsensusError::Open`] when the database cannot be opened, [`ConsensusError::Start`] when openraft cannot
-    /// continue from it.
+    /// The database cannot be opened, or openraft cannot continue from it.
     pub(crate) async fn open(
         dir: &Path,
         new_ids: Range<u64>,
         sealers: (Sealer, Option<Sealer>),
         transport: Arc<dyn RaftTransport>,
         timeouts: Timeouts,
-    ) -> Result<Self, ConsensusError> {
+    ) -> Result<Self, Failure> {
         let (db, path) = open_db(dir, sealers).await?;
         Self::start(db, &path, new_ids, transport, timeouts).await
     }
@@ -175,11 +183,8 @@ impl Consensus {
         new_ids: Range<u64>,
         transport: Arc<dyn RaftTransport>,
         timeouts: Timeouts,
-    ) -> Result<Self, ConsensusError> {
-        let open = |source| ConsensusError::Open {
-            path: path.to_owned(),
-            source,
-        };
+    ) -> Result<Self, Failure> {
+        let open = |error: DbError| cannot_open(path, &error);
         let id = load_or_draw_id(&db, new_ids).await.map_err(open)?;
         let entering: Option<bool> = db.read_value(ENTERING).await.map_err(open)?;
         let machine = state_machine::ClusterStateMachine::open(db.clone())
@@ -191,7 +196,7 @@ impl Consensus {
         let votes = log.votes();
         let network = network::RaftClientFactory::new(Arc::clone(&transport));
         let raft = Raft::new(id, raft_config(timeouts)?, network, log, machine).await;
-        let raft = raft.map_err(ConsensusError::start)?;
+        let raft = raft.map_err(cannot_start)?;
         let is_muted = Arc::default();
         let mut tasks = JoinSet::new();
         let contact = Arc::new(contact::Contact::new(id, timeouts));
@@ -310,35 +315,34 @@ impl Consensus {
     /// Commits `command` to the disks of a majority, applies it, and returns its result.
     ///
     /// # Errors
-    /// [`CommitError`] when the command was not committed. After [`CommitError::Timeout`] it may still be applied. A
-    /// refusal by the engine is not an error here: it is in the result.
+    /// The command was not committed. After a `Timeout` it may still be applied. A refusal by the
+    /// engine is not an error here: it is in the result.
     ///
     /// # Cancel safety
     /// If the call is dropped, the command may or may not be applied.
     pub(crate) async fn propose(
         &self,
         command: impl Into<ClusterCommand>,
-    ) -> Result<AppliedCommand, CommitError> {
+    ) -> Result<AppliedCommand, Failure> {
         // Refused at once and not queued: a caller that gives up in a queue cannot know whether its change was made.
-        let busy = || CommitError::Busy {
-            limit: MAX_PROPOSALS - self.proposals.available_permits(),
+        let busy = || {
+            let count = MAX_PROPOSALS - self.proposals.available_permits();
+            let message = format!("{count} changes are in flight already; try again in a moment");
+            Failure::new(ErrorKind::Busy, message)
         };
         let _permit = self.proposals.try_acquire().map_err(|_| busy())?;
         let limit = self.proposal_deadline();
         let turn = tokio::time::timeout(limit, self.appending.lock()).await;
         let write = self.write_in_turn(command.into(), turn.map_err(|_| busy())?);
         let written = tokio::time::timeout(limit, write).await;
-        match written.map_err(|_| CommitError::Timeout)? {
+        match written.map_err(|_| NOT_IN_TIME)? {
             Ok(written) => Ok(written.data),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
-                let leader = to.leader_node.map(|n| n.addr);
-                Err(CommitError::NotLeader { leader })
+                Err(not_leader(to.leader_node))
             }
             // Another coordinator may have the entry, and commit it.
-            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
-                Err(CommitError::Timeout)
-            }
-            Err(error) => Err(CommitError::Failed(error.to_string())),
+            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(NOT_IN_TIME),
+            Err(error) => Err(not_committed(error)),
         }
     }
 
@@ -367,19 +371,18 @@ impl Consensus {
     /// confirmed that this coordinator leads.
     ///
     /// # Errors
-    /// [`CommitError`] when it does not lead, or no majority answers.
-    pub(crate) async fn catch_up(&self) -> Result<(), CommitError> {
+    /// It does not lead, or no majority answers.
+    pub(crate) async fn catch_up(&self) -> Result<(), Failure> {
         let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         let confirmed = tokio::time::timeout(self.proposal_deadline(), confirmed).await;
-        let leader = match confirmed.map_err(|_| CommitError::Timeout)? {
+        let leader = match confirmed.map_err(|_| NOT_IN_TIME)? {
             Ok(_) => return Ok(()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => to.leader_node,
             // openraft has waited for the longest silence after which a leader still counts as one.
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => None,
-            Err(RaftError::Fatal(error)) => return Err(CommitError::Failed(error.to_string())),
+            Err(RaftError::Fatal(error)) => return Err(not_committed(error)),
         };
-        let leader = leader.map(|node| node.addr);
-        Err(CommitError::NotLeader { leader })
+        Err(not_leader(leader))
     }
 
     /// Records that this process has founded the cluster.
@@ -415,10 +418,10 @@ impl Consensus {
     /// Returns the current cluster view.
     ///
     /// # Errors
-    /// [`CommandRefused::NotBootstrapped`] before the cluster has an id.
-    pub(crate) fn view(&self) -> Result<Arc<ClusterView>, CommandRefused> {
+    /// [`NOT_BOOTSTRAPPED`] before the cluster has an id.
+    pub(crate) fn view(&self) -> Result<Arc<ClusterView>, Failure> {
         let view = self.published.borrow().view.clone();
-        view.ok_or(CommandRefused::NotBootstrapped)
+        view.ok_or(NOT_BOOTSTRAPPED)
     }
 
     /// Returns the index of the last applied log entry.
@@ -477,14 +480,14 @@ async fn make_snapshots(raft: Raft, logs: watch::Receiver<WriteLogs>) {
 async fn open_db(
     dir: &Path,
     (sealer, old): (Sealer, Option<Sealer>),
-) -> Result<(db::LogDatabase, String), ConsensusError> {
+) -> Result<(db::LogDatabase, String), Failure> {
     let file = dir.join(DB_FILE);
     let path = file.display().to_string();
     let opening =
         tokio::task::spawn_blocking(move || db::LogDatabase::open(&file, sealer, old.as_ref()));
     match opening.await.unwrap_or(Err(DbError::Stopping)) {
         Ok(db) => Ok((db, path)),
-        Err(source) => Err(ConsensusError::Open { path, source }),
+        Err(error) => Err(cannot_open(&path, &error)),
     }
 }
 
@@ -524,7 +527,7 @@ where
 }
 
 /// Returns openraft's configuration.
-fn raft_config(timeouts: Timeouts) -> Result<Arc<Config>, ConsensusError> {
+fn raft_config(timeouts: Timeouts) -> Result<Arc<Config>, Failure> {
     let answer_ms = timeouts.raft_answer().as_millis() as u64;
     let config = Config {
         cluster_name: "millpond".to_owned(),
@@ -552,78 +555,32 @@ fn raft_config(timeouts: Timeouts) -> Result<Arc<Config>, ConsensusError> {
         purge_batch_size: 32,
         ..Config::default()
     };
-    let config = config.validate().map_err(ConsensusError::start)?;
+    let config = config.validate().map_err(cannot_start)?;
     Ok(Arc::new(config))
 }
 
-/// The reason why the consensus cannot start.
-#[derive(Debug, thiserror::Error)]
-pub enum ConsensusError {
-    /// The database cannot be opened.
-    #[error("cannot open the log in {path}: {source}")]
-    Open {
-        /// The file.
-        path: String,
-        /// The error of the database.
-        source: DbError,
-    },
-    /// openraft cannot continue from the data on disk.
-    #[error("cannot start consensus: {0}")]
-    Start(String),
+/// Returns the error for a database at `path` that cannot be opened.
+fn cannot_open(path: &str, error: &DbError) -> Failure {
+    Failure::internal(format!("cannot open the log in {path}: {error}"))
 }
 
-impl ConsensusError {
-    /// Wraps any error of the start.
-    fn start(error: impl std::fmt::Display) -> Self {
-        Self::Start(error.to_string())
-    }
-
-    /// Returns the kind of the error, which tells the caller whether to retry.
-    pub const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Open { .. } | Self::Start(_) => ErrorKind::Internal,
-        }
-    }
+/// Returns the error for a consensus that cannot continue from the data on disk.
+fn cannot_start(error: impl Display) -> Failure {
+    Failure::internal(format!("cannot start consensus: {error}"))
 }
 
-/// The reason why a command was not committed.
-#[derive(Debug, thiserror::Error)]
-pub enum CommitError {
-    /// Too many commands are in flight. This one is not applied.
-    #[error("{limit} changes are in flight already; try again in a moment")]
-    Busy {
-        /// Their number.
-        limit: usize,
-    },
-    /// The commit took too long, or its leader was replaced meanwhile. It may still happen.
-    #[error("the change was not committed in time; it may still take effect")]
-    Timeout,
-    /// Another coordinator leads.
-    #[error("this coordinator does not lead; {}", leader_hint(leader.as_deref()))]
-    NotLeader {
-        /// The leader's address. `None` if no leader is known.
-        leader: Option<String>,
-    },
-    /// The consensus has stopped.
-    #[error("the change could not be committed: {0}")]
-    Failed(String),
+/// Returns the error of a commit after the consensus has stopped.
+fn not_committed(error: impl Display) -> Failure {
+    let message = format!("the change could not be committed: {error}");
+    Failure::new(ErrorKind::Unavailable, message)
 }
 
-impl CommitError {
-    /// Returns the kind of the error, which tells the caller whether to retry.
-    pub const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Busy { .. } => ErrorKind::Busy,
-            Self::Timeout => ErrorKind::Timeout,
-            Self::NotLeader { .. } | Self::Failed(_) => ErrorKind::Unavailable,
-        }
-    }
-}
-
-/// Returns the end of the message of [`CommitError::NotLeader`]: the coordinator to ask instead.
-fn leader_hint(leader: Option<&str>) -> String {
-    match leader {
-        Some(addr) => format!("ask {addr}"),
+/// Returns the error of a coordinator that does not lead, with the `leader` to ask instead.
+fn not_leader(leader: Option<BasicNode>) -> Failure {
+    let hint = match leader {
+        Some(leader) => format!("ask {}", leader.addr),
         None => "no leader is known, try again in a moment".to_owned(),
-    }
+    };
+    let message = format!("this coordinator does not lead; {hint}");
+    Failure::new(ErrorKind::Unavailable, message)
 }

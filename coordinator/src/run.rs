@@ -8,14 +8,14 @@ use millpond_process::{UsageError, announce_ready, shutdown, telemetry};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{CoordinatorArgs, CoordinatorConfig};
-use crate::coordinator::{Coordinator, StartError};
+use crate::coordinator::Coordinator;
 
 /// Loads the configuration, starts logging and runs the coordinator until SIGINT or SIGTERM. With `--print-config` it
 /// prints the configuration and returns; with `--recover` it makes this coordinator the only one of its group and
 /// returns.
 ///
 /// # Errors
-/// [`UsageError`] or `ConfigError` for wrong input (exit code 2); any other error is passed on as it is.
+/// [`UsageError`] for wrong input (exit code 2); any other error is passed on as it is.
 pub fn run_command(args: CoordinatorArgs) -> BoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
         let settings = args.settings()?;
@@ -58,20 +58,10 @@ fn print(text: &str) -> anyhow::Result<()> {
 /// The failure that prevents the start, or that stops the running coordinator.
 async fn serve(config: CoordinatorConfig, shutdown: CancellationToken) -> anyhow::Result<()> {
     // Starting can take as long as a majority of the group is missing, so a signal must be able to end it.
-    let started = tokio::select! {
-        started = Coordinator::start(config) => started,
+    let coordinator = tokio::select! {
+        started = Coordinator::start(config) => started?,
         () = shutdown.cancelled() => return Ok(()),
     };
-    let coordinator = match started {
-        Ok(coordinator) => coordinator,
-        Err(error @ (StartError::BlockSize { .. } | StartError::Advertise(_))) => {
-            // The wrong value is in the user's flags, although only the cluster's state shows it. Exit code 2, as
-            // for other wrong input.
-            return Err(UsageError::new(error.to_string()).into());
-        }
-        Err(error) => return Err(error.into()),
-    };
-
     announce_ready(&[
         ("listen", coordinator.addr().to_string()),
         ("admin", address_or_none(coordinator.admin_addr())),

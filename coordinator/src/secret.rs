@@ -9,14 +9,13 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::{anyhow, ensure};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
-use millpond_net::io_kind;
-use millpond_proto::ErrorKind;
 
 /// Fewest characters of a secret. A generated one has 64, from 256 random bits.
 pub const MIN_CHARS: usize = 32;
@@ -37,8 +36,8 @@ impl GroupSecret {
     /// Reads the secret in the file `path`.
     ///
     /// # Errors
-    /// [`SecretError`]: the file cannot be read, other users can read it, or its text is too short.
-    pub fn read(path: &Path) -> Result<Self, SecretError> {
+    /// The file cannot be read, other users can read it, or its text is too short.
+    pub fn read(path: &Path) -> anyhow::Result<Self> {
         // `openssl` and editors end the file with a newline.
         Self::read_text(path).map(|text| Self::from_text(text.trim().as_bytes()))
     }
@@ -60,7 +59,7 @@ impl GroupSecret {
     ///
     /// # Errors
     /// As for [`read`](Self::read).
-    pub(crate) fn read_with_byte_order_mark(path: &Path) -> Result<Option<Self>, SecretError> {
+    pub(crate) fn read_with_byte_order_mark(path: &Path) -> anyhow::Result<Option<Self>> {
         let text = Self::read_text(path)?;
         // Read again, because decoding the text has removed the mark.
         let has_mark =
@@ -70,31 +69,29 @@ impl GroupSecret {
     }
 
     /// Reads the text of the file `path`, and checks its permissions and its length.
-    fn read_text(path: &Path) -> Result<String, SecretError> {
-        let failed = |source| SecretError::Io {
-            path: path.to_owned(),
-            source,
-        };
+    fn read_text(path: &Path) -> anyhow::Result<String> {
+        let failed = |error: io::Error| unusable(path, &error);
         let file = OpenOptions::new().read(true).open(path).map_err(failed)?;
         // The mode of the open file, not of the path, which may name another file by now.
         let mode = file.metadata().map_err(failed)?.permissions().mode() & 0o777;
-        if mode & 0o077 != 0 {
-            return Err(SecretError::Open {
-                path: path.to_owned(),
-                mode,
-            });
-        }
+        ensure!(
+            mode & 0o077 == 0,
+            "the group's secret in {} can be read by others (mode {mode:o}); chmod 600 it, and \
+             make a new one if somebody may have seen it",
+            path.display()
+        );
         let mut bytes = Vec::new();
         // Limited, because a wrong path may name a device that never ends.
         file.take(MAX_BYTES)
             .read_to_end(&mut bytes)
             .map_err(failed)?;
         let text = millpond_proto::text::decode(&bytes).map_err(|error| failed(error.into()))?;
-        if text.trim().chars().count() < MIN_CHARS {
-            return Err(SecretError::Short {
-                path: path.to_owned(),
-            });
-        }
+        ensure!(
+            text.trim().chars().count() >= MIN_CHARS,
+            "the group's secret in {} has fewer than {MIN_CHARS} characters; make one with: \
+             openssl rand -hex 32",
+            path.display()
+        );
         Ok(text)
     }
 
@@ -102,15 +99,12 @@ impl GroupSecret {
     ///
     /// # Errors
     /// As for [`read`](Self::read).
-    pub(crate) fn read_or_create(dir: &Path) -> Result<Self, SecretError> {
+    pub(crate) fn read_or_create(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join(SECRET_FILE);
         // The data directory is locked, so no other process can create the file after this check.
         if !path.exists() {
             let text = format!("{}\n", Self::generate_text());
-            write_new_file(&path, &text).map_err(|source| SecretError::Io {
-                path: path.clone(),
-                source,
-            })?;
+            write_new_file(&path, &text).map_err(|error| unusable(&path, &error))?;
             tracing::info!(path = %path.display(), "new secret of the group of coordinators");
         }
         Self::read(&path)
@@ -147,20 +141,16 @@ impl GroupSecret {
 
 /// Writes `text` to a temporary file and renames it to `path`: a crash leaves the whole secret or none.
 fn write_new_file(path: &Path, text: &str) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        // Private from the start: changing the permissions later would leave a moment in which others can read the
-        // file.
-        .mode(0o600)
-        .open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    // A crash could otherwise leave the new name on an empty file.
-    file.sync_all()?;
     // The directory is not synced here. Opening the database does that, before anything is sealed with a new secret.
-    std::fs::rename(&temporary, path)
+    millpond_disk::replace_private(path, |mut file| file.write_all(text.as_bytes()))
+}
+
+/// Returns the error for a secret's file that cannot be read or created.
+fn unusable(path: &Path, error: &io::Error) -> anyhow::Error {
+    anyhow!(
+        "cannot use the group's secret in {}: {error}",
+        path.display()
+    )
 }
 
 /// The length of an Ed25519 seed, as HKDF wants to know it.
@@ -228,52 +218,6 @@ impl Sealer {
 }
 
 millpond_proto::debug_fields!(Sealer {});
-
-/// The reason why the group's secret cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum SecretError {
-    /// The file cannot be read or created.
-    #[error("cannot use the group's secret in {}: {source}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// Other users can read the file.
-    #[error(
-        "the group's secret in {} can be read by others (mode {mode:o}); chmod 600 it, and make a \
-         new one if somebody may have seen it",
-        path.display()
-    )]
-    Open {
-        /// The file.
-        path: PathBuf,
-        /// The file's permission bits.
-        mode: u32,
-    },
-    /// The text is short enough to be guessed.
-    #[error(
-        "the group's secret in {} has fewer than {MIN_CHARS} characters; make one with: openssl \
-         rand -hex 32",
-        path.display()
-    )]
-    Short {
-        /// The file.
-        path: PathBuf,
-    },
-}
-
-impl SecretError {
-    /// Returns the kind of the error, which tells the caller whether to retry.
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Io { source, .. } => io_kind(source),
-            Self::Open { .. } => ErrorKind::Denied,
-            Self::Short { .. } => ErrorKind::Invalid,
-        }
-    }
-}
 
 #[cfg(test)]
 mod tests {
@@ -344,8 +288,8 @@ mod tests {
         );
         std::fs::write(&path, "short").unwrap();
         let error = GroupSecret::read(&path).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Invalid);
+        assert!(error.to_string().contains("fewer than 32"), "{error}");
         let missing = GroupSecret::read(&dir.path().join("none")).unwrap_err();
-        assert_eq!(missing.kind(), ErrorKind::NotFound);
+        assert!(missing.to_string().contains("No such file"), "{missing}");
     }
 }

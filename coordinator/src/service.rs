@@ -8,7 +8,6 @@
 //! | `cache_calls` | the methods of `Cache`: jobs, usage and backups |
 //! | `caller_limits` | the mounts and credentials that a client may see |
 //! | `context` | the parts of the coordinator that all calls use, and the proposal of commands |
-//! | `failure` | the error of a call |
 //! | `forwarding` | forwards calls to the leader |
 //! | `group_admin` | lists and changes the members of the group of coordinators |
 //! | `group_service` | the `Group` service |
@@ -34,7 +33,6 @@ mod cache_calls;
 mod caller_limits;
 mod calls;
 mod context;
-mod failure;
 mod forwarding;
 mod group_admin;
 mod group_service;
@@ -57,6 +55,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
 
+use millpond_net::ca::ClusterCa;
 use millpond_net::tls::PeerIdentity;
 use millpond_proto::credentials::is_credential_option;
 use millpond_proto::wire::pb;
@@ -68,11 +67,11 @@ use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 use tracing::Instrument;
 
-use crate::authority::Authority;
+use crate::authority;
+use crate::failure::Failure;
 use crate::metrics::ControlRpc;
 
-pub(crate) use context::{CoordinatorContext, ProposalError};
-use failure::CallFailure;
+pub(crate) use context::CoordinatorContext;
 pub(crate) use group_service::GroupService;
 pub(crate) use watch::LatestViewChange;
 
@@ -121,11 +120,11 @@ impl ControlService {
     async fn answer_call<T>(
         &self,
         rpc: ControlRpc,
-        call: impl Future<Output = Result<T, CallFailure>>,
+        call: impl Future<Output = Result<T, Failure>>,
     ) -> RpcResult<T> {
         let started = Instant::now();
         let answer = call.instrument(tracing::Span::current()).await;
-        let kind = answer.as_ref().err().map(CallFailure::kind);
+        let kind = answer.as_ref().err().map(Failure::kind);
         self.context
             .metrics
             .record_call(rpc, kind, started.elapsed());
@@ -140,39 +139,35 @@ impl ControlService {
 
     /// Returns the certificate authority of the replicated state.
     // Not a kept copy: for a moment after a restore, that would sign certificates that nobody trusts.
-    fn authority(&self) -> Result<Authority, CallFailure> {
+    fn authority(&self) -> Result<ClusterCa, Failure> {
         let (cert, key) = self.context.recorded_authority().ok_or_else(|| {
             let message = "this coordinator is not in its group yet, /readyz says why; try again";
-            CallFailure::new(ErrorKind::Unavailable, message)
+            Failure::new(ErrorKind::Unavailable, message)
         })?;
-        Ok(Authority::from_recorded(&cert, &key.0)?)
+        authority::from_recorded(&cert, &key.0)
     }
 
     /// Returns the current cluster view.
-    fn view(&self) -> Result<Arc<ClusterView>, CallFailure> {
-        Ok(self.context.consensus.view()?)
+    fn view(&self) -> Result<Arc<ClusterView>, Failure> {
+        self.context.consensus.view()
     }
 
     /// Signs a certificate for the key in the request `csr_pem`. It names `holder`.
-    fn sign_certificate(
-        &self,
-        csr_pem: &str,
-        mut holder: PeerIdentity,
-    ) -> Result<String, CallFailure> {
+    fn sign_certificate(&self, csr_pem: &str, mut holder: PeerIdentity) -> Result<String, Failure> {
         let view = self.view()?;
         let revoked = view.revoked.iter().find(|r| r.name == holder.name);
         if let Some(revoked) = revoked {
             // The revocation may be of this very second, and the new certificate must be valid.
             holder.since = holder.since.max(revoked.before);
         }
-        let ttl = self.context.certificate_ttl;
-        Ok(self.authority()?.certify(csr_pem, &holder, ttl)?)
+        let ttl = self.context.config.certificate_ttl;
+        Ok(self.authority()?.sign_csr(csr_pem, &holder, ttl)?)
     }
 
     /// Returns the cluster's status as this coordinator knows it. `redacted` hides all credentials of stores. `fresh`
     /// means that a majority has just confirmed that this coordinator leads: only then does the answer name it as the
     /// leader.
-    fn local_status(&self, redacted: bool, fresh: bool) -> Result<pb::StatusResponse, CallFailure> {
+    fn local_status(&self, redacted: bool, fresh: bool) -> Result<pb::StatusResponse, Failure> {
         let view = self.view()?;
         let now = Instant::now();
         let usage = self.context.usage.lock();

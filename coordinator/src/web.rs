@@ -40,25 +40,14 @@ const MAX_BODY: usize = 256 << 10;
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Website {
     /// Set when the coordinator is in its group. The admin endpoint starts earlier, and ends later.
-    opened: Arc<OnceLock<Opened>>,
+    opened: Arc<OnceLock<Weak<CoordinatorContext>>>,
     ring: Arc<RingShares>,
-}
-
-/// The coordinator behind the routes.
-#[derive(Debug)]
-struct Opened {
-    context: Weak<CoordinatorContext>,
-    /// False if all users of this host may look without a token.
-    only_own_user: bool,
 }
 
 impl Website {
     /// Lets the routes use the coordinator from now on.
-    pub(crate) fn open(&self, context: &Arc<CoordinatorContext>, only_own_user: bool) {
-        self.opened.get_or_init(|| Opened {
-            context: Arc::downgrade(context),
-            only_own_user,
-        });
+    pub(crate) fn open(&self, context: &Arc<CoordinatorContext>) {
+        self.opened.get_or_init(|| Arc::downgrade(context));
     }
 
     /// Returns all routes. The module `openapi` describes them.

@@ -5,8 +5,6 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::ErrorKind;
-
 /// The size in bytes of every block of a cluster. It is fixed when the cluster is created.
 ///
 /// A power of two from 64 KiB to 64 MiB; 4 MiB unless configured.
@@ -143,13 +141,6 @@ impl fmt::Display for ReadableSize {
             }
         }
         write!(f, "{bytes}")
-    }
-}
-
-impl BlockSizeError {
-    /// Returns [`ErrorKind::Invalid`].
-    pub const fn kind(&self) -> ErrorKind {
-        ErrorKind::Invalid
     }
 }
 

@@ -8,6 +8,11 @@ pub fn unix_ms(time: SystemTime) -> u64 {
         .map_or(0, |since| since.as_millis() as u64)
 }
 
+/// Converts milliseconds since 1970 to a time.
+pub fn from_unix_ms(millis: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(millis)
+}
+
 /// Converts nanoseconds since 1970 to a time.
 pub fn from_unix_ns(nanos: i64) -> SystemTime {
     let distance = Duration::from_nanos(nanos.unsigned_abs());

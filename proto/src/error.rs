@@ -11,6 +11,7 @@ crate::named_enum! {
     ///
     /// `wire/status.rs` maps the kinds to codes of gRPC and QUIC, `errno.rs` of the FUSE adapter to
     /// errno, and `error.rs` of the gateway to codes of S3. No other place may map them.
+    // The names are values of metric labels, by which dashboards and alerts select.
     #[derive(Serialize, Deserialize)]
     pub enum ErrorKind {
         /// The object does not exist: give up.
@@ -37,12 +38,6 @@ crate::named_enum! {
 }
 
 impl ErrorKind {
-    /// Returns the kind's name as a value of metric labels, such as `not_found`.
-    // Dashboards and alerts select by these values, so they must not change with the text for people.
-    pub const fn label(self) -> &'static str {
-        self.name()
-    }
-
     /// Reports whether the same call to the same side may succeed a moment later.
     pub const fn is_transient(self) -> bool {
         match self {
@@ -72,7 +67,7 @@ impl fmt::Display for ErrorKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NotFound => "not found",
-            other => other.label(),
+            other => other.name(),
         })
     }
 }
@@ -104,7 +99,7 @@ mod tests {
     #[test]
     fn a_label_is_the_displayed_text_in_one_word() {
         for kind in ErrorKind::ALL {
-            assert_eq!(kind.label(), kind.to_string().replace(' ', "_"));
+            assert_eq!(kind.name(), kind.to_string().replace(' ', "_"));
         }
     }
 

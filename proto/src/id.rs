@@ -4,6 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::version::FileVersion;
@@ -13,7 +14,8 @@ use crate::version::FileVersion;
 ///
 /// - A changed object has a new id, so cached blocks never need to be invalidated.
 /// - Two mounts of the same bucket derive the same id for the same object, and so share its cached blocks.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display("{}", hex::encode(_0))]
 pub struct FileId(pub [u8; 16]);
 
 impl FileId {
@@ -31,12 +33,6 @@ impl FileId {
         let mut id = [0; 16];
         id.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
         Self(id)
-    }
-}
-
-impl fmt::Display for FileId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -65,7 +61,8 @@ fn parse_hex(s: &str) -> Result<[u8; 16], ParseIdError> {
 ///
 /// Block `index` holds bytes `[index * block_size, (index + 1) * block_size)` of the file; the last block may be short.
 /// Prints as `<file id>.<index>`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display("{file}.{index}")]
 pub struct BlockId {
     /// The file version that the block belongs to.
     pub file: FileId,
@@ -77,12 +74,6 @@ impl BlockId {
     /// Returns the id of block number `index` of `file`.
     pub const fn new(file: FileId, index: u64) -> Self {
         Self { file, index }
-    }
-}
-
-impl fmt::Display for BlockId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.file, self.index)
     }
 }
 
@@ -112,16 +103,11 @@ pub struct ParseIdError(&'static str);
 
 /// The number of a cache node. The coordinator assigns numbers from 1 in the order of the first join, and the node
 /// keeps its number in its data directory. Prints as `node-7`, which is also the node's TLS name.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display("node-{_0}")]
 #[serde(transparent)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeId(pub u64);
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node-{}", self.0)
-    }
-}
 
 impl fmt::Debug for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -144,15 +130,11 @@ impl FromStr for NodeId {
 
 /// The number of a mount. The coordinator assigns growing numbers and never reuses one, so a mount that is removed and
 /// added again gets a new one. A standalone client has a single mount with number 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Display,
+)]
 #[serde(transparent)]
 pub struct MountId(pub u64);
-
-impl fmt::Display for MountId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
 
 /// The version of block placement. Grows with every change of membership or weight.
 #[derive(
@@ -177,14 +159,9 @@ impl fmt::Display for Epoch {
 
 /// The id of a cluster, drawn at random when its coordinator first starts. Data directories store it, so that a node
 /// never serves blocks of one cluster to another.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, Display)]
+#[display("{}", hex::encode(_0))]
 pub struct ClusterId(pub [u8; 16]);
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode(self.0))
-    }
-}
 
 impl fmt::Debug for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -27,33 +27,24 @@ pub const TTL_OPTION: &str = "metadata_ttl";
 /// Mount option that sets how long expired attributes and listings serve while the store is down.
 pub const STALE_OPTION: &str = "stale_if_error";
 
-/// The rule by which cached attributes, names and listings of a mount expire.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum MetadataMode {
-    /// Caches nothing: each `stat` and each `open` asks the store.
-    Strict,
-    /// Caches for a fixed time.
-    #[default]
-    Ttl,
-    /// Caches until a change is announced. For data that does not change.
-    Immutable,
-}
-
-impl MetadataMode {
-    /// Returns the mode's name in options and flags.
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Strict => "strict",
-            Self::Ttl => "ttl",
-            Self::Immutable => "immutable",
-        }
+crate::named_enum! {
+    /// The rule by which cached attributes, names and listings of a mount expire.
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    pub enum MetadataMode {
+        /// Caches nothing: each `stat` and each `open` asks the store.
+        Strict = "strict",
+        /// Caches for a fixed time.
+        #[default]
+        Ttl = "ttl",
+        /// Caches until a change is announced. For data that does not change.
+        Immutable = "immutable",
     }
 }
 
 impl fmt::Display for MetadataMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.name())
     }
 }
 
@@ -61,9 +52,9 @@ impl FromStr for MetadataMode {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        [Self::Strict, Self::Ttl, Self::Immutable]
+        Self::ALL
             .into_iter()
-            .find(|mode| mode.word() == text)
+            .find(|mode| mode.name() == text)
             .ok_or_else(|| format!("{text:?} is not strict, ttl or immutable"))
     }
 }

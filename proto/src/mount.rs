@@ -159,17 +159,8 @@ impl Mount {
     }
 }
 
-impl fmt::Debug for Mount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Mounts appear in logs, so their secrets are left out here too.
-        f.debug_struct("Mount")
-            .field("id", &self.id.0)
-            .field("path", &self.path.0)
-            .field("ufs", &self.ufs)
-            .field("options", &self.redacted_options())
-            .finish()
-    }
-}
+// Mounts appear in logs, so their secrets are left out here too.
+crate::debug_fields!(Mount as it { id: it.id.0, path: it.path.0, ufs, options: it.redacted_options() });
 
 /// Checks the options that Millpond itself interprets. Options of the store's driver are not checked.
 ///

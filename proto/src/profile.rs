@@ -144,32 +144,25 @@ pub fn cache_quota(options: &BTreeMap<String, String>) -> Result<Option<u64>, Mo
     Ok(Some(bytes?.0))
 }
 
-/// The way in which a mount's data are used. It decides which blocks the cache nodes evict first.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Profile {
-    /// Mixed use: blocks that are read again stay cached.
-    #[default]
-    Default,
-    /// A dataset that is read whole, many times, and does not change, as in training. If it does not fit, the nodes
-    /// keep a fixed part of it. Its metadata is cached without a time limit unless the mount sets one.
-    // Training reads each sample once per epoch. A cache that always admits the newest block evicts what is needed
-    // next; one that holds any fixed part hits that part in every epoch.
-    Dataset,
-    /// Data that must stay cached: blocks of other mounts never displace them. If they do not fit, the least recently
-    /// used go.
-    Pin,
+crate::named_enum! {
+    /// The way in which a mount's data are used. It decides which blocks the cache nodes evict first.
+    #[derive(Default)]
+    pub enum Profile {
+        /// Mixed use: blocks that are read again stay cached.
+        #[default]
+        Default = "default",
+        /// A dataset that is read whole, many times, and does not change, as in training. If it does not fit, the nodes
+        /// keep a fixed part of it. Its metadata is cached without a time limit unless the mount sets one.
+        // Training reads each sample once per epoch. A cache that always admits the newest block evicts what is needed
+        // next; one that holds any fixed part hits that part in every epoch.
+        Dataset = "dataset",
+        /// Data that must stay cached: blocks of other mounts never displace them. If they do not fit, the least recently
+        /// used go.
+        Pin = "pin",
+    }
 }
 
 impl Profile {
-    /// Returns the profile's name in options.
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Default => "default",
-            Self::Dataset => "dataset",
-            Self::Pin => "pin",
-        }
-    }
-
     /// Reads [`PROFILE_OPTION`]; [`Profile::Default`] if it is not set.
     ///
     /// # Errors
@@ -187,7 +180,7 @@ impl Profile {
 
 impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.name())
     }
 }
 
@@ -195,9 +188,9 @@ impl FromStr for Profile {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        [Self::Default, Self::Dataset, Self::Pin]
+        Self::ALL
             .into_iter()
-            .find(|profile| profile.word() == text)
+            .find(|profile| profile.name() == text)
             .ok_or_else(|| format!("{text:?} is not default, dataset or pin"))
     }
 }

@@ -1,8 +1,7 @@
 //! Reports of nodes that a process cannot reach. Such a node may still send heartbeats, which take
 //! another way.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
@@ -10,8 +9,10 @@ use crate::id::NodeId;
 /// The advice for a node that runs, and cannot be reached.
 pub const UNREACHABLE_REMEDY: &str = "open its port for UDP and TCP, and check its --advertise";
 
-/// A node to which the latest attempt to connect has failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A node to which the latest attempt to connect has failed. It prints as the words that follow
+/// "cannot reach".
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{node} at {addr} ({why})")]
 pub struct UnreachableNode {
     /// The node.
     pub node: NodeId,
@@ -21,11 +22,4 @@ pub struct UnreachableNode {
     pub failures: u32,
     /// The last failure, with its likely cause.
     pub why: String,
-}
-
-/// Prints the words that follow "cannot reach".
-impl fmt::Display for UnreachableNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at {} ({})", self.node, self.addr, self.why)
-    }
 }

@@ -6,57 +6,42 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::ErrorKind;
 
-/// The reason for which a change of the namespace is refused. Finer than [`ErrorKind`], because programs act on the
-/// exact errno, which `errno.rs` of the FUSE adapter assigns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Refusal {
-    /// The name exists already (EEXIST).
-    Exists,
-    /// The directory is not empty (ENOTEMPTY).
-    NotEmpty,
-    /// The operation needs a directory, and the path is none (ENOTDIR).
-    NotADirectory,
-    /// The operation needs something other than a directory (EISDIR).
-    IsADirectory,
-    /// The store or the system does not accept a name or path of this length (ENAMETOOLONG).
-    NameTooLong,
-    /// The mount or the store is read-only (EROFS).
-    ReadOnly,
-    /// A rename or link leads to another mount, so the caller has to copy (EXDEV).
-    // `mv` copies by itself when it gets this error.
-    OtherMount,
-    /// The disk of the staging directory or of the store is full (ENOSPC).
-    NoSpace,
-    /// A quota is exhausted (EDQUOT).
-    Quota,
-    /// The file is larger than the store allows (EFBIG).
-    TooLarge,
-    /// The store does not support this kind of file, such as a device node or a hard link (EPERM).
-    NotPermitted,
-    /// The path is in use, as the root of a mount is (EBUSY).
-    InUse,
-    /// The object is archived and must be restored first (ENODATA).
-    Archived,
+crate::named_enum! {
+    /// The reason for which a change of the namespace is refused. Finer than [`ErrorKind`], because programs act on the
+    /// exact errno, which `errno.rs` of the FUSE adapter assigns.
+    #[derive(Serialize, Deserialize)]
+    pub enum Refusal {
+        /// The name exists already (EEXIST).
+        Exists = "it exists already",
+        /// The directory is not empty (ENOTEMPTY).
+        NotEmpty = "the directory is not empty",
+        /// The operation needs a directory, and the path is none (ENOTDIR).
+        NotADirectory = "it is not a directory",
+        /// The operation needs something other than a directory (EISDIR).
+        IsADirectory = "it is a directory",
+        /// The store or the system does not accept a name or path of this length (ENAMETOOLONG).
+        NameTooLong = "the name is too long",
+        /// The mount or the store is read-only (EROFS).
+        ReadOnly = "it is read-only",
+        /// A rename or link leads to another mount, so the caller has to copy (EXDEV).
+        // `mv` copies by itself when it gets this error.
+        OtherMount = "it lies in another mount",
+        /// The disk of the staging directory or of the store is full (ENOSPC).
+        NoSpace = "there is no space left",
+        /// A quota is exhausted (EDQUOT).
+        Quota = "the quota is exhausted",
+        /// The file is larger than the store allows (EFBIG).
+        TooLarge = "it is larger than the store allows",
+        /// The store does not support this kind of file, such as a device node or a hard link (EPERM).
+        NotPermitted = "the store does not support it",
+        /// The path is in use, as the root of a mount is (EBUSY).
+        InUse = "it is in use",
+        /// The object is archived and must be restored first (ENODATA).
+        Archived = "it is archived: restore it first",
+    }
 }
 
 impl Refusal {
-    /// All refusals, for exhaustive tests.
-    pub const ALL: [Self; 13] = [
-        Self::Exists,
-        Self::NotEmpty,
-        Self::NotADirectory,
-        Self::IsADirectory,
-        Self::NameTooLong,
-        Self::ReadOnly,
-        Self::OtherMount,
-        Self::NoSpace,
-        Self::Quota,
-        Self::TooLarge,
-        Self::NotPermitted,
-        Self::InUse,
-        Self::Archived,
-    ];
-
     /// Returns the kind of failure, for callers that do not need the exact reason.
     pub const fn kind(self) -> ErrorKind {
         match self {
@@ -75,20 +60,6 @@ impl Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Exists => "it exists already",
-            Self::NotEmpty => "the directory is not empty",
-            Self::NotADirectory => "it is not a directory",
-            Self::IsADirectory => "it is a directory",
-            Self::NameTooLong => "the name is too long",
-            Self::ReadOnly => "it is read-only",
-            Self::OtherMount => "it lies in another mount",
-            Self::NoSpace => "there is no space left",
-            Self::Quota => "the quota is exhausted",
-            Self::TooLarge => "it is larger than the store allows",
-            Self::NotPermitted => "the store does not support it",
-            Self::InUse => "it is in use",
-            Self::Archived => "it is archived: restore it first",
-        })
+        f.write_str(self.name())
     }
 }

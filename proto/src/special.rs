@@ -1,20 +1,23 @@
 //! Files without bytes of their own: pipes, sockets and devices.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// A name that is neither a file, a directory nor a link. Stores keep the name alone; the kernel gives it its function,
 /// and Millpond never opens one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, Display)]
 pub enum SpecialFile {
     /// A named pipe.
+    #[display("pipe")]
     Pipe,
     /// A Unix socket that a process has bound.
+    #[display("socket")]
     Socket,
     /// A block device with its number, as in `st_rdev`.
+    #[display("block device")]
     BlockDevice(u64),
     /// A character device with its number, as in `st_rdev`.
+    #[display("character device")]
     CharDevice(u64),
 }
 
@@ -25,16 +28,5 @@ impl SpecialFile {
             Self::Pipe | Self::Socket => 0,
             Self::BlockDevice(number) | Self::CharDevice(number) => number,
         }
-    }
-}
-
-impl fmt::Display for SpecialFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Pipe => "pipe",
-            Self::Socket => "socket",
-            Self::BlockDevice(_) => "block device",
-            Self::CharDevice(_) => "character device",
-        })
     }
 }

@@ -13,7 +13,6 @@ use crate::environment::Environment;
 use crate::idle_sockets::IdleSockets;
 use crate::layer::SlotPool;
 use crate::metrics::UfsMetrics;
-use crate::ufs::Ufs;
 use crate::usage::StoreUsage;
 
 /// The metrics, environment and limits of a process, for all stores that it opens.
@@ -28,9 +27,6 @@ pub struct UfsContext {
     pub concurrency: usize,
     /// Limit on the calls in flight of all mounts together.
     pub in_flight: InFlightLimit,
-    /// Wraps a store with the option `write_back` in [`open`](crate::open()).
-    #[doc(hidden)]
-    pub write_back: Option<WriteBackLayer>,
     /// Set by a gateway. Local directories then take changes as an object store does: each is
     /// durable when it returns, and a file brings its directories along.
     pub serves_objects: Arc<AtomicBool>,
@@ -38,15 +34,6 @@ pub struct UfsContext {
     /// the clients for which the node makes it cannot flush it later.
     pub serves_clients: bool,
 }
-
-/// The layer that [`UfsContext::with_write_back`] installs.
-#[doc(hidden)]
-#[derive(Clone)]
-pub struct WriteBackLayer(pub(crate) Arc<WrapStore>);
-
-type WrapStore = dyn Fn(Arc<dyn Ufs>) -> Arc<dyn Ufs> + Send + Sync;
-
-millpond_proto::debug_fields!(WriteBackLayer {});
 
 /// A limit on the calls that a process has in flight at all its stores together. Clones share the
 /// limit.
@@ -77,7 +64,6 @@ impl InFlightLimit {
 
     /// Makes all clients that this process starts from now on share one new limit, and bounds their
     /// idle connections. This is for a program with a client for each store, and few open files.
-    #[doc(hidden)]
     pub fn share_in_process() {
         *SHARED.lock() = Some(Self {
             idle: Some(Arc::default()),
@@ -114,7 +100,6 @@ impl UfsContext {
     }
 
     /// Returns the context with the limits of a process that has `memory` bytes for data.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_memory(self, memory: u64) -> Self {
         let limits = Limits::for_memory(memory);
@@ -140,7 +125,6 @@ impl UfsContext {
     }
 
     /// Returns the bytes that were given to [`with_memory`](Self::with_memory), or 0.
-    #[doc(hidden)]
     pub const fn memory(&self) -> u64 {
         self.in_flight.memory
     }
@@ -156,20 +140,6 @@ impl UfsContext {
         }
     }
 
-    /// Returns the context in which `wrap` gets a store with the option `write_back`, below its
-    /// encryption. `millpond_stack::open` needs no such context.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_write_back(
-        self,
-        wrap: impl Fn(Arc<dyn Ufs>) -> Arc<dyn Ufs> + Send + Sync + 'static,
-    ) -> Self {
-        Self {
-            write_back: Some(WriteBackLayer(Arc::new(wrap))),
-            ..self
-        }
-    }
-
     /// Creates a context with an empty environment and metrics that are not exported, for tests and
     /// tools that run once.
     pub fn detached() -> Self {
@@ -178,7 +148,6 @@ impl UfsContext {
             environment: Arc::new(Environment::default()),
             concurrency: Limits::SMALL.requests as usize,
             in_flight: InFlightLimit::default(),
-            write_back: None,
             serves_objects: Arc::default(),
             serves_clients: false,
         }

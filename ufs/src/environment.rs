@@ -182,6 +182,12 @@ const PREFIXES: [&str; 9] = [
     "SSL_CERT_",
 ];
 
+/// Returns the name of this host.
+pub fn host_name() -> String {
+    let system = rustix::system::uname();
+    system.nodename().to_string_lossy().into_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

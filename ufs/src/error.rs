@@ -189,7 +189,6 @@ impl UfsError {
     }
 
     /// Reports whether a write may have been refused because an earlier attempt of it took place.
-    #[doc(hidden)]
     pub fn follows_lost_answer(&self) -> bool {
         self.0.cause.contains(AFTER_LOST_ANSWER)
     }

@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 
 /// Keeps one version of a file readable until it is dropped. See [`Ufs::hold`](crate::Ufs::hold).
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct HeldVersion {
     _files: Arc<dyn Any + Send + Sync>,
 }

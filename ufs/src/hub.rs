@@ -45,7 +45,7 @@ pub use self::content::{ContentHasher, HubVersion};
 pub(crate) use self::mount::file_id;
 pub use self::mount::{HubMount, RevisionPath};
 pub(crate) use self::place::HubPlace;
-pub use self::place::{HubRevision, REPOSITORY_KINDS, is_repository_kind};
+pub use self::place::{HubRevision, is_repository_kind};
 pub use self::shared::CachedFiles;
 pub(crate) use self::shared::SharedRecords;
 

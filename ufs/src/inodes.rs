@@ -123,14 +123,7 @@ pub trait InodeStore: Send + Sync {
     ///
     /// # Errors
     /// The errors of [`stat_inode`](Self::stat_inode).
-    async fn seek(
-        &self,
-        _number: u64,
-        _offset: u64,
-        _to_hole: bool,
-    ) -> Result<Option<u64>, UfsError> {
-        Err(unsupported("seek"))
-    }
+    async fn seek(&self, number: u64, offset: u64, to_hole: bool) -> Result<Option<u64>, UfsError>;
 
     /// Replaces all locks that `client` holds on the inode `number` by `locks`, unless one of them
     /// conflicts with those of another client. They end unless they are set again in time.
@@ -139,12 +132,10 @@ pub trait InodeStore: Send + Sync {
     /// The errors of [`stat_inode`](Self::stat_inode).
     async fn set_locks(
         &self,
-        _number: u64,
-        _client: u64,
-        _locks: &[Lock],
-    ) -> Result<LockOutcome, UfsError> {
-        Err(unsupported("set_locks"))
-    }
+        number: u64,
+        client: u64,
+        locks: &[Lock],
+    ) -> Result<LockOutcome, UfsError>;
 
     /// Returns the lock for which [`set_locks`](Self::set_locks) would refuse `locks`.
     ///
@@ -152,12 +143,10 @@ pub trait InodeStore: Send + Sync {
     /// Errors of the database.
     async fn test_locks(
         &self,
-        _number: u64,
-        _client: u64,
-        _locks: &[Lock],
-    ) -> Result<Option<Lock>, UfsError> {
-        Err(unsupported("test_locks"))
-    }
+        number: u64,
+        client: u64,
+        locks: &[Lock],
+    ) -> Result<Option<Lock>, UfsError>;
 
     /// Ends the background work of this process, so that others need not wait for its lease.
     async fn close(&self);

@@ -67,7 +67,6 @@
 //! checked on the open descriptor before bytes are returned. The `local` module describes the
 //! changes that it cannot detect.
 
-#[doc(hidden)]
 pub mod ahead_gate;
 mod checksum;
 pub mod context;
@@ -88,7 +87,6 @@ mod local;
 pub mod memory;
 pub mod metadata;
 pub mod metrics;
-#[doc(hidden)]
 pub mod move_file;
 pub mod name;
 mod object;
@@ -103,7 +101,6 @@ pub mod trial;
 pub mod ufs;
 pub mod uri;
 mod usage;
-#[doc(hidden)]
 pub mod window;
 pub mod write;
 
@@ -116,9 +113,7 @@ pub use error::{UfsError, UfsOp};
 pub use hub::ContentHasher;
 pub use metadata::{EntryKind, Metadata, NamePage, SortedKeys, UfsEntry};
 pub use metrics::UfsMetrics;
-#[doc(hidden)]
 pub use object::NextDescription;
-#[doc(hidden)]
 pub use object::posix::default_permissions;
 pub use open::{open, open_limited};
 pub use options::{OptionSpec, all_options, known_options};
@@ -126,6 +121,6 @@ pub use ufs::{Ufs, probe, read_to_bytes};
 pub use uri::{Scheme, UfsUri};
 pub use usage::{StoreAccounts, StoreUsage};
 pub use write::{
-    Abilities, AttributeChange, Attributes, Condition, PartRules, RenameMode, Space,
+    Abilities, AttributeChange, Attributes, Condition, PartRules, RemoveMode, RenameMode, Space,
     UnfinishedUpload, Upload,
 };

@@ -84,7 +84,7 @@ use crate::options::OptionSet;
 use crate::ufs::{ByteStream, EntryStream, PathErrors, Ufs};
 use crate::uri::{UfsUri, encode_path};
 use crate::write::{
-    Abilities, AttributeChange, Attributes, Condition, PartRules, RenameMode, Space,
+    Abilities, AttributeChange, Attributes, Condition, PartRules, RemoveMode, RenameMode, Space,
     UnfinishedStream, Upload,
 };
 
@@ -246,6 +246,7 @@ impl Ufs for LocalUfs {
         &self,
         path: &str,
         attributes: &Attributes,
+        _: bool,
     ) -> Result<Box<dyn Upload>, UfsError> {
         self.check(UfsOp::Upload, path)?;
         let upload = LocalUpload::begin(&self.root, path, attributes).await?;
@@ -270,6 +271,7 @@ impl Ufs for LocalUfs {
     async fn copy(
         &self,
         from: &str,
+        _: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
@@ -293,11 +295,11 @@ impl Ufs for LocalUfs {
             .await
     }
 
-    async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        self.run_checked(UfsOp::Remove, path, |root, path| {
+    async fn remove(&self, path: &str, mode: RemoveMode<'_>) -> Result<(), UfsError> {
+        let plain = self.run_checked(UfsOp::Remove, path, |root, path| {
             names::remove(root, path, None)
-        })
-        .await
+        });
+        crate::ufs::remove_if_unchanged(self, path, mode, Box::pin(plain)).await
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -382,7 +384,7 @@ impl Ufs for LocalUfs {
         .await
     }
 
-    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
+    async fn attributes(&self, path: &str, _: Option<&Metadata>) -> Result<Attributes, UfsError> {
         self.run_checked(UfsOp::GetAttributes, path, attributes::read)
             .await
     }
@@ -402,6 +404,7 @@ impl Ufs for LocalUfs {
     async fn set_attributes(
         &self,
         path: &str,
+        _: Option<&Metadata>,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
         let op = UfsOp::SetAttributes;

@@ -16,8 +16,8 @@ use parking_lot::{Mutex, RwLock};
 use crate::error::{UfsError, UfsOp};
 use crate::memory::upload::{MemoryUpload, PendingUpload};
 use crate::object::{
-    DescribedObject, ExtraHeaders, HeadResult, ObjectBackend, ObjectMeta, ObjectWriter, RawPage,
-    RawUploads, TagBackend, tags_from_header, tags_to_header,
+    BackendTraits, DescribedObject, ExtraHeaders, HeadResult, ObjectBackend, ObjectMeta,
+    ObjectWriter, RawPage, RawUploads, TagBackend, tags_from_header, tags_to_header,
 };
 use crate::object_call::ObjectTags;
 use crate::ufs::ByteStream;
@@ -37,7 +37,6 @@ pub struct MemoryStore {
 
 /// Lets a simulation see, delay and fail the requests of a [`MemoryStore`], apart from those for
 /// tags and uploads in parts. Only Millpond's own tests may use it.
-#[doc(hidden)]
 #[async_trait]
 pub trait RequestGate: std::fmt::Debug + Send + Sync {
     /// Runs before the store acts on a request that reads `len` bytes. An error refuses it.
@@ -109,7 +108,6 @@ impl MemoryStore {
     }
 
     /// Passes all later requests through `gate`, unless the store has one already.
-    #[doc(hidden)]
     pub fn set_gate(&self, gate: Arc<dyn RequestGate>) {
         self.gate.get_or_init(|| gate);
     }
@@ -264,12 +262,8 @@ impl ObjectBackend for Arc<MemoryStore> {
         format!("memory:///{}/{key}", self.name)
     }
 
-    fn pages_show_their_prefix(&self) -> bool {
-        true
-    }
-
-    fn lists_from_any_key(&self) -> bool {
-        true
+    fn traits(&self) -> BackendTraits {
+        BackendTraits::S3
     }
 
     async fn page(
@@ -332,19 +326,7 @@ impl ObjectBackend for Arc<MemoryStore> {
         key: &str,
         version: &FileVersion,
         range: Range<u64>,
-    ) -> Result<ByteStream, UfsError> {
-        Ok(self.get_described(key, version, range).await?.0)
-    }
-
-    fn describes_reads(&self) -> bool {
-        true
-    }
-
-    async fn get_described(
-        &self,
-        key: &str,
-        version: &FileVersion,
-        range: Range<u64>,
+        _: bool,
     ) -> Result<(ByteStream, Option<DescribedObject>), UfsError> {
         let act = || {
             let error =

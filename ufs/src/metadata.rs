@@ -2,24 +2,13 @@
 
 use std::time::SystemTime;
 
-use millpond_proto::wire::query::{PathAttr, PathKind};
-use millpond_proto::{FileVersion, SpecialFile};
+use millpond_proto::FileVersion;
+use millpond_proto::wire::query::PathAttr;
 use serde::{Deserialize, Serialize};
 
 use crate::remote::packed_time;
 
-/// The type of a file system entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum EntryKind {
-    /// A regular file or an object.
-    File,
-    /// A directory, or a prefix that some key has.
-    Directory,
-    /// A symbolic link.
-    Symlink,
-    /// A pipe, socket or device (local directories only).
-    Special(SpecialFile),
-}
+pub use millpond_proto::wire::query::EntryKind;
 
 /// The attributes of a file or directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,12 +88,7 @@ impl Metadata {
 impl From<Metadata> for PathAttr {
     fn from(metadata: Metadata) -> Self {
         Self {
-            kind: match metadata.kind {
-                EntryKind::File => PathKind::File,
-                EntryKind::Directory => PathKind::Directory,
-                EntryKind::Symlink => PathKind::Symlink,
-                EntryKind::Special(special) => PathKind::Special(special),
-            },
+            kind: metadata.kind,
             size: metadata.size,
             version: metadata.version,
             mtime: metadata.mtime.map(Self::pack_time),
@@ -119,12 +103,7 @@ impl From<Metadata> for PathAttr {
 impl From<PathAttr> for Metadata {
     fn from(attr: PathAttr) -> Self {
         Self {
-            kind: match attr.kind {
-                PathKind::File => EntryKind::File,
-                PathKind::Directory => EntryKind::Directory,
-                PathKind::Symlink => EntryKind::Symlink,
-                PathKind::Special(special) => EntryKind::Special(special),
-            },
+            kind: attr.kind,
             size: attr.size,
             version: attr.version,
             mtime: attr.mtime.and_then(PathAttr::unpack_time),
@@ -151,7 +130,6 @@ pub struct NamePage {
 
 /// Some keys of a tree, as [`Ufs::sorted_keys`](crate::Ufs::sorted_keys) returns them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SortedKeys {
     /// The objects. Each name is a whole key relative to the tree, so it may have slashes, and
     /// parts that no file can have.

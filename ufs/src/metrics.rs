@@ -98,55 +98,10 @@ impl UfsMetrics {
         self.volumes.of(uri)
     }
 
-    /// Returns the number of bytes that reads returned, over all mounts of the process.
-    pub fn read_bytes(&self) -> u64 {
-        self.calls.read_bytes.get()
-    }
-
-    /// Returns the number of bytes that writes sent, over all mounts of the process.
-    pub fn written_bytes(&self) -> u64 {
-        self.calls.written_bytes.get()
-    }
-
-    /// Returns the number of successful calls of `op`, over all mounts of the process.
-    pub fn succeeded(&self, op: UfsOp) -> u64 {
-        self.requests(op, UfsOutcome::Ok).get()
-    }
-
-    /// Returns the number of calls of `op` that failed with `kind`.
-    pub fn failed(&self, op: UfsOp, kind: ErrorKind) -> u64 {
-        self.requests(op, UfsOutcome::Failed(kind)).get()
-    }
-
     fn requests(&self, op: UfsOp, outcome: UfsOutcome) -> impl Deref<Target = Counter> {
         self.calls
             .requests
             .get_or_create(&CallLabels { op, outcome })
-    }
-
-    /// Returns the number of attempts that stores refused or left unanswered.
-    pub fn refused_attempts(&self) -> u64 {
-        self.calls.refused_attempts.get()
-    }
-
-    /// Returns how many times a concurrency limit was lowered because a store refused requests.
-    pub fn backoffs(&self) -> u64 {
-        self.calls.backoffs.get()
-    }
-
-    /// Returns the current limit on requests in flight, summed over all mounts.
-    pub fn in_flight_limit(&self) -> u64 {
-        self.calls.limit.get().unsigned_abs()
-    }
-
-    /// Returns the number of requests in flight.
-    pub fn in_flight(&self) -> u64 {
-        self.calls.in_flight.get().unsigned_abs()
-    }
-
-    /// Returns the number of requests that wait for a slot or for the rate budget of their mount.
-    pub fn waiting(&self) -> u64 {
-        self.calls.waiting.get().unsigned_abs()
     }
 
     /// Counts a finished call and records its duration.
@@ -175,7 +130,7 @@ impl EncodeLabelValue for UfsOutcome {
         match self {
             Self::Ok => "ok",
             Self::Cancelled => "cancelled",
-            Self::Failed(kind) => kind.label(),
+            Self::Failed(kind) => kind.name(),
         }
         .encode(encoder)
     }
@@ -184,6 +139,44 @@ impl EncodeLabelValue for UfsOutcome {
 /// Creates a histogram with buckets from 1 ms to 65 s.
 fn new_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 2.0, 17))
+}
+
+#[cfg(test)]
+impl UfsMetrics {
+    /// Returns the number of bytes that reads returned, over all mounts of the process.
+    pub(crate) fn read_bytes(&self) -> u64 {
+        self.calls.read_bytes.get()
+    }
+
+    /// Returns the number of successful calls of `op`, over all mounts of the process.
+    pub(crate) fn succeeded(&self, op: UfsOp) -> u64 {
+        self.requests(op, UfsOutcome::Ok).get()
+    }
+
+    /// Returns the number of calls of `op` that failed with `kind`.
+    pub(crate) fn failed(&self, op: UfsOp, kind: ErrorKind) -> u64 {
+        self.requests(op, UfsOutcome::Failed(kind)).get()
+    }
+
+    /// Returns how many times a concurrency limit was lowered because a store refused requests.
+    pub(crate) fn backoffs(&self) -> u64 {
+        self.calls.backoffs.get()
+    }
+
+    /// Returns the current limit on requests in flight, summed over all mounts.
+    pub(crate) fn in_flight_limit(&self) -> u64 {
+        self.calls.limit.get().unsigned_abs()
+    }
+
+    /// Returns the number of requests in flight.
+    pub(crate) fn in_flight(&self) -> u64 {
+        self.calls.in_flight.get().unsigned_abs()
+    }
+
+    /// Returns the number of requests that wait for a slot or for the rate budget of their mount.
+    pub(crate) fn waiting(&self) -> u64 {
+        self.calls.waiting.get().unsigned_abs()
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Renames a file in a store that cannot do so in one step: copies it, and removes the version that
 //! was copied. A file that somebody saves under the old name meanwhile is never lost.
 
-use millpond_proto::{ErrorKind, FileVersion};
+use millpond_proto::ErrorKind;
 
+use crate::write::RemoveMode;
 use crate::{Condition, Metadata, Ufs, UfsError};
 
 /// Most copies of a file that is replaced again and again. After them, its last version stays.
@@ -26,25 +27,11 @@ pub struct FileMove<'a> {
 
 impl FileMove<'_> {
     /// Moves the file, which was last seen as `seen`. `condition` says what may be replaced. Returns
-    /// the original and the version of its copy, if it is certain which version was copied.
+    /// the original and its copy, if it is certain which version was copied.
     ///
     /// # Errors
     /// The store fails to copy the file, or to remove the original.
     pub async fn run(
-        &self,
-        seen: Metadata,
-        condition: Condition,
-    ) -> Result<Option<(Metadata, FileVersion)>, UfsError> {
-        let moved = self.run_described(seen, condition).await?;
-        Ok(moved.and_then(|(original, copy)| Some((original, copy.version?))))
-    }
-
-    /// Does the same, and returns all metadata of the copy.
-    ///
-    /// # Errors
-    /// The errors of [`run`](Self::run).
-    #[doc(hidden)]
-    pub async fn run_described(
         &self,
         mut seen: Metadata,
         mut condition: Condition,
@@ -118,8 +105,9 @@ impl FileMove<'_> {
         if self.is_new_name
             && (error.refusal().is_some() || error.kind() == ErrorKind::Denied)
             && let Some(version) = &copy.version
-            && let Err(error) =
-                crate::ufs::ignore_replaced(self.ufs.remove_copied(self.to, version).await)
+            && let Err(error) = crate::ufs::ignore_replaced(
+                self.ufs.remove(self.to, RemoveMode::Copied(version)).await,
+            )
         {
             tracing::warn!(%error, "a failed rename left a copy of the file, which could not be removed");
         }
@@ -127,7 +115,7 @@ impl FileMove<'_> {
 
     /// Copies the file, and once more if the outcome is unknown and it is still the one `seen`.
     async fn copy(&self, seen: &Metadata, condition: &Condition) -> Result<Metadata, UfsError> {
-        let copy = || self.ufs.copy_seen(self.from, seen, self.to, condition);
+        let copy = || self.ufs.copy(self.from, Some(seen), self.to, condition);
         match copy().await {
             // With a condition, the first attempt may have put a copy in the way of the second.
             Err(error) if may_have_happened(&error) && *condition == Condition::Any => {
@@ -145,10 +133,16 @@ impl FileMove<'_> {
         let [old_dir, new_dir] = [self.from, self.to].map(|path| Some(path.rsplit_once('/')?.0));
         match &seen.version {
             Some(version) if old_dir == new_dir => {
-                self.ufs.remove_beside_copy(self.from, version).await
+                self.ufs
+                    .remove(self.from, RemoveMode::BesideCopy(version))
+                    .await
             }
-            Some(version) => self.ufs.remove_copied(self.from, version).await,
-            None => self.ufs.remove(self.from).await,
+            Some(version) => {
+                self.ufs
+                    .remove(self.from, RemoveMode::Copied(version))
+                    .await
+            }
+            None => self.ufs.remove(self.from, RemoveMode::Any).await,
         }
     }
 }

@@ -57,8 +57,8 @@ use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
 
 pub use awaited_reads::NextDescription;
 pub(crate) use backend::{
-    DescribedObject, ExtraHeaders, HeadResult, JoinBackend, ObjectBackend, ObjectMeta,
-    ObjectWriter, RawPage, RawUploads, TagBackend,
+    BackendTraits, DescribedObject, ExtraHeaders, HeadResult, JoinBackend, ObjectBackend,
+    ObjectMeta, ObjectWriter, RawPage, RawUploads, TagBackend,
 };
 pub(crate) use call_log::is_throttled;
 pub(crate) use exact_length::check_length;
@@ -85,7 +85,8 @@ use crate::options::OptionSet;
 use crate::ufs::{ByteStream, EntryStream, PathErrors, Ufs};
 use crate::uri::UfsUri;
 use crate::write::{
-    Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
+    Abilities, AttributeChange, Attributes, Condition, RemoveMode, RenameMode, Space,
+    UnfinishedStream, Upload,
 };
 
 /// Most names that S3 returns on one page.
@@ -129,15 +130,14 @@ impl ObjectUfs {
         options: &OptionSet<'_>,
         context: &UfsContext,
     ) -> Result<Self, UfsError> {
+        let traits = backend.traits();
         Ok(Self(Arc::new(ObjectTree {
             uri: uri.to_string(),
             prefix: KeyPrefix::new(uri.root()),
             needs_head: AtomicBool::new(
-                backend.prefers_head()
-                    || !backend.sorts_keys()
-                    || !backend.pages_show_their_prefix(),
+                traits.prefers_head || !traits.sorts_keys || !traits.pages_show_their_prefix,
             ),
-            lists_from_any_key: options.flag("list_from_any_key", backend.lists_from_any_key())?,
+            lists_from_any_key: options.flag("list_from_any_key", traits.lists_from_any_key)?,
             backend,
             page_size: options.number("page_size", MAX_PAGE, 1, MAX_PAGE)?,
             lists_flat: options.flag("flat_listing", true)?,
@@ -160,7 +160,7 @@ impl ObjectUfs {
             Err(error) => return futures::stream::iter([Err(error)]).boxed(),
         };
         let state = TreeListing {
-            pager: EntryPager::new(&below, self.0.backend.sorts_keys()),
+            pager: EntryPager::new(&below, self.0.backend.traits().sorts_keys),
             inner: Arc::clone(&self.0),
             dir: dir.to_owned(),
             below,
@@ -265,22 +265,21 @@ impl Ufs for ObjectUfs {
         let len = range.end - range.start;
         // A read of a version id says nothing about the latest object.
         let waiter = self.0.awaited_reads.take(path);
-        let stream = match waiter.filter(|_| matches!(version, FileVersion::ETag(_))) {
-            None => self.0.backend.get(&key, version, range).await?,
-            Some(waiter) => {
-                let (stream, found) = self.0.backend.get_described(&key, version, range).await?;
-                if let Some(found) = found {
-                    // The waiter may have given up.
-                    let _ = waiter.send(self.0.info_of(found));
-                }
-                stream
-            }
-        };
+        let waiter = waiter.filter(|_| matches!(version, FileVersion::ETag(_)));
+        let (stream, found) = self
+            .0
+            .backend
+            .get(&key, version, range, waiter.is_some())
+            .await?;
+        if let Some((waiter, found)) = waiter.zip(found) {
+            // The waiter may have given up.
+            let _ = waiter.send(self.0.info_of(found));
+        }
         Ok(check_length(stream, len, self.0.object_uri(path)))
     }
 
     fn describe_next_read(&self, path: &str) -> Option<NextDescription> {
-        let describes = self.0.backend.describes_reads();
+        let describes = self.0.backend.traits().describes_reads;
         describes.then(|| self.0.awaited_reads.add(path))
     }
 
@@ -330,14 +329,6 @@ impl Ufs for ObjectUfs {
         &self,
         path: &str,
         attributes: &Attributes,
-    ) -> Result<Box<dyn Upload>, UfsError> {
-        self.upload_with(path, attributes, false).await
-    }
-
-    async fn upload_with(
-        &self,
-        path: &str,
-        attributes: &Attributes,
         is_conditional: bool,
     ) -> Result<Box<dyn Upload>, UfsError> {
         let tree = Arc::clone(&self.0);
@@ -356,29 +347,28 @@ impl Ufs for ObjectUfs {
     async fn copy(
         &self,
         from: &str,
+        seen: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        self.0.copy(from, None, to, condition).await
-    }
-
-    async fn copy_seen(
-        &self,
-        from: &str,
-        seen: &Metadata,
-        to: &str,
-        condition: &Condition,
-    ) -> Result<Metadata, UfsError> {
-        self.0.copy(from, Some(seen), to, condition).await
+        self.0.copy(from, seen, to, condition).await
     }
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
         self.0.rename(from, to, mode).await
     }
 
-    async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        let removal = self.0.remove(path, Expected::AnyFile, self.0.directories);
-        removal.await.map(drop)
+    async fn remove(&self, path: &str, mode: RemoveMode<'_>) -> Result<(), UfsError> {
+        let (expected, directories) = match mode {
+            RemoveMode::Any => (Expected::AnyFile, self.0.directories),
+            RemoveMode::Copied(version) => (Expected::Version(version), self.0.directories),
+            RemoveMode::BesideCopy(copied) => (Expected::Version(copied), DirectoryMode::Implicit),
+            RemoveMode::Member => {
+                let key = self.0.writable_key(UfsOp::Remove, path).await?;
+                return self.0.writer().delete(UfsOp::Remove, &key).await;
+            }
+        };
+        self.0.remove(path, expected, directories).await.map(drop)
     }
 
     async fn remove_seen(&self, path: &str) -> Result<bool, UfsError> {
@@ -393,25 +383,6 @@ impl Ufs for ObjectUfs {
     ) -> Result<Option<HeldVersion>, UfsError> {
         let key = self.0.key(UfsOp::Read, path)?;
         self.0.backend.hold(&key, version).await
-    }
-
-    async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        let removal = self
-            .0
-            .remove(path, Expected::Version(version), self.0.directories);
-        removal.await.map(drop)
-    }
-
-    async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        let removal = self
-            .0
-            .remove(path, Expected::Version(version), DirectoryMode::Implicit);
-        removal.await.map(drop)
-    }
-
-    async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
-        let key = self.0.writable_key(UfsOp::Remove, path).await?;
-        self.0.writer().delete(UfsOp::Remove, &key).await
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -449,12 +420,12 @@ impl Ufs for ObjectUfs {
         Err(self.refused(Refusal::NotPermitted, op, path, &cause))
     }
 
-    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
-        self.0.all_attributes(path, None).await
-    }
-
-    async fn attributes_seen(&self, path: &str, seen: &Metadata) -> Result<Attributes, UfsError> {
-        self.0.all_attributes(path, Some(seen)).await
+    async fn attributes(
+        &self,
+        path: &str,
+        seen: Option<&Metadata>,
+    ) -> Result<Attributes, UfsError> {
+        self.0.all_attributes(path, seen).await
     }
 
     async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
@@ -468,18 +439,10 @@ impl Ufs for ObjectUfs {
     async fn set_attributes(
         &self,
         path: &str,
+        seen: Option<&Metadata>,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
-        self.0.set_attributes(path, None, change).await
-    }
-
-    async fn set_attributes_seen(
-        &self,
-        path: &str,
-        seen: &Metadata,
-        change: &AttributeChange,
-    ) -> Result<Metadata, UfsError> {
-        self.0.set_attributes(path, Some(seen), change).await
+        self.0.set_attributes(path, seen, change).await
     }
 }
 

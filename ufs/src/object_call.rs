@@ -162,12 +162,10 @@ pub(crate) const PAGED_TOKEN_PREFIX: &str = "/paged";
 
 /// Longest time for which Millpond itself keeps the token of a store that is paged from the start.
 /// A server that has forgotten a listing may go on at the token's key, and then lose others.
-#[doc(hidden)]
 pub const PAGED_TOKEN_LIFETIME: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// Reports whether `token` continues a listing that is paged from the start, and so ignores
 /// [`KeyQuery::after`]. Such a token is valid in any process.
-#[doc(hidden)]
 pub fn is_paged_token(token: &str) -> bool {
     token.starts_with(PAGED_TOKEN_PREFIX)
 }

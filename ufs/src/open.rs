@@ -36,11 +36,8 @@ pub fn open<'a>(
     context: UfsContext,
 ) -> BoxFuture<'a, Result<Arc<dyn Ufs>, UfsError>> {
     Box::pin(async move {
-        let mut limited = open_limited(uri, options, &context).await?;
-        match &context.write_back {
-            Some(layer) if limited.wants_write_back() => limited.store = layer.0(limited.store),
-            _ => limited.refuse_write_back()?,
-        }
+        let limited = open_limited(uri, options, &context).await?;
+        limited.refuse_write_back()?;
         limited.encode().await
     })
 }
@@ -65,19 +62,15 @@ impl LimitedStore<'_> {
         }
     }
 
-    fn wants_write_back(&self) -> bool {
-        !matches!(self.options.text("write_back"), None | Some("off"))
-    }
-
     /// Checks that the store may be used without write-back.
     ///
     /// # Errors
     /// `Invalid` if its options ask for write-back.
     pub fn refuse_write_back(&self) -> Result<(), UfsError> {
         let cause = "it needs a cluster: add the store with `millpond mounts add`, and mount that";
-        match self.wants_write_back() {
-            true => Err(self.options.invalid("write_back", cause)),
-            false => Ok(()),
+        match self.options.text("write_back") {
+            None | Some("off") => Ok(()),
+            Some(_) => Err(self.options.invalid("write_back", cause)),
         }
     }
 

@@ -26,7 +26,7 @@ pub use server::CallServer;
 pub const MAX_DATA: u32 = 32 << 20;
 
 /// The data of a call that begins an upload which will be completed under a condition.
-// Earlier releases ignore the data of such a call, but could not decode another call or field.
+// It travels as the data of the call, whose fields are fixed by the wire format.
 const CONDITIONAL_UPLOAD: &[u8] = &[1];
 
 /// Takes calls to processes that run them.

@@ -31,7 +31,7 @@ use crate::object_call::{KeyBatch, KeyQuery, STORE_ENCRYPTION};
 use crate::object_call::{ObjectCall, ObjectHeaders, VersionPage, VersionQuery, Versioning};
 use crate::ufs::{PathErrors, Ufs, entries_if_any, read_to_bytes};
 use crate::uri::is_on_own_disks;
-use crate::write::{Attributes, Condition};
+use crate::write::{Attributes, Condition, RemoveMode};
 
 /// Name of the directory with the uploads of a mount. It exists only while there are any.
 pub const UPLOADS_DIR: &str = ".millpond-uploads";
@@ -212,16 +212,8 @@ impl SharedUpload {
         self.file(&part_name(number, since_1970(), label))
     }
 
-    /// Does the same as [`part_path`](Self::part_path), but the part replaces all that the store has
-    /// under this number, whatever the clocks of their senders said.
-    ///
-    /// # Errors
-    /// The errors of [`Ufs::list`].
-    pub async fn next_part_path(&self, number: u32, label: &str) -> Result<String, UfsError> {
-        Ok(self.next_part(number, label).await?.0)
-    }
-
-    /// Does the same as [`next_part_path`](Self::next_part_path), and also returns the paths of the parts that it replaces.
+    /// Returns a path for the part `number` with which it replaces all that the store has under this
+    /// number, whatever the clocks of their senders said, and the paths of those parts.
     ///
     /// # Errors
     /// The errors of [`Ufs::list`].
@@ -356,14 +348,14 @@ impl SharedUpload {
     pub fn remove(&self) -> BoxFuture<'_, Result<(), UfsError>> {
         Box::pin(async move {
             // The plan goes first. A process that writes a part later finds it gone, and removes that part.
-            ignore_races(self.ufs.remove_member(&self.file(PLAN)).await)?;
+            ignore_races(self.ufs.remove(&self.file(PLAN), RemoveMode::Member).await)?;
             let parts = stream::iter(entries_if_any(&*self.ufs, &self.dir()).await?).map(Ok);
             let remove = |part: UfsEntry| async move {
                 let path = self.file(&part.name);
                 if let Some(id) = joining::id_of(&part.name) {
                     ignore_races(self.ufs.abort_upload(&path, id).await)?;
                 }
-                ignore_races(self.ufs.remove_member(&path).await)
+                ignore_races(self.ufs.remove(&path, RemoveMode::Member).await)
             };
             parts
                 .try_for_each_concurrent(PARALLEL_REQUESTS, remove)

@@ -1,6 +1,5 @@
 //! Tests a store before it is mounted: whether it can be listed, read and written.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,15 +7,13 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, FileVersion, Finding, Refusal};
 
-use crate::context::UfsContext;
 use crate::error::UfsError;
 use crate::hub::try_login;
 use crate::metadata::{EntryKind, UfsEntry};
 use crate::object_call::ObjectCall;
-use crate::open::open;
 use crate::ufs::{Ufs, first_entries, read_to_bytes};
 use crate::uri::{Scheme, UfsUri};
-use crate::write::{Attributes, Condition};
+use crate::write::{Attributes, Condition, RemoveMode};
 
 /// The beginning of the names of the objects that a trial makes.
 const NAME_PREFIX: &str = ".millpond-trial-";
@@ -39,18 +36,9 @@ pub(crate) const UNREADABLE_TAGS: &str = "the credentials may not read tags, so 
 pub(crate) const UNCHECKED_COPIES: &str = "the store does not check conditions of copies: a \
     rename that must not replace a file may replace one that is saved at the same moment";
 
-/// Opens the store at `uri` and tests what its mounts will need. It aborts or removes what it
-/// writes. A bucket with versioning may keep an empty object as an old version.
+/// Waits for `opening` of the store at `uri`, and tests what its mounts will need. It aborts or
+/// removes what it writes. A bucket with versioning may keep an empty object as an old version.
 pub fn try_out<'a>(
-    uri: &'a str,
-    options: &'a BTreeMap<String, String>,
-    context: UfsContext,
-) -> BoxFuture<'a, Vec<Finding>> {
-    try_out_opened(uri, open(uri, options, context))
-}
-
-/// Does the same with the store that `opening` returns for `uri`.
-pub fn try_out_opened<'a>(
     uri: &'a str,
     opening: BoxFuture<'a, Result<Arc<dyn Ufs>, UfsError>>,
 ) -> BoxFuture<'a, Vec<Finding>> {
@@ -110,11 +98,10 @@ pub fn try_out_opened<'a>(
 /// Returns the finding that the prefix of `uri` may be misspelt, for a prefix without objects. An
 /// empty bucket is only new.
 fn misspelt_prefix(uri: &str) -> Option<Finding> {
-    Some(Finding {
-        what: "find a file in".to_owned(),
-        problem: Some(UfsUri::parse(uri).ok()?.empty_prefix()?),
-        is_fatal: false,
-    })
+    Some(warning(
+        "find a file in",
+        UfsUri::parse(uri).ok()?.empty_prefix()?,
+    ))
 }
 
 /// Reads a file among the root's `entries`, or else one further down. Returns `None` if no file is
@@ -190,15 +177,12 @@ async fn try_write(ufs: &dyn Ufs) -> Option<Finding> {
     }
     let name = unused_name();
     let begun = async {
-        let upload = ufs.upload(&name, &Attributes::default()).await?;
+        let upload = ufs.upload(&name, &Attributes::default(), false).await?;
         upload.abort().await
     };
     Some(match begun.await {
         Ok(()) => Finding::success("write"),
-        Err(error) => Finding {
-            is_fatal: false,
-            ..fatal_finding("write", &error)
-        },
+        Err(error) => warning("write", error),
     })
 }
 
@@ -222,11 +206,7 @@ async fn try_tags(ufs: &dyn Ufs) -> Option<Finding> {
     // Under some policies, every question about a missing key is refused.
     let is_lacking =
         is_denied(ObjectCall::Tags(None)).await && !is_denied(ObjectCall::Describe(None)).await;
-    is_lacking.then(|| Finding {
-        what: "keep tags in".to_owned(),
-        problem: Some(UNREADABLE_TAGS.to_owned()),
-        is_fatal: false,
-    })
+    is_lacking.then(|| warning("keep tags in", UNREADABLE_TAGS))
 }
 
 /// Returns a finding if the store does not check the version of an object that it removes.
@@ -242,7 +222,7 @@ async fn try_conditional_removal(ufs: &dyn Ufs) -> Option<Finding> {
             .ok()?;
         removed = ufs.object_call(&name, &removal).await;
         if removed.is_err()
-            && let Err(error) = ufs.remove_member(&name).await
+            && let Err(error) = ufs.remove(&name, RemoveMode::Member).await
         {
             tracing::warn!(%error, "the empty object of a trial could not be removed");
         }
@@ -252,11 +232,7 @@ async fn try_conditional_removal(ufs: &dyn Ufs) -> Option<Finding> {
         .is_none_or(|error| error.kind() == ErrorKind::Unsupported);
     let problem = "the store does not check If-Match in a DELETE: a file that is saved under the \
         old name in the last moment of a rename may be lost";
-    is_unchecked.then(|| Finding {
-        what: "delete conditionally in".to_owned(),
-        problem: Some(problem.to_owned()),
-        is_fatal: false,
-    })
+    is_unchecked.then(|| warning("delete conditionally in", problem))
 }
 
 /// Returns a finding if the store does not check the conditions of writes.
@@ -265,11 +241,7 @@ async fn try_conditions(ufs: &dyn Ufs) -> Option<Finding> {
         Ok(()) => ufs.caveat()?,
         Err(error) => error.to_string(),
     };
-    Some(Finding {
-        what: "write exclusively to".to_owned(),
-        problem: Some(problem),
-        is_fatal: false,
-    })
+    Some(warning("write exclusively to", problem))
 }
 
 /// Returns a finding if the store copies one empty object over another, although it is asked to
@@ -281,11 +253,12 @@ async fn try_conditional_copy(ufs: &dyn Ufs) -> Option<Finding> {
             let none = Attributes::default();
             ufs.put(name, Bytes::new(), &none, &Condition::Any).await?;
         }
-        ufs.copy(&names[0], &names[1], &Condition::Absent).await
+        ufs.copy(&names[0], None, &names[1], &Condition::Absent)
+            .await
     };
     let copied = copy.await;
     for name in &names {
-        if let Err(error) = ufs.remove_member(name).await {
+        if let Err(error) = ufs.remove(name, RemoveMode::Member).await {
             tracing::warn!(%error, "the empty object of a trial could not be removed");
         }
     }
@@ -294,11 +267,7 @@ async fn try_conditional_copy(ufs: &dyn Ufs) -> Option<Finding> {
         Err(error) if error.refusal() == Some(Refusal::Exists) => return None,
         Err(error) => error.to_string(),
     };
-    Some(Finding {
-        what: "copy conditionally in".to_owned(),
-        problem: Some(problem),
-        is_fatal: false,
-    })
+    Some(warning("copy conditionally in", problem))
 }
 
 /// Reports whether a file was removed or replaced during the test.
@@ -306,26 +275,38 @@ fn is_gone(error: &UfsError) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Stale)
 }
 
+/// Creates the finding that `what` has a `problem` with which the store can be mounted.
+fn warning(what: &str, problem: impl std::fmt::Display) -> Finding {
+    Finding {
+        what: what.to_owned(),
+        problem: Some(problem.to_string()),
+        is_fatal: false,
+    }
+}
+
 /// Creates the finding that `what` fails with `error`, so that the store cannot be mounted.
 fn fatal_finding(what: &str, error: &UfsError) -> Finding {
     Finding {
-        what: what.to_owned(),
-        problem: Some(error.to_string()),
         is_fatal: true,
+        ..warning(what, error)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use bytes::Bytes;
 
     use super::*;
     use crate::error::UfsOp;
     use crate::memory::{MemoryStore, RequestGate};
     use crate::options::tests::text_map;
+    use crate::{UfsContext, open};
 
     async fn tried(uri: &str, options: &[(&str, &str)]) -> Vec<Finding> {
-        try_out(uri, &text_map(options), UfsContext::detached()).await
+        let options = text_map(options);
+        try_out(uri, open(uri, &options, UfsContext::detached())).await
     }
 
     #[tokio::test]

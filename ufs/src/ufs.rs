@@ -18,7 +18,8 @@ use crate::metadata::{Metadata, NamePage, SortedKeys, UfsEntry};
 use crate::object::NextDescription;
 use crate::object_call::{ObjectAnswer, ObjectCall, answer_for_plain_files};
 use crate::write::{
-    Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
+    Abilities, AttributeChange, Attributes, Condition, RemoveMode, RenameMode, Space,
+    UnfinishedStream, Upload,
 };
 
 /// The bytes of one read, in order, in pieces of any size.
@@ -39,6 +40,8 @@ pub type RangeChooser<'a> = Box<dyn FnOnce() -> Option<Range<u64>> + Send + 'a>;
 /// Every call has a deadline and a limited number of retries. Dropping a future or a stream stops
 /// its work. A write that was dropped, or failed with `Timeout` or `Unavailable`, may have taken
 /// place; other failed writes have not.
+///
+/// An argument `seen` is the entry as the caller has just seen it. It may spare requests.
 ///
 /// By default, calls that change the store refuse with [`Refusal::ReadOnly`], so drivers of
 /// read-only stores need not implement them. [`UfsError::refusal`] returns the reason of a refused
@@ -81,9 +84,8 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     /// kinds of [`stat`](Self::stat).
     fn list(&self, dir: &str) -> EntryStream;
 
-    /// Does the same, but may leave out what costs a request for each entry: modes, owners and the
+    /// Lists `dir`, but may leave out what costs a request for each entry: modes, owners and the
     /// writer's times. A link or special file then counts as the file that stores it.
-    #[doc(hidden)]
     fn list_without_attributes(&self, dir: &str) -> EntryStream {
         self.list(dir)
     }
@@ -148,7 +150,6 @@ pub trait Ufs: Debug + Send + Sync + 'static {
 
     /// Has the next read of the file at `path` describe it, as [`ObjectCall::Describe`] would.
     /// Returns `None` if the reads of this store tell nothing.
-    #[doc(hidden)]
     fn describe_next_read(&self, path: &str) -> Option<NextDescription> {
         let _ = path;
         None
@@ -282,32 +283,20 @@ pub trait Ufs: Debug + Send + Sync + 'static {
 
     /// Begins to write the file at `path` in parts, within the limits of [`Abilities::parts`].
     ///
+    /// `is_conditional` announces that the upload will be completed under a condition. Google checks
+    /// a condition in the same step only then, which costs a copy of the object. Otherwise it is
+    /// checked just before.
+    ///
     /// # Errors
     /// The errors of [`put`](Self::put).
     async fn upload(
         &self,
         path: &str,
         attributes: &Attributes,
-    ) -> Result<Box<dyn Upload>, UfsError> {
-        let _ = attributes;
-        Err(read_only(UfsOp::Upload, self.object_uri(path)))
-    }
-
-    /// Does the same for a caller that knows whether it will complete the upload under a condition.
-    /// Google checks a condition in the same step only if it was announced here, which costs a copy
-    /// of the object. Otherwise it is checked just before.
-    ///
-    /// # Errors
-    /// The errors of [`put`](Self::put).
-    #[doc(hidden)]
-    async fn upload_with(
-        &self,
-        path: &str,
-        attributes: &Attributes,
         is_conditional: bool,
     ) -> Result<Box<dyn Upload>, UfsError> {
-        let _ = is_conditional;
-        self.upload(path, attributes).await
+        let _ = (attributes, is_conditional);
+        Err(read_only(UfsOp::Upload, self.object_uri(path)))
     }
 
     /// Lists the uploads below the directory `dir` that were neither completed nor aborted. Uploads
@@ -331,31 +320,17 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     /// would.
     ///
     /// # Errors
-    /// `NotFound` if there is no file `from`; those of [`put`](Self::put).
+    /// `NotFound` if there is no file `from`; perhaps `Stale` if it was replaced since it was
+    /// `seen`; those of [`put`](Self::put).
     async fn copy(
         &self,
         from: &str,
+        seen: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        let _ = (to, condition);
+        let _ = (seen, to, condition);
         Err(read_only(UfsOp::Copy, self.object_uri(from)))
-    }
-
-    /// Does the same for a file that the caller has just `seen`, which may spare a look-up.
-    ///
-    /// # Errors
-    /// It may be `Stale` if the file was replaced since; the errors of [`copy`](Self::copy).
-    #[doc(hidden)]
-    async fn copy_seen(
-        &self,
-        from: &str,
-        seen: &Metadata,
-        to: &str,
-        condition: &Condition,
-    ) -> Result<Metadata, UfsError> {
-        let _ = seen;
-        self.copy(from, to, condition).await
     }
 
     /// Moves what is at `from` to the path `to`. Without [`Abilities::atomic_rename`] a file or
@@ -374,57 +349,20 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     /// Removes the file or link at `path`.
     ///
     /// # Errors
-    /// `NotFound` if there is none. Refused: `IsADirectory`, `ReadOnly`. The kinds of
-    /// [`stat`](Self::stat).
-    async fn remove(&self, path: &str) -> Result<(), UfsError> {
+    /// `NotFound` if there is none. Refused: `IsADirectory`, `ReadOnly`. `Stale` if the file
+    /// has another version than `mode` names. The kinds of [`stat`](Self::stat).
+    async fn remove(&self, path: &str, mode: RemoveMode<'_>) -> Result<(), UfsError> {
+        let _ = mode;
         Err(read_only(UfsOp::Remove, self.object_uri(path)))
     }
 
-    /// Does the same for a file or link that the caller has just seen, which may spare a look-up.
+    /// Removes a file or link that the caller has just seen, which may spare a look-up.
     /// Returns `true` if its directory is known to stay even when it is empty.
     ///
     /// # Errors
     /// The errors of [`remove`](Self::remove). That there is no such file may be no error.
-    #[doc(hidden)]
     async fn remove_seen(&self, path: &str) -> Result<bool, UfsError> {
-        self.remove(path).await.map(|()| false)
-    }
-
-    /// Removes a file or link whose directory is being removed with all its content. An object
-    /// store then does not look for a directory of that name first, and leaves no marker for the
-    /// parent directory.
-    ///
-    /// # Errors
-    /// The errors of [`remove`](Self::remove). That there is nothing at `path` may be no error.
-    async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
-        self.remove(path).await
-    }
-
-    /// Removes a file that the caller has renamed by writing it anew. Write-back then need not ship
-    /// it under this name.
-    ///
-    /// # Errors
-    /// The errors of [`remove`](Self::remove).
-    async fn remove_old_name(&self, path: &str) -> Result<(), UfsError> {
-        self.remove(path).await
-    }
-
-    /// Ends a rename by copy: removes the file or link at `path` if it still has `version`. Where
-    /// the store has no conditional removals, the version is compared right before.
-    ///
-    /// # Errors
-    /// `Stale` if it has another version; the errors of [`remove`](Self::remove).
-    async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        remove_if_unchanged(self, path, version, self.remove(path)).await
-    }
-
-    /// Does the same without a marker for the directory: that has the copy, or is being removed.
-    ///
-    /// # Errors
-    /// The errors of [`remove_copied`](Self::remove_copied).
-    #[doc(hidden)]
-    async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        remove_if_unchanged(self, path, version, self.remove_member(path)).await
+        self.remove(path, RemoveMode::Any).await.map(|()| false)
     }
 
     /// Creates an empty directory at `path`.
@@ -491,21 +429,16 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// The errors of [`stat`](Self::stat).
-    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
+    async fn attributes(
+        &self,
+        path: &str,
+        seen: Option<&Metadata>,
+    ) -> Result<Attributes, UfsError> {
+        let _ = seen;
         Ok(Attributes {
             atime: None,
             ..Attributes::of(&self.stat(path).await?)
         })
-    }
-
-    /// Does the same for an entry that the caller has just `seen`, which may spare requests.
-    ///
-    /// # Errors
-    /// The errors of [`stat`](Self::stat).
-    #[doc(hidden)]
-    async fn attributes_seen(&self, path: &str, seen: &Metadata) -> Result<Attributes, UfsError> {
-        let _ = seen;
-        self.attributes(path).await
     }
 
     /// Checks whether the file at `path`, which may not exist yet, could be written with
@@ -530,25 +463,11 @@ pub trait Ufs: Debug + Send + Sync + 'static {
     async fn set_attributes(
         &self,
         path: &str,
+        seen: Option<&Metadata>,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
-        let _ = change;
+        let _ = (seen, change);
         Err(read_only(UfsOp::SetAttributes, self.object_uri(path)))
-    }
-
-    /// Does the same for an entry that the caller has just `seen`, which may spare requests.
-    ///
-    /// # Errors
-    /// The errors of [`set_attributes`](Self::set_attributes).
-    #[doc(hidden)]
-    async fn set_attributes_seen(
-        &self,
-        path: &str,
-        seen: &Metadata,
-        change: &AttributeChange,
-    ) -> Result<Metadata, UfsError> {
-        let _ = seen;
-        self.set_attributes(path, change).await
     }
 
     /// Reads or changes the headers, tags or versions of the object at `path`.
@@ -579,17 +498,20 @@ pub(crate) trait PathErrors: Ufs {
 
 impl<U: Ufs + ?Sized> PathErrors for U {}
 
-/// Removes the file at `path` if it has `version`. `plain_removal` is run for a store that has no
-/// conditional one.
+/// Implements [`Ufs::remove`] with a `plain_removal` that knows no versions. If `mode` has a
+/// version, that is checked first, and the store's conditional removal is preferred.
 ///
 /// # Errors
-/// The errors of [`Ufs::remove_copied`].
-pub async fn remove_if_unchanged<U: Ufs + ?Sized>(
-    ufs: &U,
+/// The errors of [`Ufs::remove`].
+pub async fn remove_if_unchanged(
+    ufs: &dyn Ufs,
     path: &str,
-    version: &FileVersion,
+    mode: RemoveMode<'_>,
     plain_removal: BoxFuture<'_, Result<(), UfsError>>,
 ) -> Result<(), UfsError> {
+    let Some(version) = mode.version() else {
+        return plain_removal.await;
+    };
     // Some stores ignore the condition without an error. A description is their cheapest answer.
     let described = ufs.object_call(path, &ObjectCall::Describe(None)).await;
     let is_same = matches!(&described, Ok(ObjectAnswer::Info(it)) if it.metadata.version.as_ref() == Some(version));

@@ -55,7 +55,6 @@ impl StoreAccounts {
     }
 
     /// Returns the mounts whose stores have not answered lately.
-    #[doc(hidden)]
     pub fn silent(&self) -> Vec<MountId> {
         let now = Instant::now();
         let accounts = self.0.lock();

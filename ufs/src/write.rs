@@ -151,7 +151,7 @@ pub struct Attributes {
     pub xattrs: BTreeMap<String, Bytes>,
     /// The file replaces the content of an existing one. An object store then keeps the headers,
     /// tags, storage class and user metadata of the old object.
-    // Postcard does not mark fields: with one more, earlier releases could not decode the
+    // Postcard does not mark fields: with one more, 0.9.0 could not decode the
     // attributes.
     #[serde(skip)]
     pub replaces: bool,
@@ -260,6 +260,32 @@ pub enum RenameMode {
     Exchange,
 }
 
+/// The reason for [`Ufs::remove`](crate::Ufs::remove), which decides what a store checks and what
+/// it does for the file's directory.
+#[derive(Debug, Clone, Copy)]
+pub enum RemoveMode<'a> {
+    /// The file goes in any version, and its directory stays.
+    Any,
+    /// The directory is being removed with all its content. An object store does not look for a
+    /// directory of the file's name first, and leaves no marker. A missing file may be no error.
+    Member,
+    /// A rename by copy ends: the file goes if it still has this version. Where the store has no
+    /// conditional removals, the version is compared right before.
+    Copied(&'a FileVersion),
+    /// As `Copied`, but without a marker for the directory: that has the copy, or is being removed.
+    BesideCopy(&'a FileVersion),
+}
+
+impl<'a> RemoveMode<'a> {
+    /// Returns the version that the file must have.
+    pub const fn version(self) -> Option<&'a FileVersion> {
+        match self {
+            Self::Any | Self::Member => None,
+            Self::Copied(version) | Self::BesideCopy(version) => Some(version),
+        }
+    }
+}
+
 /// An upload of one object in parts. The object becomes visible when [`complete`](Self::complete)
 /// succeeds. An upload that is dropped without being completed or aborted keeps its data in the
 /// store, until [`Ufs::abort_upload`](crate::Ufs::abort_upload) removes it.
@@ -309,7 +335,6 @@ pub trait Upload: Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// The errors of [`complete`](Self::complete).
-    #[doc(hidden)]
     async fn complete_undated(
         &self,
         size: u64,

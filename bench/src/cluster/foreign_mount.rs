@@ -68,11 +68,6 @@ impl ForeignMount {
     pub(crate) fn path(&self) -> &Path {
         &self.dir
     }
-
-    /// Returns the ids of all processes of the program.
-    pub(crate) fn pids(&self) -> Vec<u32> {
-        group_members(self.program.id())
-    }
 }
 
 impl Drop for ForeignMount {
@@ -92,31 +87,31 @@ impl Drop for ForeignMount {
     }
 }
 
-/// Returns the ids of all processes in the process group `group`.
-fn group_members(group: u32) -> Vec<u32> {
-    let Ok(processes) = fs::read_dir("/proc") else {
-        return Vec::new();
-    };
-    let ids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    ids.filter(|pid: &u32| {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat"));
-        stat.is_ok_and(|stat| group_of(&stat) == Some(group))
-    })
-    .collect()
-}
-
-/// Returns the process group from the content of `/proc/PID/stat`, or `None` if the process has ended.
-fn group_of(stat: &str) -> Option<u32> {
-    // State, parent and group follow the name, which may itself contain spaces and parentheses.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    // An ended process stays in this state until its parent has waited for it.
-    fields.next().filter(|state| *state != "Z")?;
-    fields.nth(1)?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns the ids of all processes in the process group `group`.
+    fn group_members(group: u32) -> Vec<u32> {
+        let Ok(processes) = fs::read_dir("/proc") else {
+            return Vec::new();
+        };
+        let ids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+        ids.filter(|pid: &u32| {
+            let stat = fs::read_to_string(format!("/proc/{pid}/stat"));
+            stat.is_ok_and(|stat| group_of(&stat) == Some(group))
+        })
+        .collect()
+    }
+
+    /// Returns the process group from the content of `/proc/PID/stat`, or `None` if the process has ended.
+    fn group_of(stat: &str) -> Option<u32> {
+        // State, parent and group follow the name, which may itself contain spaces and parentheses.
+        let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+        // An ended process stays in this state until its parent has waited for it.
+        fields.next().filter(|state| *state != "Z")?;
+        fields.nth(1)?.parse().ok()
+    }
 
     fn shell(script: &str) -> Command {
         let mut command = Command::new("sh");

@@ -94,9 +94,10 @@ impl ControlClients {
         clients.remove_mounts();
         for key in &clients.shared.keys {
             let options = BTreeMap::new();
-            let added = clients
-                .persistent
-                .add_mount(key, "file:///var/empty", options);
+            let added =
+                clients
+                    .persistent
+                    .add_mount(key, "file:///var/empty", options, Default::default());
             runtime
                 .block_on(added)
                 .context("the coordinators did not accept a mount")?;

@@ -60,7 +60,9 @@ impl BareServer {
 
 /// The main function of the child process, which serves `objects` until it is killed.
 pub fn main(objects: String) -> ExitCode {
-    millpond_process::run::main(async move { serve(serde_json::from_str(&objects)?).await })
+    millpond_process::run::main(None, None, async move {
+        serve(serde_json::from_str(&objects)?).await
+    })
 }
 
 async fn serve(objects: NumberedObjects) -> Result<()> {

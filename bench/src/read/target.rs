@@ -115,7 +115,7 @@ impl<'a> ReadTarget<'a> {
         }
         let view = client.filesystem.view();
         for member in view.serving() {
-            let asking = client.filesystem.node_stats(member.id);
+            let asking = client.filesystem.data().node_stats(member.id);
             let stats = self.context.runtime.block_on(asking)?;
             sum += UfsUsage {
                 requests: stats.ufs_reads,

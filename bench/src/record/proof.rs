@@ -25,15 +25,6 @@ pub struct FigureProof {
 }
 
 impl FigureProof {
-    /// Returns the proof that `bytes` bytes were compared, and all were right.
-    pub(crate) fn verified(bytes: u64) -> Self {
-        Self {
-            verified_bytes: Some(bytes),
-            mismatches: Some(0),
-            ..Self::default()
-        }
-    }
-
     /// Adds the use of the UFS during the measurement.
     pub(crate) fn with_usage(self, used: UfsUsage) -> Self {
         Self {

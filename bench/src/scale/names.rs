@@ -165,9 +165,9 @@ impl<'a> NamesFixture<'a> {
         let before = node_memory()?;
         self.load(mount, large)?;
         let in_nodes = node_memory()? - before;
-        let (answered, before) = (node_answers()?, own_memory()?.in_use);
+        let (answered, before) = (node_answers()?, own_memory()?);
         self.open((&clients[0], mount), large, opens, 0)?;
-        let in_client = own_memory()?.in_use.saturating_sub(before) as f64;
+        let in_client = own_memory()?.saturating_sub(before) as f64;
         let (at_store, at_nodes) = (self.store_look_ups(), node_answers()? - answered);
         ensure!(
             in_nodes > 0.0 && at_nodes > 0.0,

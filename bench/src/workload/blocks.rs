@@ -8,7 +8,6 @@ use anyhow::{Context as _, Result, ensure};
 use super::order::BlockOrder;
 use super::{BlockLayout, DataSource, FileInfo, ReadShape, SeededFiles};
 use crate::measure::Sample;
-use crate::record::KernelCache;
 use crate::workload::workers::{WorkerStep, run_threads};
 
 /// The end of a run.
@@ -79,28 +78,6 @@ impl<'a> ReadWorkload<'a> {
         self.run(source, RunLength::Pass, &[])?.without_errors()
     }
 
-    /// Reads all data again and again for `time`, and makes the kernel drop its pages before each pass, while the clock
-    /// is stopped. Returns also the result of the last drop. Ends early after a pass with errors.
-    ///
-    /// # Errors
-    /// If the pages cannot be counted, or when interrupted.
-    pub(crate) fn run_dropped(
-        &self,
-        source: &DataSource,
-        time: Duration,
-        others: &[u32],
-    ) -> Result<(Sample, Option<KernelCache>)> {
-        let (mut all, mut dropped) = (Sample::default(), None);
-        // Errors that return at once would repeat without end.
-        while all.elapsed < time && all.errors == 0 {
-            dropped = source.drop_pages(&self.layout.files)?;
-            let pass = self.run(source, RunLength::PassWithin(time - all.elapsed), others)?;
-            ensure!(pass.ops > 0, "there is nothing to read");
-            all.append(pass);
-        }
-        Ok((all, dropped))
-    }
-
     /// Returns the step that reads the next block of `job`. If it `repeats`, it starts over after the last one.
     fn step(&self, source: &DataSource, job: u64, repeats: bool) -> WorkerStep<'_> {
         let (blocks, jobs) = (self.layout.blocks(), self.shape.jobs as u128);
@@ -154,7 +131,7 @@ mod tests {
             (sample.bytes, sample.errors)
         };
         for shape in [
-            ReadShape::RANDOM_4K,
+            ReadShape::new(crate::workload::ReadPattern::Random, 4096, 1),
             ReadShape::SEQUENTIAL,
             ReadShape::MAPPED,
         ] {

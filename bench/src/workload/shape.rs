@@ -42,9 +42,6 @@ impl ReadShape {
     /// One thread that reads 1 MiB at a time from start to end.
     pub(crate) const SEQUENTIAL: Self = Self::new(ReadPattern::Sequential, 1 << 20, 1);
 
-    /// One thread that reads 4 KiB at a time at random.
-    pub(crate) const RANDOM_4K: Self = Self::new(ReadPattern::Random, 4096, 1);
-
     /// One thread that copies from a mapping from start to end.
     pub(crate) const MAPPED: Self = Self::SEQUENTIAL.with(Access::Mapped);
 
@@ -118,7 +115,9 @@ mod tests {
         assert_eq!(name(ReadPattern::Random, 4096, 4), "rand-4k-4jobs");
         assert_eq!(name(ReadPattern::Strided, 1000, 1), "strided-1000b-1job");
         assert_eq!(ReadShape::MAPPED.name(), "mmap-1job");
-        let mapped = ReadShape::RANDOM_4K.by(2).with(Access::Mapped);
+        let mapped = ReadShape::new(ReadPattern::Random, 4096, 1)
+            .by(2)
+            .with(Access::Mapped);
         assert_eq!(mapped.name(), "mmap-rand-4k-2jobs");
     }
 

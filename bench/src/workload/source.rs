@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use futures::TryStreamExt;
-use millpond_client::{FileHandle, FileKind, FileSystem};
+use millpond_client::{EntryKind, FileHandle, FileSystem};
 use tokio::runtime::Handle;
 
 use super::Access;
@@ -119,12 +119,12 @@ impl LibrarySource {
                         dir => format!("{dir}/{}", entry.name),
                     };
                     match entry.attr.kind {
-                        FileKind::Directory => dirs.push(path),
-                        FileKind::File => files.push(FileInfo {
+                        EntryKind::Directory => dirs.push(path),
+                        EntryKind::File => files.push(FileInfo {
                             path,
                             size: entry.attr.size,
                         }),
-                        FileKind::Symlink | FileKind::Special(_) => {}
+                        EntryKind::Symlink | EntryKind::Special(_) => {}
                     }
                 }
             }

@@ -17,7 +17,7 @@ use crate::workload::workers::{Until, run_requests};
 pub(crate) fn upload_in_parts(to: &WriteStore, key: &str, number: u64, size: u64) -> Result<()> {
     let upload = to
         .runtime
-        .block_on(to.store.upload(key, &Attributes::default()))?;
+        .block_on(to.store.upload(key, &Attributes::default(), false))?;
     let upload: Arc<dyn Upload> = upload.into();
     let (parts, data) = (Arc::clone(&upload), to.data.clone());
     let count = Until::Count(size.div_ceil(FIRST));

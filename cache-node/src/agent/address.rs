@@ -31,7 +31,12 @@ pub(super) async fn advertised_address(
     if !listen.ip().is_unspecified() {
         return Ok(listen.to_string());
     }
-    let mut failure = NodeError::OnlyIpv6 { listen };
+    let mut failure = NodeError::Unusable(format!(
+        "this node listens at {listen}, which is IPv4 alone, but reaches the coordinators only \
+         over IPv6; use --listen [::]:{port}, or name its address of IPv4 with --advertise \
+         HOST:{port}",
+        port = listen.port()
+    ));
     for coordinator in coordinators {
         match own_address_towards(coordinator, listen).await {
             Ok(Some(ip)) => return Ok(SocketAddr::new(ip, listen.port()).to_string()),

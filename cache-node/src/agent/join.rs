@@ -1,13 +1,14 @@
 //! One attempt to join the cluster.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use millpond_net::control::{ControlClient, ControlConfig, JoinRequest};
+use millpond_net::control::{ControlClient, ControlConfig};
 use millpond_net::tls::{KeyRequest, TlsIdentity};
+use millpond_proto::wire::pb;
 use millpond_proto::{ClusterView, ErrorKind};
 
+use crate::config::NodeConfig;
 use crate::data_dir::{Membership, NodeDataDir};
 use crate::error::NodeError;
 
@@ -16,20 +17,12 @@ use super::address::{admin_url, advertised_address};
 /// The description that a node gives of itself when it joins.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeDescription {
-    /// Coordinators as `host:port`.
-    pub coordinators: Vec<String>,
-    /// File with a token that admits the node. `None` if it needs none.
-    pub token_file: Option<PathBuf>,
-    /// Address to advertise. `None` to derive it.
-    pub advertise: Option<String>,
+    /// The node's settings.
+    pub config: NodeConfig,
     /// Address at which the node answers block requests, with the real port.
     pub listen: SocketAddr,
     /// Address of metrics and health. `None` for no endpoint.
     pub admin: Option<SocketAddr>,
-    /// Failure domain. Empty for none.
-    pub zone: String,
-    /// Share of the blocks relative to an ordinary node's 100. `None` lets the cluster choose by capacity.
-    pub weight: Option<u32>,
     /// Size of the memory tier and the disk tier in bytes.
     pub capacity: u64,
     /// Number that grows with each start of the process. It tells the cluster which of two processes is the newer one.
@@ -60,19 +53,19 @@ pub(super) async fn join_cluster(
     data_dir: &mut NodeDataDir,
 ) -> Result<JoinGrant, NodeError> {
     let addr = advertised_address(
-        about.advertise.as_deref(),
+        about.config.advertise.as_deref(),
         about.listen,
-        &about.coordinators,
+        &about.config.coordinators,
     )
     .await?;
     let member = data_dir.member();
-    let request = JoinRequest {
-        cluster: member.map(|m| m.cluster),
-        node: member.map(|m| m.node),
+    let request = pb::JoinRequest {
+        cluster_id: member.map(|m| m.cluster.0.to_vec()).unwrap_or_default(),
+        node_id: member.map_or(0, |m| m.node.0),
         admin: admin_url(about.admin, &addr),
         addr,
-        zone: about.zone.clone(),
-        weight: about.weight,
+        zone: about.config.zone.clone(),
+        weight: about.config.weight.unwrap_or(0),
         capacity: about.capacity,
         incarnation: about.incarnation,
         // The coordinator signs this request for a certificate. The private key never leaves the node.
@@ -116,11 +109,7 @@ pub(super) async fn join_cluster(
 pub(super) const fn is_permanent(error: &NodeError) -> bool {
     matches!(
         error,
-        NodeError::Refused { .. }
-            | NodeError::OnlyIpv6 { .. }
-            | NodeError::OtherCluster { .. }
-            | NodeError::Damaged { .. }
-            | NodeError::Io { .. }
+        NodeError::Refused { .. } | NodeError::Unusable(_) | NodeError::Io { .. }
     )
 }
 

@@ -16,15 +16,17 @@ use std::time::Duration;
 use futures::StreamExt;
 use tokio::time::timeout;
 
-use millpond_proto::BlockId;
+use millpond_proto::error::error_chain;
+use millpond_proto::{BlockId, ErrorKind};
 use millpond_store::Block;
 use millpond_ufs::UfsError;
 use millpond_ufs::ufs::ByteStream;
 
 use crate::metrics::NodeMetrics;
+use crate::refusal::RequestRefusal;
 
 use super::buffer::BlockWriter;
-use super::error::FillError;
+use super::error;
 use super::types::{MergedOutcome, MergedRead, OutcomeSender, QueuedBlock};
 
 /// The reason why a request did not deliver all of its bytes.
@@ -102,7 +104,7 @@ impl BodySplitter {
         stream: ByteStream,
         stall: Duration,
         metrics: &NodeMetrics,
-    ) -> Result<Block, FillError> {
+    ) -> Result<Block, RequestRefusal> {
         for block in &self.blocks {
             block.queued.fill.set_buffer(block.writer.buffer());
         }
@@ -112,7 +114,7 @@ impl BodySplitter {
 
     /// Tells the other fills that the request failed before its first byte. Returns the outcome of the fill that sent
     /// it.
-    pub(super) fn fail(self, cause: UfsReadFailure) -> Result<Block, FillError> {
+    pub(super) fn fail(self, cause: UfsReadFailure) -> Result<Block, RequestRefusal> {
         self.finish(Err(cause))
     }
 
@@ -158,9 +160,9 @@ impl BodySplitter {
 
     /// Tells each other fill its outcome by the rules at the top of this module. Returns the outcome of the fill that
     /// sent the request.
-    fn finish(self, received: Result<(), UfsReadFailure>) -> Result<Block, FillError> {
+    fn finish(self, received: Result<(), UfsReadFailure>) -> Result<Block, RequestRefusal> {
         let all_complete = self.current == self.blocks.len();
-        let mut own = Err(FillError::Lost { block: self.own });
+        let mut own = Err(error::lost(self.own));
         for block in self.blocks {
             let (id, writer) = (block.queued.block, block.writer);
             let len = writer.len();
@@ -203,28 +205,23 @@ impl UfsReadFailure {
     }
 
     /// Returns the error for the fill of `block`, which received `have` of its `len` bytes.
-    pub(super) fn to_fill_error(&self, block: BlockId, have: u32, len: u32) -> FillError {
-        match self {
-            Self::Ufs(source) => FillError::Ufs {
-                block,
-                source: source.clone(),
-            },
-            Self::Stalled(after) => FillError::Stalled {
-                block,
-                have,
-                len,
-                after: *after,
-            },
-            Self::Short => FillError::Length {
-                block,
-                have: u64::from(have),
-                len,
-            },
-            Self::TooLong(excess) => FillError::Length {
-                block,
-                have: u64::from(have) + excess,
-                len,
-            },
-        }
+    pub(super) fn to_fill_error(&self, block: BlockId, have: u32, len: u32) -> RequestRefusal {
+        let wrong_length = |have: u64| {
+            let why = format!(": the UFS sent {have} bytes where {len} were asked for");
+            (ErrorKind::Unavailable, why)
+        };
+        let (kind, why) = match self {
+            Self::Ufs(error) => (
+                error.kind(),
+                format!(" from the UFS: {}", error_chain(error)),
+            ),
+            Self::Stalled(after) => (
+                ErrorKind::Timeout,
+                format!(": no byte from the UFS for {after:?} ({have} of {len} bytes)"),
+            ),
+            Self::Short => wrong_length(u64::from(have)),
+            Self::TooLong(excess) => wrong_length(u64::from(have) + excess),
+        };
+        RequestRefusal::new(kind, format!("filling block {block}{why}"))
     }
 }

@@ -1,75 +1,23 @@
-//! The errors of a fill.
-
-use std::time::Duration;
+//! The reasons why a fill fails, apart from failures of the UFS.
 
 use millpond_proto::{BlockId, ErrorKind};
-use millpond_ufs::UfsError;
 
-/// The reason why a fill failed. Cheap to clone, because every caller of the fill gets it.
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum FillError {
-    /// The UFS refused the read or broke off.
-    #[error("filling block {block} from the UFS")]
-    Ufs {
-        /// The block.
-        block: BlockId,
-        /// Error of the UFS.
-        source: UfsError,
-    },
-    /// The UFS sent no more bytes in the middle of the block.
-    #[error("filling block {block}: no byte from the UFS for {after:?} ({have} of {len} bytes)")]
-    Stalled {
-        /// The block.
-        block: BlockId,
-        /// Number of bytes received.
-        have: u32,
-        /// Length of the whole block in bytes.
-        len: u32,
-        /// Time without a byte.
-        after: Duration,
-    },
-    /// The UFS sent more or fewer bytes than the block has.
-    #[error("filling block {block}: the UFS sent {have} bytes where {len} were asked for")]
-    Length {
-        /// The block.
-        block: BlockId,
-        /// Number of bytes received.
-        have: u64,
-        /// Length of the whole block in bytes.
-        len: u32,
-    },
-    /// Too many blocks are being filled.
-    #[error("block {block} cannot be filled now: {why}; try another node or the UFS")]
-    Busy {
-        /// The block.
-        block: BlockId,
-        /// The limit that was reached, as part of the message.
-        why: &'static str,
-    },
-    /// The node is shutting down.
-    #[error("block {block} was not filled: the node is shutting down")]
-    ShuttingDown {
-        /// The block.
-        block: BlockId,
-    },
-    /// The fill ended without an outcome, which is a bug.
-    #[error("the fill of block {block} ended without an outcome; this is a bug")]
-    Lost {
-        /// The block.
-        block: BlockId,
-    },
+use crate::refusal::RequestRefusal;
+
+/// Returns the error of a fill that has reached the limit which `why` names.
+pub(super) fn busy(block: BlockId, why: &str) -> RequestRefusal {
+    let message = format!("block {block} cannot be filled now: {why}; try another node or the UFS");
+    RequestRefusal::new(ErrorKind::Busy, message)
 }
 
-impl FillError {
-    /// Returns the error's kind, which tells the caller what to do.
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Ufs { source, .. } => source.kind(),
-            Self::Stalled { .. } => ErrorKind::Timeout,
-            Self::Length { .. } => ErrorKind::Unavailable,
-            Self::Busy { .. } => ErrorKind::Busy,
-            Self::ShuttingDown { .. } => ErrorKind::Unavailable,
-            Self::Lost { .. } => ErrorKind::Internal,
-        }
-    }
+/// Returns the error of a fill that the node's shutdown has ended.
+pub(super) fn shutting_down(block: BlockId) -> RequestRefusal {
+    let message = format!("block {block} was not filled: the node is shutting down");
+    RequestRefusal::new(ErrorKind::Unavailable, message)
+}
+
+/// Returns the error of a fill that ended without an outcome, which is a bug.
+pub(super) fn lost(block: BlockId) -> RequestRefusal {
+    let message = format!("the fill of block {block} ended without an outcome; this is a bug");
+    RequestRefusal::new(ErrorKind::Internal, message)
 }

@@ -1,7 +1,6 @@
 //! The state of one fill, which its task shares with all readers.
 
 use std::ops::Range;
-use std::panic::RefUnwindSafe;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -14,8 +13,9 @@ use millpond_store::block::piece_checksums;
 use millpond_store::{Block, Policy};
 
 use super::buffer::BlockBuffer;
-use super::error::FillError;
+use super::error;
 use super::memory::with_memory;
+use crate::refusal::RequestRefusal;
 
 /// A running fill.
 #[derive(Debug)]
@@ -32,17 +32,13 @@ pub(crate) struct Fill {
 #[derive(Debug, Default)]
 pub(super) struct FillMemory(pub(super) OnceLock<OwnedSemaphorePermit>);
 
-// The public `FillReader` is unwind safe. A panic cannot leave the policy half changed.
-impl RefUnwindSafe for Fill {}
-impl RefUnwindSafe for FillMemory {}
-
 /// The progress of a fill. It only grows: a chosen source stays, and so do published bytes.
 #[derive(Debug, Default)]
 struct FillProgress {
     /// True once a request for the block has gone to the UFS.
     is_requested: bool,
     data: Option<FillData>,
-    outcome: Option<Result<(), FillError>>,
+    outcome: Option<Result<(), RequestRefusal>>,
 }
 
 /// The bytes of a fill, by their source.
@@ -137,7 +133,7 @@ impl Fill {
     }
 
     /// Ends the fill with its outcome. Later calls have no effect.
-    pub(crate) fn finish(&self, outcome: Result<(), FillError>) {
+    pub(crate) fn finish(&self, outcome: Result<(), RequestRefusal>) {
         self.progress.send_if_modified(|progress| {
             // Readers may have seen the first outcome already.
             let first = progress.outcome.is_none();
@@ -252,15 +248,13 @@ impl FillReader {
     /// below `end`, and `end` within the block.
     ///
     /// # Errors
-    /// [`FillError`] if the fill fails before it reaches these bytes.
+    /// Fails if the fill fails before it reaches these bytes.
     ///
     /// # Cancel safety
     /// Safe. The same call can be made again.
-    pub async fn next(&mut self, at: u32, end: u32) -> Result<FillChunk, FillError> {
+    pub async fn next(&mut self, at: u32, end: u32) -> Result<FillChunk, RequestRefusal> {
         let page_end = (at / PAGE_SIZE + 1).saturating_mul(PAGE_SIZE).min(end);
-        let lost = || FillError::Lost {
-            block: self.fill.block(),
-        };
+        let lost = || error::lost(self.fill.block());
         let source = {
             let ready = |p: &FillProgress| {
                 let data = p.data.as_ref();
@@ -295,20 +289,16 @@ impl FillReader {
     /// Waits until the block is in the store or the fill has failed.
     ///
     /// # Errors
-    /// [`FillError`] if the fill failed.
+    /// Fails if the fill failed.
     ///
     /// # Cancel safety
     /// Safe.
-    pub async fn finished(&mut self) -> Result<(), FillError> {
+    pub async fn finished(&mut self) -> Result<(), RequestRefusal> {
         let ended = |p: &FillProgress| p.outcome.is_some();
         let outcome = match self.progress.wait_for(ended).await {
             Ok(progress) => progress.outcome.clone(),
             Err(_) => None,
         };
-        outcome.unwrap_or_else(|| {
-            Err(FillError::Lost {
-                block: self.fill.block(),
-            })
-        })
+        outcome.unwrap_or_else(|| Err(error::lost(self.fill.block())))
     }
 }

@@ -15,9 +15,10 @@ use millpond_proto::{BlockId, ErrorKind, NodeId};
 use millpond_store::Block;
 
 use crate::metrics::NodeMetrics;
+use crate::refusal::RequestRefusal;
 
 use super::body_splitter::{BodySplitter, UfsReadFailure};
-use super::error::FillError;
+use super::error;
 use super::progress::Fill;
 use super::queue::FillQueue;
 use super::types::{FillJob, MergedOutcome, OutcomeReceiver, QueuedBlock};
@@ -86,7 +87,7 @@ pub(super) async fn read_from_ufs(
     queue: &FillQueue,
     stall: Duration,
     metrics: &NodeMetrics,
-) -> Result<Block, FillError> {
+) -> Result<Block, RequestRefusal> {
     let (entry, mut on_merge) = queue.add(job, fill);
     let (chosen, on_chosen) = oneshot::channel();
     let (opened, splitter) = {
@@ -135,7 +136,7 @@ pub(super) async fn read_from_ufs(
     metrics.joined_fills.inc_by(splitter.merged_count());
     match opened {
         Ok(Some((_, stream))) => splitter.receive(stream, stall, metrics).await,
-        Ok(None) => Err(FillError::Lost { block: job.block }),
+        Ok(None) => Err(error::lost(job.block)),
         Err(cause) => splitter.fail(cause),
     }
 }
@@ -148,9 +149,9 @@ async fn await_merged_read(
     fill: &Arc<Fill>,
     stall: Duration,
     metrics: &NodeMetrics,
-) -> Result<Block, FillError> {
+) -> Result<Block, RequestRefusal> {
     let block = job.block;
-    let lost = |_| FillError::Lost { block };
+    let lost = |_| error::lost(block);
     let writer = match outcome.map_err(lost)?.await.map_err(lost)? {
         MergedOutcome::Finished(result) => return result,
         MergedOutcome::BrokenOff(writer) => writer,

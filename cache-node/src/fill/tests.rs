@@ -300,7 +300,11 @@ impl Rig {
 }
 
 /// Reads `range` of a block and checks the bytes and checksums of every chunk.
-async fn read(mut reader: FillReader, index: u64, range: Range<u32>) -> Result<Tier, FillError> {
+async fn read(
+    mut reader: FillReader,
+    index: u64,
+    range: Range<u32>,
+) -> Result<Tier, RequestRefusal> {
     let mut at = range.start;
     let mut tier = Tier::None;
     while at < range.end {
@@ -402,8 +406,8 @@ async fn a_failure_reaches_all_readers_and_the_next_one_starts_a_new_fill() {
     let readers = (0..8).map(|_| read(rig.join(job(&ufs, 0)), 0, 0..LEN));
     for outcome in futures::future::join_all(readers.collect::<Vec<_>>()).await {
         let error = outcome.unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Unavailable);
-        assert!(error_chain(&error).contains("injected fault"));
+        assert_eq!(error.kind, ErrorKind::Unavailable);
+        assert!(error.message.contains("injected fault"));
     }
     assert_eq!(ufs.reads(), 1);
     read(rig.join(job(&ufs, 0)), 0, 0..LEN).await.unwrap();
@@ -422,7 +426,7 @@ async fn a_changed_object_is_stale_and_none_of_its_bytes_are_stored() {
     ] {
         ufs.fail_next(fault);
         let error = rig.join(job(&ufs, 0)).finished().await.unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Stale, "{fault:?}");
+        assert_eq!(error.kind, ErrorKind::Stale, "{fault:?}");
         assert_eq!(rig.store.locate(&job(&ufs, 0).block), Tier::None);
     }
 }
@@ -435,10 +439,10 @@ async fn a_body_of_the_wrong_length_is_never_stored() {
         ufs.fail_next(fault);
         let error = rig.join(job(&ufs, 0)).finished().await.unwrap_err();
         assert!(
-            matches!(error, FillError::Length { .. }),
+            error.message.contains("were asked for"),
             "{fault:?}: {error}"
         );
-        assert!(error.kind().try_next_source());
+        assert!(error.kind.try_next_source());
         assert_eq!(rig.store.locate(&job(&ufs, 0).block), Tier::None);
     }
 }
@@ -453,11 +457,8 @@ async fn a_fill_fails_when_the_ufs_sends_nothing() {
     let ufs = FakeUfs::without_chunk_permits(64 << 10);
     ufs.chunk_permits.add_permits(1);
     let error = rig.join(job(&ufs, 0)).finished().await.unwrap_err();
-    assert!(
-        matches!(error, FillError::Stalled { have: 65536, .. }),
-        "{error}"
-    );
-    assert_eq!(error.kind(), ErrorKind::Timeout);
+    assert!(error.message.contains("(65536 of "), "{error}");
+    assert_eq!(error.kind, ErrorKind::Timeout);
 }
 
 #[tokio::test]
@@ -490,9 +491,9 @@ async fn fills_fail_as_busy_when_there_are_too_many_or_they_wait_too_long() {
     let _running = rig.join(job(&ufs, 0));
     let mut waiting = rig.join(job(&ufs, 1));
     let refused = rig.fills.join(job(&ufs, 2)).unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::Busy);
+    assert_eq!(refused.kind, ErrorKind::Busy);
     let error = waiting.finished().await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Busy);
+    assert_eq!(error.kind, ErrorKind::Busy);
 }
 
 #[tokio::test]
@@ -557,7 +558,7 @@ async fn a_shutdown_ends_fills_and_fails_their_readers() {
     tokio::task::yield_now().await;
     rig.fills.shutdown().await;
     let error = reader.finished().await.unwrap_err();
-    assert!(matches!(error, FillError::ShuttingDown { .. }), "{error}");
+    assert!(error.message.contains("shutting down"), "{error}");
     assert!(rig.fills.join(job(&ufs, 1)).is_err());
 }
 
@@ -588,7 +589,7 @@ proptest! {
             for outcome in futures::future::join_all(readers.collect::<Vec<_>>()).await {
                 match outcome {
                     Ok(tier) => assert_eq!(tier, Tier::Ufs),
-                    Err(error) => assert_eq!((error.kind(), broken.is_some()), (ErrorKind::Timeout, true)),
+                    Err(error) => assert_eq!((error.kind, broken.is_some()), (ErrorKind::Timeout, true)),
                 }
             }
             assert_eq!(ufs.reads(), 1);

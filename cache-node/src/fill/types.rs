@@ -11,9 +11,9 @@ use millpond_store::{Block, Demand, Policy};
 use millpond_ufs::Ufs;
 
 use crate::quotas::Allowance;
+use crate::refusal::RequestRefusal;
 
 use super::buffer::BlockWriter;
-use super::error::FillError;
 use super::progress::Fill;
 
 /// A block to fill, and the sources it can be read from.
@@ -82,7 +82,7 @@ impl MergedRead {
 #[derive(Debug)]
 pub(super) enum MergedOutcome {
     /// The block is complete, or its fill has failed.
-    Finished(Result<Block, FillError>),
+    Finished(Result<Block, RequestRefusal>),
     /// The read broke off. The fill reads the bytes that the writer lacks with a request of its own.
     BrokenOff(BlockWriter),
 }

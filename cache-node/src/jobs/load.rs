@@ -122,7 +122,7 @@ impl<'a> Loader<'a> {
             if ContentHasher::of(&version, file.size).is_none() || progress.has_failed(&file) {
                 return Ok(());
             }
-            let opened = client.open_listed(&file.path, version, file.size);
+            let opened = client.reading().open_listed(&file.path, version, file.size);
             if let Err(error) = async { opened.await?.verify().await }.await {
                 progress.fail_file(&file, &error_chain(&error));
                 progress.update(|progress| {

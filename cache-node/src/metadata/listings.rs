@@ -21,6 +21,7 @@ use super::coherence::is_near;
 use super::trees::{CopiedListing, HeldDirectory};
 use super::{NodeMetadata, ResolvedPath, drop_local_times};
 use crate::metrics::AnswerSource;
+use crate::refusal::RequestRefusal;
 
 /// Number of entries in a full page of an object store. After a full page another one is likely.
 const FULL_PAGE: usize = 1000;
@@ -46,17 +47,6 @@ pub(super) struct RunningListing {
 /// The number of pages that have arrived, or the error that has ended the listing.
 type Progress = Result<u32, UfsError>;
 
-/// The reason why there is no page.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum PageError {
-    #[error("this page of the listing is no longer cached; list again")]
-    Gone,
-    #[error("too many directories are being listed")]
-    Busy,
-    #[error(transparent)]
-    Ufs(UfsError),
-}
-
 impl NodeMetadata {
     /// Returns page `number` of the listing with the id `listing`. Without an id, takes a cached
     /// listing that is as young as `oldest` demands, or else begins one.
@@ -66,7 +56,7 @@ impl NodeMetadata {
         oldest: MaxAge,
         listing: Option<ListingId>,
         number: u32,
-    ) -> Result<ListAnswer, PageError> {
+    ) -> Result<ListAnswer, RequestRefusal> {
         let cached = || self.find_listing(&at, oldest, &self.running.lock());
         let id = match listing.or_else(cached) {
             Some(id) => id,
@@ -92,14 +82,14 @@ impl NodeMetadata {
             None => AnswerSource::Memory,
         };
         let found = self.names.lock().page((id, number));
-        let (content, asked_at, count) = found.ok_or(PageError::Gone)?;
+        let (content, asked_at, count) = found.ok_or_else(page_gone)?;
         let page = match content {
             PageContent::Resident(page) => Some(page),
             PageContent::Spilled => self.names.read_spilled((id, number)).await,
             _ => None,
         };
         if page.is_none() && count != Some(number) {
-            return Err(PageError::Gone);
+            return Err(page_gone());
         }
         self.metrics.count_list(from);
         let entries = page.iter().flat_map(NamesPage::entries);
@@ -114,7 +104,7 @@ impl NodeMetadata {
         at: &ResolvedPath,
         oldest: MaxAge,
         copy: Option<CopiedListing>,
-    ) -> Result<ListingId, PageError> {
+    ) -> Result<ListingId, RequestRefusal> {
         // Locked throughout, so that simultaneous callers begin one listing only.
         let mut running = self.running.lock();
         match self.find_listing(at, oldest, &running) {
@@ -191,10 +181,12 @@ impl NodeMetadata {
         at: &ResolvedPath,
         running: &mut HashMap<ListingId, Arc<RunningListing>>,
         copy: Option<CopiedListing>,
-    ) -> Result<ListingId, PageError> {
+    ) -> Result<ListingId, RequestRefusal> {
         if running.len() >= MAX_RUNNING {
             let idle = running.iter().filter(|(_, listing)| listing.is_idle());
-            let (&oldest, _) = idle.min_by_key(|(_, it)| it.began).ok_or(PageError::Busy)?;
+            let busy =
+                || RequestRefusal::new(ErrorKind::Busy, "too many directories are being listed");
+            let (&oldest, _) = idle.min_by_key(|(_, it)| it.began).ok_or_else(busy)?;
             running.remove(&oldest);
         }
         let (id, began) = (rand::random(), clock::now());
@@ -367,30 +359,25 @@ impl RunningListing {
     }
 
     /// Waits until the page `number` has arrived, or the listing has ended.
-    async fn wait_for_page(&self, number: u32) -> Result<AnswerSource, PageError> {
+    async fn wait_for_page(&self, number: u32) -> Result<AnswerSource, RequestRefusal> {
         let mut progress = self.progress.clone();
         match *progress.borrow() {
             Ok(pages) if pages > number => return Ok(AnswerSource::Memory),
             // Skipping pages would make the node read the whole listing for one request.
-            Ok(pages) if pages < number => return Err(PageError::Gone),
+            Ok(pages) if pages < number => return Err(page_gone()),
             Ok(_) | Err(_) => self.want(number + 1),
         }
         let is_over = |progress: &Progress| !matches!(progress, Ok(pages) if *pages <= number);
         match progress.wait_for(is_over).await.as_deref() {
-            Ok(Err(error)) => Err(PageError::Ufs(error.clone())),
+            Ok(Err(error)) => Err(RequestRefusal::new(error.kind(), error.to_string())),
             // The task has also ended if the channel is closed.
             Ok(Ok(_)) | Err(_) => Ok(AnswerSource::Ufs),
         }
     }
 }
 
-impl PageError {
-    /// Returns the error's kind, which tells the caller what to do.
-    pub(crate) fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Gone => ErrorKind::Stale,
-            Self::Busy => ErrorKind::Busy,
-            Self::Ufs(error) => error.kind(),
-        }
-    }
+/// Returns the refusal of a request for a page that the node no longer has.
+fn page_gone() -> RequestRefusal {
+    let message = "this page of the listing is no longer cached; list again";
+    RequestRefusal::new(ErrorKind::Stale, message)
 }

@@ -269,7 +269,9 @@ mod tests {
             "{error}"
         );
         assert_eq!(prepare(&config, Some(20)).unwrap().len(), 1);
-        config.disk_capacity = Some(Size::mib(64));
+        let disks = config.disks;
+        let mut config = self::config(&disks[0], Some(Size::mib(64)));
+        config.disks = disks;
         assert_eq!(prepare(&config, None).unwrap().len(), 2);
     }
 

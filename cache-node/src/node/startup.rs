@@ -96,18 +96,14 @@ pub(super) async fn open_local(
     let admin = match config.admin {
         Some(addr) => {
             let registry = Arc::clone(registry);
-            Some(AdminServer::start(addr, registry, readiness.clone()).await?)
+            Some(AdminServer::start(addr, registry, readiness.clone(), Default::default()).await?)
         }
         None => None,
     };
     let about = NodeDescription {
-        coordinators: config.coordinators.clone(),
-        token_file: config.token_file.clone(),
-        advertise: config.advertise.clone(),
+        config: config.clone(),
         listen,
         admin: admin.as_ref().map(AdminServer::addr),
-        zone: config.zone.clone(),
-        weight: config.weight,
         capacity: plan.tier + disk_capacity,
         incarnation: incarnation(),
     };

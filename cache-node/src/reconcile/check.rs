@@ -8,8 +8,9 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use millpond_proto::clock::unix_ms;
 use millpond_proto::path::join;
 use millpond_proto::wire::manage::BlockChange;
-use millpond_proto::{ErrorKind, FileId, FileVersion, Mount};
+use millpond_proto::{FileId, FileVersion, Mount};
 use millpond_store::Quota;
+use millpond_ufs::error::if_found;
 use millpond_ufs::hub::HubMount;
 use millpond_ufs::inodes::InodeStore;
 use millpond_ufs::{Ufs, UfsError};
@@ -276,12 +277,4 @@ async fn list_cheaply(
 /// Returns the number and the generation of a volume's file.
 fn inode_of(entry: &CatalogEntry) -> Option<(u64, u64)> {
     entry.version.as_ref().and_then(FileVersion::inode)
-}
-
-/// Turns the error `NotFound` into `None`.
-fn if_found<T>(answer: Result<T, UfsError>) -> Result<Option<T>, UfsError> {
-    match answer {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        answer => answer.map(Some),
-    }
 }

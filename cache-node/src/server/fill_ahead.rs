@@ -6,14 +6,14 @@ use millpond_net::NetError;
 use millpond_net::block_server::Reply;
 use millpond_net::tls::PeerIdentity;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, SPARSE_FILL_LEN, STREAM_FILL_LEN, Tier};
-use millpond_proto::{BlockId, MountId};
+use millpond_proto::{BlockId, ErrorKind, MountId};
 use millpond_store::Policy;
 use millpond_ufs::object_call::ObjectInfo;
 
 use super::access::check_path_access;
 use super::validation::BlockRange;
 use super::{NodeService, RequestRefusal, send_answer};
-use crate::fill::{FillError, FillJob, JoinedFill};
+use crate::fill::{FillJob, JoinedFill};
 
 impl NodeService {
     /// Fills the request's block, and answers with its source once the range is here. Answers
@@ -50,7 +50,7 @@ impl NodeService {
         }
         let mount = request.source.as_ref().map_or(MountId(0), |it| it.mount);
         let joined = match self.fills.join_behind_readers(mount, job).await {
-            Err(FillError::Busy { .. }) => return Ok(Tier::None),
+            Err(refusal) if refusal.kind == ErrorKind::Busy => return Ok(Tier::None),
             joined => joined?,
         };
         let JoinedFill::Filling(mut reader) = joined else {

@@ -20,7 +20,7 @@ use millpond_proto::{Epoch, ErrorKind, PathChange};
 use super::access::check_path_access;
 use super::calls::admit;
 use super::{NodeService, RequestRefusal, send_answer};
-use crate::metadata::{LeaseHolder, LookUpRules, PageError, ResolvedPath};
+use crate::metadata::{LeaseHolder, LookUpRules, ResolvedPath};
 
 impl NodeService {
     /// Answers a request about a path: its attributes, a page of its listing, or changes.
@@ -122,9 +122,7 @@ impl NodeService {
                 let page = self
                     .metadata
                     .list(resolved, call.oldest, call.listing, call.page);
-                let refusal =
-                    |error: PageError| RequestRefusal::new(error.kind(), error.to_string());
-                to.encode(&page.await.map_err(refusal)?)
+                to.encode(&page.await?)
             }
             AboutPaths::Forget(call, to) => {
                 // All are checked first, so that a refused request changes nothing.

@@ -150,7 +150,7 @@ impl NodeService {
                 self.describe(&mount.path, &*ufs, &path, stamp).await,
                 Bytes::new(),
             ),
-            call => self.stores.carry_out_holding(ufs, call, data, room).await,
+            call => self.stores.carry_out(ufs, call, data, room).await,
         };
         let answer = encode(&answer);
         let answer = answer.map_err(|e| RequestRefusal::new(ErrorKind::Internal, e.to_string()))?;

@@ -2,18 +2,10 @@
 
 use std::ops::Range;
 
-use millpond_proto::error::error_chain;
 use millpond_proto::wire::frame::NodeRequest;
 use millpond_proto::{BlockSize, ErrorKind};
 
-use crate::fill::FillError;
 use crate::refusal::RequestRefusal;
-
-impl From<FillError> for RequestRefusal {
-    fn from(error: FillError) -> Self {
-        Self::new(error.kind(), error_chain(&error))
-    }
-}
 
 /// The range of a block that a request asks for. It is not empty, and lies within the block and the file.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -56,42 +56,23 @@ impl RefusalReason {
     }
 }
 
-/// The outcome of an insert into a [`BlockStore`](crate::BlockStore). Dropping it does not cancel the write.
+/// The outcome on disk of an insert into a [`BlockStore`](crate::BlockStore), or the means to wait
+/// for it. Dropping it does not cancel the write.
 #[derive(Debug)]
-pub struct InsertOutcome {
-    /// Outcome in the memory tier.
-    pub memory: Admission,
-    pub(crate) disk: DiskOutcome,
-}
-
-/// The outcome in the disk tier, or the means to wait for it.
-#[derive(Debug)]
-pub(crate) enum DiskOutcome {
+pub enum InsertOutcome {
     /// The final outcome. `None` if the store has no disk tier.
     Known(Option<Admission>),
-    /// The block is being written. `so_far` is the outcome if nothing fails.
-    Pending {
-        so_far: Admission,
-        outcome: oneshot::Receiver<Admission>,
-    },
+    /// The block is being written.
+    Pending(oneshot::Receiver<Admission>),
 }
 
 impl InsertOutcome {
-    /// Returns the better outcome of the two tiers, without waiting. A block that is being written counts as
-    /// `Accepted`.
-    pub fn so_far(&self) -> Admission {
-        match self.disk {
-            DiskOutcome::Pending { so_far, .. } => more_successful(self.memory, Some(so_far)),
-            DiskOutcome::Known(disk) => more_successful(self.memory, disk),
-        }
-    }
-
     /// Waits until the disk tier has stored or refused the block, and returns that outcome. Returns `None` if the store
     /// has no disk tier. After `Accepted` or `Present` the block survives a restart of the process.
     pub async fn on_disk(self) -> Option<Admission> {
-        match self.disk {
-            DiskOutcome::Known(disk) => disk,
-            DiskOutcome::Pending { outcome, .. } => {
+        match self {
+            Self::Known(disk) => disk,
+            Self::Pending(outcome) => {
                 let closed = Admission::Refused(RefusalReason::Closed);
                 Some(outcome.await.unwrap_or(closed))
             }
@@ -99,38 +80,9 @@ impl InsertOutcome {
     }
 }
 
-/// Combines the outcomes of both tiers: `Accepted` if either tier accepted the block, else `Present` if either had it,
-/// else the outcome of the disk tier.
-fn more_successful(memory: Admission, disk: Option<Admission>) -> Admission {
-    match (memory, disk) {
-        (memory, None) => memory,
-        (Admission::Accepted, _) | (_, Some(Admission::Accepted)) => Admission::Accepted,
-        (Admission::Present, _) | (_, Some(Admission::Present)) => Admission::Present,
-        (_, Some(disk)) => disk,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_more_successful_tier_gives_the_outcome_of_the_store() {
-        let refused = Admission::Refused(RefusalReason::Bypassed);
-        let large = Admission::Refused(RefusalReason::TooLarge);
-        let now = |memory, disk| {
-            let disk = DiskOutcome::Known(disk);
-            InsertOutcome { memory, disk }.so_far()
-        };
-        assert_eq!(now(large, None), large);
-        assert_eq!(now(large, Some(refused)), refused);
-        assert_eq!(now(Admission::Accepted, Some(refused)), Admission::Accepted);
-        assert_eq!(now(large, Some(Admission::Present)), Admission::Present);
-        assert_eq!(
-            now(Admission::Present, Some(Admission::Evicted)),
-            Admission::Present
-        );
-    }
 
     #[test]
     fn a_full_file_system_and_a_failing_one_have_different_reasons() {

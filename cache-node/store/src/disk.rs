@@ -50,6 +50,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use millpond_disk::DiskError;
 use millpond_proto::{BlockId, ClusterId};
+use parking_lot::MutexGuard;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -70,6 +71,7 @@ pub(crate) use write_route::{LONG_BLOCK, WriteRoute, unless_hurried};
 
 use block_dir::{BlockDir, FoundEntry};
 use files::ReadFrom;
+use index::BlockIndex;
 
 /// Most bytes that are read from the kernel's page cache on the thread of the caller, whose other
 /// tasks wait meanwhile.
@@ -180,6 +182,11 @@ impl DiskTier {
         blocks.is_scanning() && !blocks.is_scan_hanging()
     }
 
+    /// Locks the index of the blocks. Never waits for the disk.
+    pub(crate) fn index(&self) -> MutexGuard<'_, BlockIndex> {
+        self.inner.blocks.index()
+    }
+
     /// Looks for the file of a block that the scan may not have reached.
     pub(crate) async fn discover(&self, id: &BlockId) {
         let discover = |blocks: &BlockDir, id: &BlockId| {
@@ -189,21 +196,6 @@ impl DiskTier {
         if self.is_scanning() && self.inner.blocks.monitor.admits_read(id) {
             self.read_unless_hanging(id, discover).await;
         }
-    }
-
-    /// Appends the blocks in the index to `blocks`.
-    pub(crate) fn list_into(&self, blocks: &mut Vec<BlockId>) {
-        blocks.extend(self.inner.blocks.index().ids());
-    }
-
-    /// Keeps the number of blocks from growing beyond `count`. Never waits.
-    pub(crate) fn limit_blocks(&self, count: u64) {
-        self.inner.blocks.index().set_memory_limit(count);
-    }
-
-    /// Returns that limit.
-    pub(crate) fn max_blocks(&self) -> u64 {
-        self.inner.blocks.index().memory_limit()
     }
 
     /// Reads `len` bytes from `offset` of a block and verifies the pages around them.
@@ -361,7 +353,7 @@ impl DiskTier {
 
     /// Reports whether the index has the block, even if it cannot be read now. Never waits.
     pub(crate) fn has_entry(&self, id: &BlockId) -> bool {
-        self.inner.blocks.index().peek(id).is_some()
+        self.index().peek(id).is_some()
     }
 
     /// Reports whether requests of this kind use the disk. `false` while they bypass it. Never waits.
@@ -385,39 +377,14 @@ impl DiskTier {
         }
     }
 
-    /// Reports whether the tier has the block as a pinned one. Never waits.
-    pub(crate) fn is_pinned(&self, id: &BlockId) -> bool {
-        self.inner.blocks.index().is_pinned(id)
-    }
-
     /// Counts a use of the block without reading it. Never waits.
     pub(crate) fn touch(&self, id: &BlockId) {
-        self.inner.blocks.index().get_ready(id);
-    }
-
-    /// Counts a block as loaded just now. Never waits.
-    pub(crate) fn renew(&self, id: &BlockId) {
-        self.inner.blocks.index().renew(id);
+        self.index().get_ready(id);
     }
 
     /// Lets loaded blocks take the room of held ones that are not used from now on.
     pub(crate) fn begin_load(&self) {
         self.inner.blocks.begin_load();
-    }
-
-    /// Counts a reader's miss of a block that is not fetched. Never waits.
-    pub(crate) fn count_miss(&self, id: &BlockId) {
-        self.inner.blocks.index().count_miss(id);
-    }
-
-    /// Reports whether a block of `len` bytes would be held. Never waits.
-    pub(crate) fn would_hold(&self, len: u32) -> bool {
-        self.inner.blocks.index().would_hold(len)
-    }
-
-    /// Reports whether a write of `bytes` may evict a block. Never waits.
-    pub(crate) fn lacks_room(&self, bytes: u64) -> bool {
-        self.inner.blocks.index().lacks_room(bytes)
     }
 
     /// Gives a block another policy, and reports whether that changed it. Blocks the thread for one `chmod`.
@@ -447,7 +414,7 @@ impl DiskTier {
 
     /// Returns the size of the files of held and pinned blocks in bytes.
     pub fn held_bytes(&self) -> u64 {
-        self.inner.blocks.index().held_bytes()
+        self.index().held_bytes()
     }
 
     /// Returns the limit in bytes.
@@ -457,7 +424,7 @@ impl DiskTier {
 
     /// Returns the number of blocks, including those being written.
     pub fn blocks(&self) -> u64 {
-        self.inner.blocks.index().len()
+        self.index().len()
     }
 
     /// Returns the tier's counters. The memory fields are 0.

@@ -38,12 +38,6 @@ pub struct TierStats {
     pub disk_blocks: u64,
     /// Bytes in the write buffer: accepted and not yet on disk.
     pub writing_bytes: u64,
-    /// Number of reads from memory.
-    pub memory_hits: u64,
-    /// Number of reads from disk.
-    pub disk_hits: u64,
-    /// Number of reads that found no block.
-    pub misses: u64,
     /// Number of blocks dropped from disk because a page did not match its checksum or bytes were missing.
     pub corrupt: u64,
     /// Number of blocks found on disk when the store was opened.

@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::admission::{Admission, DiskOutcome, InsertOutcome, RefusalReason};
+use crate::admission::{Admission, InsertOutcome, RefusalReason};
 use crate::block::{Block, Hit};
 use crate::disk::{DiskConfig, DiskTier, FileRange, ScrubConfig, SharedFile, WriteRoute};
 use crate::disks::Disks;
@@ -104,9 +104,6 @@ struct BlockStoreInner {
     /// Background work of the disk tier and the removal of expired blocks.
     tasks: TaskTracker,
     stop: CancellationToken,
-    memory_hits: AtomicCounter,
-    disk_hits: AtomicCounter,
-    misses: AtomicCounter,
     memory_refused: AtomicCounter,
 }
 
@@ -185,16 +182,13 @@ impl BlockStore {
                 disks,
                 tasks,
                 stop,
-                memory_hits: AtomicCounter::default(),
-                disk_hits: AtomicCounter::default(),
-                misses: AtomicCounter::default(),
                 memory_refused: AtomicCounter::default(),
             }),
         })
     }
 
     /// Returns `len` bytes from `offset` of a block in the memory tier or the write buffer. Returns `None` if neither
-    /// has it. Never waits. Counts hits, but not misses.
+    /// has it. Never waits.
     pub fn read_memory(&self, id: &BlockId, offset: u32, len: u32) -> Option<Hit> {
         let block = self.inner.block_in_memory(id)?;
         let hit = block.range(offset, len, Tier::Memory)?;
@@ -202,7 +196,6 @@ impl BlockStore {
             // Otherwise the most read blocks would look idle on disk.
             self.inner.disks.iter().for_each(|disk| disk.touch(id));
         }
-        self.inner.memory_hits.inc();
         Some(hit)
     }
 
@@ -212,16 +205,10 @@ impl BlockStore {
         if let Some(hit) = self.read_memory(id, offset, len) {
             return Some(hit);
         }
-        let hit = self.inner.disks.read(id, offset, len).await;
-        match &hit {
-            Some(_) => self.inner.disk_hits.inc(),
-            None => self.inner.misses.inc(),
-        }
-        hit
+        self.inner.disks.read(id, offset, len).await
     }
 
-    /// Reads a whole block with its policy and expiry time, from memory or else from disk. Does not count hits or
-    /// misses.
+    /// Reads a whole block with its policy and expiry time, from memory or else from disk.
     pub async fn read_whole(&self, id: &BlockId) -> Option<Block> {
         match self.inner.block_in_memory(id) {
             Some(block) => Some(block),
@@ -250,7 +237,7 @@ impl BlockStore {
     pub fn limit_disk_blocks(&self, count: u64) {
         let disks = &self.inner.disks;
         for tier in disks.iter() {
-            tier.limit_blocks(disks.share(tier, count));
+            tier.index().set_memory_limit(disks.share(tier, count));
         }
     }
 
@@ -263,7 +250,8 @@ impl BlockStore {
 
     /// Returns the limit that [`limit_disk_blocks`](Self::limit_disk_blocks) has set.
     pub fn max_disk_blocks(&self) -> u64 {
-        self.inner.disks.iter().map(DiskTier::max_blocks).sum()
+        let disks = self.inner.disks.iter();
+        disks.map(|disk| disk.index().memory_limit()).sum()
     }
 
     /// Waits for the scan, and returns every block in the store once. Those in memory come first.
@@ -282,7 +270,9 @@ impl BlockStore {
         let listed = tokio::task::spawn_blocking(move || {
             let count: u64 = disks.iter().map(DiskTier::blocks).sum();
             let mut blocks = Vec::with_capacity(count as usize + in_memory.len());
-            disks.iter().for_each(|disk| disk.list_into(&mut blocks));
+            for disk in disks.iter() {
+                blocks.extend(disk.index().ids());
+            }
             blocks.sort_unstable();
             blocks.dedup();
             let first: HashSet<BlockId> = in_memory.iter().copied().collect();
@@ -303,13 +293,11 @@ impl BlockStore {
         }
     }
 
-    /// Opens the file of a block for a reader outside of this store, and counts that as a hit. Returns `None` if the
+    /// Opens the file of a block for a reader outside of this store. Returns `None` if the
     /// block is not on disk.
     pub async fn open_file(&self, id: &BlockId) -> Option<SharedFile> {
         self.note_file_reader();
-        let shared = self.inner.disks.open_file(id).await?;
-        self.inner.disk_hits.inc();
-        Some(shared)
+        self.inner.disks.open_file(id).await
     }
 
     /// Does the same for a reader of `len` bytes from `offset`, unless memory has these and the page
@@ -324,7 +312,6 @@ impl BlockStore {
         self.note_file_reader();
         let shared = inner.disks.open_file(id).await?;
         if self.locate(id) != Tier::Memory || !shared.is_uncached(offset, len) {
-            inner.disk_hits.inc();
             return Some(shared);
         }
         if let Ok(permit) = Arc::clone(&inner.warmers).try_acquire_owned() {
@@ -342,7 +329,7 @@ impl BlockStore {
     }
 
     /// Opens `len` bytes from `offset` of a block, which the kernel can send from the block's file without a copy in
-    /// this process, and counts that as a hit. Returns `None` if the block is not on disk, the range has parts of
+    /// this process. Returns `None` if the block is not on disk, the range has parts of
     /// pages, or reading the bytes from memory costs less.
     pub async fn open_range(&self, id: &BlockId, offset: u32, len: u32) -> Option<FileRange> {
         let inner = &self.inner;
@@ -351,13 +338,11 @@ impl BlockStore {
             return None;
         }
         // Memory is faster than a disk, but not than the kernel's page cache.
-        let range = inner.disks.open_range(id, offset, len, in_memory).await?;
-        inner.disk_hits.inc();
-        Some(range)
+        inner.disks.open_range(id, offset, len, in_memory).await
     }
 
     /// Reads and verifies `len` bytes from `offset` of a block on disk, even if the block is in memory too. Returns
-    /// `None` if that fails. Drops the file if it is damaged. Does not count hits or misses.
+    /// `None` if that fails. Drops the file if it is damaged.
     pub async fn read_disk(&self, id: &BlockId, offset: u32, len: u32) -> Option<Hit> {
         self.inner.disks.read(id, offset, len).await
     }
@@ -387,8 +372,7 @@ impl BlockStore {
             self.inner.memory_refused.inc();
         }
         if self.inner.disks.is_empty() {
-            let disk = DiskOutcome::Known(None);
-            return InsertOutcome { memory, disk };
+            return InsertOutcome::Known(None);
         }
         let is_shared =
             self.inner.opened_at.elapsed().as_secs() < self.inner.shared_until.load(Relaxed);
@@ -400,8 +384,7 @@ impl BlockStore {
             // The memory tier would evict it before the blocks that were read already.
             self.inner.memory.favour(&id);
         }
-        let disk = self.inner.writes.insert(id, block, route).await;
-        InsertOutcome { memory, disk }
+        self.inner.writes.insert(id, block, route).await
     }
 
     /// Waits until a stored block is on disk, and offers it to the disks again if only memory has it.
@@ -469,9 +452,6 @@ impl BlockStore {
             memory_blocks: inner.memory.blocks(),
             memory_refused: inner.memory_refused.value(),
             writing_bytes: inner.writes.bytes(),
-            memory_hits: inner.memory_hits.value(),
-            disk_hits: inner.disk_hits.value(),
-            misses: inner.misses.value(),
             ..TierStats::default()
         };
         inner.disks.add_to(&mut stats);

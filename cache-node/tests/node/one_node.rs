@@ -10,9 +10,7 @@ use millpond_net::NetError;
 use millpond_net::block_client::{BlockClient, BlockClientConfig, PeerAddr};
 use millpond_net::block_server::{BlockServer, ExtraListeners, LocalSocket, ServerLimits};
 use millpond_net::ca::ClusterCa;
-use millpond_net::metrics::{
-    BlockClientMetrics, BlockServerMetrics, DataTransport, TransportLabels,
-};
+use millpond_net::metrics::{BlockClientMetrics, BlockServerMetrics, DataTransport};
 use millpond_net::quic;
 use millpond_net::tcp::{self, Encryption};
 use millpond_net::tls::PeerRole;
@@ -141,7 +139,7 @@ impl OneNode {
 
     /// Returns the number of block bytes that the client has received over `transport`.
     pub(super) fn bytes(&self, transport: DataTransport) -> u64 {
-        let labels = TransportLabels { transport };
+        let labels = [("transport", transport)];
         self.metrics.read_bytes.get_or_create(&labels).get()
     }
 

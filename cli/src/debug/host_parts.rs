@@ -55,7 +55,7 @@ pub(super) async fn add(bundle: &mut Bundle, seen: &Examination, logs: &[PathBuf
 
 /// Adds the settings, the counters and the log of a mount, in the directory `name`.
 async fn add_mount(bundle: &mut Bundle, name: &str, mount: &MountFacts) {
-    let MountAnswer::Alive(config, stats, _) = &mount.answer else {
+    let MountAnswer::Alive(config, stats) = &mount.answer else {
         return bundle.note_missing(
             name,
             format!(

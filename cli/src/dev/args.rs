@@ -1,12 +1,12 @@
-//! The flags of `millpond dev`, and their checked form.
+//! The flags of `millpond dev`.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use millpond_process::{Size, UsageError};
+use clap::builder::RangedU64ValueParser;
+use millpond_process::Size;
 use millpond_proto::BlockSize;
 
-use crate::options::{option_map, parse_option};
+use crate::options::parse_option;
 
 /// Try Millpond on this host: start a cluster and a mount, and check every byte read
 ///
@@ -26,40 +26,40 @@ use crate::options::{option_map, parse_option};
 pub(crate) struct DevArgs {
     /// Exit after the report, with code 1 if a file was unreadable or wrong
     #[arg(long)]
-    once: bool,
+    pub(super) once: bool,
     /// Print the report as JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
     /// URI of a store to read instead of the sample dataset
     ///
     /// The bytes that come through the cache are compared with those read directly from the store.
     #[arg(long, value_name = "URI")]
-    ufs: Option<String>,
+    pub(super) ufs: Option<String>,
     /// Option of the store, such as region=eu-central-1; may be repeated
     #[arg(long = "option", value_name = "KEY=VALUE", requires = "ufs", value_parser = parse_option)]
-    options: Vec<(String, String)>,
+    pub(super) options: Vec<(String, String)>,
     /// Mount point: an empty directory [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
-    mount: Option<PathBuf>,
+    pub(super) mount: Option<PathBuf>,
     /// Do not mount; read through the client library
     #[arg(long, conflicts_with = "mount")]
-    no_mount: bool,
+    pub(super) no_mount: bool,
     /// Number of cache nodes, 1 to 64
-    #[arg(long, value_name = "N", default_value_t = 3)]
-    nodes: usize,
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = up_to(64))]
+    pub(super) nodes: usize,
     /// Block size: a power of two from 64KiB to 64MiB
-    #[arg(long, value_name = "SIZE", default_value = "4MiB")]
-    block_size: Size,
+    #[arg(long, value_name = "SIZE", default_value = "4MiB", value_parser = parse_block_size)]
+    pub(super) block_size: BlockSize,
     /// Directory that keeps the sample dataset for later runs [default: a temporary directory]
     ///
     /// An intact dataset is used again. The command never removes it.
     #[arg(long, value_name = "DIR", conflicts_with = "ufs")]
-    dataset: Option<PathBuf>,
+    pub(super) dataset: Option<PathBuf>,
     /// Keep the dataset, the data directories and the logs, and print their path
     #[arg(long)]
-    keep: bool,
+    pub(super) keep: bool,
     /// Number of files to read at once [default: the number of CPUs, 2 to 8]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = up_to(256))]
     readers: Option<usize>,
     /// URL of an OpenTelemetry collector for traces and metrics [default: none]
     ///
@@ -71,117 +71,39 @@ pub(crate) struct DevArgs {
     // The hidden flags below are for tests, which start small clusters.
     /// Memory cache of each node
     #[arg(long, value_name = "SIZE", default_value = "256MiB", hide = true)]
-    node_memory: Size,
+    pub(super) node_memory: Size,
     /// Disk cache of each node [default: twice the dataset]
     #[arg(long, value_name = "SIZE", hide = true)]
-    node_disk: Option<Size>,
+    pub(super) node_disk: Option<Size>,
     /// Memory limit of the client
     // Small, so that the nodes have something to do.
     #[arg(long, value_name = "SIZE", default_value = "64MiB", hide = true)]
-    client_memory: Size,
+    pub(super) client_memory: Size,
     /// Approximate size of the sample dataset
-    #[arg(long, value_name = "SIZE", default_value = "512MiB", hide = true)]
-    dataset_size: Size,
-}
-
-/// The checked flags.
-#[derive(Debug, Clone)]
-pub(crate) struct DevPlan {
-    pub(crate) once: bool,
-    pub(crate) json: bool,
-    pub(crate) keep: bool,
-    pub(crate) origin: DatasetOrigin,
-    pub(crate) mount: MountPlan,
-    pub(crate) nodes: usize,
-    pub(crate) block_size: BlockSize,
-    pub(crate) readers: usize,
-    pub(crate) node_memory: Size,
-    pub(crate) node_disk: Option<Size>,
-    pub(crate) client_memory: Size,
-}
-
-/// The dataset that is read.
-#[derive(Debug, Clone)]
-pub(crate) enum DatasetOrigin {
-    /// A generated dataset of about `size` bytes. It is kept in `dir` if that is not `None`.
-    Sample { size: u64, dir: Option<PathBuf> },
-    /// A store that the user named.
-    Store {
-        uri: String,
-        options: BTreeMap<String, String>,
-    },
-}
-
-/// The choice of a mount point.
-#[derive(Debug, Clone)]
-pub(crate) enum MountPlan {
-    /// Do not mount.
-    Skip,
-    /// A temporary directory.
-    Temporary,
-    /// A directory that the user named.
-    At(PathBuf),
+    #[arg(long, value_name = "SIZE", default_value = "512MiB", hide = true, value_parser = parse_dataset_size)]
+    pub(super) dataset_size: Size,
 }
 
 impl DevArgs {
-    /// Checks the flags.
-    ///
-    /// # Errors
-    /// [`UsageError`] that names the flag and what is wrong with it.
-    pub(crate) fn plan(self) -> Result<DevPlan, UsageError> {
-        if !(1..=64).contains(&self.nodes) {
-            return Err(UsageError(format!(
-                "--nodes {} is not from 1 to 64",
-                self.nodes
-            )));
-        }
-        let readers = self.readers.unwrap_or_else(default_readers);
-        if !(1..=256).contains(&readers) {
-            return Err(UsageError(format!(
-                "--readers {readers} is not from 1 to 256"
-            )));
-        }
-        let block_size = BlockSize::new(self.block_size.bytes())
-            .map_err(|error| UsageError(format!("--block-size: {error}")))?;
-        let origin = match self.ufs {
-            Some(uri) => DatasetOrigin::Store {
-                uri,
-                options: option_map(self.options)?,
-            },
-            None if self.dataset_size < Size(64 << 10) => {
-                return Err(UsageError::new("--dataset-size must be at least 64KiB"));
-            }
-            None => DatasetOrigin::Sample {
-                size: self.dataset_size.bytes(),
-                dir: self.dataset,
-            },
-        };
-        let mount = match self.mount {
-            _ if self.no_mount => MountPlan::Skip,
-            Some(dir) => MountPlan::At(dir),
-            None => MountPlan::Temporary,
-        };
-        Ok(DevPlan {
-            once: self.once,
-            json: self.json,
-            keep: self.keep,
-            origin,
-            mount,
-            nodes: self.nodes,
-            block_size,
-            readers,
-            node_memory: self.node_memory,
-            node_disk: self.node_disk,
-            client_memory: self.client_memory,
-        })
+    /// Returns the number of files that are read at once.
+    pub(super) fn readers(&self) -> usize {
+        let cpus = std::thread::available_parallelism().map_or(2, usize::from);
+        self.readers.unwrap_or_else(|| cpus.clamp(2, 8))
     }
 }
 
-/// Returns the default number of files that are read at once.
-fn default_readers() -> usize {
-    std::thread::available_parallelism()
-        .map_or(2, usize::from)
-        .clamp(2, 8)
+fn up_to(limit: u64) -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(1..=limit)
+}
+
+fn parse_block_size(text: &str) -> anyhow::Result<BlockSize> {
+    Ok(BlockSize::new(text.parse::<Size>()?.bytes())?)
+}
+
+fn parse_dataset_size(text: &str) -> anyhow::Result<Size> {
+    let size = text.parse()?;
+    anyhow::ensure!(size >= Size(64 << 10), "it must be at least 64KiB");
+    Ok(size)
 }
 
 #[cfg(test)]
@@ -196,19 +118,16 @@ mod tests {
         args: DevArgs,
     }
 
-    fn plan(args: &[&str]) -> Result<DevPlan, UsageError> {
+    fn parse(args: &[&str]) -> Result<DevArgs, clap::Error> {
         let args = std::iter::once(&"dev").chain(args);
-        Cli::try_parse_from(args).unwrap().args.plan()
+        Ok(Cli::try_parse_from(args)?.args)
     }
 
     #[test]
     fn the_defaults_are_as_documented() {
-        let plan = plan(&[]).unwrap();
-        assert_eq!((plan.nodes, plan.block_size), (3, BlockSize::DEFAULT));
-        assert!(
-            matches!(plan.origin, DatasetOrigin::Sample { size, dir: None } if size == 512 << 20)
-        );
-        assert!(matches!(plan.mount, MountPlan::Temporary));
+        let args = parse(&[]).unwrap();
+        assert_eq!((args.nodes, args.block_size), (3, BlockSize::DEFAULT));
+        assert_eq!(args.dataset_size, Size::mib(512));
     }
 
     #[test]
@@ -219,7 +138,7 @@ mod tests {
             (["--readers", "0"], "--readers"),
             (["--dataset-size", "1"], "--dataset-size"),
         ] {
-            let error = plan(&args).unwrap_err().to_string();
+            let error = parse(&args).unwrap_err().to_string();
             assert!(error.contains(name), "{error}");
         }
     }

@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
-use super::args::DevPlan;
+use super::args::DevArgs;
 use crate::terminate::terminate;
 
 /// Time that a process has to become ready.
@@ -44,12 +44,12 @@ impl DevCluster {
     ///
     /// # Errors
     /// If a process ends or is not ready in time. The error contains the last lines of its log.
-    pub(crate) async fn start(root: &Path, plan: &DevPlan, disk: Size) -> anyhow::Result<Self> {
+    pub(crate) async fn start(root: &Path, flags: &DevArgs, disk: Size) -> anyhow::Result<Self> {
         // The kernel chooses the ports, so that several clusters can run on one host. Each process reports its port
         // when it is ready.
         let loopback = "127.0.0.1:0";
         let dir = |name: &str| root.join(name).display().to_string();
-        let block_size = Size(plan.block_size.bytes()).to_string();
+        let block_size = Size(flags.block_size.bytes()).to_string();
         let data_dir = dir("coordinator");
         let args = [
             "dev-coordinator",
@@ -68,8 +68,8 @@ impl DevCluster {
         ];
         let coordinator = DevProcess::start("coordinator", root, &args).await?;
         let join = coordinator.field("listen")?.to_owned();
-        let (memory, disk) = (plan.node_memory.to_string(), disk.to_string());
-        let nodes = (1..=plan.nodes).map(async |number| {
+        let (memory, disk) = (flags.node_memory.to_string(), disk.to_string());
+        let nodes = (1..=flags.nodes).map(async |number| {
             let name = format!("node-{number}");
             let data_dir = dir(&name);
             let args = [

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use backon::{ConstantBuilder, Retryable as _};
 use millpond_client::{ClientConfig, FileSystem};
 use millpond_fuse::{FuseMetrics, LockScope, MountError, MountOptions, MountedFs, PageCacheMode};
 use millpond_net::control::ControlClient;
@@ -16,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use super::args::{DatasetOrigin, DevPlan, MountPlan};
+use super::args::DevArgs;
 use super::cluster::DevCluster;
 
 /// Path of the dataset in the namespace.
@@ -79,8 +80,8 @@ impl DevEnvironment {
     }
 
     /// Starts the cluster.
-    pub(crate) async fn start_cluster(&mut self, plan: &DevPlan, disk: Size) -> anyhow::Result<()> {
-        self.cluster = Some(DevCluster::start(self.root.path(), plan, disk).await?);
+    pub(crate) async fn start_cluster(&mut self, args: &DevArgs, disk: Size) -> anyhow::Result<()> {
+        self.cluster = Some(DevCluster::start(self.root.path(), args, disk).await?);
         Ok(())
     }
 
@@ -88,30 +89,30 @@ impl DevEnvironment {
     /// all nodes.
     pub(crate) async fn connect(
         &mut self,
-        plan: &DevPlan,
+        args: &DevArgs,
         uri: &str,
         options: BTreeMap<String, String>,
     ) -> anyhow::Result<FileSystem> {
         let coordinators = vec![self.cluster()?.coordinator()?.to_owned()];
         let path = MountPath::parse(NAMESPACE_DIR)?;
         ControlClient::new(coordinators.clone())?
-            .add_mount(&path, uri, options)
+            .add_mount(&path, uri, options, Default::default())
             .await?;
         let mut config = ClientConfig {
             coordinators,
             state_dir: self.root().join("client"),
-            memory: plan.client_memory.bytes(),
+            memory: args.client_memory.bytes(),
             // The nodes stand for other hosts.
             local_socket: false,
             ..ClientConfig::default()
         };
-        if matches!(plan.origin, DatasetOrigin::Sample { .. }) {
+        if args.ufs.is_none() {
             config.metadata_ttl = SAMPLE_TTL;
         }
         telemetry::export_metrics(&self.registry);
         let fs = FileSystem::connect(config, &self.registry).await?;
         self.fs = Some(fs.clone());
-        wait_for_view(&fs, plan.nodes, &path).await?;
+        wait_for_view(&fs, args.nodes, &path).await?;
         Ok(fs)
     }
 
@@ -122,14 +123,13 @@ impl DevEnvironment {
     /// If the user named a mount point that cannot be used.
     pub(crate) async fn mount(
         &mut self,
-        plan: &MountPlan,
+        args: &DevArgs,
     ) -> anyhow::Result<Result<PathBuf, String>> {
-        let dir = match plan {
-            MountPlan::Skip => return Ok(Err("--no-mount was given".to_owned())),
-            MountPlan::At(dir) => dir.clone(),
-            MountPlan::Temporary => self.root().join("mnt"),
-        };
-        if matches!(plan, MountPlan::Temporary) {
+        if args.no_mount {
+            return Ok(Err("--no-mount was given".to_owned()));
+        }
+        let dir = (args.mount.clone()).unwrap_or_else(|| self.root().join("mnt"));
+        if args.mount.is_none() {
             std::fs::create_dir(&dir).context("cannot make the mount point")?;
         }
         let fs = self.fs.clone().context("the client is not connected")?;
@@ -184,25 +184,14 @@ impl DevEnvironment {
         if keep {
             return Some(path);
         }
-        if let Err(error) = remove_dir(&path).await {
+        // A mount that was interrupted while it was made disappears a moment later.
+        let pauses = ConstantBuilder::new().with_delay(Duration::from_millis(100));
+        let remove = || tokio::fs::remove_dir_all(&path);
+        if let Err(error) = remove.retry(pauses.with_max_times(50)).await {
             tracing::warn!(%error, path = %path.display(), "cannot remove the temporary directory");
         }
         None
     }
-}
-
-/// Removes a directory, with several attempts.
-async fn remove_dir(path: &Path) -> std::io::Result<()> {
-    // A mount that was interrupted while it was made disappears a moment later.
-    let mut removed = std::fs::remove_dir_all(path);
-    for _ in 0..50 {
-        if removed.is_ok() {
-            break;
-        }
-        sleep(Duration::from_millis(100)).await;
-        removed = std::fs::remove_dir_all(path);
-    }
-    removed
 }
 
 /// Separates a mount point that cannot be used, which is an error, from a host that does not allow mounts.

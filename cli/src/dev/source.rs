@@ -46,7 +46,7 @@ pub(crate) async fn open_store(
     options: &BTreeMap<String, String>,
 ) -> anyhow::Result<(DatasetSource, Vec<SourceFile>)> {
     let context = crate::connect::ufs_context();
-    let ufs = millpond_stack::open(uri, options, context, Role::Trial).await;
+    let ufs = millpond_stack::open(uri, options, context, Role::Trial, None).await;
     let ufs = ufs.map_err(crate::connect::classify_ufs_error)?;
     let mut files = Vec::new();
     let mut dirs = vec![String::new()];

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use millpond_net::control::{ClusterStatus, CoordinatorInfo, TokenInfo};
+use millpond_net::control::ClusterStatus;
 use millpond_proto::MemberState;
+use millpond_proto::clock::from_unix_ms;
 use millpond_proto::health::{StoreHealth, StoreState};
 use millpond_proto::pinned_load::PinnedLoad;
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
+use millpond_proto::wire::pb;
 
 use super::cluster_facts::{ClusterFacts, ContactError};
 use super::finding::{Check, DoctorFinding, Severity, roughly};
@@ -142,7 +144,7 @@ fn contact(addr: &str, outcome: &Result<(), ContactError>, is_guess: bool) -> Do
 }
 
 /// Judges the group as the coordinators themselves see it.
-fn group(members: &[CoordinatorInfo], names_leader: bool) -> Vec<DoctorFinding> {
+fn group(members: &[pb::Coordinator], names_leader: bool) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
     // Viewers are not told the leader's address.
     if !names_leader && !members.iter().any(|one| one.leads && !one.silent) {
@@ -235,10 +237,10 @@ fn authority(end: SystemTime, now: SystemTime) -> DoctorFinding {
 }
 
 /// Names the tokens that expire soon. `None` without tokens.
-fn tokens(tokens: &[TokenInfo], now: SystemTime) -> Option<DoctorFinding> {
+fn tokens(tokens: &[pb::Token], now: SystemTime) -> Option<DoctorFinding> {
     let ending = tokens
         .iter()
-        .filter(|token| token.expires < now + TOKEN_WARNING);
+        .filter(|token| from_unix_ms(token.expires_ms) < now + TOKEN_WARNING);
     let names: Vec<_> = ending
         .map(|token| format!("{} ({})", token.id, token.role))
         .collect();

@@ -5,9 +5,7 @@ use std::time::{Duration, SystemTime};
 use futures::future::join_all;
 use millpond_fuse::control::Config;
 use millpond_net::NetError;
-use millpond_net::control::{
-    ClusterStatus, ControlAccess, ControlClient, ControlConfig, CoordinatorInfo, TokenInfo,
-};
+use millpond_net::control::{ClusterStatus, ControlAccess, ControlClient, ControlConfig};
 use millpond_net::tls::{KeyRequest, TlsIdentity};
 use millpond_process::UsageError;
 use millpond_proto::ErrorKind;
@@ -16,6 +14,7 @@ use millpond_proto::error::error_chain;
 use millpond_proto::health::StoreHealth;
 use millpond_proto::pinned_load::PinnedLoad;
 use millpond_proto::usage::UsageTables;
+use millpond_proto::wire::pb;
 
 use super::ScopeArgs;
 use super::mount_facts::MountFacts;
@@ -39,13 +38,13 @@ pub(crate) struct ClusterFacts {
     /// A client of the coordinator that gave `status`.
     pub(crate) control: Option<ControlClient>,
     pub(crate) status: Option<ClusterStatus>,
-    pub(crate) group: Vec<CoordinatorInfo>,
+    pub(crate) group: Vec<pb::Coordinator>,
     /// Milliseconds by which this host's clock is certainly ahead of the coordinator's; negative if behind.
     pub(super) clock_ahead_ms: Option<i64>,
     /// The reason why the token file cannot be used.
     pub(super) token_error: Option<String>,
     /// The valid tokens; `None` if the caller may not list them.
-    pub(crate) tokens: Option<Vec<TokenInfo>>,
+    pub(crate) tokens: Option<Vec<pb::Token>>,
     /// The usage; empty if the caller may not see it.
     pub(super) usage: UsageTables,
     /// The state of each store; empty if the caller may not see it.

@@ -18,7 +18,8 @@ const FULL_DISK: u64 = 16 << 20;
 pub(super) fn check(mount: &MountFacts, now: SystemTime) -> Vec<DoctorFinding> {
     let dir = mount.dir.display().to_string();
     let finding = match &mount.answer {
-        MountAnswer::Alive(config, stats, troubles) => {
+        MountAnswer::Alive(config, stats) => {
+            let troubles = &crate::local_mount::troubles_of(stats);
             let mut findings = live_mount(&dir, config);
             // The coordinators report those of a cluster's mounts.
             if config.cluster.is_none() {
@@ -229,7 +230,7 @@ mod tests {
         };
         let mount = MountFacts {
             dir: "/m".into(),
-            answer: MountAnswer::Alive(Box::new(config), Box::default(), Vec::new()),
+            answer: MountAnswer::Alive(Box::new(config), Box::default()),
             files: None,
         };
         let expected = [("mount", Severity::Warning), ("disks", Severity::Failure)];

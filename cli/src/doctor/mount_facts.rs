@@ -16,7 +16,6 @@ use millpond_net::tls::TlsIdentity;
 use millpond_process::UsageError;
 use millpond_process::run::chain;
 use millpond_proto::error::error_chain;
-use millpond_proto::health::StoreHealth;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
@@ -47,7 +46,7 @@ pub(crate) struct MountFacts {
 /// The answer of a mount to a read of its control files.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum MountAnswer {
-    Alive(Box<Config>, Box<Stats>, Vec<StoreHealth>),
+    Alive(Box<Config>, Box<Stats>),
     /// Its process has ended.
     Dead,
     /// It did not answer in time.
@@ -201,12 +200,7 @@ fn ask(mount: &LocalMount) -> anyhow::Result<MountAnswer> {
     rustix::fs::statvfs(mount.dir().join(millpond_fuse::control::DIRECTORY))
         .map_err(io::Error::from)?;
     let (config, stats) = (mount.config()?, mount.stats()?);
-    let troubles = mount.store_findings()?.all();
-    Ok(MountAnswer::Alive(
-        Box::new(config),
-        Box::new(stats),
-        troubles,
-    ))
+    Ok(MountAnswer::Alive(Box::new(config), Box::new(stats)))
 }
 
 /// Examines the file system of `dir`.

@@ -32,7 +32,12 @@ async fn read_sample(
 ) -> anyhow::Result<Observation> {
     let files = find_files(fs, path).await?;
     // A mount has its connections open. Making them here must not count as a slow network.
-    join_all(fs.view().serving().map(|member| fs.node_stats(member.id))).await;
+    join_all(
+        fs.view()
+            .serving()
+            .map(|member| fs.data().node_stats(member.id)),
+    )
+    .await;
     let cpu_before = cpu_time::of_process(std::process::id());
     let (before, started, mut bytes) = (fs.stats(), Instant::now(), 0);
     let mut reads = 0;

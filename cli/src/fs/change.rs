@@ -87,7 +87,9 @@ async fn touch_one(fs: &FileSystem, path: &str, is_named: bool) -> anyhow::Resul
     match fs.stat(path).await {
         Ok(_) => drop(fs.touch(path).await?),
         Err(error) if is_named && error.kind() == ErrorKind::NotFound => {
-            fs.make_file(path, &Attributes::default()).await?;
+            fs.changing()
+                .make_file(path, &Attributes::default())
+                .await?;
         }
         Err(error) => return Err(error.into()),
     }

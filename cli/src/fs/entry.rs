@@ -3,15 +3,16 @@
 use crate::output::printable;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use millpond_client::{Attr, FileKind};
+use millpond_client::{Attr, EntryKind};
 use millpond_proto::SpecialFile;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 /// A file or directory, as listings print it.
 #[derive(Debug, Serialize)]
 pub(super) struct FileRow {
     pub(super) path: String,
-    pub(super) kind: FileKind,
+    #[serde(serialize_with = "as_text")]
+    pub(super) kind: EntryKind,
     pub(super) size: u64,
     /// Modification time in UTC, RFC 3339.
     pub(super) mtime: Option<String>,
@@ -19,6 +20,10 @@ pub(super) struct FileRow {
     pub(super) mode: Option<String>,
     pub(super) uid: Option<u32>,
     pub(super) gid: Option<u32>,
+}
+
+fn as_text<S: Serializer>(kind: &EntryKind, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_str(kind)
 }
 
 impl FileRow {
@@ -39,12 +44,12 @@ impl FileRow {
     /// sockets.
     pub(super) fn marked_name(&self) -> String {
         let mark = match self.kind {
-            FileKind::Directory if !self.path.ends_with('/') => "/",
-            FileKind::Directory | FileKind::File => "",
-            FileKind::Symlink => "@",
-            FileKind::Special(SpecialFile::Pipe) => "|",
-            FileKind::Special(SpecialFile::Socket) => "=",
-            FileKind::Special(_) => "",
+            EntryKind::Directory if !self.path.ends_with('/') => "/",
+            EntryKind::Directory | EntryKind::File => "",
+            EntryKind::Symlink => "@",
+            EntryKind::Special(SpecialFile::Pipe) => "|",
+            EntryKind::Special(SpecialFile::Socket) => "=",
+            EntryKind::Special(_) => "",
         };
         format!("{}{mark}", printable(&self.path))
     }
@@ -66,15 +71,15 @@ impl FileRow {
 }
 
 /// Returns the letter for a file kind that `ls -l` prints.
-pub(super) fn kind_letter(kind: FileKind) -> char {
+pub(super) fn kind_letter(kind: EntryKind) -> char {
     match kind {
-        FileKind::File => '-',
-        FileKind::Directory => 'd',
-        FileKind::Symlink => 'l',
-        FileKind::Special(SpecialFile::Pipe) => 'p',
-        FileKind::Special(SpecialFile::Socket) => 's',
-        FileKind::Special(SpecialFile::BlockDevice(_)) => 'b',
-        FileKind::Special(SpecialFile::CharDevice(_)) => 'c',
+        EntryKind::File => '-',
+        EntryKind::Directory => 'd',
+        EntryKind::Symlink => 'l',
+        EntryKind::Special(SpecialFile::Pipe) => 'p',
+        EntryKind::Special(SpecialFile::Socket) => 's',
+        EntryKind::Special(SpecialFile::BlockDevice(_)) => 'b',
+        EntryKind::Special(SpecialFile::CharDevice(_)) => 'c',
     }
 }
 

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use clap::ValueEnum;
 use futures::{StreamExt, TryStreamExt, stream};
-use millpond_client::{Attr, FileKind};
+use millpond_client::{Attr, EntryKind};
 use millpond_process::config::BadSize;
 use millpond_process::{Size, UsageError};
 use millpond_proto::SpecialFile;
@@ -118,13 +118,13 @@ impl FindFilter {
 
 impl KindFilter {
     /// Reports whether `kind` is the wanted kind.
-    fn accepts(self, kind: FileKind) -> bool {
+    fn accepts(self, kind: EntryKind) -> bool {
         kind == match self {
-            Self::F => FileKind::File,
-            Self::D => FileKind::Directory,
-            Self::L => FileKind::Symlink,
-            Self::P => FileKind::Special(SpecialFile::Pipe),
-            Self::S => FileKind::Special(SpecialFile::Socket),
+            Self::F => EntryKind::File,
+            Self::D => EntryKind::Directory,
+            Self::L => EntryKind::Symlink,
+            Self::P => EntryKind::Special(SpecialFile::Pipe),
+            Self::S => EntryKind::Special(SpecialFile::Socket),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt, try_unfold};
-use millpond_client::{Attr, DirEntry, FileKind};
+use millpond_client::{Attr, DirEntry, EntryKind};
 use millpond_proto::SpecialFile;
 
 /// Prefix of the names of incomplete downloads. Commands do not list such files.
@@ -89,19 +89,19 @@ pub(super) fn list(dir: &str) -> BoxStream<'static, anyhow::Result<Vec<DirEntry>
 /// Converts the kernel's metadata of a local file.
 pub(super) fn attr_of(metadata: &Metadata) -> Attr {
     let kind = match metadata.file_type() {
-        kind if kind.is_dir() => FileKind::Directory,
-        kind if kind.is_symlink() => FileKind::Symlink,
-        kind if kind.is_fifo() => FileKind::Special(SpecialFile::Pipe),
-        kind if kind.is_socket() => FileKind::Special(SpecialFile::Socket),
+        kind if kind.is_dir() => EntryKind::Directory,
+        kind if kind.is_symlink() => EntryKind::Symlink,
+        kind if kind.is_fifo() => EntryKind::Special(SpecialFile::Pipe),
+        kind if kind.is_socket() => EntryKind::Special(SpecialFile::Socket),
         kind if kind.is_block_device() => {
-            FileKind::Special(SpecialFile::BlockDevice(metadata.rdev()))
+            EntryKind::Special(SpecialFile::BlockDevice(metadata.rdev()))
         }
         kind if kind.is_char_device() => {
-            FileKind::Special(SpecialFile::CharDevice(metadata.rdev()))
+            EntryKind::Special(SpecialFile::CharDevice(metadata.rdev()))
         }
-        _ => FileKind::File,
+        _ => EntryKind::File,
     };
-    Attr {
+    Attr::unmounted(millpond_ufs::Metadata {
         kind,
         size: metadata.len(),
         mtime: metadata.modified().ok(),
@@ -112,10 +112,7 @@ pub(super) fn attr_of(metadata: &Metadata) -> Attr {
         gid: Some(metadata.gid()),
         nlink: None,
         version: None,
-        file_id: None,
-        mount: None,
-        ufs_uri: Arc::from(""),
-    }
+    })
 }
 
 /// Runs `work` on a thread that may block.

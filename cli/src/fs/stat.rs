@@ -2,7 +2,7 @@
 
 use crate::output::printable;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_client::{FileKind, FileSystem};
+use millpond_client::{EntryKind, FileSystem};
 use millpond_proto::ErrorKind;
 use serde::Serialize;
 
@@ -63,7 +63,7 @@ impl StatReport {
     async fn of(fs: &FileSystem, path: String) -> anyhow::Result<Self> {
         let attr = fs.stat(&path).await?;
         let link_target = match attr.kind {
-            FileKind::Symlink => match fs.read_link(&path).await {
+            EntryKind::Symlink => match fs.read_link(&path).await {
                 // A link may point to a place that this client may not see. Its own attributes can still be shown.
                 Err(error) if error.kind() == ErrorKind::Denied => None,
                 target => Some(target?),
@@ -83,7 +83,7 @@ impl StatReport {
     fn print(&self) -> anyhow::Result<()> {
         let row = &self.row;
         let kind = match row.kind {
-            FileKind::Symlink => "symbolic link".to_owned(),
+            EntryKind::Symlink => "symbolic link".to_owned(),
             kind => kind.to_string(),
         };
         let number = |n: Option<u32>| n.map(|n| n.to_string());

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use millpond_client::ClientConfig;
 use millpond_fuse::settings::default_memory_limit;
 use millpond_gateway::{AccessKeys, Bucket, Buckets, CertificateFiles, GatewayOptions, WebOptions};
-use millpond_process::config::{self, ENV_PREFIX};
+use millpond_process::config;
 use millpond_process::logging::{LogArgs, LogConfig};
 use millpond_process::{Size, UsageError, admin_address, default_data_dir};
 use millpond_proto::MountPath;
@@ -130,7 +130,7 @@ impl GatewaySettings {
     /// Reads the settings from all layers.
     pub(super) fn load(args: &GatewayArgs, log: &LogArgs) -> anyhow::Result<Self> {
         let flags = serde_json::json!({ "otlp_endpoint": args.otlp_endpoint, "gateway": serde_json::to_value(&args.flags)?, "log": log });
-        let mut settings: Self = config::load(args.config.as_deref(), ENV_PREFIX, &flags)?;
+        let mut settings: Self = config::load(args.config.as_deref(), &flags)?;
         settings
             .gateway
             .options
@@ -162,7 +162,7 @@ impl GatewaySection {
         let options = GatewayOptions {
             listen: self.address()?,
             buckets: self.buckets()?,
-            keys: keys.transpose().map_err(usage_error)?,
+            keys: keys.transpose()?,
             certificate: certificate
                 .map(|(certificate, key)| CertificateFiles { certificate, key }),
             insecure_plaintext: self.insecure_plaintext,
@@ -170,13 +170,10 @@ impl GatewaySection {
                 .staging_dir
                 .clone()
                 .unwrap_or_else(|| self.state_dir().join("staging")),
+            web: WebOptions::new(&self.domains, &self.cors_origins)?,
         };
-        options.check().map_err(usage_error)?;
+        options.check()?;
         Ok(options)
-    }
-
-    pub(super) fn web(&self) -> Result<WebOptions, UsageError> {
-        WebOptions::new(&self.domains, &self.cors_origins).map_err(usage_error)
     }
 
     pub(super) fn admin(&self) -> Result<Option<SocketAddr>, UsageError> {

@@ -9,7 +9,9 @@ use anyhow::{Context as _, bail};
 use millpond_coordinator::group::{GroupAdmin, GroupCallError};
 use millpond_coordinator::secret::{GroupSecret, MIN_CHARS};
 use millpond_net::address::host_and_port;
-use millpond_net::control::{JoinToken, TokenInfo};
+use millpond_net::control::JoinToken;
+use millpond_proto::clock::from_unix_ms;
+use millpond_proto::wire::pb;
 
 use super::api::{ApiArgs, parse_name};
 use super::secrets::SecretKey;
@@ -154,7 +156,7 @@ async fn ensure_token(
     } else {
         "created"
     };
-    let expires = humantime::format_rfc3339_seconds(info.expires);
+    let expires = humantime::format_rfc3339_seconds(from_unix_ms(info.expires_ms));
     let line = format!(
         "secret/{name} {outcome}: token {}, until {expires}",
         info.id
@@ -163,10 +165,12 @@ async fn ensure_token(
 }
 
 /// Reports whether `text` is one of the `valid` tokens, is for `role`, and does not expire before `time`.
-fn is_valid_at(text: &str, role: &str, valid: &[TokenInfo], time: SystemTime) -> bool {
+fn is_valid_at(text: &str, role: &str, valid: &[pb::Token], time: SystemTime) -> bool {
     text.parse::<JoinToken>().is_ok_and(|token| {
         let mut valid = valid.iter();
-        valid.any(|info| info.id == token.id && info.role == role && info.expires > time)
+        valid.any(|info| {
+            info.id == token.id && info.role == role && from_unix_ms(info.expires_ms) > time
+        })
     })
 }
 

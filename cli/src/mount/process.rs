@@ -41,7 +41,7 @@ impl MountProcess<'_> {
             return Ok(None);
         }
         let mut options = self.options();
-        if !options.read_only && !fs.can_be_written().await {
+        if !options.read_only && !fs.cluster().can_be_written().await {
             tracing::info!("no store of this namespace can be written: mounting read-only");
             options.read_only = true;
             // Where nothing can be written, the kernel may open files without a request to the mount, which is many
@@ -51,9 +51,9 @@ impl MountProcess<'_> {
         options.locks = LockScope::choose(self.setup.locks, &options, fs, dir)?;
         // Changes that a killed mount left unfinished come first: a program must not see a half-renamed directory.
         if !options.read_only {
-            fs.finish_renames().await;
-            fs.finish_writes(RECOVERY_WAIT).await;
-            fs.find_conditions();
+            fs.changing().finish_renames().await;
+            fs.changing().finish_writes(RECOVERY_WAIT).await;
+            fs.cluster().find_conditions();
         }
         let mounted = MountedFs::mount(fs.clone(), Handle::current(), dir, &options);
         mounted.map(Some).map_err(mount_error)
@@ -63,7 +63,7 @@ impl MountProcess<'_> {
     pub(super) async fn take_over(&self, takeover: Takeover) -> anyhow::Result<MountedFs> {
         let (fs, writes) = (self.fs, !takeover.is_read_only());
         if writes {
-            fs.finish_renames().await;
+            fs.changing().finish_renames().await;
         }
         let options = self.options();
         let mounted = takeover
@@ -71,8 +71,8 @@ impl MountProcess<'_> {
             .await?;
         if writes {
             // Not earlier, or it would put the files aside that programs are still writing.
-            fs.finish_writes(TAKEOVER_RECOVERY_WAIT).await;
-            fs.find_conditions();
+            fs.changing().finish_writes(TAKEOVER_RECOVERY_WAIT).await;
+            fs.cluster().find_conditions();
         }
         Ok(mounted)
     }

@@ -9,14 +9,15 @@ use std::str::FromStr;
 
 use millpond_client::ClientConfig;
 use millpond_fuse::MountOptions;
-use millpond_fuse::settings::{LocksMode, MountSection, SettingFlags};
-use millpond_process::config::{self, ConfigError, ENV_PREFIX, to_toml};
+use millpond_fuse::settings::{LocksMode, MountSection};
+use millpond_process::config::{self, invalid, to_toml};
 use millpond_process::limits::usable_cpus;
-use millpond_process::logging::{LogArgs, LogConfig};
+use millpond_process::logging::LogConfig;
 use millpond_process::memory::allocator;
 use millpond_process::{UsageError, admin_address, default_data_dir};
 use millpond_proto::sizing::Limits;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::source::MountSource;
 use super::{MountArgs, memory, work_dirs};
@@ -33,24 +34,6 @@ pub(crate) struct MountSettings {
     /// True if the user has set `locks`. Otherwise the kind of mount decides.
     #[serde(skip)]
     has_locks: bool,
-}
-
-/// The flags that were given, in the shape of [`MountSettings`].
-#[derive(Debug, Serialize)]
-struct MountOverrides {
-    otlp_endpoint: Option<String>,
-    mount: MountSectionOverrides,
-    log: LogArgs,
-}
-
-/// The flags that belong to the `[mount]` section. `None` leaves the value of the file or the environment.
-#[derive(Debug, Serialize)]
-struct MountSectionOverrides {
-    #[serde(flatten)]
-    flags: SettingFlags,
-    coordinators: Option<Vec<String>>,
-    label: Option<String>,
-    options: Option<BTreeMap<String, String>>,
 }
 
 /// The checked settings, in the types that the client and the FUSE adapter take.
@@ -72,12 +55,15 @@ pub(super) struct MountSetup {
 impl MountSettings {
     /// Reads the settings from all layers.
     pub(super) fn load(args: &MountArgs) -> anyhow::Result<Self> {
-        let (mut settings, has_locks): (Self, _) = config::load_and_find(
-            args.config.as_deref(),
-            ENV_PREFIX,
-            &MountOverrides::from_args(args)?,
-            "mount.locks",
-        )?;
+        // A flag that is null leaves the value of the file or the environment.
+        let options = option_map(args.budget.merge(&args.options))?;
+        let mut mount = serde_json::to_value(&args.settings)?;
+        mount["coordinators"] = json!(given_coordinators(args));
+        mount["label"] = json!(args.label.joined());
+        mount["options"] = json!((!options.is_empty()).then_some(options));
+        let flags = json!({ "otlp_endpoint": args.otlp_endpoint, "mount": mount, "log": args.log });
+        let (mut settings, has_locks): (Self, _) =
+            config::load_and_find(args.config.as_deref(), &flags, "mount.locks")?;
         settings.has_locks = has_locks;
         settings.apply_source(args);
         // The output of `millpond run` is that of its command.
@@ -137,7 +123,7 @@ impl MountSettings {
             );
         }
         let read_ahead_kb = u32::try_from(mount.read_ahead.bytes() >> 10)
-            .map_err(|_| ConfigError::invalid("mount.read_ahead", "it must be below 4TiB"))?;
+            .map_err(|_| invalid("mount.read_ahead", "it must be below 4TiB"))?;
         if mount.locks == LocksMode::Cluster && mount.coordinators.is_empty() {
             return Err(UsageError::new(
                 "--locks cluster needs a cluster, whose coordinators keep the locks: mount HOST:PORT/PATH \
@@ -151,8 +137,6 @@ impl MountSettings {
         let passthrough = parse_auto("passthrough", &mount.passthrough)? && !asks;
         // The mount must see each open to tell the kernel which cached file it may read from.
         let opens_if_read_only = (mount.cache_dir.is_none() || !passthrough) && !asks;
-        // This setting has no effect.
-        parse_auto("io-uring", &mount.io_uring)?;
         let defaults = MountOptions::default();
         let options = MountOptions {
             uid: mount.uid.unwrap_or(defaults.uid),
@@ -162,7 +146,7 @@ impl MountSettings {
             umask: parse_octal("umask", &mount.umask)?,
             allow_other: mount.allow_other,
             memory_limit: Some(mount.memory_limit.bytes()),
-            allocated: Some(|| allocator::heap().map(|heap| heap.in_use)),
+            allocated: Some(allocator::heap),
             threads: MountOptions::threads_for(usable_cpus(Some(mount.memory_limit))),
             read_ahead_kb,
             read_only: mount.read_only,
@@ -254,23 +238,6 @@ impl MountSetup {
             // `-` is doubled, so that `/a-b` and `/a/b` get different names.
             let name = name.trim_matches('/').replace('-', "--").replace('/', "-");
             default_data_dir("mount").join(if name.is_empty() { "-" } else { &name })
-        })
-    }
-}
-
-impl MountOverrides {
-    /// Converts the command-line flags.
-    fn from_args(args: &MountArgs) -> Result<Self, UsageError> {
-        let options = option_map(args.budget.merge(&args.options))?;
-        Ok(Self {
-            mount: MountSectionOverrides {
-                coordinators: given_coordinators(args),
-                flags: args.settings.clone(),
-                label: args.label.joined(),
-                options: (!options.is_empty()).then_some(options),
-            },
-            otlp_endpoint: args.otlp_endpoint.clone(),
-            log: args.log.clone(),
         })
     }
 }

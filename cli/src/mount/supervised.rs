@@ -13,7 +13,7 @@ use super::link::{Link, Order, Report};
 pub(super) struct SupervisorLink(Option<&'static Link>);
 
 impl SupervisorLink {
-    /// Takes the link from stdin if this process `is_supervised`. Supervisors of earlier releases provide none.
+    /// Takes the link from stdin if this process `is_supervised`.
     pub(super) fn open(is_supervised: bool) -> anyhow::Result<Self> {
         let link = is_supervised.then(Link::from_stdin).transpose();
         let link = link.context("cannot reach the supervisor")?.flatten();

@@ -33,7 +33,7 @@ Examples:
   After a new release was installed:
     millpond upgrade /mnt/data
   Go back to an earlier one:
-    millpond upgrade /mnt/data --program /opt/millpond-0.5.0/bin/millpond";
+    millpond upgrade /mnt/data --program /opt/millpond-0.9.0/bin/millpond";
 
 /// Runs `millpond upgrade`.
 pub(crate) async fn run_upgrade(args: UpgradeArgs) -> anyhow::Result<()> {

@@ -150,7 +150,7 @@ impl Change<'_> {
         let result = match self {
             Self::Add(to) => {
                 control
-                    .add_mount_with(&to.path, &to.ufs, to.options.clone(), checks)
+                    .add_mount(&to.path, &to.ufs, to.options.clone(), checks)
                     .await?
             }
             Self::Update { from, to } => {
@@ -164,7 +164,7 @@ impl Change<'_> {
                     false => control.remove_mount(&to.path).await?.path,
                 };
                 control
-                    .add_mount_with(&path, &to.ufs, to.options.clone(), checks)
+                    .add_mount(&path, &to.ufs, to.options.clone(), checks)
                     .await?
             }
             Self::Remove(mount) => {

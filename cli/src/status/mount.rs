@@ -7,11 +7,12 @@ use millpond_client::StoreOutage;
 use millpond_client::Unsent;
 use millpond_fuse::control::{Config, ConfigNode};
 use millpond_proto::clock::unix_ms;
+use millpond_proto::health::StoreHealth;
 use millpond_proto::reachability::{UNREACHABLE_REMEDY, UnreachableNode};
 use serde::Serialize;
 
 use super::memory::MountMemory;
-use crate::local_mount::{LocalMount, StoreFindings};
+use crate::local_mount::{LocalMount, troubles_of};
 use crate::mount::describe_locks;
 use crate::node_transport::NodeTransport;
 use crate::output::{self, PrintArgs, human};
@@ -24,8 +25,8 @@ struct MountReport<'a> {
     memory_use: MountMemory,
     unreachable_nodes: &'a [UnreachableNode],
     store_outages: &'a [StoreOutage],
-    #[serde(flatten)]
-    stores: StoreFindings,
+    stores_in_trouble: &'a [StoreHealth],
+    stores_with_slow_opens: &'a [StoreHealth],
 }
 
 /// Prints the state of the mount that contains `path`.
@@ -34,14 +35,14 @@ pub(super) fn show(path: &Path, output: PrintArgs) -> anyhow::Result<()> {
     let (config, stats) = (mount.config()?, mount.stats()?);
     let (memory_use, store_outages) = (MountMemory::of(&stats), &stats.client.store_outages);
     let unreachable_nodes = &stats.client.unreachable_nodes;
-    let stores = mount.store_findings()?;
     if output.is_json() {
         return output::json(&MountReport {
             config: &config,
             memory_use,
             unreachable_nodes,
             store_outages,
-            stores,
+            stores_in_trouble: &stats.stores_in_trouble,
+            stores_with_slow_opens: &stats.stores_with_slow_opens,
         });
     }
     let outages = store_outages
@@ -64,7 +65,7 @@ pub(super) fn show(path: &Path, output: PrintArgs) -> anyhow::Result<()> {
         }
     }
     super::print_troubles(
-        &stores.all(),
+        &troubles_of(&stats),
         unix_ms(SystemTime::now()),
         config.cluster.is_some(),
     )

@@ -17,8 +17,7 @@ use millpond_coordinator::CoordinatorArgs;
 use millpond_fuse::control::Config;
 use millpond_net::metrics::{
     BlockClientMetrics, BlockRequestLabels, BlockServerMetrics, CallOutcome, Component,
-    DataTransport, LocalFailure, LocalFailureLabels, OpLabel, OutcomeLabels, RejectLabels,
-    RejectReason, TransportLabels,
+    DataTransport, LocalFailure, RejectReason,
 };
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
@@ -311,30 +310,24 @@ fn rare_metrics() -> String {
     let mut registry = Registry::default();
     let server = BlockServerMetrics::new(&mut registry);
     let reason = RejectReason::Busy;
-    server
-        .rejected
-        .get_or_create(&RejectLabels { reason })
-        .inc();
+    server.rejected.get_or_create(&[("reason", reason)]).inc();
     for component in [Component::Node, Component::Client] {
         let client = BlockClientMetrics::new(&mut registry, component);
-        let (op, outcome) = (OpLabel::Read, CallOutcome::Ok);
+        let (op, outcome) = ("read", CallOutcome::Ok);
         let transport = DataTransport::Quic;
         let reason = LocalFailure::Lost;
         client
             .requests
             .get_or_create(&BlockRequestLabels { op, outcome })
             .inc();
-        client
-            .connects
-            .get_or_create(&OutcomeLabels { outcome })
-            .inc();
+        client.connects.get_or_create(&[("outcome", outcome)]).inc();
         client
             .read_bytes
-            .get_or_create(&TransportLabels { transport })
+            .get_or_create(&[("transport", transport)])
             .inc();
         client
             .local_failures
-            .get_or_create(&LocalFailureLabels { reason })
+            .get_or_create(&[("reason", reason)])
             .inc();
     }
     let mut text = String::new();

@@ -3,13 +3,12 @@
 //! The volume `NAME` is the directory `SOURCE/NAME`. Its record `SOURCE/.volumes/NAME.json` lies outside of it, where
 //! pods cannot change it. The record is written first and removed last, so it proves that the driver made the directory.
 
-use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_client::{
-    Attributes, ClientConfig, ClientError, Condition, FileSystem, HiddenData, Removal, UploadSource,
+    Attributes, ClientConfig, ClientError, Condition, FileSystem, HiddenData, Removal,
 };
 use millpond_process::shared_registry;
 use millpond_proto::{ErrorKind, MetadataMode, Refusal};
@@ -216,7 +215,7 @@ impl Catalog {
     ) -> Result<(), Status> {
         let json = serde_json::to_vec_pretty(record);
         let json = json.map_err(|error| Status::internal(error.to_string()))?;
-        let (path, content) = (self.record_path(directory), InMemory(json.into()));
+        let (path, content) = (self.record_path(directory), Bytes::from(json));
         let attributes = Attributes::default();
         match (self.fs.send(&path, &attributes, condition, &content)).await {
             Ok(_) => self.fs.sync(&path).await.map_err(client_status),
@@ -275,21 +274,6 @@ pub(crate) fn missing_source_as(code: Code, status: Status) -> Status {
     match status.code() {
         Code::NotFound => Status::new(code, status.message()),
         _ => status,
-    }
-}
-
-/// The content of a short file that is to be sent.
-struct InMemory(Bytes);
-
-impl UploadSource for InMemory {
-    type Error = ClientError;
-
-    fn size(&self) -> u64 {
-        self.0.len() as u64
-    }
-
-    async fn read(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
-        Ok(self.0.slice(range.start as usize..range.end as usize))
     }
 }
 

@@ -2,31 +2,78 @@
 
 use std::path::PathBuf;
 
-/// Settings of a [`Driver`](crate::Driver).
-#[derive(Debug, Clone)]
+use clap::builder::NonEmptyStringValueParser;
+
+/// Settings of a [`Driver`](crate::Driver), which are flags of `millpond csi`.
+#[derive(Debug, Clone, clap::Args)]
+#[command(about = None, long_about = None)]
+#[allow(rustdoc::bare_urls, reason = "the comments are the help of the flags")]
 pub struct DriverConfig {
-    /// The Unix socket to serve.
-    pub socket: PathBuf,
-    /// True if the Controller service is offered.
-    pub is_controller: bool,
-    /// True if the Node service is offered.
-    pub is_node: bool,
-    /// Name of this host. `None` means the host name.
+    /// Unix socket to serve
+    #[arg(long, value_name = "unix://PATH", env = "CSI_ENDPOINT", required = true, value_parser = parse_endpoint)]
+    pub endpoint: Option<PathBuf>,
+    /// Run the controller service, which creates, expands and deletes volumes
+    /// [default: both services]
+    #[arg(long)]
+    pub controller: bool,
+    /// Run the node service, which mounts volumes on this host [default: both services]
+    #[arg(long)]
+    pub node: bool,
+    /// Name of this host in Kubernetes [default: the host name]
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub node_id: Option<String>,
-    /// Directory for the records, secrets, logs and staged writes of mounts. Created if missing.
-    pub state_dir: PathBuf,
-    /// Directory for the disk caches of mounts. `None` means `cache` in the state directory.
-    pub cache_dir: Option<PathBuf>,
-    /// Socket of the [`Mounter`](crate::Mounter). With `None` the driver starts mounts itself.
+    /// Directory for the records, secrets, logs and staged writes of mounts [default: /var/lib/millpond/csi for root]
+    #[arg(long, value_name = "DIR")]
+    pub state_dir: Option<PathBuf>,
+    /// Socket of the `millpond csi mounter` that starts the mounts
+    /// [default: the driver starts them]
+    ///
+    /// Stopping a container kills all processes in it, including mounts. So if the driver runs in a
+    /// container, run a mounter in another one.
+    #[arg(long, value_name = "SOCKET")]
     pub mounter: Option<PathBuf>,
-    /// Coordinators of the cluster whose namespace a source without a host means.
-    pub coordinators: Vec<String>,
-    /// File with a token for that cluster. Inline volumes never get it.
+    /// Coordinators of the cluster, for volumes whose source is a cluster path such as /data
+    /// [default: none]
+    #[arg(
+        long,
+        value_name = "HOST:PORT,…",
+        env = "MILLPOND_COORDINATOR",
+        value_delimiter = ','
+    )]
+    pub coordinator: Vec<String>,
+    /// File with a client token for --coordinator, for volumes whose Secret has no token
+    ///
+    /// Inline volumes never get this token.
+    #[arg(long, value_name = "FILE", env = "MILLPOND_TOKEN_FILE")]
     pub token_file: Option<PathBuf>,
-    /// Defaults of mount options, each as `KEY` or `KEY=VALUE`.
+    /// Default of a mount option for all volumes, such as memory_limit=512MiB; may be repeated
+    #[arg(long = "mount-option", value_name = "KEY=VALUE")]
     pub mount_options: Vec<String>,
-    /// URLs of the servers that inline volumes may name.
+    /// Directory for the disk caches of volumes with the option cache_size
+    /// [default: STATE_DIR/cache]
+    #[arg(long, value_name = "DIR")]
+    pub cache_dir: Option<PathBuf>,
+    /// Endpoint that inline volumes are allowed to use, such as http://minio:9000; may be repeated
+    /// [default: none]
+    #[arg(long = "inline-endpoint", value_name = "URL")]
     pub inline_endpoints: Vec<String>,
-    /// True if all mounts of the host are moved to the program of this process.
-    pub upgrades_mounts: bool,
+    /// Upgrade all running mounts on this host to this driver's version; files stay open
+    #[arg(long)]
+    pub upgrade_mounts: bool,
+}
+
+impl DriverConfig {
+    /// Reports whether the Node service is offered.
+    pub const fn is_node(&self) -> bool {
+        self.node || !self.controller
+    }
+}
+
+/// Parses `unix://PATH`, `unix:PATH` or an absolute path.
+fn parse_endpoint(text: &str) -> Result<PathBuf, &'static str> {
+    let path = (text.strip_prefix("unix://"))
+        .or_else(|| text.strip_prefix("unix:"))
+        .or_else(|| text.starts_with('/').then_some(text));
+    let path = path.filter(|path| !path.is_empty()).map(PathBuf::from);
+    path.ok_or("expected a Unix socket, such as unix:///csi/csi.sock")
 }

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use futures::TryStreamExt as _;
 use millpond_disk::LockableFile;
+use millpond_ufs::environment::host_name;
 use tokio::net::{TcpListener, UnixListener};
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
@@ -17,7 +19,7 @@ use crate::calls::VolumeCalls;
 use crate::catalog::Catalogs;
 use crate::config::DriverConfig;
 use crate::controller::ControllerService;
-use crate::error::StartError;
+use crate::error::{cannot, in_use};
 use crate::host::Host;
 use crate::identity::IdentityService;
 use crate::node::NodeService;
@@ -36,19 +38,24 @@ pub struct Driver {
     calls: VolumeCalls,
     controller: Option<ControllerService>,
     node: Option<NodeService>,
-    metrics: Option<TcpListener>,
     /// Keep other drivers out of the state directory.
     _locks: Vec<LockableFile>,
 }
 
 impl Driver {
     /// Checks `config`, takes the state directory and listens. Must be called in a tokio runtime.
+    /// With `accounts`, volumes may use the cloud identities of their pods.
     ///
     /// # Errors
-    /// See [`StartError`].
-    pub fn start(config: &DriverConfig) -> Result<Self, StartError> {
+    /// If a setting is wrong, or a socket or directory cannot be used.
+    pub fn start(
+        config: &DriverConfig,
+        accounts: Option<Arc<dyn ServiceAccounts>>,
+    ) -> anyhow::Result<Self> {
         let rules = Arc::new(VolumeRules::new(config)?);
-        let state_dir = create_private(&config.state_dir)?;
+        let socket = config.endpoint.clone().unwrap_or_default();
+        let default_dir = millpond_process::default_data_dir("csi");
+        let state_dir = create_private(config.state_dir.as_ref().unwrap_or(&default_dir))?;
         let calls = VolumeCalls::default();
         let mut locks = Vec::new();
         let mut take_role = |role| {
@@ -56,55 +63,46 @@ impl Driver {
             catalogs(&state_dir, role)
         };
         let (mut controller, mut node) = (None, None);
-        if config.is_controller {
+        if config.controller || !config.node {
             controller = Some(ControllerService {
                 catalogs: take_role("controller")?,
                 rules: Arc::clone(&rules),
                 calls: calls.clone(),
             });
         }
-        if config.is_node {
+        if config.is_node() {
             node = Some(NodeService {
                 catalogs: take_role("node")?,
                 host: Arc::new(Host::new(config, &state_dir)?),
                 id: config.node_id.clone().unwrap_or_else(host_name),
                 rules,
-                accounts: None,
+                accounts,
                 calls: calls.clone(),
             });
         }
         Ok(Self {
-            listener: socket::listen(&config.socket, 0o660)?,
-            socket: config.socket.clone(),
+            listener: socket::listen(&socket, 0o660)?,
+            socket,
             calls,
             controller,
             node,
-            metrics: None,
             _locks: locks,
         })
     }
 
-    /// Has the Node service offer the metrics of its volumes at `listener`.
-    pub fn serve_metrics_at(&mut self, listener: TcpListener) {
-        self.metrics = Some(listener);
-    }
-
-    /// Lets volumes use the cloud identities of the pods' `accounts`.
-    #[doc(hidden)]
-    pub fn use_pod_identities(&mut self, accounts: Arc<dyn ServiceAccounts>) {
-        if let Some(node) = &mut self.node {
-            node.accounts = Some(accounts);
-        }
-    }
-
-    /// Serves calls until `stop` is cancelled. Mounts go on after that.
+    /// Serves calls until `stop` is cancelled. Mounts go on after that. The Node service offers the
+    /// metrics of its volumes at `metrics`.
     ///
     /// # Errors
-    /// [`StartError::Serve`] if the server fails.
-    pub async fn run(self, stop: CancellationToken) -> Result<(), StartError> {
+    /// If the server fails.
+    pub async fn run(
+        self,
+        metrics: Option<TcpListener>,
+        stop: CancellationToken,
+    ) -> anyhow::Result<()> {
         let host = self.node.as_ref().map(|node| Arc::clone(&node.host));
         let upkeep = async {
-            match (&host, self.metrics) {
+            match (&host, metrics) {
                 (Some(host), Some(listener)) => {
                     tokio::join!(
                         host.keep_up(&self.calls),
@@ -130,7 +128,7 @@ impl Driver {
         tokio::select! {
             biased;
             () = overdue => tracing::warn!("stopping with calls under way; their repetition completes them"),
-            served = serving => served?,
+            served = serving => served.context("cannot serve")?,
             () = upkeep => {}
         }
         Ok(())
@@ -138,35 +136,29 @@ impl Driver {
 }
 
 /// Creates `dir` for this user alone if it is missing, and returns its resolved path.
-fn create_private(dir: &Path) -> Result<PathBuf, StartError> {
+fn create_private(dir: &Path) -> anyhow::Result<PathBuf> {
     let created = millpond_disk::make_private_dir(dir);
     let resolved = created.and_then(|()| dir.canonicalize());
-    resolved.map_err(StartError::io("use the state directory", dir))
+    resolved.map_err(cannot("use the state directory", dir))
 }
 
 /// Locks the part of the state directory that the service `role` uses.
-fn lock_role(state_dir: &Path, role: &str) -> Result<LockableFile, StartError> {
+fn lock_role(state_dir: &Path, role: &str) -> anyhow::Result<LockableFile> {
     let path = state_dir.join(format!("{role}.lock"));
-    let file = File::create(&path).map_err(StartError::io("create", &path))?;
+    let file = File::create(&path).map_err(cannot("create", &path))?;
     let file = LockableFile::from(file);
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(StartError::InUse(state_dir.to_owned())),
-        Err(TryLockError::Error(error)) => Err(StartError::io("lock", &path)(error)),
+        Err(TryLockError::WouldBlock) => Err(in_use(state_dir)),
+        Err(TryLockError::Error(error)) => Err(cannot("lock", &path)(error)),
     }
 }
 
 /// Returns the access to stores for the service `role`. Removes the tokens and certificates of a killed driver.
-fn catalogs(state_dir: &Path, role: &str) -> Result<Catalogs, StartError> {
+fn catalogs(state_dir: &Path, role: &str) -> anyhow::Result<Catalogs> {
     let dir = state_dir.join(format!("{role}.tmp"));
     let _ = fs::remove_dir_all(&dir);
     Ok(Catalogs::new(create_private(&dir)?))
-}
-
-/// Returns the name of this host.
-fn host_name() -> String {
-    let system = rustix::system::uname();
-    system.nodename().to_string_lossy().into_owned()
 }
 
 /// Time that calls under way have to end after a signal.

@@ -1,52 +1,23 @@
 //! Errors at the start of a process, and the statuses of failed calls.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use millpond_client::ClientError;
 use millpond_proto::error::error_chain;
 use millpond_proto::wire::status::grpc_status;
 use tonic::Status;
 
-/// The reason why a driver or mounter cannot run.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// A setting is wrong.
-    #[error("{flag}: {why}")]
-    Setting {
-        /// The flag, with its dashes.
-        flag: &'static str,
-        /// The fault and its remedy.
-        why: String,
-    },
-    /// Another process has the socket or the state directory.
-    #[error("another driver or mounter uses {}; stop it, or name another path", .0.display())]
-    InUse(PathBuf),
-    /// A file, directory or socket cannot be used.
-    #[error("cannot {action} {}", path.display())]
-    Io {
-        /// The action, as in "listen on".
-        action: &'static str,
-        /// Its object.
-        path: PathBuf,
-        /// The kernel's answer.
-        source: io::Error,
-    },
-    /// The gRPC server failed.
-    #[error("cannot serve")]
-    Serve(#[from] tonic::transport::Error),
+/// Returns a function that converts the failure of `action` on `path`, at the start.
+pub(crate) fn cannot(action: &str, path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error + use<> {
+    let what = format!("cannot {action} {}", path.display());
+    move |error| anyhow::Error::new(error).context(what)
 }
 
-impl StartError {
-    /// Returns a function that converts the failure of `action` on `path`.
-    pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
-        let path = path.to_owned();
-        move |source| Self::Io {
-            action,
-            path,
-            source,
-        }
-    }
+/// Returns the error for a socket or state directory that another process has.
+pub(crate) fn in_use(path: &Path) -> anyhow::Error {
+    let path = path.display();
+    anyhow::anyhow!("another driver or mounter uses {path}; stop it, or name another path")
 }
 
 /// Returns the status of a system call that failed for `path`. `action` is a verb, as in "create".

@@ -27,7 +27,7 @@ pub(crate) use volume_dir::write_private;
 
 use crate::capacity::WantedCapacity;
 use crate::config::DriverConfig;
-use crate::error::{StartError, io_status};
+use crate::error::{cannot, io_status};
 use crate::mounter;
 use crate::pod_identity::PodAccount;
 use crate::volume::VolumeMount;
@@ -53,11 +53,11 @@ pub(crate) struct Host {
 
 impl Host {
     /// Takes over the volumes in `state_dir`.
-    pub(crate) fn new(config: &DriverConfig, state_dir: &Path) -> Result<Self, StartError> {
+    pub(crate) fn new(config: &DriverConfig, state_dir: &Path) -> anyhow::Result<Self> {
         let boot_id = Path::new("/proc/sys/kernel/random/boot_id");
-        let boot = fs::read_to_string(boot_id).map_err(StartError::io("read", boot_id))?;
+        let boot = fs::read_to_string(boot_id).map_err(cannot("read", boot_id))?;
         let cache_dir = match &config.cache_dir {
-            Some(dir) => std::path::absolute(dir).map_err(StartError::io("use", dir))?,
+            Some(dir) => std::path::absolute(dir).map_err(cannot("use", dir))?,
             None => state_dir.join("cache"),
         };
         let mut host = Self {
@@ -70,11 +70,11 @@ impl Host {
             probed: Arc::default(),
             scraped: Arc::default(),
         };
-        if config.upgrades_mounts {
+        if config.upgrade_mounts {
             let dir = state_dir.join("programs");
             let in_use = host.records().into_iter().filter_map(|it| it.program);
             let copy = program::install(&host.own_program, &dir, &in_use.collect::<Vec<_>>());
-            host.mount_program = Some(copy.map_err(StartError::io("copy the program to", &dir))?);
+            host.mount_program = Some(copy.map_err(cannot("copy the program to", &dir))?);
         }
         Ok(host)
     }

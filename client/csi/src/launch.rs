@@ -25,7 +25,7 @@ pub(crate) const LOCK_FILE: &str = "running.lock";
 
 /// A command for a volume's mount. It holds no secret.
 ///
-/// Mounters of earlier releases get it as JSON, so fields may be added but not changed.
+/// Mounters outlast an upgrade and get it as JSON, so fields may be added but not changed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Launch {
     pub(crate) action: LaunchAction,

@@ -8,7 +8,7 @@
 //! | module | holds |
 //! |---|---|
 //! | [`pb`] | messages and services, generated from `csi.proto` |
-//! | `config`, `error` | [`DriverConfig`]; [`StartError`], and the statuses of failed calls |
+//! | `config`, `error` | [`DriverConfig`]; errors at the start, and the statuses of failed calls |
 //! | `driver`, `socket` | [`Driver`]: serves the three services on a Unix socket |
 //! | `authority` | accepts clients that name the socket as their host |
 //! | `identity`, `controller`, `node` | the services: check a request, call the modules below, answer |
@@ -49,9 +49,7 @@ mod volume;
 
 pub use config::DriverConfig;
 pub use driver::Driver;
-pub use error::StartError;
 pub use mounter::Mounter;
-#[doc(hidden)]
 pub use pod_identity::ServiceAccounts;
 
 /// The name by which storage classes and volumes refer to the driver.

@@ -21,7 +21,7 @@ use tokio::sync::RwLock;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::error::StartError;
+use crate::error::cannot;
 use crate::launch::{self, Launch, LaunchError};
 use crate::socket;
 
@@ -39,11 +39,11 @@ impl Mounter {
     /// Listens at `socket`, for this user only. Must be called in a tokio runtime.
     ///
     /// # Errors
-    /// See [`StartError`].
-    pub fn start(socket: &Path) -> Result<Self, StartError> {
+    /// If a setting is wrong, or a socket or directory cannot be used.
+    pub fn start(socket: &Path) -> anyhow::Result<Self> {
         // Mounts then become children of this process also where it is not the first of its container.
         nix::sys::prctl::set_child_subreaper(true)
-            .map_err(|errno| StartError::io("adopt the mounts of", socket)(errno.into()))?;
+            .map_err(|errno| cannot("adopt the mounts of", socket)(errno.into()))?;
         Ok(Self {
             program: own_program()?.into(),
             listener: socket::listen(socket, 0o600)?,
@@ -100,8 +100,8 @@ pub(crate) async fn request(socket: &Path, launch: &Launch) -> Result<(), Launch
 }
 
 /// Returns the path of the running program.
-pub(crate) fn own_program() -> Result<PathBuf, StartError> {
-    std::env::current_exe().map_err(StartError::io("find", Path::new("the millpond program")))
+pub(crate) fn own_program() -> anyhow::Result<PathBuf> {
+    std::env::current_exe().map_err(cannot("find", Path::new("the millpond program")))
 }
 
 /// Runs the command that comes through `stream`, and sends its result.

@@ -38,7 +38,6 @@ const CREDENTIAL_SOURCES: [&str; 7] = [
 ];
 
 /// The service accounts of a Kubernetes cluster.
-#[doc(hidden)]
 pub trait ServiceAccounts: fmt::Debug + Send + Sync {
     /// Returns the annotations of an account, or the reason why they cannot be read.
     fn annotations<'a>(

@@ -8,13 +8,13 @@ use std::path::Path;
 
 use tokio::net::UnixListener;
 
-use crate::error::StartError;
+use crate::error::{cannot, in_use};
 
 /// Listens at `path` with the permission bits `mode`. Replaces a socket on which nobody listens, and no other file.
-pub(crate) fn listen(path: &Path, mode: u32) -> Result<UnixListener, StartError> {
+pub(crate) fn listen(path: &Path, mode: u32) -> anyhow::Result<UnixListener> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
     if is_socket && UnixStream::connect(path).is_ok() {
-        return Err(StartError::InUse(path.to_owned()));
+        return Err(in_use(path));
     }
     let bind = || -> io::Result<UnixListener> {
         if is_socket {
@@ -26,5 +26,5 @@ pub(crate) fn listen(path: &Path, mode: u32) -> Result<UnixListener, StartError>
         fs::set_permissions(path, Permissions::from_mode(mode))?;
         Ok(listener)
     };
-    bind().map_err(StartError::io("listen on", path))
+    bind().map_err(cannot("listen on", path))
 }

@@ -11,6 +11,7 @@ mod source;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use millpond_process::UsageError;
 use tonic::Status;
 
 pub(crate) use attributes::VolumeAttributes;
@@ -22,7 +23,6 @@ pub(crate) use secrets::Secrets;
 pub(crate) use source::VolumeSource;
 
 use crate::config::DriverConfig;
-use crate::error::StartError;
 use crate::pod_identity::{self, PodIdentity, no_pod_identity};
 
 /// Text by name, as requests have it.
@@ -66,22 +66,18 @@ pub(crate) struct VolumeMount {
 
 impl VolumeRules {
     /// Takes the rules from `config`.
-    pub(crate) fn new(config: &DriverConfig) -> Result<Self, StartError> {
-        let wrong = |flag| {
-            move |status: Status| StartError::Setting {
-                flag,
-                why: status.message().to_owned(),
-            }
-        };
-        source::check_coordinators(&config.coordinators).map_err(wrong("--coordinator"))?;
+    pub(crate) fn new(config: &DriverConfig) -> Result<Self, UsageError> {
+        let wrong =
+            |flag| move |status: Status| UsageError(format!("{flag}: {}", status.message()));
+        source::check_coordinators(&config.coordinator).map_err(wrong("--coordinator"))?;
         let mut defaults =
             MountOptions::parse(&config.mount_options).map_err(wrong("--mount-option"))?;
         // The program of a mounter may be too old to know the setting.
-        if config.upgrades_mounts || config.mounter.is_none() {
+        if config.upgrade_mounts || config.mounter.is_none() {
             defaults.set_default_reserve();
         }
         Ok(Self {
-            coordinators: config.coordinators.clone(),
+            coordinators: config.coordinator.clone(),
             token_file: config.token_file.clone(),
             defaults,
             inline: InlinePolicy::new(&config.inline_endpoints)

@@ -7,7 +7,7 @@ mod only_user;
 use std::time::SystemTime;
 
 use fuser::{FileAttr, FileType, INodeNo};
-use millpond_client::{Attr, FileKind, saved_time};
+use millpond_client::{Attr, EntryKind, saved_time};
 use millpond_proto::SpecialFile;
 use serde::{Deserialize, Serialize};
 
@@ -201,24 +201,24 @@ pub(crate) const fn placeholder_attr(ino: u64, kind: FileType) -> FileAttr {
 }
 
 /// Converts the kind of a file.
-pub(crate) const fn file_type(kind: FileKind) -> FileType {
+pub(crate) const fn file_type(kind: EntryKind) -> FileType {
     match kind {
-        FileKind::File => FileType::RegularFile,
-        FileKind::Directory => FileType::Directory,
-        FileKind::Symlink => FileType::Symlink,
-        FileKind::Special(SpecialFile::Pipe) => FileType::NamedPipe,
-        FileKind::Special(SpecialFile::Socket) => FileType::Socket,
-        FileKind::Special(SpecialFile::BlockDevice(_)) => FileType::BlockDevice,
-        FileKind::Special(SpecialFile::CharDevice(_)) => FileType::CharDevice,
+        EntryKind::File => FileType::RegularFile,
+        EntryKind::Directory => FileType::Directory,
+        EntryKind::Symlink => FileType::Symlink,
+        EntryKind::Special(SpecialFile::Pipe) => FileType::NamedPipe,
+        EntryKind::Special(SpecialFile::Socket) => FileType::Socket,
+        EntryKind::Special(SpecialFile::BlockDevice(_)) => FileType::BlockDevice,
+        EntryKind::Special(SpecialFile::CharDevice(_)) => FileType::CharDevice,
     }
 }
 
 /// Returns the device number in the FUSE protocol's 32-bit form: the lower half of `st_rdev`, which
 /// holds major numbers up to 4095 and minor numbers up to 2^20. Other files have 0.
-const fn device_number(kind: FileKind) -> u32 {
+const fn device_number(kind: EntryKind) -> u32 {
     match kind {
-        FileKind::Special(special) => special.device() as u32,
-        FileKind::File | FileKind::Directory | FileKind::Symlink => 0,
+        EntryKind::Special(special) => special.device() as u32,
+        EntryKind::File | EntryKind::Directory | EntryKind::Symlink => 0,
     }
 }
 
@@ -243,27 +243,18 @@ const SMALL_FILE: u64 = 256 << 10;
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
+
+    use millpond_ufs::Metadata;
 
     use super::*;
 
-    fn attr(kind: FileKind, size: u64) -> Attr {
-        Attr {
+    fn attr(kind: EntryKind, size: u64) -> Attr {
+        Attr::unmounted(Metadata {
             kind,
             size,
-            mtime: None,
-            atime: None,
-            ctime: None,
-            mode: None,
-            uid: None,
-            gid: None,
-            nlink: None,
-            version: None,
-            file_id: None,
-            mount: None,
-            ufs_uri: Arc::from(""),
-        }
+            ..Metadata::directory()
+        })
     }
 
     fn attr_defaults() -> AttrDefaults {
@@ -280,18 +271,18 @@ mod tests {
 
     #[test]
     fn missing_attributes_come_from_the_options() {
-        let file = attr_defaults().file_attr(9, &attr(FileKind::File, 1025));
+        let file = attr_defaults().file_attr(9, &attr(EntryKind::File, 1025));
         assert_eq!((file.ino, file.uid, file.gid), (INodeNo(9), 7, 8));
         assert_eq!(file.perm, 0o640);
         assert_eq!((file.size, file.blocks), (1025, 3));
         assert_eq!(file.mtime, SystemTime::UNIX_EPOCH + Duration::from_secs(5));
-        let dir = attr_defaults().file_attr(9, &attr(FileKind::Directory, 0));
+        let dir = attr_defaults().file_attr(9, &attr(EntryKind::Directory, 0));
         assert_eq!((dir.kind, dir.perm), (FileType::Directory, 0o750));
     }
 
     #[test]
     fn compact_attributes_expand_to_what_they_were_made_from() {
-        let mut real = attr(FileKind::File, 12_345);
+        let mut real = attr(EntryKind::File, 12_345);
         real.mode = Some(0o4755);
         real.mtime = Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(1_234_567_891));
         real.nlink = Some(3);
@@ -301,7 +292,7 @@ mod tests {
 
     #[test]
     fn attributes_of_the_store_override_the_options() {
-        let mut real = attr(FileKind::File, 1);
+        let mut real = attr(EntryKind::File, 1);
         real.mode = Some(0o104_755);
         real.uid = Some(0);
         real.gid = Some(1);

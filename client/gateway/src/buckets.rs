@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use millpond_process::UsageError;
 use millpond_proto::path::join;
 use millpond_proto::{MountPath, MountTable};
 use s3s::path::check_bucket_name;
@@ -18,60 +19,28 @@ pub struct Bucket {
     pub path: MountPath,
 }
 
-/// The error for buckets that cannot be served.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BucketError {
-    /// The text is not `NAME=/path`.
-    #[error("{text:?} is not a bucket: write NAME=/PATH, like models=/data/models")]
-    Form {
-        /// The text.
-        text: String,
-    },
-    /// S3 does not allow the name.
-    #[error(
-        "{name:?} is not a name for a bucket: use 3 to 63 lower-case letters, digits, - and ., with a letter or digit at both ends"
-    )]
-    Name {
-        /// The name.
-        name: String,
-    },
-    /// The path is not one of the namespace.
-    #[error("bucket {name} cannot show {path:?}: {why}")]
-    Path {
-        /// The name of the bucket.
-        name: String,
-        /// The text.
-        path: String,
-        /// The problem.
-        why: String,
-    },
-    /// Two buckets have the same name.
-    #[error("bucket {name} is given twice: choose another name for one of them")]
-    Twice {
-        /// The name.
-        name: String,
-    },
+/// Returns the message for a `name` that S3 does not allow.
+pub(crate) fn wrong_name(name: &str) -> String {
+    format!(
+        "{name:?} is not a name for a bucket: use 3 to 63 lower-case letters, digits, - and ., with \
+         a letter or digit at both ends"
+    )
 }
 
 impl FromStr for Bucket {
-    type Err = BucketError;
+    type Err = UsageError;
 
-    fn from_str(text: &str) -> Result<Self, BucketError> {
+    fn from_str(text: &str) -> Result<Self, UsageError> {
         let Some((name, path)) = text.split_once('=') else {
-            return Err(BucketError::Form {
-                text: text.to_owned(),
-            });
+            return Err(UsageError(format!(
+                "{text:?} is not a bucket: write NAME=/PATH, like models=/data/models"
+            )));
         };
         if !check_bucket_name(name) {
-            return Err(BucketError::Name {
-                name: name.to_owned(),
-            });
+            return Err(UsageError(wrong_name(name)));
         }
-        let path = MountPath::parse(path).map_err(|error| BucketError::Path {
-            name: name.to_owned(),
-            path: path.to_owned(),
-            why: error.to_string(),
-        })?;
+        let path = MountPath::parse(path)
+            .map_err(|why| UsageError(format!("bucket {name} cannot show {path:?}: {why}")))?;
         Ok(Self {
             name: name.to_owned(),
             path,
@@ -104,12 +73,14 @@ impl Buckets {
     /// Returns these buckets and no others. Without any, each mount is a bucket.
     ///
     /// # Errors
-    /// [`BucketError::Twice`].
-    pub fn new(buckets: impl IntoIterator<Item = Bucket>) -> Result<Self, BucketError> {
+    /// If a name comes twice.
+    pub fn new(buckets: impl IntoIterator<Item = Bucket>) -> Result<Self, UsageError> {
         let mut named = BTreeMap::new();
         for Bucket { name, path } in buckets {
             if named.insert(name.clone(), path).is_some() {
-                return Err(BucketError::Twice { name });
+                return Err(UsageError(format!(
+                    "bucket {name} is given twice: choose another name for one of them"
+                )));
             }
         }
         Ok(Self {

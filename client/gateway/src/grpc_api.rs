@@ -16,9 +16,8 @@ use millpond_ufs::digest::DIGEST;
 use millpond_ufs::object_call::ObjectHeaders;
 use s3s::dto::{ETag, ETagCondition, Range};
 use s3s::{S3Error, S3ErrorCode};
-use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
-use tonic::{Code, Extensions, Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::access::rights::PathUse;
 use crate::listing::{ListQuery, ListedItem};
@@ -31,7 +30,7 @@ use crate::objects::headers;
 use crate::objects::key_path::KeyPath;
 use crate::objects::read::{FoundObject, ObjectRead};
 use crate::objects::source::ObjectSource;
-use crate::served::ServedFiles;
+use crate::served::{RequestScope, ServedFiles};
 
 /// Entries in one message of a listing. With the longest paths, they stay below gRPC's limit of 4 MiB.
 const PAGE: usize = 500;
@@ -71,30 +70,24 @@ pub(crate) async fn routes(served: Arc<ServedFiles>) -> Routes {
 
 struct ObjectService(Arc<ServedFiles>);
 
+/// Returns the path `text`, if `scope` may make this use of it.
+fn permitted(scope: &RequestScope<'_>, text: &str, wanted: PathUse) -> Result<String, Status> {
+    scope
+        .path(text, wanted)
+        .map_err(|error| match status(error) {
+            denied if denied.code() == Code::PermissionDenied && scope.require_key().is_err() => {
+                Status::unauthenticated(denied.message())
+            }
+            other => other,
+        })
+}
+
 impl ObjectService {
-    /// Returns the path `text`, if the call with `metadata` and `extensions` may make this use of it.
-    async fn path(
-        &self,
-        metadata: &MetadataMap,
-        extensions: &Extensions,
-        text: &str,
-        wanted: PathUse,
-    ) -> Result<String, Status> {
-        let scope = self
-            .0
-            .scope_by_token(metadata.as_ref(), extensions)
-            .await
-            .map_err(status)?;
-        scope
-            .path(text, wanted)
-            .map_err(|error| match status(error) {
-                denied
-                    if denied.code() == Code::PermissionDenied && scope.require_key().is_err() =>
-                {
-                    Status::unauthenticated(denied.message())
-                }
-                other => other,
-            })
+    /// Returns the rights of the sender of `request`, and its message.
+    async fn scope<T>(&self, request: Request<T>) -> Result<(RequestScope<'_>, T), Status> {
+        let (metadata, extensions, message) = request.into_parts();
+        let scope = self.0.scope_by_token(metadata.as_ref(), &extensions).await;
+        Ok((scope.map_err(status)?, message))
     }
 
     async fn attr(&self, path: &str) -> Result<Attr, Status> {
@@ -105,14 +98,8 @@ impl ObjectService {
 #[tonic::async_trait]
 impl Objects for ObjectService {
     async fn stat(&self, request: Request<pb::StatRequest>) -> Reply<Entry> {
-        let path = self
-            .path(
-                request.metadata(),
-                request.extensions(),
-                &request.get_ref().path,
-                PathUse::Read,
-            )
-            .await?;
+        let (scope, request) = self.scope(request).await?;
+        let path = permitted(&scope, &request.path, PathUse::Read)?;
         if self.attr(&path).await?.is_dir() {
             return Ok(Response::new(entry(path, None)));
         }
@@ -125,10 +112,8 @@ impl Objects for ObjectService {
     type GetStream = BoxStream<'static, Result<pb::GetResponse, Status>>;
 
     async fn get(&self, request: Request<pb::GetRequest>) -> Reply<Self::GetStream> {
-        let (metadata, extensions, get) = request.into_parts();
-        let path = self
-            .path(&metadata, &extensions, &get.path, PathUse::Read)
-            .await?;
+        let (scope, get) = self.scope(request).await?;
+        let path = permitted(&scope, &get.path, PathUse::Read)?;
         let mut read = ObjectRead::of(KeyPath::File(path.clone()));
         if !get.if_match.is_empty() {
             read.conditions.if_match = Some(ETagCondition::ETag(ETag::Strong(get.if_match)));
@@ -179,13 +164,11 @@ impl Objects for ObjectService {
     }
 
     async fn put(&self, request: Request<Streaming<pb::PutRequest>>) -> Reply<Entry> {
-        let (metadata, extensions, mut messages) = request.into_parts();
+        let (scope, mut messages) = self.scope(request).await?;
         let pb::PutRequest { target, data } = messages.message().await?.unwrap_or_default();
         let target =
             target.ok_or_else(|| Status::invalid_argument("the first message needs a target"))?;
-        let path = self
-            .path(&metadata, &extensions, &target.path, PathUse::Change)
-            .await?;
+        let path = permitted(&scope, &target.path, PathUse::Change)?;
         let _memory = self
             .0
             .memory
@@ -195,6 +178,7 @@ impl Objects for ObjectService {
             .map_err(status)?;
         self.0
             .fs
+            .changing()
             .check_writable(&path)
             .await
             .map_err(client_status)?;
@@ -244,20 +228,14 @@ impl Objects for ObjectService {
     type ListStream = BoxStream<'static, Result<pb::ListResponse, Status>>;
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Reply<Self::ListStream> {
-        let path = self
-            .path(
-                request.metadata(),
-                request.extensions(),
-                &request.get_ref().path,
-                PathUse::List,
-            )
-            .await?;
+        let (scope, request) = self.scope(request).await?;
+        let path = permitted(&scope, &request.path, PathUse::List)?;
         if !self.attr(&path).await?.is_dir() {
             return Err(client_status(ClientError::NotADirectory { path }));
         }
         let first = Some((
             self.0.listings.clone(),
-            ListQuery::of_directory(path, request.get_ref().recursive),
+            ListQuery::of_directory(path, request.recursive),
         ));
         let pages = stream::try_unfold(first, |next| async move {
             let Some((listings, query)) = next else {
@@ -281,22 +259,9 @@ impl Objects for ObjectService {
     }
 
     async fn copy(&self, request: Request<pb::CopyRequest>) -> Reply<Entry> {
-        let from = self
-            .path(
-                request.metadata(),
-                request.extensions(),
-                &request.get_ref().source,
-                PathUse::Read,
-            )
-            .await?;
-        let to = self
-            .path(
-                request.metadata(),
-                request.extensions(),
-                &request.get_ref().target,
-                PathUse::Change,
-            )
-            .await?;
+        let (scope, request) = self.scope(request).await?;
+        let from = permitted(&scope, &request.source, PathUse::Read)?;
+        let to = permitted(&scope, &request.target, PathUse::Change)?;
         if from == to {
             return Err(Status::invalid_argument(
                 "source and target are the same file",
@@ -318,19 +283,13 @@ impl Objects for ObjectService {
     }
 
     async fn delete(&self, request: Request<pb::DeleteRequest>) -> Reply<pb::DeleteResponse> {
-        let path = self
-            .path(
-                request.metadata(),
-                request.extensions(),
-                &request.get_ref().path,
-                PathUse::Change,
-            )
-            .await?;
+        let (scope, request) = self.scope(request).await?;
+        let path = permitted(&scope, &request.path, PathUse::Change)?;
         let fs = self.0.fs.clone();
         let removal = self.0.finish(async move {
             Ok(match fs.stat(&path).await {
                 Ok(attr) if attr.is_dir() => fs.rmdir(&path).await,
-                Ok(_) | Err(_) => fs.remove_object(&path).await,
+                Ok(_) | Err(_) => fs.changing().remove_object(&path).await,
             })
         });
         match removal.await.map_err(status)? {

@@ -170,7 +170,11 @@ impl HubApi {
             // The name of a private repository is not for all who may see the cluster's state.
             let why = "a gateway passes a download on with its user's own token, because the hub \
                        refuses the repository to the mount; the mount's bearer_token needs access to it";
-            request.served.fs.note_bypass(mount.id, why.to_owned());
+            request
+                .served
+                .fs
+                .cluster()
+                .note_bypass(mount.id, why.to_owned());
         }
         Ok(answer)
     }
@@ -359,7 +363,7 @@ async fn verdict(
     revision: &HubRevision,
 ) -> S3Result<Option<HubRefusal>> {
     let was_public = was_public(request, mount.path.as_str(), revision).boxed();
-    let verdict = hub.refusal_or_public(revision, request.token, was_public);
+    let verdict = hub.refusal(revision, request.token, was_public);
     verdict.await.map_err(unanswered)
 }
 

@@ -36,8 +36,8 @@ mod s3;
 mod served;
 mod server;
 
-pub use access::key_file::{AccessKeys, KeysError};
-pub use buckets::{Bucket, BucketError, Buckets};
-pub use server::tls::{CertificateFiles, TlsError};
-pub use server::web::{WebError, WebOptions};
-pub use server::{GatewayError, GatewayOptions, GatewayServer};
+pub use access::key_file::AccessKeys;
+pub use buckets::{Bucket, Buckets};
+pub use server::tls::CertificateFiles;
+pub use server::web::WebOptions;
+pub use server::{GatewayOptions, GatewayServer};

@@ -18,17 +18,16 @@ pub(crate) mod router;
 pub(crate) mod tls;
 pub(crate) mod web;
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use futures::future::{BoxFuture, OptionFuture};
 use millpond_client::FileSystem;
 use millpond_net::address::listen_tcp;
-use millpond_process::{SharedRegistry, shared_registry};
-use millpond_proto::ErrorKind;
+use millpond_process::{SharedRegistry, UsageError};
 use millpond_ufs::uri::is_on_own_disks;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -44,7 +43,7 @@ use crate::served::ServedFiles;
 use crate::server::connections::ConnectionAcceptor;
 use crate::server::memory::RequestMemory;
 use crate::server::router::ApiRouter;
-use crate::server::tls::{CertificateFiles, ServerCertificate, TlsError};
+use crate::server::tls::{CertificateFiles, ServerCertificate};
 use crate::server::web::WebOptions;
 
 /// Longest time for which requests in progress may delay the end of the server.
@@ -73,77 +72,31 @@ pub struct GatewayOptions {
     /// Directory for objects that are uploaded, until they are complete. It is created if it is missing, and takes as
     /// many bytes as [`ClientConfig::staging_size`](millpond_client::ClientConfig) allows.
     pub staging_dir: PathBuf,
-}
-
-/// The error for a gateway that cannot start.
-#[derive(Debug, thiserror::Error)]
-pub enum GatewayError {
-    /// Kept for programs that name it. A gateway without keys starts, and refuses the requests of other hosts.
-    #[doc(hidden)]
-    #[error(
-        "{addr} can be reached from other hosts, and without access keys everybody could use the gateway: name a file of keys with --keys, or listen on 127.0.0.1:{}",
-        addr.port()
-    )]
-    Open {
-        /// The address.
-        addr: SocketAddr,
-    },
-    /// Other hosts reach the address, and there is no certificate.
-    #[error(
-        "{addr} can be reached from other hosts, and data would be sent there without encryption: name a certificate with --tls-certificate and --tls-key, or allow it with --insecure-plaintext"
-    )]
-    Plaintext {
-        /// The address.
-        addr: SocketAddr,
-    },
-    /// The certificate cannot be used.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// The directory for uploads cannot be created.
-    #[error("cannot create {} for uploads: choose another directory with --staging-dir", dir.display())]
-    Staging {
-        /// The directory.
-        dir: PathBuf,
-        /// The error of the system.
-        source: io::Error,
-    },
-    /// The address cannot be used.
-    #[error("cannot listen on {addr}: choose another address with --listen")]
-    Listen {
-        /// The address.
-        addr: SocketAddr,
-        /// The error of the system.
-        source: io::Error,
-    },
-}
-
-impl GatewayError {
-    /// Returns the kind of the error: `Invalid` if a setting has to be changed.
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Open { .. } | Self::Plaintext { .. } | Self::Tls(_) => ErrorKind::Invalid,
-            Self::Staging { .. } | Self::Listen { .. } => ErrorKind::Unavailable,
-        }
-    }
+    /// Virtual hosts and CORS.
+    pub web: WebOptions,
 }
 
 impl GatewayOptions {
     /// Checks the settings, as far as that is possible without opening a socket. Reads the certificate.
     ///
     /// # Errors
-    /// [`GatewayError`] of the kind `Invalid`.
-    pub fn check(&self) -> Result<(), GatewayError> {
+    /// A setting that has to be changed.
+    pub fn check(&self) -> Result<(), UsageError> {
         self.certificate().map(drop)
     }
 
     /// Checks the settings, and returns the certificate if there is one.
-    fn certificate(&self) -> Result<Option<ServerCertificate>, GatewayError> {
+    fn certificate(&self) -> Result<Option<ServerCertificate>, UsageError> {
         let addr = self.listen;
         if !addr.ip().is_loopback() && self.certificate.is_none() && !self.insecure_plaintext {
-            return Err(GatewayError::Plaintext { addr });
+            return Err(UsageError(format!(
+                "{addr} can be reached from other hosts, and data would be sent there without \
+                 encryption: name a certificate with --tls-certificate and --tls-key, or allow it \
+                 with --insecure-plaintext"
+            )));
         }
         let files = self.certificate.as_ref();
-        Ok(files.map(ServerCertificate::read).transpose()?)
+        files.map(ServerCertificate::read).transpose()
     }
 }
 
@@ -159,55 +112,36 @@ pub struct GatewayServer {
 }
 
 impl GatewayServer {
-    /// Starts to serve the files of `fs`.
+    /// Starts to serve the files of `fs`. Adds its metrics to `registry`, and shows that at `/_metrics`.
     ///
     /// # Errors
-    /// [`GatewayError`], which says what to change.
-    pub async fn start(fs: FileSystem, options: GatewayOptions) -> Result<Self, GatewayError> {
-        Self::start_with(fs, options, WebOptions::default()).await
-    }
-
-    /// Does the same as [`start`](Self::start), with virtual hosts and CORS.
-    ///
-    /// # Errors
-    /// [`GatewayError`], which says what to change.
-    pub fn start_with(
-        fs: FileSystem,
-        options: GatewayOptions,
-        web: WebOptions,
-    ) -> BoxFuture<'static, Result<Self, GatewayError>> {
-        Self::start_with_registry(fs, options, web, shared_registry())
-    }
-
-    /// Does the same as [`start_with`](Self::start_with). It adds its metrics to `registry`, and shows that at `/_metrics`.
-    ///
-    /// # Errors
-    /// [`GatewayError`], which says what to change.
+    /// A wrong setting, or an address or directory that cannot be used. It says what to change.
     // An `async fn` would be compiled in the crate of its caller, with the whole server. The command line is not optimised.
-    pub fn start_with_registry(
+    pub fn start(
         fs: FileSystem,
         options: GatewayOptions,
-        web: WebOptions,
         registry: SharedRegistry,
-    ) -> BoxFuture<'static, Result<Self, GatewayError>> {
-        Box::pin(Self::listen(fs, options, web, registry))
+    ) -> BoxFuture<'static, anyhow::Result<Self>> {
+        Box::pin(Self::listen(fs, options, registry))
     }
 
     /// Opens the socket, and starts the tasks that serve it.
     async fn listen(
         fs: FileSystem,
         options: GatewayOptions,
-        web: WebOptions,
         registry: SharedRegistry,
-    ) -> Result<Self, GatewayError> {
+    ) -> anyhow::Result<Self> {
         let certificate = options.certificate()?;
-        let dir = options.staging_dir.clone();
-        let created = tokio::fs::create_dir_all(&dir).await;
-        created.map_err(|source| GatewayError::Staging { dir, source })?;
+        let web = options.web;
+        let dir = &options.staging_dir;
+        tokio::fs::create_dir_all(dir).await.with_context(|| {
+            let dir = dir.display();
+            format!("cannot create {dir} for uploads: choose another directory with --staging-dir")
+        })?;
         let addr = options.listen;
-        let failed = |source| GatewayError::Listen { addr, source };
-        let listener = listen_tcp(addr).map_err(failed)?;
-        let addr = listener.local_addr().map_err(failed)?;
+        let failed = || format!("cannot listen on {addr}: choose another address with --listen");
+        let listener = listen_tcp(addr).with_context(failed)?;
+        let addr = listener.local_addr().with_context(failed)?;
         if !addr.ip().is_loopback() && certificate.is_none() {
             tracing::warn!(%addr, "data is sent without encryption to everybody who has an access key");
         }
@@ -228,7 +162,7 @@ impl GatewayServer {
                 "requests need an access key, and there is none yet: name a file with --keys, or in a cluster run `millpond token create --role s3`"
             );
         }
-        fs.serve_objects();
+        fs.cluster().serve_objects();
         let (memory, swept) = (Arc::new(RequestMemory::new(&fs)), fs.clone());
         let served = ServedFiles {
             buckets: options.buckets,
@@ -312,7 +246,7 @@ async fn sweep_uploads(fs: FileSystem) {
         for mount in fs.view().mounts.iter() {
             // Listing them does that.
             if is_on_own_disks(&mount.ufs)
-                && let Err(error) = fs.uploads(mount.path.as_str()).await
+                && let Err(error) = fs.changing().uploads(mount.path.as_str()).await
             {
                 tracing::debug!(%error, "cannot look for the parts of ended uploads");
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use futures::future::BoxFuture;
-use millpond_client::{Attr, Attributes, ClientError, FileKind, FileSystem};
+use millpond_client::{Attr, Attributes, ClientError, EntryKind, FileSystem};
 use millpond_proto::change::parent;
 use millpond_proto::{ErrorKind, Refusal};
 use pyo3::prelude::*;
@@ -104,7 +104,7 @@ impl Location {
     pub(crate) async fn follow(&mut self) -> Result<Attr, Failure> {
         for _ in 0..MAX_LINKS {
             let link_end = match self.client.stat(&self.path).await {
-                Ok(attr) if attr.kind != FileKind::Symlink => return Ok(attr),
+                Ok(attr) if attr.kind != EntryKind::Symlink => return Ok(attr),
                 Ok(_) => self.path.len(),
                 Err(error) => match self.linked_ancestor(&error).await {
                     Some(end) => end,
@@ -147,7 +147,7 @@ impl Location {
             return None;
         }
         for (end, _) in self.path.match_indices('/').skip(1) {
-            if self.client.stat(&self.path[..end]).await.ok()?.kind == FileKind::Symlink {
+            if self.client.stat(&self.path[..end]).await.ok()?.kind == EntryKind::Symlink {
                 return Some(end);
             }
         }

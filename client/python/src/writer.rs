@@ -1,11 +1,10 @@
 //! Files that are being written.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use millpond_client::{Attributes, ClientError, Condition, Draft, UploadSource};
+use millpond_client::{Attributes, ClientError, Condition, Draft};
 use pyo3::prelude::*;
 
 use crate::buffer::{Source, Target};
@@ -210,31 +209,6 @@ impl Writer {
     }
 }
 
-/// The whole content of a file, in the memory of a Python object.
-struct WholeFile(Bytes);
-
-impl UploadSource for WholeFile {
-    type Error = ClientError;
-
-    fn size(&self) -> u64 {
-        self.0.len() as u64
-    }
-
-    async fn read(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
-        Ok(self.0.slice(range.start as usize..range.end as usize))
-    }
-
-    fn sent(&self, _bytes: u64) {}
-
-    async fn check(&self) -> Result<(), ClientError> {
-        Ok(())
-    }
-
-    async fn given_up(&self) -> ClientError {
-        std::future::pending().await
-    }
-}
-
 /// Replaces the file at `at` by `data`, without staging it. With `exclusive` the file must not exist.
 pub(crate) async fn write_whole(
     process: &Process,
@@ -243,7 +217,7 @@ pub(crate) async fn write_whole(
     exclusive: bool,
 ) -> Result<(), Failure> {
     at.follow_to_write().await?;
-    let (content, attributes) = (WholeFile(Bytes::from_owner(data)), Attributes::default());
+    let (content, attributes) = (Bytes::from_owner(data), Attributes::default());
     let earlier = process.saves.of_file(&at);
     // The client sends nothing directly to a file that is open for writing. A new draft takes the place of that one.
     if !exclusive && at.client.draft(&at.path).is_some() {
@@ -256,8 +230,8 @@ pub(crate) async fn write_whole(
             earlier,
         };
         draft.truncate(0).await.at(&at.url)?;
-        for (offset, step) in (0..).step_by(STEP).zip(content.0.chunks(STEP)) {
-            let step = content.0.slice_ref(step);
+        for (offset, step) in (0..).step_by(STEP).zip(content.chunks(STEP)) {
+            let step = content.slice_ref(step);
             draft.write(offset, step).await.at(&at.url)?;
         }
         return unsent.send().await.at(&at.url);

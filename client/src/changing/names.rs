@@ -110,20 +110,8 @@ impl ChangeService {
         Ok(done)
     }
 
-    /// Makes `changes` by `call`, within the client's deadline.
-    pub(super) async fn make_timed_change<T>(
-        self: &Arc<Self>,
-        action: &'static str,
-        target: &Target,
-        changes: &[PathChange],
-        call: impl Future<Output = Result<T, UfsError>>,
-    ) -> Result<T, ClientError> {
-        let limited = self.within_deadline(action, target, call);
-        self.make_long_change(changes, limited).await
-    }
-
     /// Runs `call` on the store of `target`, and fails it at the client's deadline.
-    async fn within_deadline<T>(
+    pub(super) async fn within_deadline<T>(
         &self,
         action: &'static str,
         target: &Target,
@@ -140,7 +128,7 @@ impl ChangeService {
     }
 
     /// Makes `changes` by `call`, in which the store moves data. That takes as long as the store needs.
-    async fn make_long_change<T>(
+    pub(super) async fn make_long_change<T>(
         self: &Arc<Self>,
         changes: &[PathChange],
         call: impl Future<Output = Result<T, ClientError>>,

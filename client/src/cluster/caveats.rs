@@ -12,8 +12,9 @@ use crate::cluster::target::Target;
 const LAST_TRIALS: Duration = Duration::from_secs(5);
 
 impl ClusterService {
-    /// Tests in the background whether the store of a standalone client honours conditional writes.
-    pub(crate) fn find_conditions(self: &Arc<Self>) {
+    /// Tests in the background whether the store of a standalone client honours conditional writes. The stores of a
+    /// cluster are tested when they are mounted, and by each client that relies on it.
+    pub fn find_conditions(self: &Arc<Self>) {
         if self.peers.is_some() || self.config.read_only {
             return;
         }
@@ -31,7 +32,7 @@ impl ClusterService {
 
     /// Returns what programs cannot rely on, as far as is known: for each mount whose store lacks something, the path
     /// of the mount and a sentence.
-    pub(crate) fn caveats(&self) -> Vec<(String, String)> {
+    pub fn caveats(&self) -> Vec<(String, String)> {
         let snapshot = self.snapshot();
         let mounts = snapshot.view().mounts.iter();
         let caveats = mounts.filter_map(|mount| {

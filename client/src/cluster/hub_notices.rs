@@ -73,8 +73,9 @@ impl ClusterService {
         }
     }
 
-    /// Has the log and the health of the store of `mount` say `why` a read has gone past the cache.
-    pub(crate) fn note_bypass(&self, mount: MountId, why: String) {
+    /// Has the log and `millpond doctor` say `why` a download from the store of `mount` has gone
+    /// past the cache.
+    pub fn note_bypass(&self, mount: MountId, why: String) {
         if self.accounts.stores.of(mount).count_bypass(&why) {
             let snapshot = self.snapshot();
             let mount = snapshot

@@ -141,8 +141,11 @@ struct PendingCall {
 type CallResult = Result<(LockAnswer, u64), LockError>;
 
 impl ClusterService {
-    /// Returns locks that hold for all clients of the cluster, and starts the task that asks the coordinators for them.
-    pub(crate) fn cluster_locks(&self, client: &str) -> Result<ClusterLocks, ClientError> {
+    /// Returns locks that hold for all clients of the cluster. Lists of locks show them as those of `client`.
+    ///
+    /// # Errors
+    /// `Invalid` for a client without a cluster, since the coordinators keep the locks.
+    pub fn cluster_locks(&self, client: &str) -> Result<ClusterLocks, ClientError> {
         let Some(peers) = &self.peers else {
             return Err(ClientError::Config {
                 setting: "locks",
@@ -150,6 +153,7 @@ impl ClusterService {
             });
         };
         let control = peers
+            .watch
             .control()
             .with_patience(single_try(peers.client.timeouts()))?;
         #[expect(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use millpond_net::block_client::BlockClient;
-use millpond_net::control::{ControlClient, ViewWatch};
+use millpond_net::control::ViewWatch;
 use millpond_net::{clock, roster};
 use millpond_proto::{ClusterView, Epoch, NodeId};
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ pub(crate) struct Peers {
     pub(crate) client: BlockClient,
     pub(crate) write_back: Arc<millpond_write_back::Cluster>,
     pub(crate) files: millpond_stack::ClusterFiles,
-    watch: ViewWatch,
+    pub(crate) watch: ViewWatch,
     /// Decides which nodes are bypassed because the store is faster.
     pub(crate) bypasses: Mutex<BypassPolicy>,
     /// Files whose blocks several nodes serve.
@@ -54,16 +54,6 @@ impl Peers {
         self.watch.hint(epoch);
     }
 
-    /// Returns the connection to the coordinators.
-    pub(crate) const fn control(&self) -> &ControlClient {
-        self.watch.control()
-    }
-
-    /// Reports whether a coordinator is connected.
-    pub(crate) fn is_live(&self) -> bool {
-        self.watch.is_live()
-    }
-
     /// Returns the nodes that are bypassed because the store is faster.
     pub(crate) fn bypassed_nodes(&self) -> Vec<NodeId> {
         self.bypasses.lock().bypassed_nodes()
@@ -81,16 +71,6 @@ impl Peers {
         self.client.retain(serves);
         let is_mounted = |mount| view.mounts.by_id(mount).is_some();
         self.bypasses.lock().retain(serves, is_mounted);
-    }
-
-    /// Stops following the coordinators, so that their shutdown is not reported as a failure.
-    pub(crate) async fn stop_watching(&self) {
-        self.watch.stop().await;
-    }
-
-    /// Closes all connections.
-    pub(crate) async fn shutdown(&self) {
-        self.client.clone().shutdown().await;
     }
 }
 

@@ -70,8 +70,12 @@ impl ClusterService {
             Some(true) => Proof::Given,
             None => Proof::PutOff(Instant::now() + self.config.deadline),
             Some(false) => {
-                let uri = target.ufs.uri().to_owned();
-                return Err(ClientError::OtherDirectory { uri });
+                let uri = target.ufs.uri();
+                let why = format!(
+                    "{uri} is another directory on this host than on the cache nodes: mount the share"
+                );
+                // Callers neither repeat this kind, nor take it for a missing file.
+                return Err(ClientError::Other(ErrorKind::Internal, why));
             }
         };
         Ok(())

@@ -13,7 +13,7 @@ use millpond_proto::profile::{caches_writes, copies_on_link, prefetches_models};
 use millpond_proto::sizing::Limits;
 use millpond_proto::{BlockId, BlockSize, ClusterId, ClusterView, Epoch, StoreKind};
 use millpond_proto::{MetadataOptions, MetadataTrust, Mount, MountId, MountTable, NodeId};
-use millpond_stack::{ClusterFiles, Role, open_in_cluster};
+use millpond_stack::{ClusterFiles, Role};
 use millpond_ufs::ahead_gate::AheadGate;
 use millpond_ufs::remote::RemoteUfs;
 use millpond_ufs::window::TransferWindow;
@@ -40,7 +40,7 @@ pub(crate) fn is_volume(mount: &Mount) -> bool {
 }
 
 /// A view and everything derived from it. Immutable: a later view replaces the whole snapshot.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Snapshot {
     routing: Arc<Routing>,
     /// Counts the changes of the mount table that this client saw.
@@ -55,39 +55,33 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     /// Returns the snapshot for the first view of a client.
     pub(crate) fn first(routing: Arc<Routing>) -> Self {
-        let stores = stores(&routing.view.mounts, &BTreeMap::new());
-        let metadata = metadata_options(&routing.view.mounts);
-        let has_volume = routing.view.mounts.iter().any(is_volume);
-        Self {
-            has_volume,
-            aliases: Arc::new(PathAliases::of(&routing.view.mounts)),
-            routing,
-            generation: 1,
-            stores: Arc::new(stores),
-            metadata: Arc::new(metadata),
-        }
+        Self::with_new_mounts(routing, 1, &BTreeMap::new())
     }
 
     /// Returns the snapshot for a later view. It shares the stores whose mounts did not change.
     pub(crate) fn next(&self, routing: Arc<Routing>) -> Self {
-        let mounts = &routing.view.mounts;
         // Most changes of the view concern only nodes.
-        if *mounts == self.view().mounts {
+        if routing.view.mounts == self.view().mounts {
             return Self {
-                generation: self.generation,
-                has_volume: self.has_volume,
-                aliases: Arc::clone(&self.aliases),
-                stores: Arc::clone(&self.stores),
-                metadata: Arc::clone(&self.metadata),
                 routing,
+                ..self.clone()
             };
         }
+        Self::with_new_mounts(routing, self.generation + 1, &self.stores)
+    }
+
+    fn with_new_mounts(
+        routing: Arc<Routing>,
+        generation: u64,
+        before: &BTreeMap<MountId, Arc<LazyStore>>,
+    ) -> Self {
+        let mounts = &routing.view.mounts;
         let has_volume = mounts.iter().any(is_volume);
         Self {
-            generation: self.generation + 1,
+            generation,
             has_volume,
             aliases: Arc::new(PathAliases::of(&routing.view.mounts)),
-            stores: Arc::new(stores(mounts, &self.stores)),
+            stores: Arc::new(stores(mounts, before)),
             metadata: Arc::new(metadata_options(mounts)),
             routing,
         }
@@ -303,9 +297,10 @@ impl LazyStore {
     ) -> Result<Arc<dyn Ufs>, UfsError> {
         let open = || async {
             let Some(mount) = self.reached_through else {
-                return open_in_cluster(&self.uri, &self.options, context, role, cache).await;
+                return millpond_stack::open(&self.uri, &self.options, context, role, cache).await;
             };
-            let nodes = Arc::new(ThroughNodes::new(Weak::clone(client), mount));
+            let service = Weak::clone(client);
+            let nodes = Arc::new(ThroughNodes { service, mount });
             let ufs: Arc<dyn Ufs> = Arc::new(RemoteUfs::open(nodes, &self.uri).await?);
             Ok(ufs)
         };

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use millpond_proto::{ErrorKind, MountId, Refusal, StoreKind};
+use futures::future::BoxFuture;
+use millpond_proto::{MountId, Refusal, StoreKind};
+use millpond_ufs::error::if_found;
 use millpond_ufs::inodes::inode_path;
 use millpond_ufs::window::TransferWindow;
 use millpond_ufs::{Abilities, Attributes, Metadata, Space, Ufs, UfsError};
@@ -60,11 +62,7 @@ impl Target {
     /// `None` if it does not exist.
     pub(crate) async fn stat(&self, inode: Option<u64>) -> Result<Option<Metadata>, ClientError> {
         let at = inode.map_or_else(|| self.below.clone(), inode_path);
-        match self.ufs.stat(&at).await {
-            Ok(found) => Ok(Some(found)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        Ok(if_found(self.ufs.stat(&at).await)?)
     }
 
     /// Reports whether the file has hard links, under which it lives on without this name.
@@ -75,10 +73,7 @@ impl Target {
 
     /// Returns all attributes that the store keeps for this path. The caller may have just `seen` it.
     pub(crate) async fn attributes(&self, seen: Option<&Metadata>) -> Result<Attributes, UfsError> {
-        match seen {
-            Some(seen) => self.ufs.attributes_seen(&self.below, seen).await,
-            None => self.ufs.attributes(&self.below).await,
-        }
+        self.ufs.attributes(&self.below, seen).await
     }
 
     /// Returns the error for a change of this path that is refused. `action` is a verb.
@@ -100,7 +95,7 @@ impl ClusterService {
     /// # Errors
     /// Refused as `ReadOnly`, before anything is asked of a store, if this client, the mount or its store is read-only,
     /// or the path lies above all mounts. The error by which the store could not be opened;
-    /// [`ClientError::OtherDirectory`].
+    /// `Internal` if this host has another directory at the path of the store than the nodes.
     pub(crate) async fn writable_target(
         &self,
         action: &'static str,
@@ -172,22 +167,25 @@ impl ClusterService {
         Ok(target.map(|target| target.abilities).unwrap_or_default())
     }
 
-    /// Reports whether anything in the namespace can be written.
-    pub(crate) async fn can_be_written(&self) -> bool {
-        // A store that cannot be opened now counts as writable, and so does a namespace without mounts: both may
-        // change.
-        if self.config.read_only {
-            return false;
-        }
-        let snapshot = self.snapshot();
-        let mut is_empty = true;
-        for mount in snapshot.view().mounts.iter() {
-            is_empty = false;
-            match self.open_store(&snapshot, mount.id).await {
-                Ok(ufs) if !ufs.abilities().write => {}
-                Ok(_) | Err(_) => return true,
+    /// Reports whether anything in the namespace can be written, as far as is known: `false` if this client or all
+    /// mounts are read-only. Opens the stores.
+    pub fn can_be_written(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            // A store that cannot be opened now counts as writable, and so does a namespace without mounts: both may
+            // change.
+            if self.config.read_only {
+                return false;
             }
-        }
-        is_empty
+            let snapshot = self.snapshot();
+            let mut is_empty = true;
+            for mount in snapshot.view().mounts.iter() {
+                is_empty = false;
+                match self.open_store(&snapshot, mount.id).await {
+                    Ok(ufs) if !ufs.abilities().write => {}
+                    Ok(_) | Err(_) => return true,
+                }
+            }
+            is_empty
+        })
     }
 }

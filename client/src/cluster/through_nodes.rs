@@ -37,15 +37,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 // any other.
 #[derive(Debug)]
 pub(crate) struct ThroughNodes {
-    service: Weak<ClusterService>,
-    mount: MountId,
-}
-
-impl ThroughNodes {
-    /// Returns the carrier for the store of `mount`.
-    pub(crate) const fn new(service: Weak<ClusterService>, mount: MountId) -> Self {
-        Self { service, mount }
-    }
+    pub(super) service: Weak<ClusterService>,
+    pub(super) mount: MountId,
 }
 
 #[async_trait]

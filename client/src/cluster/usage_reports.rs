@@ -61,7 +61,7 @@ impl ClusterService {
 
     /// Reports once, and returns the pause before the next report.
     async fn report_usage(&self) -> Duration {
-        let Some(peers) = self.peers.as_ref().filter(|peers| peers.is_live()) else {
+        let Some(peers) = self.peers.as_ref().filter(|peers| peers.watch.is_live()) else {
             return FIRST_PAUSE;
         };
         let mut reporter = self.usage_reporter.lock().await;
@@ -77,6 +77,6 @@ impl ClusterService {
         reporter.set_silent_stores(stores.silent());
         reporter.set_failed_reads(self.accounts.failed_reads());
         reporter.set_look_up_wait_us(self.accounts.look_up_wait_us());
-        reporter.report(peers.control(), totals).await
+        reporter.report(peers.watch.control(), totals).await
     }
 }

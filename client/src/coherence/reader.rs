@@ -159,13 +159,6 @@ impl Ticket {
     }
 }
 
-impl Event {
-    /// Reports whether the event ends a renewal.
-    pub(super) const fn ends_renewal(&self) -> bool {
-        matches!(self, Self::Forgotten)
-    }
-}
-
 impl Reader {
     pub(super) fn new(has_cluster: bool, timeouts: Timeouts) -> Self {
         Self {

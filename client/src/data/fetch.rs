@@ -37,7 +37,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use millpond_proto::wire::frame::BlockSource;
-use millpond_proto::{BlockId, ErrorKind, FileId, FileVersion, MountId};
+use millpond_proto::{ErrorKind, FileId, FileVersion, MountId};
 use millpond_ufs::Ufs;
 use millpond_ufs::ahead_gate::AheadGate;
 use parking_lot::Mutex;
@@ -53,7 +53,7 @@ use crate::data::readahead::PAGE;
 use crate::data::readahead::record::DirectoryRecord;
 use crate::error::ClientError;
 use crate::metadata::change_of;
-use crate::pieces::Piece;
+use crate::pieces::{Piece, PieceRange};
 use crate::read_times::Hop;
 use crate::retry::StoreRetries;
 use crate::sources::Origin;
@@ -134,36 +134,6 @@ impl FetchMode {
     /// Reports whether the range belongs to a stream that reads all bytes.
     pub(crate) const fn is_streaming(self) -> bool {
         self.holder.is_some() && !self.isolated
-    }
-}
-
-/// A part of a piece.
-#[derive(Debug, Clone)]
-pub(crate) struct PieceRange {
-    pub(crate) piece: Piece,
-    /// The byte range within the piece; not empty.
-    pub(crate) range: Range<u32>,
-}
-
-impl PieceRange {
-    /// Returns the length in bytes.
-    pub(crate) const fn len(&self) -> u32 {
-        self.range.end - self.range.start
-    }
-
-    /// Returns the block that holds the range.
-    pub(crate) const fn block(&self) -> BlockId {
-        self.piece.id.block
-    }
-
-    /// Returns where the range starts in its block.
-    pub(crate) const fn in_block(&self) -> u32 {
-        self.piece.offset + self.range.start
-    }
-
-    /// Returns the byte range within the file.
-    pub(crate) fn in_file(&self) -> Range<u64> {
-        self.piece.start + u64::from(self.range.start)..self.piece.start + u64::from(self.range.end)
     }
 }
 
@@ -361,13 +331,7 @@ impl DataService {
         file: &OpenFile,
         bytes: &Range<u64>,
     ) -> impl Iterator<Item = PieceRange> + use<> {
-        let spans = self
-            .layout
-            .plan(file.id, file.size, bytes.start, bytes.end - bytes.start);
-        spans.map(|span| PieceRange {
-            piece: span.piece,
-            range: span.from..span.from + span.len,
-        })
+        (self.layout).plan(file.id, file.size, bytes.start, bytes.end - bytes.start)
     }
 
     /// Returns a copy of these `bytes` of `file` if they are at hand. They do not count as read.
@@ -447,7 +411,7 @@ async fn fetch_part(
     let permit = match ahead {
         true => None,
         false => {
-            let permit = timeout_at(deadline, service.budget.take_demand(part.len())).await;
+            let permit = timeout_at(deadline, service.budget.demand.wait(part.len())).await;
             Some(permit.map_err(|_| {
                 service
                     .cluster

@@ -6,7 +6,7 @@ use millpond_proto::PathChange;
 use super::FileSystem;
 use crate::error::ClientError;
 use crate::metadata::announcements::Refreshed;
-use crate::metadata::change_feed::{ChangeMark, Changes};
+use crate::metadata::change_feed::Changes;
 use crate::metadata::change_of;
 
 impl FileSystem {
@@ -49,21 +49,6 @@ impl FileSystem {
         self.services.metadata.feed.follow_and_confirm()
     }
 
-    /// Returns the present moment, to ask later whether an answer was overtaken by a change.
-    pub fn change_mark(&self) -> ChangeMark {
-        self.services.metadata.change_mark()
-    }
-
-    /// Reports whether [the feed](Self::changes_to_confirm) has had a change since `mark` that concerns a path. `path` is called
-    /// only if there was any change; its `None` counts as concerned.
-    pub fn has_changed_since(
-        &self,
-        mark: ChangeMark,
-        path: impl FnOnce() -> Option<String>,
-    ) -> bool {
-        self.services.metadata.has_changed_since(mark, path)
-    }
-
     /// Reports whether another client is changing a path right now. `path` is called only if any is being changed.
     pub fn is_being_changed(&self, path: impl FnOnce() -> Option<String>) -> bool {
         let coherence = &self.services.metadata.coherence;
@@ -80,11 +65,6 @@ impl FileSystem {
             .filter_map(|it| crate::AppendNote::parse(it, path));
         let is_changed = reader.others_pending().any(|it| it.concerns(path));
         is_changed.then(|| appends.collect())
-    }
-
-    /// Reports whether this client or another one has changed an entry of the directory `path` since `mark`.
-    pub fn has_listing_changed_since(&self, mark: ChangeMark, path: &str) -> bool {
-        self.services.metadata.has_listing_changed_since(mark, path)
     }
 
     /// Reports whether a node tells this client of other clients' changes at present. While none does, a client of a

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use millpond_proto::MountId;
 
 use super::FileSystem;
 use crate::survey;
@@ -20,11 +19,5 @@ impl FileSystem {
     /// caller who cannot wait runs this beside them.
     pub fn long_pause<'a>(&self, path: &'a str, bearable: Duration) -> BoxFuture<'a, Duration> {
         Box::pin((self.services.cluster.hub_pauses).next_long_one(path, bearable))
-    }
-
-    /// Has the log and `millpond doctor` say `why` a download from the store of `mount` has gone
-    /// past the cache.
-    pub fn note_bypass(&self, mount: MountId, why: String) {
-        self.services.cluster.note_bypass(mount, why);
     }
 }

@@ -24,18 +24,6 @@ impl FileSystem {
         Box::pin(self.services.changing.mkdir(path, attributes))
     }
 
-    /// Makes an empty file at `path`, where there must be nothing.
-    ///
-    /// # Errors
-    /// The errors of [`mkdir`](Self::mkdir).
-    pub fn make_file<'a>(
-        &'a self,
-        path: &'a str,
-        attributes: &'a Attributes,
-    ) -> BoxFuture<'a, Result<Attr, ClientError>> {
-        Box::pin(self.services.changing.make_file(path, attributes))
-    }
-
     /// Makes a symbolic link at `path` with the target `link`, which need not exist.
     ///
     /// # Errors
@@ -80,18 +68,6 @@ impl FileSystem {
         to: &'a str,
     ) -> BoxFuture<'a, Result<Attr, ClientError>> {
         Box::pin(self.services.changing.hard_link(from, to))
-    }
-
-    /// Returns the inode number that the file at `path` has in its local directory now; `None` if
-    /// there is no such file.
-    ///
-    /// # Errors
-    /// The errors of the store.
-    pub fn local_inode<'a>(
-        &'a self,
-        path: &'a str,
-    ) -> BoxFuture<'a, Result<Option<u64>, ClientError>> {
-        Box::pin(self.services.changing.local_inode(path))
     }
 
     /// Tells the cluster that the local file at `path` has a new version, because another of its
@@ -172,8 +148,8 @@ impl FileSystem {
         Box::pin(async move {
             let source = self.writable_uri(from).await?;
             if source.is_some() && source == to_client.writable_uri(to).await? {
-                let path = from.to_owned();
-                return Err(ClientError::OntoItself { path });
+                let why = format!("cannot copy {from} onto itself");
+                return Err(ClientError::invalid(why));
             }
             if !self.is_same(to_client) {
                 return Err(ClientError::refused("copy", to, Refusal::OtherMount));
@@ -225,23 +201,6 @@ impl FileSystem {
         Box::pin(self.services.changing.touch(path))
     }
 
-    /// Returns the paths of the objects with data below `dir` that no listing shows, or the first
-    /// thousands of them. Lists all keys there.
-    ///
-    /// # Errors
-    /// An error of a store.
-    pub async fn hidden_objects(&self, dir: &str) -> Result<Vec<String>, ClientError> {
-        Box::pin(self.services.changing.hidden_objects(dir)).await
-    }
-
-    /// Checks that `path` may be changed, as far as the mounts and their options tell. Asks no store.
-    ///
-    /// # Errors
-    /// Refused as `ReadOnly`; the error by which the store could not be opened.
-    pub fn check_writable<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(self.services.changing.check_writable(path))
-    }
-
     /// Returns all attributes of `path`, extended ones included. Those that its store does not keep are absent.
     ///
     /// # Errors
@@ -251,11 +210,5 @@ impl FileSystem {
         path: &'a str,
     ) -> BoxFuture<'a, Result<Attributes, ClientError>> {
         Box::pin(self.services.changing.attributes(path))
-    }
-
-    /// Finishes the directory renames in which an earlier client was interrupted, as far as they concern this
-    /// namespace. Returns how many were finished. Failures are logged, and tried again by the next client.
-    pub fn finish_renames(&self) -> BoxFuture<'_, usize> {
-        Box::pin(self.services.changing.finish_renames())
     }
 }

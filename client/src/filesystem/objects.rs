@@ -6,48 +6,16 @@ use futures::future::BoxFuture;
 use millpond_net::control::AccessKeyList;
 use millpond_proto::PathChange;
 use millpond_ufs::object_call::{KeyBatch, KeyQuery};
-use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders, ObjectInfo};
+use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo};
 
 use super::FileSystem;
 use crate::attr::Attr;
-use crate::changing::write::PartUpload;
 use crate::cluster::namespace;
 use crate::error::ClientError;
-use crate::reading::cached_object::CachedObject;
 use crate::reading::file::FileHandle;
 use crate::reading::open_object::ObjectUse;
 
 impl FileSystem {
-    /// Has local directories take this client's changes as an object store does: each survives a power failure when it
-    /// returns, unless the store has `gateway_sync=false`, and a new file brings its directories along.
-    pub fn serve_objects(&self) {
-        self.services.cluster.serve_objects();
-    }
-
-    /// Returns the headers and user metadata of the file `path`, whose attributes are `attr`. The cluster asks the store
-    /// once for each version. If the file was just replaced, the answer describes the new one.
-    ///
-    /// # Errors
-    /// `NotFound`; `Invalid` if `path` is no file; an error of the store.
-    pub fn object_info<'a>(
-        &'a self,
-        path: &'a str,
-        attr: &'a Attr,
-    ) -> BoxFuture<'a, Result<Arc<ObjectInfo>, ClientError>> {
-        Box::pin(self.services.metadata.object_info(path, attr))
-    }
-
-    /// Does the same as [`object_info`](Self::object_info) from memory alone. Never waits.
-    pub fn object_info_cached(&self, path: &str, attr: &Attr) -> Option<Arc<ObjectInfo>> {
-        self.services.metadata.cached_object_info(path, attr)
-    }
-
-    /// Reports whether cached files at `path` are to stay readable while their store is down: its
-    /// metadata does not expire, or its mount sets `stale_if_error`.
-    pub fn outlasts_outages(&self, path: &str) -> bool {
-        self.services.metadata.outlasts_outages(path)
-    }
-
     /// Opens the object at `path` for a request with this `usage`. Unless a read or the request
     /// itself tells the version, its first open takes one HEAD, in place of a LIST and a HEAD. This
     /// client then takes `path` for a file even if a directory has the same name.
@@ -65,23 +33,6 @@ impl FileSystem {
         })
     }
 
-    /// Returns the whole object at `path` if it has at most 1 MiB, and all of it is in memory. Never waits.
-    pub fn read_object_cached(&self, path: &str) -> Option<CachedObject> {
-        self.services.reading.read_cached_object(path)
-    }
-
-    /// Reads or changes the tags, versions or directory marker of `path` in its store. Answers are not cached.
-    ///
-    /// # Errors
-    /// `NotFound`; `Unsupported` for what the store does not keep; refused as `ReadOnly`; an error of the store.
-    pub fn object_call<'a>(
-        &'a self,
-        path: &'a str,
-        call: &'a ObjectCall,
-    ) -> BoxFuture<'a, Result<ObjectAnswer, ClientError>> {
-        Box::pin(self.services.changing.object_call(path, call))
-    }
-
     /// Returns the attributes that the file with `attr` had at `path` until write-back shipped it,
     /// as far as they tell its version. Returns `None` if it had no others, or the store fails.
     pub fn former_attr<'a>(&'a self, path: &'a str, attr: &'a Attr) -> BoxFuture<'a, Option<Attr>> {
@@ -96,7 +47,7 @@ impl FileSystem {
             else {
                 return None;
             };
-            let mut former = attr.to_metadata();
+            let mut former = attr.metadata.clone();
             former.version = Some(version);
             Some(target.attr(former))
         })
@@ -115,18 +66,6 @@ impl FileSystem {
             let (file, attr) = reading.open_file(namespace::normalize(path)?).await?;
             Ok(Arc::new(reading.handle(file, attr)))
         })
-    }
-
-    /// Opens the version of the file `path` with the store's version id `id`, and returns its description too.
-    ///
-    /// # Errors
-    /// The errors of [`object_call`](Self::object_call).
-    pub fn open_version<'a>(
-        &'a self,
-        path: &'a str,
-        id: &'a str,
-    ) -> BoxFuture<'a, Result<(Arc<FileHandle>, ObjectInfo), ClientError>> {
-        Box::pin(self.services.reading.open_version(path, id))
     }
 
     /// Lists a page of the keys below the directory `dir`, as its store has them: without other mounts.
@@ -202,50 +141,6 @@ impl FileSystem {
         Box::new(self.services.data.memory.lend(bytes))
     }
 
-    /// Removes the file `path` as S3 does: in an object store, a directory without a marker goes with its last file.
-    ///
-    /// # Errors
-    /// The errors of [`unlink`](Self::unlink). In an object store, a missing file is no error.
-    pub fn remove_object<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(self.services.changing.remove_object(path))
-    }
-
-    /// Begins an upload in parts of the file `path`, which will have `headers`. `note` is kept with the upload.
-    ///
-    /// # Errors
-    /// The errors of [`send`](Self::send).
-    pub fn begin_upload<'a>(
-        &'a self,
-        path: &'a str,
-        headers: ObjectHeaders,
-        note: String,
-    ) -> BoxFuture<'a, Result<PartUpload, ClientError>> {
-        Box::pin(self.services.changing.begin_upload(path, headers, note))
-    }
-
-    /// Returns the upload `id` of the file `path`, whichever client began it; `None` if there is none.
-    ///
-    /// # Errors
-    /// Refused as `ReadOnly`; an error of the store.
-    pub fn find_upload<'a>(
-        &'a self,
-        path: &'a str,
-        id: &'a str,
-    ) -> BoxFuture<'a, Result<Option<PartUpload>, ClientError>> {
-        Box::pin(self.services.changing.find_upload(path, id))
-    }
-
-    /// Lists the unfinished uploads in parts of files below the directory `dir`, in no particular order.
-    ///
-    /// # Errors
-    /// An error of a store.
-    pub fn uploads<'a>(
-        &'a self,
-        dir: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<PartUpload>, ClientError>> {
-        Box::pin(self.services.changing.uploads(dir))
-    }
-
     /// Asks the coordinators for the cluster's access keys. A standalone client has none.
     ///
     /// # Errors
@@ -253,7 +148,7 @@ impl FileSystem {
     pub fn access_keys(&self) -> BoxFuture<'_, Result<AccessKeyList, ClientError>> {
         Box::pin(async {
             match &self.services.cluster.peers {
-                Some(peers) => Ok(peers.control().access_keys().await?),
+                Some(peers) => Ok(peers.watch.control().access_keys().await?),
                 None => Ok(AccessKeyList::default()),
             }
         })

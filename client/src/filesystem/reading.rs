@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use millpond_proto::{ErrorKind, FileId, FileVersion};
+use millpond_proto::ErrorKind;
 use millpond_ufs::EntryKind;
 
 use super::FileSystem;
@@ -20,7 +20,7 @@ use crate::metadata::cache::Directory;
 use crate::metadata::listing::ListingPage;
 use crate::metadata::lookup::LookupAnswer;
 use crate::reading::file::FileHandle;
-use crate::reading::prefetch::{HintList, Trace};
+use crate::reading::prefetch::Trace;
 
 impl FileSystem {
     /// Returns the attributes of `path`, as old as the metadata mode of its mount allows. Does not follow links.
@@ -58,12 +58,6 @@ impl FileSystem {
         path: &'a str,
     ) -> BoxFuture<'a, Result<LookupAnswer, ClientError>> {
         Box::pin(self.services.changing.look_up_on_path(path))
-    }
-
-    /// Reports whether [`look_up_on_path`](Self::look_up_on_path) has only presumed the directory
-    /// `path`. A caller that wants the directory itself must then [look it up](Self::look_up).
-    pub fn is_presumed(&self, path: &str) -> bool {
-        self.services.metadata.is_presumed(path)
     }
 
     /// Does the same as [`look_up`](Self::look_up) from memory alone; `None` if the store would have to be asked.
@@ -144,27 +138,6 @@ impl FileSystem {
         Box::pin(self.services.reading.open(path))
     }
 
-    /// Opens the file `path` in the `version` and `size` that a listing or [`stat`](Self::stat) has returned, however
-    /// long ago. Asks no node and no store. If the file was replaced since, reads fail with `Stale` where its blocks
-    /// are not cached.
-    ///
-    /// # Errors
-    /// `NotFound` if no mount holds `path`; the error by which its store could not be opened.
-    pub fn open_listed<'a>(
-        &'a self,
-        path: &'a str,
-        version: FileVersion,
-        size: u64,
-    ) -> BoxFuture<'a, Result<FileHandle, ClientError>> {
-        Box::pin(self.services.reading.open_listed(path, version, size))
-    }
-
-    /// Returns the identity that the content of `attr` has at `path`, another name of the same file. Equal identities
-    /// mean equal bytes, as with those of one path.
-    pub fn identity_at(&self, path: &str, attr: &Attr) -> Option<FileId> {
-        self.services.reading.identity_at(path, attr)
-    }
-
     /// Fills the cache nodes with the file `path`; returns when they hold it. Its data does not pass through this
     /// client. Calls `on_block` with the length of each block that a node holds.
     ///
@@ -192,15 +165,6 @@ impl FileSystem {
             .iter()
             .map(|(file, range)| (&**file.source(), range.clone()));
         Box::pin(self.services.data.load_ranges(ranges.collect()))
-    }
-
-    /// Fetches the files of `list` ahead of their readers, in its order. Replaces the previous list; an empty one only
-    /// ends that.
-    ///
-    /// A bounded number of files and bytes is fetched ahead of those that were opened here. Files that were opened
-    /// already are left out. Failures are counted in [`PrefetchProgress::errors`](crate::PrefetchProgress::errors).
-    pub fn prefetch(&self, list: HintList) {
-        self.services.reading.start_list(list);
     }
 
     /// Returns the most bytes that the text of a hint list may have: a list takes memory from file data.

@@ -1,11 +1,8 @@
 //! Figures about one client: counters, memory, and where the blocks of a file are.
 
-use std::ops::Range;
-
-use futures::future::BoxFuture;
 use millpond_net::block_client::TransportChoice;
+use millpond_proto::NodeId;
 use millpond_proto::reachability::UnreachableNode;
-use millpond_proto::{NodeId, NodeStats};
 use std::time::SystemTime;
 
 use millpond_proto::clock::unix_ms;
@@ -15,9 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::FileSystem;
 use crate::cluster::peers::Peers;
 use crate::data::disk::LocalDisk;
-use crate::data::location::LocationReport;
 use crate::data::memory::TierReservation;
-use crate::error::ClientError;
 use crate::metadata::outage::StoreOutage;
 use crate::metrics::disk::DiskStats;
 use crate::read_times::ReadTimes;
@@ -157,7 +152,7 @@ impl FileSystem {
             tier_limit: data.memory.capacity(),
             tier_capacity: data.budget.tier,
             fetching: data.budget.fetching(),
-            to_disk: data.budget.spilling(),
+            to_disk: data.budget.spill.used(),
             drafts,
             sending,
             metadata: self.services.metadata.cache.bytes(),
@@ -197,27 +192,5 @@ impl FileSystem {
     /// Returns the bytes of file data that this client itself has read from the UFS.
     pub fn ufs_bytes(&self) -> u64 {
         self.services.cluster.metrics.ufs_read_bytes.get()
-    }
-
-    /// Returns which nodes own the blocks `blocks` of the file `path`, which nodes have them cached, and whether this
-    /// client has. Block numbers beyond the end of the file are left out.
-    ///
-    /// # Errors
-    /// The errors of [`FileSystem::open`]. A node that does not answer is no error, but listed in
-    /// [`BlockReport::silent`](crate::BlockReport::silent).
-    pub fn location_report<'a>(
-        &'a self,
-        path: &'a str,
-        blocks: Range<u64>,
-    ) -> BoxFuture<'a, Result<LocationReport, ClientError>> {
-        Box::pin(self.services.reading.locate(path, blocks))
-    }
-
-    /// Asks `node` for its counters.
-    ///
-    /// # Errors
-    /// `NotFound` if the view has no such node; `Unavailable` or `Timeout` if it does not answer.
-    pub fn node_stats(&self, node: NodeId) -> BoxFuture<'_, Result<NodeStats, ClientError>> {
-        Box::pin(self.services.data.node_stats(node))
     }
 }

@@ -1,7 +1,6 @@
 //! Changes of file contents.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use millpond_ufs::{Attributes, Condition};
@@ -50,20 +49,6 @@ impl FileSystem {
         Box::pin((self.services.changing).create(path, attributes, check, Purpose::Shared))
     }
 
-    /// Opens the file for which [`make_file`](Self::make_file) has just returned `attr`, in a call
-    /// that `began` then.
-    ///
-    /// # Errors
-    /// The errors of [`create`](Self::create).
-    pub fn open_made<'a>(
-        &'a self,
-        path: &'a str,
-        attr: Attr,
-        began: Instant,
-    ) -> BoxFuture<'a, Result<Writer, ClientError>> {
-        Box::pin(self.services.changing.open_made(path, attr, began))
-    }
-
     /// Does the same as [`create`](Self::create), but the handle shares its changes with no other one. Of two such
     /// handles on one path, the one that is closed last replaces the file, whole.
     ///
@@ -99,19 +84,6 @@ impl FileSystem {
         path: &'a str,
     ) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(self.services.changing.drafts.flush_unlisted(path))
-    }
-
-    /// Opens another handle on `draft`, whose base the normalized `path` has now, with `attr`.
-    ///
-    /// # Errors
-    /// Refused as `ReadOnly`. `Stale` if that is another file.
-    pub fn reopen_for_writing<'a>(
-        &'a self,
-        path: &'a str,
-        draft: &'a Arc<Draft>,
-        attr: &'a Attr,
-    ) -> BoxFuture<'a, Result<Writer, ClientError>> {
-        Box::pin(self.services.changing.reopen(path, draft, attr))
     }
 
     /// Returns the draft of `path`, if this client changed the file and the store does not have the change yet.
@@ -172,22 +144,6 @@ impl FileSystem {
     /// Refused as `ReadOnly`; errors of the store. It is no error if `path` does not exist.
     pub fn sync<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(self.services.changing.sync(path))
-    }
-
-    /// Finishes the files that clients with the same staging directory were writing when they died, as far as they lie
-    /// in this namespace.
-    ///
-    /// A file that was being closed or synced is complete: it is sent, if its store still has the version that it
-    /// replaces. All others are [kept](Self::unsent) and logged. Returns when that is done, or after `patience`; the
-    /// work then goes on in the background.
-    pub fn finish_writes(&self, patience: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(self.services.changing.finish_writes(patience))
-    }
-
-    /// Lists the files that were written through mounts with this staging directory and never reached their stores, in
-    /// the order of their local paths. Reads a directory.
-    pub fn unsent(&self) -> Vec<Unsent> {
-        self.services.changing.unsent()
     }
 
     /// Returns the files of which this client, or an earlier process of its mount, has accepted bytes

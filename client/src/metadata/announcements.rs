@@ -8,7 +8,6 @@
 pub(super) mod change_batches;
 mod node_notices;
 
-use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use millpond_proto::PathChange;
@@ -67,11 +66,4 @@ impl Announcements {
     }
 }
 
-impl fmt::Debug for Announcements {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Announcements")
-            .field("origin", &self.origin)
-            .field("batches", &self.batches)
-            .finish_non_exhaustive()
-    }
-}
+millpond_proto::debug_fields!(Announcements { origin, batches });

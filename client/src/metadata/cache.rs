@@ -132,7 +132,7 @@ struct CachedState {
 impl CachedState {
     fn to_name_state(&self) -> NameState {
         match &self.known {
-            Some(PathState::Present(attr)) => NameState::Present(attr.to_metadata()),
+            Some(PathState::Present(attr)) => NameState::Present(attr.metadata.clone()),
             Some(PathState::Absent) => NameState::Absent,
             None => NameState::Doubtful,
         }

@@ -146,16 +146,17 @@ impl MetadataService {
         let _ = self.feed.changes.send(change);
     }
 
-    /// Returns the present moment.
-    pub(crate) fn change_mark(&self) -> ChangeMark {
+    /// Returns the present moment, to ask later whether an answer was overtaken by a change.
+    pub fn change_mark(&self) -> ChangeMark {
         ChangeMark {
             published: self.feed.seq.load(Ordering::Acquire),
             forgotten: self.coherence.seq(),
         }
     }
 
-    /// Reports whether followers were given a change since `mark` that concerns the path which `path` returns.
-    pub(crate) fn has_changed_since(
+    /// Reports whether [the feed](crate::FileSystem::changes_to_confirm) has had a change since `mark` that concerns a path. `path` is called
+    /// only if there was any change; its `None` counts as concerned.
+    pub fn has_changed_since(
         &self,
         mark: ChangeMark,
         path: impl FnOnce() -> Option<String>,
@@ -167,8 +168,8 @@ impl MetadataService {
             })
     }
 
-    /// Reports whether anybody has changed an entry of the directory `path` since `mark`.
-    pub(crate) fn has_listing_changed_since(&self, mark: ChangeMark, path: &str) -> bool {
+    /// Reports whether this client or another one has changed an entry of the directory `path` since `mark`.
+    pub fn has_listing_changed_since(&self, mark: ChangeMark, path: &str) -> bool {
         self.coherence.is_listing_outdated(path, mark.forgotten)
             || self
                 .feed

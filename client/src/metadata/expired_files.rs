@@ -86,7 +86,7 @@ impl MetadataService {
         let asked = self.lookup_context(&self.cluster.snapshot(), expired.mount, scope);
         // Another state is left to a look-up, which also corrects the nodes.
         let info = describe.await;
-        let info = info.filter(|it| is_same_state(&it.metadata, &expired.to_metadata()))?;
+        let info = info.filter(|it| is_same_state(&it.metadata, &expired.metadata))?;
         self.cluster.metrics.count_metadata(CacheOutcome::Miss);
         if keeps_headers {
             self.cache_headers(path, &expired, info, asked).await;

@@ -15,22 +15,26 @@ use crate::metadata::MetadataService;
 /// Longest wait for one answer of the node, which waits for its store for a second.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The order in which a walk visits directories.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WalkOrder {
+    AsListed,
+    Any,
+}
+
 impl MetadataService {
     /// Has `tree` listed flat, unless a listing was valid at the time `began` or was made since.
-    /// Reports whether one has begun, without waiting for its end.
-    pub(crate) async fn begin_flat_listing(&self, tree: &str, began: Instant) -> bool {
-        self.wait_for_flat_listing(tree, began, false).await
-    }
-
-    /// Does the same for a walk that visits all of `tree` in any order. Waits for the end if the
-    /// store is paged from the start, since the walk would else pay for each directory ahead of that.
-    pub(crate) async fn prepare_flat_listing(&self, tree: &str, began: Instant) -> bool {
-        let target = self.cluster.mounted_target(tree).await;
-        let is_paged = target.is_ok_and(|target| !target.ufs.lists_from_any_key());
-        self.wait_for_flat_listing(tree, began, is_paged).await
-    }
-
-    async fn wait_for_flat_listing(&self, tree: &str, began: Instant, wants_all: bool) -> bool {
+    /// Reports whether one has begun. A walk in any order waits for the end if the store is paged
+    /// from the start, since it would else pay for each directory ahead of that.
+    pub(crate) async fn begin_flat_listing(
+        &self,
+        tree: &str,
+        began: Instant,
+        order: WalkOrder,
+    ) -> bool {
+        let wants_all = order == WalkOrder::Any
+            && (self.cluster.mounted_target(tree).await)
+                .is_ok_and(|target| !target.ufs.lists_from_any_key());
         let lifetime = self.trust_of(tree).presence().as_millis() as u64;
         loop {
             let max_age_ms = lifetime + age_in_ms(began, clock::now());
@@ -74,15 +78,11 @@ impl MetadataService {
                 max_age_ms: lifetime + age_in_ms(began, clock::now()),
             },
         };
-        match self.call_holder(tree, call).await? {
-            Ok((pages, next)) => {
-                let mut keys = SortedKeys::default();
-                keys.entries = pages.iter().flat_map(NamesPage::entries).collect();
-                keys.next = next;
-                Some(Ok(keys))
-            }
-            Err(error) => Some(Err(error)),
-        }
+        let answer = self.call_holder(tree, call).await?;
+        Some(answer.map(|(pages, next)| SortedKeys {
+            entries: pages.iter().flat_map(NamesPage::entries).collect(),
+            next,
+        }))
     }
 
     async fn ask_for_flat_listing(

@@ -173,8 +173,9 @@ impl MetadataService {
         (mode != MetadataMode::Strict).then_some((mount, grace))
     }
 
-    /// Reports whether the mount of `path` is to stay readable while its store is down.
-    pub(crate) fn outlasts_outages(&self, path: &str) -> bool {
+    /// Reports whether cached files at `path` are to stay readable while their store is down: its
+    /// metadata does not expire, or its mount sets `stale_if_error`.
+    pub fn outlasts_outages(&self, path: &str) -> bool {
         self.trust_of(path).mode == MetadataMode::Immutable
             || self
                 .grace_of(path)
@@ -227,7 +228,8 @@ impl MetadataService {
                 let ufs = self.cluster.open_store(&snapshot, mount).await.ok()?;
                 let pages = self.pages_by_owner(question).map_ok(move |(entries, at)| {
                     let convert = |entry| DirEntry::from_listed(entry, mount, &*ufs, &below);
-                    ListingPage::new(entries.into_iter().map(convert).collect(), at, trust)
+                    let entries = entries.into_iter().map(convert).collect();
+                    ListingPage::new(entries, at, trust.presence())
                 });
                 pages.boxed()
             }

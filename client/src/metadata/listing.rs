@@ -18,7 +18,6 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use millpond_names::NamesPage;
 use millpond_net::clock;
 use millpond_proto::path::join;
-use millpond_proto::{MetadataMode, MetadataTrust};
 use millpond_ufs::EntryKind;
 
 use crate::attr::{Attr, DirEntry};
@@ -44,20 +43,20 @@ pub(crate) type Pages = BoxStream<'static, Result<ListingPage, ClientError>>;
 pub struct ListingPage {
     entries: Arc<[DirEntry]>,
     asked_at: Instant,
-    trust: MetadataTrust,
+    lifetime: Duration,
 }
 
 impl ListingPage {
-    /// Returns a page of `entries`, for which the store was asked at `asked_at`.
-    pub(super) const fn new(
+    /// Returns a page of `entries` that may be believed for `lifetime` after the store was asked.
+    pub(crate) const fn new(
         entries: Arc<[DirEntry]>,
         asked_at: Instant,
-        trust: MetadataTrust,
+        lifetime: Duration,
     ) -> Self {
         Self {
             entries,
             asked_at,
-            trust,
+            lifetime,
         }
     }
 
@@ -73,29 +72,12 @@ impl ListingPage {
 
     /// Returns how long the entries are still valid at `now`. The kernel may cache them as long.
     pub fn valid(&self, now: Instant) -> Duration {
-        remaining(self.asked_at, self.trust.presence(), now)
+        remaining(self.asked_at, self.lifetime, now)
     }
 
     /// Returns a page of `entries` that must not be cached.
     pub(crate) fn uncached(entries: impl Iterator<Item = DirEntry>) -> Self {
-        Self {
-            entries: entries.collect(),
-            asked_at: clock::now(),
-            trust: MetadataTrust {
-                mode: MetadataMode::Strict,
-                ttl: Duration::ZERO,
-            },
-        }
-    }
-
-    /// Returns a page of `entries` that may be believed for `ttl` after `asked_at`.
-    pub(crate) const fn lasting(
-        entries: Arc<[DirEntry]>,
-        asked_at: Instant,
-        ttl: Duration,
-    ) -> Self {
-        let mode = MetadataMode::Ttl;
-        Self::new(entries, asked_at, MetadataTrust { mode, ttl })
+        Self::new(entries.collect(), clock::now(), Duration::ZERO)
     }
 
     /// Replaces each entry for which `replacement` returns another one. A page with replacements must not be cached.
@@ -251,7 +233,8 @@ pub(super) fn cached_pages(listing: WholeListing) -> Pages {
     let numbers = 0..listing.pages.len();
     let page = move |number: usize| {
         let entries = listing.decode(&listing.pages[number]).collect();
-        Ok(ListingPage::new(entries, listing.asked_at, listing.trust))
+        let lifetime = listing.trust.presence();
+        Ok(ListingPage::new(entries, listing.asked_at, lifetime))
     };
     stream::iter(numbers.map(page)).boxed()
 }
@@ -324,11 +307,8 @@ async fn mount_entries(
         }
     };
     let entries = futures::future::join_all(names.iter().map(entry)).await;
-    (!entries.is_empty()).then(|| ListingPage {
-        entries: entries.into(),
-        asked_at,
-        trust: service
-            .lookup_context(&service.cluster.snapshot(), None, Scope::MountTable)
-            .trust,
+    (!entries.is_empty()).then(|| {
+        let asked = service.lookup_context(&service.cluster.snapshot(), None, Scope::MountTable);
+        ListingPage::new(entries.into(), asked_at, asked.trust.presence())
     })
 }

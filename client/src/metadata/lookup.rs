@@ -6,9 +6,10 @@ use std::time::Duration;
 use millpond_names::NameState;
 use millpond_net::clock;
 use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId, change};
+use millpond_ufs::EntryKind;
 use tokio::time::{sleep, timeout, timeout_at};
 
-use crate::attr::{Attr, FileKind};
+use crate::attr::Attr;
 use crate::cluster::namespace::MountedPath;
 use crate::cluster::snapshot::Snapshot;
 use crate::coherence::reader::Scope;
@@ -238,7 +239,7 @@ impl MetadataService {
     }
 
     /// Returns how long answers about `path` are believed, as its mount sets it.
-    pub(crate) fn trust_of(&self, path: &str) -> MetadataTrust {
+    pub fn trust_of(&self, path: &str) -> MetadataTrust {
         let snapshot = self.cluster.snapshot();
         let default = self.cache.default_trust();
         match snapshot.view().mounts.resolve(path) {
@@ -426,7 +427,7 @@ impl MetadataService {
             };
             let attr = metadata.map(|m| Attr::from_metadata(m, mount, &*ufs, ""));
             Some(match attr {
-                Some(attr) if attr.kind == FileKind::Directory => attr,
+                Some(attr) if attr.kind == EntryKind::Directory => attr,
                 _ => Attr::mount_root(mount, ufs.uri()),
             })
         });

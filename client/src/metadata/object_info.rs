@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use millpond_net::block_client::VerifiedData;
 use millpond_proto::change::parent;
 use millpond_proto::wire::query::{PathQuery, encode};
@@ -20,50 +21,57 @@ use crate::coherence::reader::Scope;
 use crate::error::ClientError;
 
 impl MetadataService {
-    /// Returns the description of the file `path` with the attributes `attr`, if it is cached here.
-    pub(crate) fn cached_object_info(&self, path: &str, attr: &Attr) -> Option<Arc<ObjectInfo>> {
+    /// Does the same as [`object_info`](crate::MetadataService::object_info) from memory alone. Never waits.
+    pub fn cached_object_info(&self, path: &str, attr: &Attr) -> Option<Arc<ObjectInfo>> {
         self.cache.infos.get(path, stamp_of(attr)?)
     }
 
-    /// Returns the description of the file `path` with the attributes `attr`.
-    pub(crate) async fn object_info(
-        &self,
-        path: &str,
-        attr: &Attr,
-    ) -> Result<Arc<ObjectInfo>, ClientError> {
-        let (Some(stamp), Some(target)) = (stamp_of(attr), self.cluster.find_target(path).await?)
-        else {
-            return Err(ClientError::not_a_file(path));
-        };
-        let fetch = async {
-            let direct = async {
-                Ok::<_, UfsError>(
-                    target
-                        .ufs
-                        .object_call(&target.below, &ObjectCall::Describe(None))
-                        .await,
-                )
+    /// Returns the headers and user metadata of the file `path`, whose attributes are `attr`. The cluster asks the store
+    /// once for each version. If the file was just replaced, the answer describes the new one.
+    ///
+    /// # Errors
+    /// `NotFound`; `Invalid` if `path` is no file; an error of the store.
+    pub fn object_info<'a>(
+        &'a self,
+        path: &'a str,
+        attr: &'a Attr,
+    ) -> BoxFuture<'a, Result<Arc<ObjectInfo>, ClientError>> {
+        Box::pin(async move {
+            let (Some(stamp), Some(target)) =
+                (stamp_of(attr), self.cluster.find_target(path).await?)
+            else {
+                return Err(ClientError::not_a_file(path));
             };
-            let snapshot = self.cluster.snapshot();
-            let answer = match self.owner_query(&snapshot, target.mount, &target.below) {
-                Some(question) => {
-                    let by_owner = self.describe_by_owner(&question, stamp);
-                    self.hedged(&question, by_owner, direct).await
-                }
-                None => direct.await,
+            let fetch = async {
+                let direct = async {
+                    Ok::<_, UfsError>(
+                        target
+                            .ufs
+                            .object_call(&target.below, &ObjectCall::Describe(None))
+                            .await,
+                    )
+                };
+                let snapshot = self.cluster.snapshot();
+                let answer = match self.owner_query(&snapshot, target.mount, &target.below) {
+                    Some(question) => {
+                        let by_owner = self.describe_by_owner(&question, stamp);
+                        self.hedged(&question, by_owner, direct).await
+                    }
+                    None => direct.await,
+                };
+                ObjectInfo::try_from(answer??)
             };
-            ObjectInfo::try_from(answer??)
-        };
-        let fetch = Box::pin(fetch);
-        // Headers can change while the stamp stays.
-        let dir = parent(path).unwrap_or(path);
-        let ticket = self.coherence.ticket(Scope::Entries(dir));
-        Ok(
-            match self.coherence.may_cache(ticket, |it| it.concerns(path)) {
-                true => self.cache.infos.get_or_fetch(path, stamp, fetch).await?,
-                false => Arc::new(fetch.await?),
-            },
-        )
+            let fetch = Box::pin(fetch);
+            // Headers can change while the stamp stays.
+            let dir = parent(path).unwrap_or(path);
+            let ticket = self.coherence.ticket(Scope::Entries(dir));
+            Ok(
+                match self.coherence.may_cache(ticket, |it| it.concerns(path)) {
+                    true => self.cache.infos.get_or_fetch(path, stamp, fetch).await?,
+                    false => Arc::new(fetch.await?),
+                },
+            )
+        })
     }
 
     /// Asks the node that owns the path, and returns the store's answer; `None` if the node fails.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
+use millpond_names::calls::paths::Stat;
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::MountId;
 use millpond_proto::wire::query::MaxAge;
@@ -181,16 +182,22 @@ impl MetadataService {
             !failure.is_some_and(|error| error.is_unanswered())
         };
         let by_owner = async {
-            let mut question = self.owner_query(&snapshot, mount, PROBE_NAME)?;
-            question.oldest = MaxAge {
+            let question = self.owner_query(&snapshot, mount, PROBE_NAME)?;
+            let oldest = MaxAge {
                 presence_ms: 0,
                 absence_ms: 0,
             };
-            self.ask_owner(&question).await
+            let call = Stat {
+                at: question.at,
+                oldest,
+            };
+            let deadline = clock::now() + self.cluster.config.deadline;
+            let asking = self.ask_node(question.peers.first()?, call, deadline);
+            asking.await.ok().map(drop)
         };
         tokio::select! {
             true = direct => true,
-            Some(_) = by_owner => true,
+            Some(()) = by_owner => true,
             else => false,
         }
     }

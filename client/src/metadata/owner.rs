@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use millpond_names::calls::paths::{List, LookUp, Stat};
+use millpond_names::calls::paths::{List, LookUp};
 use millpond_names::{LONG_LIFETIME, LookUpAnswer, NameState, instant_before};
 use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, Age as _};
@@ -132,24 +132,6 @@ impl MetadataService {
         Some((state.metadata().cloned(), at))
     }
 
-    /// Asks the first owner for the metadata of the path. Returns its answer, and when the store was asked for it;
-    /// `None` if the owner fails.
-    pub(crate) async fn ask_owner(
-        &self,
-        question: &OwnerQuery,
-    ) -> Option<(Option<Metadata>, Instant)> {
-        let peer = question.peers.first()?;
-        let call = Stat {
-            at: question.at.clone(),
-            oldest: question.oldest,
-        };
-        let deadline = clock::now() + self.cluster.config.deadline;
-        let received = self.ask_node(peer, call, deadline).await;
-        let answer = received.ok()?;
-        let at = instant_before(answer.age_ms, clock::now());
-        Some((answer.found.map(Metadata::from), at))
-    }
-
     /// Returns the pages of the directory `question.at` from the node that owns it. The last may be empty. The stream ends after its first
     /// error; then the store has to be asked.
     pub(crate) fn pages_by_owner(
@@ -196,7 +178,7 @@ impl MetadataService {
         deadline: Instant,
     ) -> Result<C::Answer, ClientError> {
         let Some(peers) = &self.cluster.peers else {
-            return Err(ClientError::NoSuchNode { node: peer.id });
+            return Err(ClientError::no_such_node(peer.id));
         };
         let call = CallRequest::new(call, self.cluster.snapshot().view().epoch);
         let is_about_path = matches!(call.request().op, NodeOp::Stat | NodeOp::List);

@@ -66,8 +66,9 @@ impl MetadataService {
         Ok(answer)
     }
 
-    /// Reports whether [`find_on_path`](Self::find_on_path) has presumed `path`, and nothing has confirmed it.
-    pub(crate) fn is_presumed(&self, path: &str) -> bool {
+    /// Reports whether [`look_up_on_path`](crate::FileSystem::look_up_on_path) has only presumed the directory
+    /// `path`. A caller that wants the directory itself must then [look it up](crate::FileSystem::look_up).
+    pub fn is_presumed(&self, path: &str) -> bool {
         self.presumed_without_lease(path).is_some() || self.proofs.lock().is_presumed(path)
     }
 

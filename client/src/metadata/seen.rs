@@ -35,7 +35,7 @@ impl MetadataService {
     pub(crate) fn seen<'a>(&'a self, path: &'a str) -> Option<SeenEntry<'a>> {
         let seq = self.coherence.seq();
         let found = match self.cached(path)?.known {
-            PathState::Present(attr) => Some(attr.to_metadata()),
+            PathState::Present(attr) => Some(attr.metadata.clone()),
             PathState::Absent => None,
         };
         Some(SeenEntry {

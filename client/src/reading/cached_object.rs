@@ -24,8 +24,8 @@ pub struct CachedObject {
 }
 
 impl ReadService {
-    /// Returns the object at `path` if it has one piece, and its attributes, headers and content are in memory.
-    pub(crate) fn read_cached_object(self: &Arc<Self>, path: &str) -> Option<CachedObject> {
+    /// Returns the whole object at `path` if it has at most 1 MiB, and all of it is in memory. Never waits.
+    pub fn read_cached_object(self: &Arc<Self>, path: &str) -> Option<CachedObject> {
         let path = namespace::normalize(path).ok()?;
         let PathState::Present(attr) = self.metadata.cached(path)?.known else {
             return None;

@@ -24,11 +24,11 @@ use self::read_ahead::{HandleReadAhead, ReadState};
 use crate::attr::Attr;
 use crate::data::budget::{MOST_JOINED, MemoryPermit};
 use crate::data::disk::{Backing, DiskReader};
-use crate::data::fetch::{FetchMode, OpenFile, PieceRange};
+use crate::data::fetch::{FetchMode, OpenFile};
 use crate::data::memory::PieceData;
 use crate::data::memory::TierReservation;
 use crate::error::ClientError;
-use crate::pieces::{PieceSpan, TRANSFER};
+use crate::pieces::{PieceRange, TRANSFER};
 use crate::read_times::Hop;
 use crate::reading::ReadService;
 use crate::sources::{Origin, OriginBytes};
@@ -210,13 +210,13 @@ impl FileHandle {
     /// Returns `len` bytes at `offset` if all of them are in the memory tier.
     fn read_memory(&self, offset: u64, len: u32, counted: &mut OriginBytes) -> Option<Bytes> {
         let mut spans = self.plan(offset, len);
-        let first = self.in_memory(spans.next()?)?;
+        let first = self.in_memory(&spans.next()?)?;
         Some(match spans.next() {
             None => first.hand_out(counted),
             Some(second) => {
                 let mut parts = vec![first];
                 for span in std::iter::once(second).chain(spans) {
-                    parts.push(self.in_memory(span)?);
+                    parts.push(self.in_memory(&span)?);
                 }
                 let mut whole = BytesMut::with_capacity(len as usize);
                 for part in parts {
@@ -261,7 +261,7 @@ impl FileHandle {
             self.refuse_if_wrong()?;
             self.service.note_read(&self.file, offset);
             let mode = self.read_ahead(offset, len, ReadState::Urgent);
-            let beginning = self.service.data.beginning(&self.file, part(first), mode);
+            let beginning = self.service.data.beginning(&self.file, first, mode);
             let data = tokio::select! {
                 biased;
                 all = self.read_in_mode(offset, len, mode) => all?,
@@ -297,7 +297,7 @@ impl FileHandle {
         let mut spans = self.plan(offset, len);
         let mut counted = OriginBytes::default();
         let first = spans.next();
-        if let Some(span) = first
+        if let Some(span) = &first
             && !self.service.data.memory.holds_any(&span.piece.id)
             && let Some(data) = self.read_disk(offset, len).await
         {
@@ -312,8 +312,7 @@ impl FileHandle {
         let second = spans.next();
         let data = match (first, second) {
             (None, _) => Bytes::new(),
-            (Some(span), None) => {
-                let part = part(span);
+            (Some(part), None) => {
                 let parts = self
                     .service
                     .data
@@ -341,7 +340,7 @@ impl FileHandle {
             return None;
         }
         let data = &self.service.data;
-        let permit = data.budget.take_joining(len as u32).await;
+        let permit = data.budget.joining.wait(len as u32).await;
         Some((permit, data.memory.lend(len)))
     }
 
@@ -349,18 +348,18 @@ impl FileHandle {
     /// the client's memory limit.
     async fn gather(
         &self,
-        spans: impl Iterator<Item = PieceSpan> + Send,
+        spans: impl Iterator<Item = PieceRange> + Send,
         mut out: &mut [u8],
         mode: FetchMode,
         deadline: Instant,
         counted: &mut OriginBytes,
     ) -> Result<(), ClientError> {
-        let fetch = |span: PieceSpan| {
+        let fetch = |span: PieceRange| {
             let (service, file) = (Arc::clone(&self.service), Arc::clone(&self.file));
             let place;
-            (place, out) = std::mem::take(&mut out).split_at_mut(span.len as usize);
+            (place, out) = std::mem::take(&mut out).split_at_mut(span.len() as usize);
             async move {
-                let read = service.data.read_part(&file, part(span), mode, deadline);
+                let read = service.data.read_part(&file, span, mode, deadline);
                 read.await.map(|part| (part, place))
             }
         };
@@ -386,13 +385,12 @@ impl FileHandle {
     }
 
     /// Returns the span if all of it is in the memory tier.
-    fn in_memory(&self, span: PieceSpan) -> Option<PieceData> {
-        let PieceRange { piece, range } = part(span);
-        self.service.data.memory.read(&piece.id, range)
+    fn in_memory(&self, span: &PieceRange) -> Option<PieceData> {
+        (self.service.data.memory).read(&span.piece.id, span.range.clone())
     }
 
     /// Returns the spans of pieces that a read needs.
-    fn plan(&self, offset: u64, len: u32) -> impl Iterator<Item = PieceSpan> + Send + use<> {
+    fn plan(&self, offset: u64, len: u32) -> impl Iterator<Item = PieceRange> + Send + use<> {
         let OpenFile { id, size, .. } = *self.file;
         self.service
             .data
@@ -406,14 +404,6 @@ impl FileHandle {
         if counted.guessed > 0 {
             self.file.record.pool.earn(counted.guessed);
         }
-    }
-}
-
-/// Returns the part of a piece that `span` covers.
-const fn part(span: PieceSpan) -> PieceRange {
-    PieceRange {
-        piece: span.piece,
-        range: span.from..span.from + span.len,
     }
 }
 

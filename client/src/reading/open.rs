@@ -4,13 +4,14 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use millpond_net::clock;
 use millpond_proto::{FileId, FileVersion, MetadataMode, MountId};
-use millpond_ufs::Ufs;
 use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
+use millpond_ufs::{EntryKind, Metadata, Ufs};
 use tokio::time::timeout;
 
-use crate::attr::{Attr, FileKind};
+use crate::attr::Attr;
 use crate::cluster::namespace::{self, MountedPath};
 use crate::cluster::target::Target;
 use crate::data::block_names::{BlockNames, shares_blocks};
@@ -52,8 +53,9 @@ impl ReadService {
             && self.metadata.trust_of(path).mode == MetadataMode::Ttl
     }
 
-    /// Returns the identity of the content of `attr` at `path`, another name of the same file.
-    pub(crate) fn identity_at(&self, path: &str, attr: &Attr) -> Option<FileId> {
+    /// Returns the identity that the content of `attr` has at `path`, another name of the same file. Equal identities
+    /// mean equal bytes, as with those of one path.
+    pub fn identity_at(&self, path: &str, attr: &Attr) -> Option<FileId> {
         let snapshot = self.cluster.snapshot();
         let (mount, below) = MountedPath::of(&snapshot.view().mounts, path).mount?;
         let store = snapshot.store(mount)?;
@@ -76,45 +78,55 @@ impl ReadService {
         Ok(Arc::new(self.handle(file, attr)))
     }
 
-    /// Opens the version `id` of the file `path`, and returns its description too.
-    pub(crate) async fn open_version(
-        self: &Arc<Self>,
-        path: &str,
-        id: &str,
-    ) -> Result<(Arc<FileHandle>, ObjectInfo), ClientError> {
-        let target = self
-            .cluster
-            .find_target(namespace::normalize(path)?)
-            .await?;
-        let target = target.ok_or_else(|| ClientError::not_a_file(path))?;
-        let call = ObjectCall::Describe(Some(id.to_owned()));
-        let info = ObjectInfo::try_from(target.ufs.object_call(&target.below, &call).await?)?;
-        let mut metadata = info.metadata.clone();
-        metadata.version = Some(FileVersion::of_id(id, metadata.version.as_ref()));
-        let attr = target.attr(metadata);
-        Ok((Arc::new(self.open_target(&target, Arc::new(attr))?), info))
+    /// Opens the version of the file `path` with the store's version id `id`, and returns its description too.
+    ///
+    /// # Errors
+    /// The errors of [`object_call`](crate::ChangeService::object_call).
+    pub fn open_version<'a>(
+        self: &'a Arc<Self>,
+        path: &'a str,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<(Arc<FileHandle>, ObjectInfo), ClientError>> {
+        Box::pin(async move {
+            let target = self
+                .cluster
+                .find_target(namespace::normalize(path)?)
+                .await?;
+            let target = target.ok_or_else(|| ClientError::not_a_file(path))?;
+            let call = ObjectCall::Describe(Some(id.to_owned()));
+            let info = ObjectInfo::try_from(target.ufs.object_call(&target.below, &call).await?)?;
+            let mut metadata = info.metadata.clone();
+            metadata.version = Some(FileVersion::of_id(id, metadata.version.as_ref()));
+            let attr = target.attr(metadata);
+            Ok((Arc::new(self.open_target(&target, Arc::new(attr))?), info))
+        })
     }
 
-    /// Opens `version` of the file `path`, which has `size` bytes, without asking its store.
-    pub(crate) async fn open_listed(
-        self: &Arc<Self>,
-        path: &str,
+    /// Opens the file `path` in the `version` and `size` that a listing or [`stat`](crate::FileSystem::stat) has returned, however
+    /// long ago. Asks no node and no store. If the file was replaced since, reads fail with `Stale` where its blocks
+    /// are not cached.
+    ///
+    /// # Errors
+    /// `NotFound` if no mount holds `path`; the error by which its store could not be opened.
+    pub fn open_listed<'a>(
+        self: &'a Arc<Self>,
+        path: &'a str,
         version: FileVersion,
         size: u64,
-    ) -> Result<FileHandle, ClientError> {
-        let path = namespace::normalize(path)?;
-        let Some(target) = self.cluster.find_target(path).await? else {
-            return Err(ClientError::not_found(path));
-        };
-        let uri = target.ufs.object_uri(&target.below);
-        let attr = Attr {
-            kind: FileKind::File,
-            size,
-            file_id: Some(target.ufs.file_id(&uri, &version, size)),
-            version: Some(version),
-            ..Attr::mount_root(target.mount, &uri)
-        };
-        self.open_target(&target, Arc::new(attr))
+    ) -> BoxFuture<'a, Result<FileHandle, ClientError>> {
+        Box::pin(async move {
+            let path = namespace::normalize(path)?;
+            let Some(target) = self.cluster.find_target(path).await? else {
+                return Err(ClientError::not_found(path));
+            };
+            let uri = target.ufs.object_uri(&target.below);
+            let attr = Attr {
+                file_id: Some(target.ufs.file_id(&uri, &version, size)),
+                metadata: Metadata::file(size, Some(version), None),
+                ..Attr::mount_root(target.mount, &uri)
+            };
+            self.open_target(&target, Arc::new(attr))
+        })
     }
 
     /// Returns a handle on `file`, whose attributes are `attr`.
@@ -127,12 +139,11 @@ impl ReadService {
         let path = namespace::normalize(path)?;
         let attr = self.metadata.look_up(path).await?;
         let link = match attr.kind {
-            FileKind::Symlink => self.cluster.find_target(path).await?,
+            EntryKind::Symlink => self.cluster.find_target(path).await?,
             _ => None,
         };
-        let link = link.ok_or_else(|| ClientError::NotALink {
-            path: path.to_owned(),
-        })?;
+        let link =
+            link.ok_or_else(|| ClientError::invalid(format!("{path} is not a symbolic link")))?;
         let reading = link.ufs.read_link(&link.below);
         match timeout(self.cluster.config.deadline, reading).await {
             Ok(target) => Ok(target?),
@@ -152,14 +163,21 @@ impl ReadService {
         self.data.load(&file, blocks, on_block).await
     }
 
-    /// Returns where the blocks `blocks` of the file `path` are.
-    pub(crate) async fn locate(
-        self: &Arc<Self>,
-        path: &str,
+    /// Returns which nodes own the blocks `blocks` of the file `path`, which nodes have them cached, and whether this
+    /// client has. Block numbers beyond the end of the file are left out.
+    ///
+    /// # Errors
+    /// The errors of [`FileSystem::open`]. A node that does not answer is no error, but listed in
+    /// [`BlockReport::silent`](crate::BlockReport::silent).
+    pub fn locate<'a>(
+        self: &'a Arc<Self>,
+        path: &'a str,
         blocks: Range<u64>,
-    ) -> Result<LocationReport, ClientError> {
-        let (file, attr) = self.open_file(namespace::normalize(path)?).await?;
-        Ok(self.data.locate(path, &file, &attr, blocks).await)
+    ) -> BoxFuture<'a, Result<LocationReport, ClientError>> {
+        Box::pin(async move {
+            let (file, attr) = self.open_file(namespace::normalize(path)?).await?;
+            Ok(self.data.locate(path, &file, &attr, blocks).await)
+        })
     }
 
     /// Returns everything needed to read the normalized `path` in its present version.
@@ -267,7 +285,7 @@ impl ReadService {
         let (Some(version), Some(id)) = (attr.version.clone(), attr.file_id) else {
             return Err(ClientError::not_a_file(path));
         };
-        if attr.kind != FileKind::File {
+        if attr.kind != EntryKind::File {
             return Err(ClientError::not_a_file(path));
         }
         let store = self.cluster.snapshot().store(mount);

@@ -74,8 +74,7 @@ impl ReadService {
         }
         let attr = attr?;
         let is_confirmed = |it: &Arc<FileHandle>| {
-            Some(it.file_id()) == attr.file_id
-                && is_same_state(&it.attr().to_metadata(), &attr.to_metadata())
+            Some(it.file_id()) == attr.file_id && is_same_state(&it.attr().metadata, &attr.metadata)
         };
         let handle = match begun.filter(is_confirmed) {
             Some(handle) => handle,

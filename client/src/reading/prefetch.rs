@@ -176,9 +176,12 @@ impl Prefetch {
 }
 
 impl ReadService {
-    /// Starts to fetch the entries of `list` ahead of their readers. Replaces the previous list; an empty one only ends
-    /// that.
-    pub(crate) fn start_list(self: &Arc<Self>, list: HintList) {
+    /// Fetches the files of `list` ahead of their readers, in its order. Replaces the previous list; an empty one only
+    /// ends that.
+    ///
+    /// A bounded number of files and bytes is fetched ahead of those that were opened here. Files that were opened
+    /// already are left out. Failures are counted in [`PrefetchProgress::errors`](crate::PrefetchProgress::errors).
+    pub fn start_list(self: &Arc<Self>, list: HintList) {
         let prefetch = &self.prefetch;
         prefetch.watch.store(NONE, Ordering::Relaxed);
         let mut present = prefetch.run.lock();

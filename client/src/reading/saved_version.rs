@@ -4,12 +4,14 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use millpond_net::clock::{self, Age as _, BootTime};
 use millpond_proto::wire::query::PathAttr;
 use millpond_proto::{FileId, FileVersion};
+use millpond_ufs::{EntryKind, Metadata};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::attr::{Attr, FileKind};
+use crate::attr::Attr;
 use crate::error::ClientError;
 use crate::reading::ReadService;
 use crate::reading::file::FileHandle;
@@ -71,7 +73,7 @@ impl<'de> Deserialize<'de> for SavedOpenTime {
 }
 
 impl FileHandle {
-    /// Describes the version that this handle reads, for [`FileSystem::reopen`](crate::FileSystem::reopen).
+    /// Describes the version that this handle reads, for [`crate::ReadService::reopen`](crate::ReadService::reopen).
     pub fn saved_version(&self) -> SavedVersion<'_> {
         let (file, attr) = (self.source(), self.attr());
         SavedVersion {
@@ -90,29 +92,38 @@ impl FileHandle {
 
 impl ReadService {
     /// Opens the version `saved` without asking its store. Returns `None` if no mount holds its path any more.
-    pub(crate) async fn reopen(
-        self: &Arc<Self>,
-        saved: &SavedVersion<'_>,
-    ) -> Result<Option<FileHandle>, ClientError> {
-        let Some(target) = self.cluster.find_target(&saved.path).await? else {
-            return Ok(None);
-        };
-        let [mtime, atime, ctime] = saved.times.map(|time| time.and_then(PathAttr::unpack_time));
-        let attr = Attr {
-            kind: FileKind::File,
-            size: saved.size,
-            mtime,
-            atime,
-            ctime,
-            mode: saved.mode,
-            uid: saved.uid,
-            gid: saved.gid,
-            nlink: saved.nlink,
-            version: Some(FileVersion::clone(&saved.version)),
-            file_id: Some(saved.id),
-            mount: Some(target.mount),
-            ufs_uri: target.ufs.object_uri(&target.below).into(),
-        };
-        self.open_target(&target, Arc::new(attr)).map(Some)
+    ///
+    /// # Errors
+    /// The error by which the store could not be opened.
+    pub fn reopen<'a>(
+        self: &'a Arc<Self>,
+        saved: &'a SavedVersion<'a>,
+    ) -> BoxFuture<'a, Result<Option<FileHandle>, ClientError>> {
+        Box::pin(async move {
+            let Some(target) = self.cluster.find_target(&saved.path).await? else {
+                return Ok(None);
+            };
+            let [mtime, atime, ctime] =
+                saved.times.map(|time| time.and_then(PathAttr::unpack_time));
+            let metadata = Metadata {
+                kind: EntryKind::File,
+                size: saved.size,
+                mtime,
+                atime,
+                ctime,
+                mode: saved.mode,
+                uid: saved.uid,
+                gid: saved.gid,
+                nlink: saved.nlink,
+                version: Some(FileVersion::clone(&saved.version)),
+            };
+            let attr = Attr {
+                metadata,
+                file_id: Some(saved.id),
+                mount: Some(target.mount),
+                ufs_uri: target.ufs.object_uri(&target.below).into(),
+            };
+            self.open_target(&target, Arc::new(attr)).map(Some)
+        })
     }
 }

@@ -12,11 +12,12 @@ use millpond_net::control::Routing;
 use millpond_proto::NodeId;
 use millpond_proto::browse::{BrowseQuery, BrowsedEntry, BrowsedPage, MAX_OFFSET, PAGE_ENTRIES};
 use millpond_proto::path::join;
+use millpond_ufs::EntryKind;
 use parking_lot::Mutex;
 
 use super::cached::{Batch, Tally, locate};
 use super::commits::cached_commits;
-use crate::attr::{Attr, DirEntry, FileKind};
+use crate::attr::{Attr, DirEntry};
 use crate::changing::ChangeService;
 use crate::cluster::ClusterService;
 use crate::error::ClientError;
@@ -81,7 +82,7 @@ pub(crate) async fn browse(
     };
     entries.truncate(PAGE_ENTRIES);
 
-    let directories = entries.iter().filter(|entry| is_directory(&entry.attr));
+    let directories = entries.iter().filter(|entry| entry.attr.is_dir());
     let budget = Budget {
         listings: (MAX_LISTINGS / directories.count().max(1)).min(MAX_LISTINGS_PER_ENTRY),
         blocks: MAX_BLOCKS / entries.len().max(1) as u64,
@@ -126,10 +127,6 @@ fn entries_for<'a>(dir: &str, commits: impl Iterator<Item = &'a String>) -> Vec<
     entries.collect()
 }
 
-fn is_directory(attr: &Attr) -> bool {
-    attr.kind == FileKind::Directory
-}
-
 impl PageMaker<'_> {
     /// Measures an entry of `dir` within `budget`.
     async fn measure(&self, dir: &str, entry: DirEntry, budget: Budget) -> BrowsedEntry {
@@ -140,7 +137,7 @@ impl PageMaker<'_> {
             tally: Tally::default(),
             batch: Batch::default(),
         };
-        let ended = match is_directory(&entry.attr) {
+        let ended = match entry.attr.is_dir() {
             true => meter.add_tree(path.clone()).await,
             false => meter.add_file(dir, &entry).await,
         };
@@ -153,7 +150,7 @@ impl PageMaker<'_> {
         BrowsedEntry {
             name: entry.name.to_string(),
             kind: entry.attr.kind.to_string(),
-            size: (entry.attr.kind == FileKind::File).then_some(entry.attr.size),
+            size: (entry.attr.kind == EntryKind::File).then_some(entry.attr.size),
             cached,
         }
     }
@@ -184,7 +181,7 @@ impl EntryMeter<'_> {
                     self.budget.listings = self.budget.listings.checked_sub(1).ok_or(OverBudget)?;
                 }
                 for entry in page.entries() {
-                    match is_directory(&entry.attr) {
+                    match entry.attr.is_dir() {
                         true => below.push(join(&dir, &entry.name)),
                         false => self.add_file(&dir, entry).await?,
                     }
@@ -199,7 +196,7 @@ impl EntryMeter<'_> {
     async fn add_file(&mut self, dir: &str, file: &DirEntry) -> Result<(), OverBudget> {
         let reading = &self.page.files.reading;
         let names = reading.block_names(|| join(dir, &file.name), &file.attr);
-        let Some(names) = names.await.filter(|_| file.attr.kind == FileKind::File) else {
+        let Some(names) = names.await.filter(|_| file.attr.kind == EntryKind::File) else {
             return Ok(());
         };
         let block_size = self.page.routing.view.block_size;

@@ -9,6 +9,7 @@ use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
 use millpond_proto::change::is_below;
 use millpond_proto::{ErrorKind, MountPath};
+use millpond_ufs::EntryKind;
 use tokio::sync::watch;
 
 use super::claims::Claims;
@@ -18,10 +19,11 @@ use super::refresh::Refresher;
 use super::room::{PARALLEL_REQUESTS, QueueRoom, Room};
 use super::search::{FoundPath, Match, SearchedTree, search};
 use super::walk::{WalkStep, WalkedFiles, steps_of};
-use super::walked_tree::{WalkOrder, WalkedTree};
-use crate::attr::{Attr, FileKind};
+use super::walked_tree::WalkedTree;
+use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::error::ClientError;
+use crate::metadata::flat_trees::WalkOrder;
 
 /// Requests that may run however much other searches take.
 const OWN_REQUESTS: usize = 8;
@@ -387,14 +389,14 @@ impl Finder {
             };
             skipped.push(!is_wanted);
             match entry.attr.kind {
-                FileKind::Directory if is_wanted => {
+                EntryKind::Directory if is_wanted => {
                     let tree = match source {
                         PageSource::Tree(tree) => tree.enter(&path, &entry.attr),
                         PageSource::Search(_) => self.new_tree(&path, &entry.attr),
                     };
                     self.waiting.push(Task::List(path, tree));
                 }
-                FileKind::Symlink if is_wanted && self.resolves => {
+                EntryKind::Symlink if is_wanted && self.resolves => {
                     self.waiting.push(Task::LookUp(path, Origin::Link))
                 }
                 _ => {}

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use millpond_proto::change::{is_below, parent};
 use millpond_proto::path::join;
 use millpond_proto::{ErrorKind, MountPath};
+use millpond_ufs::EntryKind;
 
 use super::refresh::Refresher;
-use crate::attr::{Attr, FileKind};
+use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::error::ClientError;
 
@@ -35,7 +36,7 @@ impl LinkResolver {
             return self.follow(path, link).await;
         }
         let link = match self.files.stat(path).await {
-            Ok(attr) if attr.kind != FileKind::Symlink => return Ok((path.to_owned(), attr)),
+            Ok(attr) if attr.kind != EntryKind::Symlink => return Ok((path.to_owned(), attr)),
             Ok(_) => path,
             Err(error) if error.kind().is_transient() => return Err(error),
             Err(error) => self.link_above(path).await.ok_or(error)?,
@@ -59,7 +60,7 @@ impl LinkResolver {
     /// Returns the first link among the directories of `path`.
     async fn link_above<'a>(&self, path: &'a str) -> Option<&'a str> {
         for (end, _) in path.match_indices('/').skip(1) {
-            if self.files.stat(&path[..end]).await.ok()?.kind == FileKind::Symlink {
+            if self.files.stat(&path[..end]).await.ok()?.kind == EntryKind::Symlink {
                 return Some(&path[..end]);
             }
         }
@@ -89,7 +90,7 @@ impl LinkResolver {
                 self.check_within(path, &next)?;
             }
             self.refresh(&next, true).await?;
-            if self.files.stat(&next).await?.kind != FileKind::Symlink {
+            if self.files.stat(&next).await?.kind != EntryKind::Symlink {
                 real = next;
                 continue;
             }

@@ -12,12 +12,13 @@ use futures::future::{BoxFuture, ready, try_join_all};
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
 use millpond_proto::path::join;
+use millpond_ufs::EntryKind;
 
 use super::braces::Alternatives;
 use super::claims::Claims;
 use super::pattern::{MAX_ALTERNATIVES, PathPattern, is_pattern};
 use super::room::{PARALLEL_REQUESTS, QueueRoom, Room};
-use crate::attr::{Attr, DirEntry, FileKind};
+use crate::attr::{Attr, DirEntry};
 use crate::error::ClientError;
 
 /// Requests that a search may run however much other searches take. A job runs dozens of searches.
@@ -378,8 +379,8 @@ impl<T: SearchedTree> Search<T> {
         let mut matches = Vec::new();
         for (position, DirEntry { name, attr }) in page.as_ref().iter().enumerate() {
             let step = match attr.kind {
-                FileKind::Directory => Some(Step::Descend),
-                FileKind::Symlink if T::ENTERS_LINKS => Some(Step::LookUp),
+                EntryKind::Directory => Some(Step::Descend),
+                EntryKind::Symlink if T::ENTERS_LINKS => Some(Step::LookUp),
                 _ => None,
             };
             let mut whole = None;
@@ -415,6 +416,8 @@ impl<T: SearchedTree> Search<T> {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+    use millpond_ufs::Metadata;
+
     use super::super::room::LONG_QUEUE;
     use super::*;
 
@@ -441,20 +444,20 @@ mod tests {
             self.listings.fetch_add(1, Relaxed);
             let entry = |name: String, kind| DirEntry {
                 name: name.into(),
-                attr: Arc::new(Attr {
+                attr: Arc::new(Attr::unmounted(Metadata {
                     kind,
-                    ..Attr::virtual_directory()
-                }),
+                    ..Metadata::directory()
+                })),
             };
             if dir != "/" {
-                return stream::iter([Ok(vec![entry("7.jpg".into(), FileKind::File)])]).boxed();
+                return stream::iter([Ok(vec![entry("7.jpg".into(), EntryKind::File)])]).boxed();
             }
             let tree = self.clone();
             let page = move |number: usize| {
                 let end = (number + 1) * 100;
                 let queued = end.saturating_sub(tree.listings.load(Relaxed));
                 tree.most_queued.fetch_max(queued, Relaxed);
-                let directory = |n: usize| entry(n.to_string(), FileKind::Directory);
+                let directory = |n: usize| entry(n.to_string(), EntryKind::Directory);
                 Ok((end - 100..end).map(directory).collect())
             };
             stream::iter((0..self.pages).map(page)).boxed()

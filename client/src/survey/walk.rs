@@ -8,10 +8,11 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use millpond_proto::change::parent;
 use millpond_proto::path::join;
 
-use super::walked_tree::{WalkOrder, WalkedTree};
+use super::walked_tree::WalkedTree;
 use crate::attr::{Attr, DirEntry};
 use crate::changing::ChangeService;
 use crate::error::ClientError;
+use crate::metadata::flat_trees::WalkOrder;
 use crate::metadata::listing::{ListingPage, Pages};
 
 /// Paths with their attributes.

@@ -12,17 +12,11 @@ use tokio::sync::OnceCell;
 
 use crate::attr::Attr;
 use crate::changing::ChangeService;
+use crate::metadata::flat_trees::WalkOrder;
 use crate::metadata::listing::{LARGE_PAGE, ListingPage, Pages};
 
 /// Number of small pages after which a tree is listed flat, if they outnumber the large ones.
 const SMALL_PAGES: u32 = 24;
-
-/// The order in which a walk visits directories.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum WalkOrder {
-    AsListed,
-    Any,
-}
 
 /// One tree of a walk, within one mount.
 #[derive(Debug)]
@@ -79,14 +73,7 @@ impl WalkedTree {
         let dir = dir.to_owned();
         let pages = async move {
             let metadata = &files.reading.metadata;
-            let begin = || async {
-                match order {
-                    WalkOrder::AsListed => {
-                        metadata.begin_flat_listing(&self.root, self.began).await
-                    }
-                    WalkOrder::Any => metadata.prepare_flat_listing(&self.root, self.began).await,
-                }
-            };
+            let begin = || metadata.begin_flat_listing(&self.root, self.began, order);
             let is_flat = *self.is_flat.get_or_init(begin).await;
             files.pages(&dir, is_flat.then_some(self.began))
         };

@@ -29,7 +29,7 @@ async fn read_all(cluster: &Cluster, data: &[u8]) {
 
 /// Returns the two nodes in the order in which they are asked for the first block of the file.
 async fn owners(cluster: &Cluster) -> (&Node, &Node) {
-    let location = cluster.fs.location_report("/data/f", 0..1).await.unwrap();
+    let location = cluster.fs.reading().locate("/data/f", 0..1).await.unwrap();
     match cluster.nodes[0].id.to_string() == location.blocks[0].owners[0] {
         true => (&cluster.nodes[0], &cluster.nodes[1]),
         false => (&cluster.nodes[1], &cluster.nodes[0]),
@@ -67,7 +67,12 @@ async fn reads_through_nodes_are_counted_by_their_origin() {
 async fn blocks_cached_by_nodes_count_as_read_from_peers() {
     let (cluster, data) = cluster(2).await;
     read_all(&cluster, &data).await;
-    let location = cluster.fs.location_report("/data/f", 0..100).await.unwrap();
+    let location = cluster
+        .fs
+        .reading()
+        .locate("/data/f", 0..100)
+        .await
+        .unwrap();
     assert_eq!(location.blocks.len(), 25);
     for block in &location.blocks {
         let cached = Vec::from_iter(block.cached.iter().map(|it| (&it.node, it.tier)));
@@ -94,7 +99,8 @@ async fn corrupt_data_is_read_again_from_the_next_source() {
     // range again. Only the last block is short.
     let last = cluster
         .fs
-        .location_report("/data/f", SIZE / BLOCK..SIZE / BLOCK + 1)
+        .reading()
+        .locate("/data/f", SIZE / BLOCK..SIZE / BLOCK + 1)
         .await
         .unwrap();
     let short = u64::from(last.blocks[0].owners[0] == cluster.nodes[0].id.to_string());
@@ -274,6 +280,7 @@ async fn a_mount_without_nodes_is_read_directly() {
     assert_eq!(cluster.fs.ufs_bytes(), SIZE);
     let error = cluster
         .fs
+        .data()
         .node_stats(millpond_proto::NodeId(1))
         .await
         .unwrap_err();

@@ -160,7 +160,8 @@ async fn a_cached_file_is_one_sparse_file_of_the_same_length() {
 
     fs.services.data.memory.clear();
     let local = async |block| {
-        fs.location_report("/f", block..block + 1)
+        fs.reading()
+            .locate("/f", block..block + 1)
             .await
             .unwrap()
             .blocks[0]

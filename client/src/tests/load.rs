@@ -28,7 +28,8 @@ async fn loaded_blocks_are_at_their_owners_and_not_in_this_client() {
     assert_eq!(cluster.fs.services.data.memory.live_bytes(), 0);
     for block in cluster
         .fs
-        .location_report("/data/f", 0..11)
+        .reading()
+        .locate("/data/f", 0..11)
         .await
         .unwrap()
         .blocks

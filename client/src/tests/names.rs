@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use proptest::test_runner::TestCaseError;
 
 use super::*;
-use crate::{AttributeChange, Attributes, ClientError, FileKind, RenameMode};
+use crate::{AttributeChange, Attributes, ClientError, EntryKind, RenameMode};
 
 const PATHS: [&str; 9] = [
     "/a", "/b", "/d", "/d/a", "/d/b", "/d/e", "/d/e/a", "/g", "/g/d",
@@ -269,11 +269,11 @@ async fn shown(fs: &FileSystem) -> Result<Tree, ClientError> {
         for entry in pages.into_iter().flatten() {
             let path = millpond_proto::path::join(&dir, &entry.name);
             let content = match entry.attr.kind {
-                FileKind::Directory => {
+                EntryKind::Directory => {
                     dirs.push(path.clone());
                     Content::Directory
                 }
-                FileKind::Symlink => Content::Link(fs.read_link(&path).await?),
+                EntryKind::Symlink => Content::Link(fs.read_link(&path).await?),
                 _ => {
                     let file = fs.open(&path).await?;
                     Content::File(file.read(0, 1000).await?.to_vec())
@@ -479,7 +479,7 @@ async fn linking_again_gives_both_names_the_new_content() {
     std::fs::write(dir.path().join("f"), "old").unwrap();
     let fs = standalone(&format!("file://{}", dir.path().display()), small()).await;
     fs.hard_link("/f", "/g").await.unwrap();
-    let replaced = [fs.local_inode("/g").await.unwrap().unwrap()];
+    let replaced = [fs.changing().local_inode("/g").await.unwrap().unwrap()];
     let writer = fs.open_for_writing("/f", true).await.unwrap();
     writer.write(0, "new".into()).await.unwrap();
     writer.close().await.unwrap();

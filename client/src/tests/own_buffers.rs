@@ -31,6 +31,7 @@ async fn a_listed_version_is_read_as_far_as_it_is_cached_after_it_was_replaced()
     let open = || {
         cluster
             .fs
+            .reading()
             .open_listed("/data/f", version.clone(), 4 * BLOCK)
     };
     let ranges = [

@@ -269,7 +269,8 @@ async fn write_and_read(cluster: &TestCluster, fs: &FileSystem, path: &str, data
     writer.close().await.unwrap();
     let reader = cluster.client().await;
     let blocks = reader
-        .location_report(path, 0..u64::MAX)
+        .reading()
+        .locate(path, 0..u64::MAX)
         .await
         .unwrap()
         .blocks;

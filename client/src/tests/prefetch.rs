@@ -35,7 +35,8 @@ async fn files_of_a_hint_list_are_in_memory_before_they_are_opened() {
     let names = files(&store, 20);
     let fs = standalone(&uri, small()).await;
     let order: Vec<_> = names.iter().rev().map(String::as_str).collect();
-    fs.prefetch(HintList::parse_mounted(&order.join("\n"), "/", ""));
+    fs.reading()
+        .start_list(HintList::parse_mounted(&order.join("\n"), "/", ""));
     wait_for("the list", || fs.stats().prefetch.files == 20).await;
     for (n, name) in names.iter().enumerate() {
         assert!(is_in_memory(&fs, name).await, "{name}");
@@ -53,7 +54,8 @@ async fn a_long_list_stays_within_its_window_and_follows_its_reader() {
     let names = files(&store, 400);
     // The window is a quarter of the memory tier.
     let fs = standalone(&uri, small()).await;
-    fs.prefetch(HintList::parse_mounted(&names.join("\n"), "/", ""));
+    fs.reading()
+        .start_list(HintList::parse_mounted(&names.join("\n"), "/", ""));
     let room = fs.services.data.memory.capacity() / 4;
     let full = room / (10 * KIB);
     wait_for("the window", || fs.stats().prefetch.files == full).await;
@@ -73,7 +75,8 @@ async fn entries_that_cannot_be_fetched_are_counted_and_skipped() {
     let names = files(&store, 3);
     let fs = standalone(&uri, small()).await;
     let list = format!("{}\n/d/gone\n/d\n{}\n", names[0], names[2]);
-    fs.prefetch(HintList::parse_mounted(&list, "/", ""));
+    fs.reading()
+        .start_list(HintList::parse_mounted(&list, "/", ""));
     wait_for("the list", || !fs.stats().prefetch.running).await;
     let progress = fs.stats().prefetch;
     assert_eq!((progress.files, progress.errors), (2, 2));
@@ -85,11 +88,13 @@ async fn a_new_hint_list_replaces_the_last_one_and_an_empty_one_ends_it() {
     let (store, uri) = fresh_store();
     let names = files(&store, 2);
     let fs = standalone(&uri, small()).await;
-    fs.prefetch(HintList::parse_mounted(&"/d/gone\n".repeat(2000), "/", ""));
-    fs.prefetch(HintList::parse_mounted(&names[1], "/", ""));
+    fs.reading()
+        .start_list(HintList::parse_mounted(&"/d/gone\n".repeat(2000), "/", ""));
+    fs.reading()
+        .start_list(HintList::parse_mounted(&names[1], "/", ""));
     wait_for("the second list", || fs.stats().prefetch.files == 1).await;
     assert_eq!(fs.stats().prefetch.entries, 1);
-    fs.prefetch(HintList::default());
+    fs.reading().start_list(HintList::default());
     let progress = fs.stats().prefetch;
     assert_eq!(
         (progress.entries, progress.running, progress.lists),
@@ -110,7 +115,8 @@ async fn parts_of_files_are_fetched_ahead_of_their_reader() {
         .iter()
         .map(|at| format!("big\t{at}\t{}\n", 64 * KIB))
         .collect();
-    fs.prefetch(HintList::parse_mounted(&list, "/", ""));
+    fs.reading()
+        .start_list(HintList::parse_mounted(&list, "/", ""));
     let file = fs.open("/big").await.unwrap();
     for (n, at) in parts.iter().enumerate() {
         let piece = fs

@@ -218,7 +218,7 @@ async fn fetches_of_all_mounts_share_one_memory_limit() {
     let (fs, gates, data) = gated(MEMORY, Duration::from_millis(1)).await;
     let list = HintList::parse_mounted("b/f\t0\t33554432\na/f\t0\t33554432\n", "/", "");
     assert_eq!((list.len(), list.bad_lines()), (2, 0));
-    fs.prefetch(list);
+    fs.reading().start_list(list);
     let tasks = tokio_util::task::TaskTracker::new();
     let readers: Vec<_> = (0..16u64)
         .map(|i| {

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::{ClientError, FileHandle, FileKind};
+use crate::{ClientError, EntryKind, FileHandle};
 
 /// Reads as the FUSE adapter does: first without waiting, and otherwise in the background.
 async fn read(file: &FileHandle, offset: u64, len: u32) -> Result<Bytes, ClientError> {
@@ -102,7 +102,7 @@ async fn a_read_that_waits_for_one_piece_keeps_no_other_from_being_freed() {
     let fs = standalone(&uri, small()).await;
     let (file, service) = (fs.open("/big").await.unwrap(), &fs.services.data);
     file.read(10 * MIB, 8192).await.unwrap();
-    let take = || tokio::task::unconstrained(service.budget.take_demand(4096)).now_or_never();
+    let take = || tokio::task::unconstrained(service.budget.demand.wait(4096)).now_or_never();
     let all_transfers: Vec<_> = std::iter::from_fn(take).collect();
     let mut across = std::pin::pin!(file.read(10 * MIB - 4096, 8192));
     assert!(futures::poll!(&mut across).is_pending());
@@ -311,7 +311,7 @@ async fn a_listed_file_is_opened_without_a_request() {
     assert!(
         entries
             .iter()
-            .any(|e| &*e.name == "sub" && e.attr.kind == FileKind::Directory)
+            .any(|e| &*e.name == "sub" && e.attr.kind == EntryKind::Directory)
     );
     let attr = fs
         .stat_cached("/d/f07")
@@ -344,7 +344,7 @@ async fn errors_say_why_a_path_is_wrong() {
     ));
     assert!(matches!(
         fs.read_link("/d/f").await,
-        Err(ClientError::NotALink { .. })
+        Err(ClientError::Other(ErrorKind::Invalid, why)) if why == "/d/f is not a symbolic link"
     ));
     let listed = |path: &'static str| fs.list(path).try_collect::<Vec<_>>();
     assert!(matches!(

@@ -118,7 +118,7 @@ impl Client {
             ..small()
         };
         let fs = standalone(uri, config).await;
-        fs.finish_writes(Duration::from_secs(20)).await;
+        fs.changing().finish_writes(Duration::from_secs(20)).await;
         Self {
             fs,
             staging,
@@ -472,7 +472,7 @@ impl Model {
         let writers = slots.into_iter().flatten().map(|(writer, _)| writer);
         die(client.fs.clone(), writers).await;
         *client = Client::new(&self.store.uri, client.staging.clone()).await;
-        let unsent = client.fs.unsent().into_iter();
+        let unsent = client.fs.changing().unsent().into_iter();
         let mut found: Vec<_> = unsent
             .map(|unsent| {
                 let bytes = std::fs::read(&unsent.kept).unwrap();

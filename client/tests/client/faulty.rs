@@ -199,11 +199,11 @@ async fn fail_at_every_request(change: Change, shift: u64) {
                 }
                 let next = client(&s3, dir.path(), true).await;
                 assert_eq!(
-                    next.finish_renames().await,
+                    next.changing().finish_renames().await,
                     0,
                     "{at}: the call has returned"
                 );
-                next.finish_writes(Duration::from_secs(20)).await;
+                next.changing().finish_writes(Duration::from_secs(20)).await;
                 let found = tree_of(&s3);
                 let has_all = |tree: &Tree, dir| {
                     let mut files = tree.iter().filter(|(key, _)| key.starts_with(dir));
@@ -223,7 +223,7 @@ async fn fail_at_every_request(change: Change, shift: u64) {
                 if let Some((path, bytes)) = &change.written
                     && found == old
                 {
-                    let unsent = next.unsent();
+                    let unsent = next.changing().unsent();
                     let kept = unsent.iter().find(|kept| kept.path == *path);
                     let all_was_written = made.as_ref().is_err_and(|failure| failure.at_close);
                     assert!(

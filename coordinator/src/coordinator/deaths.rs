@@ -13,7 +13,8 @@ use crate::service::CoordinatorContext;
 use crate::service::audit::audited;
 
 /// Declares nodes dead that sent no heartbeat for `death_timeout`, while this coordinator leads.
-pub(super) async fn declare_dead_nodes(context: Arc<CoordinatorContext>, death_timeout: Duration) {
+pub(super) async fn declare_dead_nodes(context: Arc<CoordinatorContext>) {
+    let death_timeout = context.config.death_timeout;
     // Well below half the timeout: `NodeLiveness::sweep` takes a longer gap for a stall of this process.
     let period = (context.scale_timeout(death_timeout) / 10)
         .clamp(Duration::from_millis(5), Duration::from_millis(500));

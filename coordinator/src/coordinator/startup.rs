@@ -3,31 +3,32 @@
 use std::path::Path;
 use std::time::Duration;
 
-use millpond_process::Readiness;
+use millpond_net::ca::ClusterCa;
+use millpond_net::tls::PeerRole;
+use millpond_process::{Readiness, UsageError};
 use millpond_proto::{BlockSize, ClusterId};
 use tokio::time::timeout;
 
-use super::StartError;
-use crate::authority::{Authority, AuthorityError};
-use crate::config::{CoordinatorConfig, FirstStart};
+use crate::authority;
+use crate::config::FirstStart;
 use crate::engine::{ClusterOp, SecretText};
+use crate::failure::Failure;
 use crate::founding::{GroupSearch as _, GroupSeeker};
-use crate::raft::{Consensus, ConsensusError, GroupStanding};
+use crate::raft::{Consensus, GroupStanding};
 use crate::service::CoordinatorContext;
 
 /// Pause between two attempts to reach the group.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Enters or founds the group as `config` says, and waits until the cluster has its id and its certificate authority.
-/// Returns the cluster's id. `readiness` shows what the coordinator waits for.
+/// Enters or founds the group as the settings say, and waits until the cluster has its id and its
+/// certificate authority. Returns that id. `readiness` shows what the coordinator waits for.
 pub(super) async fn enter_cluster(
     context: &CoordinatorContext,
-    config: &CoordinatorConfig,
     dir: &Path,
     readiness: &Readiness,
-) -> Result<ClusterId, StartError> {
+) -> anyhow::Result<ClusterId> {
     let consensus = &context.consensus;
-    match &config.first_start {
+    match &context.config.first_start {
         FirstStart::Alone => {
             let alone = [(consensus.id(), context.advertised.clone())];
             consensus.found_group(alone.into()).await?;
@@ -46,8 +47,7 @@ pub(super) async fn enter_cluster(
         FirstStart::Wait => wait_until_added(context, readiness).await?,
     }
     consensus.record_entered().await?;
-    let (cluster, authority) =
-        wait_for_identity(context, config.block_size, dir, readiness).await?;
+    let (cluster, authority) = wait_for_identity(context, dir, readiness).await?;
     use_authority(context, &authority)?;
     if cluster.timeouts() != consensus.timeouts {
         tracing::warn!(
@@ -62,11 +62,11 @@ pub(super) async fn enter_cluster(
 /// Shows nodes and clients a certificate that `authority` signed from now on.
 pub(super) fn use_authority(
     context: &CoordinatorContext,
-    authority: &Authority,
-) -> Result<(), AuthorityError> {
-    let own = authority.issue_identity()?;
-    context.peers.serve_cluster(&own)?;
-    Ok(())
+    authority: &ClusterCa,
+) -> Result<(), Failure> {
+    let own = authority.issue(PeerRole::Coordinator);
+    let served = own.and_then(|own| context.peers.serve_cluster(&own));
+    served.map_err(authority::unusable)
 }
 
 /// Asks the coordinators at `addrs` in turn until the group has added this one.
@@ -74,7 +74,7 @@ async fn enter_group(
     context: &CoordinatorContext,
     addrs: &[String],
     readiness: &Readiness,
-) -> Result<(), ConsensusError> {
+) -> Result<(), Failure> {
     let consensus = &context.consensus;
     let mut last_error = String::new();
     // Any member of the group will do: it passes the request on to the leader.
@@ -106,7 +106,7 @@ async fn enter_group(
 async fn wait_until_added(
     context: &CoordinatorContext,
     readiness: &Readiness,
-) -> Result<(), ConsensusError> {
+) -> Result<(), Failure> {
     let addr = &context.advertised;
     if context.consensus.standing().await? != GroupStanding::Voter {
         tracing::info!(addr, "waiting for `millpond coordinators add {addr}`");
@@ -122,11 +122,11 @@ async fn wait_until_added(
 /// leads, it records what is missing.
 async fn wait_for_identity(
     context: &CoordinatorContext,
-    requested: Option<BlockSize>,
     dir: &Path,
     readiness: &Readiness,
-) -> Result<(ClusterId, Authority), StartError> {
+) -> anyhow::Result<(ClusterId, ClusterCa)> {
     let consensus = &context.consensus;
+    let requested = context.config.block_size;
     let mut published = consensus.published();
     let mut waited = false;
     loop {
@@ -137,10 +137,10 @@ async fn wait_for_identity(
             match record_missing_identity(consensus, requested, dir).await {
                 Ok(()) => {}
                 // Another coordinator leads by now, for example. It records the identity, and this one reads it.
-                Err(StartError::NotCommitted(error)) => {
+                Err(error) if error.kind().is_transient() => {
                     tracing::warn!(%error, "the cluster's identity is not recorded yet");
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             }
         }
         // Copied at once: a borrowed value blocks the state machine, which sends the next one.
@@ -157,14 +157,17 @@ async fn wait_for_identity(
             if let Some(requested) = requested
                 && requested != view.block_size
             {
-                return Err(StartError::BlockSize {
-                    requested,
-                    fixed: view.block_size,
-                });
+                let message = format!(
+                    "block size {requested} differs from the cluster's {}: the block size is fixed \
+                     at bootstrap, by the first start; leave out --block-size, or make a new cluster \
+                     with another --data-dir",
+                    view.block_size
+                );
+                return Err(UsageError::new(message).into());
             }
             // The key is in the log on the disks of a majority, so the file of an earlier release has become useless.
-            Authority::remove_old_file(dir);
-            return Ok((view.cluster, Authority::from_recorded(&cert, &key.0)?));
+            authority::remove_old_file(dir);
+            return Ok((view.cluster, authority::from_recorded(&cert, &key.0)?));
         }
         // Only after a wait without news. A healthy group is faster, and health checks would show the wrong reason.
         if waited {
@@ -180,7 +183,7 @@ async fn record_missing_identity(
     consensus: &Consensus,
     requested: Option<BlockSize>,
     dir: &Path,
-) -> Result<(), StartError> {
+) -> Result<(), Failure> {
     if consensus.view().is_err() {
         let cluster = ClusterId::with_timeouts(rand::random(), consensus.timeouts);
         let block_size = requested.unwrap_or_default();
@@ -201,7 +204,7 @@ async fn record_missing_identity(
         state.ca_pem.clone()
     };
     let cluster = consensus.view()?.cluster;
-    let authority = Authority::load_or_create(dir, &cluster, known.as_deref())?;
+    let authority = authority::load_or_create(dir, &cluster, known.as_deref())?;
     let record = ClusterOp::AuthorityKey {
         ca_pem: known.map_or_else(|| authority.cert_pem().to_owned(), |pem| pem.to_string()),
         key_pem: SecretText(authority.key_pem().to_owned()),
@@ -213,7 +216,7 @@ async fn record_missing_identity(
 
 /// Logs the clients whose lease of locks dates from a smaller `--patience`, and may not outlast an election.
 pub(super) fn warn_of_short_leases(context: &CoordinatorContext) {
-    let lease_ms = context.scale_timeout(context.lock_lease).as_millis() as u64;
+    let lease_ms = context.scale_timeout(context.config.lock_lease).as_millis() as u64;
     let needed_ms = lease_ms.min(3 * context.consensus.timeouts.election().as_millis() as u64);
     let locks = context.consensus.locks().borrow().clone();
     let short = locks

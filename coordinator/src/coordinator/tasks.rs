@@ -11,7 +11,7 @@ use tonic::transport::Server;
 use super::deaths::declare_dead_nodes;
 use super::job_scheduler::schedule_jobs;
 use super::startup::use_authority;
-use crate::authority::Authority;
+use crate::authority;
 use crate::engine::ClusterOp;
 use crate::founding::{GroupSearch as _, MAJORITY_LOST_REMEDY};
 use crate::group::IncomingConnections;
@@ -59,14 +59,10 @@ pub(super) async fn serve_calls(context: Arc<CoordinatorContext>, incoming: Inco
     }
 }
 
-/// Starts the tasks of a coordinator that is in its group. A node is dead after `death_timeout` of silence.
-pub(super) fn start_cluster_tasks(
-    context: &Arc<CoordinatorContext>,
-    tasks: &TaskTracker,
-    death_timeout: Duration,
-) {
+/// Starts the tasks of a coordinator that is in its group.
+pub(super) fn start_cluster_tasks(context: &Arc<CoordinatorContext>, tasks: &TaskTracker) {
     tasks.spawn(follow_authority(Arc::clone(context)));
-    tasks.spawn(declare_dead_nodes(Arc::clone(context), death_timeout));
+    tasks.spawn(declare_dead_nodes(Arc::clone(context)));
     tasks.spawn(end_expired_leases(Arc::clone(context)));
     tasks.spawn(announce_address(Arc::clone(context)));
     tasks.spawn(schedule_jobs(Arc::clone(context)));
@@ -82,7 +78,7 @@ async fn follow_authority(context: Arc<CoordinatorContext>) {
         if let Some((cert, key)) = context.recorded_authority()
             && context.peers.served_authority().as_ref() != Some(&cert)
         {
-            let taken = Authority::from_recorded(&cert, &key.0);
+            let taken = authority::from_recorded(&cert, &key.0);
             match taken.and_then(|authority| use_authority(&context, &authority)) {
                 Ok(()) => tracing::warn!(
                     "the cluster's certificate authority was replaced: earlier certificates are invalid"

@@ -46,11 +46,6 @@ impl ClusterState {
             epoch: self.epoch,
         });
     }
-
-    /// Returns the latest changes, oldest first.
-    pub(crate) const fn audit(&self) -> &AuditTrail {
-        &self.audit
-    }
 }
 
 #[cfg(test)]
@@ -79,12 +74,12 @@ mod tests {
                 .is_err()
         );
         state.apply(&ClusterCommand::new(ClusterOp::AuditOnly));
-        assert!(state.audit().is_empty());
+        assert!(state.audit.is_empty());
         for n in 0..MAX_AUDIT_ENTRIES + 5 {
             state.apply(&command_with_origin(ClusterOp::AuditOnly, &n.to_string()));
         }
-        assert_eq!(state.audit().len(), MAX_AUDIT_ENTRIES);
-        assert_eq!(state.audit()[0].origin.what, "5");
+        assert_eq!(state.audit.len(), MAX_AUDIT_ENTRIES);
+        assert_eq!(state.audit[0].origin.what, "5");
     }
 
     #[test]

@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::command::{MountChange, NewMount, OperatorChange, SecretText};
 use super::jobs::LoadOrder;
-use super::outcome::{CommandAnswer, CommandRefused, Effect};
-use super::state::{ClusterConstants, ClusterState, MemberRecord};
+use super::outcome::{CommandAnswer, Effect};
+use super::state::{ClusterConstants, ClusterState, MemberRecord, NOT_BOOTSTRAPPED};
 use super::tokens::TokenTable;
+use crate::failure::Failure;
 
 /// Node numbers that are left out when a lost cluster is restored. Nodes that joined after the
 /// backup come back under theirs, and no new node gets one of them.
@@ -54,7 +55,7 @@ impl Backup {
     ///
     /// # Errors
     /// `present` is another cluster, which is in use.
-    pub(crate) fn changes_from(&self, present: &Self) -> Result<Vec<String>, CommandRefused> {
+    pub(crate) fn changes_from(&self, present: &Self) -> Result<Vec<String>, Failure> {
         let takeover = self.replaces(present)?.then(|| {
             let (id, nodes, tokens) = (self.cluster.id, self.members.len(), self.tokens.len());
             format!(
@@ -73,11 +74,14 @@ impl Backup {
     }
 
     /// Reports whether `present` is a new cluster, whose place this one takes.
-    fn replaces(&self, present: &Self) -> Result<bool, CommandRefused> {
+    fn replaces(&self, present: &Self) -> Result<bool, Failure> {
         let (theirs, ours) = (self.cluster.id, present.cluster.id);
         let is_used = !present.members.is_empty() || !present.mounts.is_empty();
         if theirs != ours && is_used {
-            return Err(CommandRefused::ForeignBackup { theirs, ours });
+            return Err(Failure::invalid(format!(
+                "the backup is of cluster {theirs}, and this is {ours}, which has nodes or mounts; \
+                 restore it to its own cluster, or to coordinators with empty data directories"
+            )));
         }
         Ok(theirs != ours)
     }
@@ -174,8 +178,8 @@ impl ClusterState {
         backup: &Backup,
         now_ms: u64,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
-        let present = self.backup().ok_or(CommandRefused::NotBootstrapped)?;
+    ) -> Result<CommandAnswer, Failure> {
+        let present = self.backup().ok_or(NOT_BOOTSTRAPPED)?;
         // A later step may be refused, and then no earlier one must stay.
         let (mut next, mut caused) = (self.clone(), vec![Effect::Settings]);
         next.next_mount = next.next_mount.max(now_ms);
@@ -223,7 +227,7 @@ impl ClusterState {
         &mut self,
         step: RestoreStep<'_>,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         match step {
             RestoreStep::RemoveMount(mount) => self.remove_mount(&mount.path, effects),
             RestoreStep::AddMount(mount) => {

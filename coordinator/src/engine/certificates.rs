@@ -3,8 +3,9 @@
 use millpond_proto::Revocation;
 
 use super::command::SecretText;
-use super::outcome::{CommandAnswer, CommandRefused, Effect};
+use super::outcome::{CommandAnswer, Effect};
 use super::state::ClusterState;
+use crate::failure::Failure;
 
 /// Largest number of certificate holders in the list of revocations. Beyond it, the oldest revocation is dropped.
 pub(crate) const MAX_REVOKED_HOLDERS: usize = 10_000;
@@ -25,7 +26,7 @@ impl ClusterState {
         name: &str,
         before: u64,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         let known = self.revoked.iter().position(|revoked| revoked.name == name);
         let earlier = known.map(|at| self.revoked.remove(at));
         self.revoked.push(Revocation {
@@ -101,16 +102,14 @@ mod tests {
         let view = state.view().unwrap();
         assert!(view.is_revoked("client-aa", 9));
         assert!(!view.is_revoked("client-aa", 10) && !view.is_revoked("client-bb", 0));
-        assert_eq!(state.tokens().keys().collect::<Vec<_>>(), ["bb"]);
+        assert_eq!(state.tokens.keys().collect::<Vec<_>>(), ["bb"]);
         let replace = ClusterOp::ReplaceAuthority {
             ca_pem: "new".into(),
             key_pem: SecretText("key".into()),
         };
         state.apply(&ClusterCommand::new(replace)).result.unwrap();
-        assert_eq!(
-            (state.ca_pem(), state.ca_key_pem()),
-            (Some("new"), Some("key"))
-        );
+        assert_eq!(state.ca_pem.as_deref(), Some("new"));
+        assert_eq!(state.ca_key_pem, Some(SecretText("key".to_owned())));
         assert!(state.tokens.is_empty());
         // Nodes that are not restarted would accept it again.
         assert!(state.view().unwrap().is_revoked("client-aa", 9));

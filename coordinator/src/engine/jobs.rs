@@ -9,8 +9,9 @@ use millpond_proto::{ErrorKind, MountId, MountPath, NodeId};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::pinned_loads::{JobRole, LoadOrder, LoadOrders, ORDER_FORMAT, OrderOp};
-use super::outcome::{CommandAnswer, CommandRefused, Effect};
+use super::outcome::{CommandAnswer, Effect};
 use super::state::ClusterState;
+use crate::failure::Failure;
 
 /// Largest number of queued and running jobs.
 pub(crate) const MAX_ACTIVE_JOBS: usize = 500;
@@ -119,7 +120,7 @@ impl JobTable {
     ///
     /// # Errors
     /// There is no such job.
-    pub(crate) fn job(&self, id: JobId) -> Result<&Job, CommandRefused> {
+    pub(crate) fn job(&self, id: JobId) -> Result<&Job, Failure> {
         self.records
             .get(&id)
             .map(|record| &record.job)
@@ -132,7 +133,7 @@ impl JobTable {
     }
 
     /// Applies `op`. Returns the job that it is about, and whether anything changed.
-    fn apply(&mut self, op: &JobOp) -> Result<(JobId, bool), CommandRefused> {
+    fn apply(&mut self, op: &JobOp) -> Result<(JobId, bool), Failure> {
         match op {
             JobOp::Submit(new) => self.submit(new),
             JobOp::Assign {
@@ -198,21 +199,20 @@ impl JobTable {
                 JobState::Queued | JobState::Running => self
                     .end(*id, JobState::Cancelled, progress, *now_ms)
                     .map(|()| (*id, true)),
-                state => Err(refused(
-                    ErrorKind::Invalid,
-                    format!("job {id} has already ended: {state}"),
-                )),
+                state => Err(Failure::invalid(format!(
+                    "job {id} has already ended: {state}"
+                ))),
             },
             JobOp::Retry { id } => self.retry(*id),
         }
     }
 
-    fn record(&mut self, id: JobId) -> Result<&mut JobRecord, CommandRefused> {
+    fn record(&mut self, id: JobId) -> Result<&mut JobRecord, Failure> {
         self.records.get_mut(&id).ok_or_else(|| no_such_job(id))
     }
 
     /// Queues a new job, unless its request has made one before.
-    fn submit(&mut self, new: &NewJob) -> Result<(JobId, bool), CommandRefused> {
+    fn submit(&mut self, new: &NewJob) -> Result<(JobId, bool), Failure> {
         let mut records = self.records.values();
         if let Some(made) =
             records.find(|record| new.request_id != 0 && record.request_id == new.request_id)
@@ -256,15 +256,14 @@ impl JobTable {
     }
 
     /// Queues a failed or cancelled job again. An active one stays as it is, because the request may be a repeated one.
-    fn retry(&mut self, id: JobId) -> Result<(JobId, bool), CommandRefused> {
+    fn retry(&mut self, id: JobId) -> Result<(JobId, bool), Failure> {
         let job = self.job(id)?;
         match job.state {
             JobState::Queued | JobState::Running => return Ok((id, false)),
             JobState::Done => {
-                return Err(refused(
-                    ErrorKind::Invalid,
-                    format!("job {id} is done: nothing has failed"),
-                ));
+                return Err(Failure::invalid(format!(
+                    "job {id} is done: nothing has failed"
+                )));
             }
             JobState::Failed | JobState::Cancelled => {}
         }
@@ -273,7 +272,7 @@ impl JobTable {
             let message = format!(
                 "job {id} is a restore, which repeats by itself: `millpond load --pin` loads its path at once"
             );
-            return Err(refused(ErrorKind::Invalid, message));
+            return Err(Failure::invalid(message));
         }
         let added_pins = self.admit(&job.spec)?;
         if role == JobRole::Orders {
@@ -287,12 +286,12 @@ impl JobTable {
     }
 
     /// Checks that there is room for a job, and makes its change to the pins. Returns the pins that it added.
-    fn admit(&mut self, spec: &JobSpec) -> Result<Vec<MountPath>, CommandRefused> {
+    fn admit(&mut self, spec: &JobSpec) -> Result<Vec<MountPath>, Failure> {
         if self.jobs().filter(|job| job.state.is_active()).count() >= MAX_ACTIVE_JOBS {
             let message = format!(
                 "{MAX_ACTIVE_JOBS} jobs are queued or running, which is the limit: wait, or use one job with --list"
             );
-            return Err(refused(ErrorKind::Stale, message));
+            return Err(Failure::new(ErrorKind::Stale, message));
         }
         if spec.pins() {
             let added: Vec<MountPath> = spec
@@ -305,7 +304,7 @@ impl JobTable {
                 let message = format!(
                     "at most {MAX_PINS} paths can be pinned: pin their directory, or unpin others"
                 );
-                return Err(refused(ErrorKind::Invalid, message));
+                return Err(Failure::invalid(message));
             }
             self.pins.extend(added.iter().cloned());
             return Ok(added);
@@ -320,7 +319,7 @@ impl JobTable {
     }
 
     /// Checks that a free or unpin ends pins only as a whole, and a free only by force.
-    fn check_removed_pins(&self, spec: &JobSpec) -> Result<(), CommandRefused> {
+    fn check_removed_pins(&self, spec: &JobSpec) -> Result<(), Failure> {
         for path in &spec.paths {
             for pin in self.pins.iter().filter(|pin| pin.overlaps(path)) {
                 let message = match path.covers(pin.as_str()) {
@@ -330,7 +329,7 @@ impl JobTable {
                     }
                     false => format!("{path} is pinned as a part of {pin}: unpin {pin} first"),
                 };
-                return Err(refused(ErrorKind::Stale, message));
+                return Err(Failure::new(ErrorKind::Stale, message));
             }
         }
         Ok(())
@@ -343,7 +342,7 @@ impl JobTable {
         state: JobState,
         progress: &JobProgress,
         now_ms: u64,
-    ) -> Result<(), CommandRefused> {
+    ) -> Result<(), Failure> {
         let job = &mut self.record(id)?.job;
         (job.state, job.ended_ms) = (state, Some(now_ms));
         job.progress = JobProgress {
@@ -373,7 +372,7 @@ impl ClusterState {
         &mut self,
         op: &JobOp,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         let (id, changed) = self.jobs.apply(op)?;
         self.answer_job_change(Some(id), changed, effects)
     }
@@ -383,7 +382,7 @@ impl ClusterState {
         &mut self,
         op: &OrderOp,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         let (id, changed) = self.jobs.apply_order(op)?;
         self.answer_job_change(id, changed, effects)
     }
@@ -393,7 +392,7 @@ impl ClusterState {
         id: Option<JobId>,
         changed: bool,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         if changed {
             self.jobs.version += 1;
             self.jobs
@@ -406,22 +405,13 @@ impl ClusterState {
             None => CommandAnswer::Done,
         })
     }
-
-    /// Returns all jobs and pins.
-    pub(crate) const fn jobs(&self) -> &JobTable {
-        &self.jobs
-    }
 }
 
-const fn refused(kind: ErrorKind, message: String) -> CommandRefused {
-    CommandRefused::Job { kind, message }
-}
-
-fn no_such_job(id: JobId) -> CommandRefused {
+fn no_such_job(id: JobId) -> Failure {
     let message = format!(
         "there is no job {id}; `millpond job ls` lists the active jobs and the last {MAX_ENDED_JOBS} others"
     );
-    refused(ErrorKind::NotFound, message)
+    Failure::new(ErrorKind::NotFound, message)
 }
 
 #[cfg(test)]

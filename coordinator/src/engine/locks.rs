@@ -10,11 +10,12 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use millpond_proto::{Lock, LockAnswer, LockCall, LockFamily, LockKind, LockRange};
+use millpond_proto::{ErrorKind, Lock, LockAnswer, LockCall, LockFamily, LockKind, LockRange};
 use serde::{Deserialize, Serialize};
 
-use super::outcome::{CommandAnswer, CommandRefused, Effect};
+use super::outcome::{CommandAnswer, Effect};
 use super::state::ClusterState;
+use crate::failure::Failure;
 use releases::LockReleases;
 use table::{ClusterLockOwner, FileLockTable, GrantedLock};
 
@@ -26,6 +27,13 @@ pub(crate) const MAX_LOCKS: usize = 20_000;
 
 /// Largest number of clients that use locks.
 pub(crate) const MAX_SESSIONS: usize = 10_000;
+
+/// The refusal if the lock session is not open, or the request has a wrong number.
+pub(crate) const LOCKS_ENDED: Failure = Failure::fixed(
+    ErrorKind::Stale,
+    "this client has lost its locks: its lease was not renewed in time, and other clients may \
+     have them now",
+);
 
 /// All file locks of the cluster, held and queued.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,13 +100,15 @@ impl ClusterState {
         client: &str,
         lease_ms: u64,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         let sessions = &mut self.locks.sessions;
         if sessions.contains_key(&session) {
             return Ok(CommandAnswer::Done);
         }
         if sessions.len() >= MAX_SESSIONS {
-            return Err(CommandRefused::TooManyLockClients);
+            let message =
+                format!("there are {MAX_SESSIONS} clients with file locks, which is the limit");
+            return Err(Failure::new(ErrorKind::Busy, message));
         }
         let new = LockSession {
             client: client.to_owned(),
@@ -121,13 +131,13 @@ impl ClusterState {
         number: u64,
         calls: &[LockCall],
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         let known = self.locks.find_session(session)?;
         if number == known.last_request {
             return Ok(CommandAnswer::Locks(known.last_answers.clone()));
         }
         if number != known.last_request + 1 {
-            return Err(CommandRefused::LocksEnded);
+            return Err(LOCKS_ENDED);
         }
         let answers = calls.iter().map(|call| self.locks.run_call(session, call));
         let answers: Vec<_> = answers.collect();
@@ -144,11 +154,6 @@ impl ClusterState {
         if self.locks.close_session(session) {
             effects.push(Effect::Locks);
         }
-    }
-
-    /// Returns all file locks.
-    pub(crate) const fn locks(&self) -> &LockRegistry {
-        &self.locks
     }
 }
 
@@ -176,12 +181,12 @@ impl LockRegistry {
     /// Returns those of `tickets` whose request no longer waits: it got its lock, or was given up.
     ///
     /// # Errors
-    /// [`CommandRefused::LocksEnded`] when the session is not open.
+    /// [`LOCKS_ENDED`] when the session is not open.
     pub(crate) fn settled_tickets(
         &self,
         session: u64,
         tickets: &[u64],
-    ) -> Result<Vec<u64>, CommandRefused> {
+    ) -> Result<Vec<u64>, Failure> {
         self.find_session(session)?;
         let waits = |ticket: &&u64| self.queue_position(session, **ticket).is_some();
         Ok(tickets.iter().filter(|t| !waits(t)).copied().collect())
@@ -216,10 +221,8 @@ impl LockRegistry {
     }
 
     /// Returns the open session `session`. A missing one is refused: its lease has expired.
-    fn find_session(&self, session: u64) -> Result<&LockSession, CommandRefused> {
-        self.sessions
-            .get(&session)
-            .ok_or(CommandRefused::LocksEnded)
+    fn find_session(&self, session: u64) -> Result<&LockSession, Failure> {
+        self.sessions.get(&session).ok_or(LOCKS_ENDED)
     }
 
     /// Returns the position of a waiting request in the queue.

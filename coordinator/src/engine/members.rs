@@ -11,12 +11,13 @@
 //! operator has cordoned is `Draining` wherever it would be `Active`. So is one that is about to leave, and hands its
 //! blocks over.
 
-use millpond_proto::{Member, MemberState, NodeId};
+use millpond_proto::{ErrorKind, Member, MemberState, NodeId};
 
 use super::command::NodeJoin;
 use super::operator_settings::OperatorSettings;
-use super::outcome::{CommandAnswer, CommandRefused, Effect};
+use super::outcome::{CommandAnswer, Effect};
 use super::state::{ClusterState, MemberRecord};
+use crate::failure::Failure;
 
 /// Largest number of members, including dead ones and those that left. When it is reached, the one that has been gone
 /// for the longest time is removed. It can still come back under its id.
@@ -28,7 +29,7 @@ impl ClusterState {
         &mut self,
         join: &NodeJoin,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         let node = self.id_for_join(join)?;
         let Some(known) = self.members.get_mut(&node) else {
             self.add_new_member(node, join, effects)?;
@@ -37,11 +38,7 @@ impl ClusterState {
 
         let before = known.member.clone();
         if join.incarnation < before.incarnation {
-            return Err(CommandRefused::Superseded {
-                node,
-                incarnation: join.incarnation,
-                current: before.incarnation,
-            });
+            return Err(superseded(&before, join.incarnation));
         }
         let was_live = is_live(before.state);
         let is_new = join.incarnation > before.incarnation;
@@ -76,7 +73,7 @@ impl ClusterState {
     }
 
     /// Returns the id that the joining node has, or the next free one for a new node.
-    fn id_for_join(&self, join: &NodeJoin) -> Result<NodeId, CommandRefused> {
+    fn id_for_join(&self, join: &NodeJoin) -> Result<NodeId, Failure> {
         let ours = self.constants()?.id;
         let same_dir = self
             .members
@@ -89,23 +86,27 @@ impl ClusterState {
         };
         let node = identity.node;
         if identity.cluster != ours {
-            return Err(CommandRefused::WrongCluster {
-                theirs: identity.cluster,
-                ours,
-            });
+            let theirs = identity.cluster;
+            return Err(Failure::invalid(format!(
+                "data directory belongs to cluster {theirs}, this is {ours}; start the node with an \
+                 empty --data-dir, or point --join at the coordinator of its own cluster"
+            )));
         }
         if node.0 == 0 || node.0 >= self.next_node {
-            return Err(CommandRefused::NeverGiven {
-                node,
-                cluster: ours,
-            });
+            return Err(Failure::invalid(format!(
+                "cluster {ours} never assigned the id {node}: the coordinator's data directory was \
+                 replaced by an older copy, or the node's identity file was edited"
+            )));
         }
         let known_dir = self.members.get(&node).map(|r| r.data_dir.as_str());
         // A copied identity file would make two nodes one member.
         let other_dir = known_dir
             .is_some_and(|d| !d.is_empty() && !join.data_dir.is_empty() && d != join.data_dir);
         if other_dir || same_dir.is_some_and(|other| other != node) {
-            return Err(CommandRefused::OtherDataDir { node });
+            return Err(Failure::invalid(format!(
+                "{node} belongs to another data directory; the identity file was copied: start the \
+                 node with an empty --data-dir"
+            )));
         }
         Ok(node)
     }
@@ -116,12 +117,14 @@ impl ClusterState {
         node: NodeId,
         join: &NodeJoin,
         effects: &mut Vec<Effect>,
-    ) -> Result<(), CommandRefused> {
+    ) -> Result<(), Failure> {
         if self.members.len() >= MAX_MEMBERS {
             let gone = self.members.values().filter(|r| r.gone_at.is_some());
             let oldest = gone.min_by_key(|r| r.gone_at).map(|r| r.member.id);
             let Some(oldest) = oldest else {
-                return Err(CommandRefused::Full { limit: MAX_MEMBERS });
+                let message =
+                    format!("the cluster has {MAX_MEMBERS} live members, which is the limit");
+                return Err(Failure::new(ErrorKind::Busy, message));
             };
             self.members.remove(&oldest);
             effects.push(Effect::Forgotten { node: oldest });
@@ -150,7 +153,7 @@ impl ClusterState {
         node: NodeId,
         incarnation: u64,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         let record = self.record_of_process(node, incarnation)?;
         match record.member.state {
             MemberState::Joining => {
@@ -168,7 +171,7 @@ impl ClusterState {
         node: NodeId,
         incarnation: u64,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         // The version that this command leads to: it is counted up after the rule has been applied.
         let left_at = self.version + 1;
         let record = self.record_of_process(node, incarnation)?;
@@ -187,7 +190,7 @@ impl ClusterState {
         node: NodeId,
         incarnation: u64,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         let record = self.record_of_process(node, incarnation)?;
         match record.member.state {
             MemberState::Joining | MemberState::Active => {
@@ -218,9 +221,9 @@ impl ClusterState {
         &mut self,
         node: NodeId,
         incarnation: u64,
-    ) -> Result<&mut MemberRecord, CommandRefused> {
+    ) -> Result<&mut MemberRecord, Failure> {
         let record = self.members.get_mut(&node);
-        let record = record.ok_or(CommandRefused::NotMember { node })?;
+        let record = record.ok_or_else(|| not_member(node))?;
         check_incarnation(&record.member, incarnation)?;
         Ok(record)
     }
@@ -250,36 +253,46 @@ pub(crate) const fn is_live(state: MemberState) -> bool {
 /// Checks that the process `incarnation` is the current one of `member`, which may be dead or have left.
 ///
 /// # Errors
-/// [`CommandRefused::Superseded`] when a later process has joined, [`CommandRefused::NotJoined`] when this one has not.
-pub(crate) const fn check_incarnation(
-    member: &Member,
-    incarnation: u64,
-) -> Result<(), CommandRefused> {
+/// `Stale` when a later process has joined, or this one has not.
+pub(crate) fn check_incarnation(member: &Member, incarnation: u64) -> Result<(), Failure> {
     let node = member.id;
     if incarnation < member.incarnation {
-        return Err(CommandRefused::Superseded {
-            node,
-            incarnation,
-            current: member.incarnation,
-        });
+        return Err(superseded(member, incarnation));
     }
     if incarnation > member.incarnation {
-        return Err(CommandRefused::NotJoined { node, incarnation });
+        let message = format!(
+            "this process of {node} has not joined (incarnation {incarnation}); it must join"
+        );
+        return Err(Failure::new(ErrorKind::Stale, message));
     }
     Ok(())
 }
 
 /// Returns the refusal of a request that only a live member may make.
-pub(crate) fn not_live_refusal(member: &Member) -> CommandRefused {
-    CommandRefused::NotLive {
-        node: member.id,
-        state: state_name(member.state).to_owned(),
-    }
+pub(crate) fn not_live_refusal(member: &Member) -> Failure {
+    let message = format!(
+        "{} is {} to the cluster; it must join again",
+        member.id,
+        member.state.name()
+    );
+    Failure::new(ErrorKind::Stale, message)
 }
 
-/// Returns the name of a member's state in messages, logs and metrics.
-pub(crate) const fn state_name(state: MemberState) -> &'static str {
-    state.name()
+/// Returns the refusal of a request about a node that is not a member.
+pub(crate) fn not_member(node: NodeId) -> Failure {
+    let message = format!("{node} is not a member; it must join");
+    Failure::new(ErrorKind::Stale, message)
+}
+
+/// Returns the refusal of the process `incarnation`, after a later one of `member` has joined.
+fn superseded(member: &Member, incarnation: u64) -> Failure {
+    let message = format!(
+        "another process uses the data directory of {}: it started later (incarnation {}, this \
+         process is {incarnation}) and has taken over; stop one of them, or give each its own \
+         --data-dir",
+        member.id, member.incarnation
+    );
+    Failure::new(ErrorKind::Stale, message)
 }
 
 /// Returns the member that a join describes.

@@ -3,9 +3,10 @@
 use millpond_proto::{Mount, MountId, MountPath};
 
 use super::command::{MountChange, NewMount};
-use super::outcome::{CommandAnswer, CommandRefused, Effect};
+use super::outcome::{CommandAnswer, Effect};
 use super::state::ClusterState;
 use super::write_back::writes_back;
+use crate::failure::Failure;
 
 impl ClusterState {
     /// Adds a mount with the next id. Ids are never reused, so a mount that is removed and added again is a new one.
@@ -13,7 +14,7 @@ impl ClusterState {
         &mut self,
         new: &NewMount,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         self.constants()?;
         let mount = Mount {
             id: MountId(self.next_mount),
@@ -32,7 +33,7 @@ impl ClusterState {
         &mut self,
         change: &MountChange,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         let Some(mount) = self.mounts.at(&change.path) else {
             // The error of the table lists the existing paths.
             self.mounts.update(&change.path, change.set.clone())?;
@@ -41,10 +42,10 @@ impl ClusterState {
         let mut changed = mount.clone();
         for option in &change.unset {
             if changed.options.remove(option).is_none() {
-                return Err(CommandRefused::OptionNotSet {
-                    path: change.path.to_string(),
-                    option: option.clone(),
-                });
+                return Err(Failure::invalid(format!(
+                    "cannot unset option {option:?} of the mount at {}: it is not set",
+                    change.path
+                )));
             }
         }
         let set = change.set.iter().map(|(k, v)| (k.clone(), v.clone()));
@@ -68,7 +69,7 @@ impl ClusterState {
         &mut self,
         path: &MountPath,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         if let Some(mount) = self.mounts.at(path) {
             self.check_no_backlog(mount)?;
         }

@@ -1,12 +1,13 @@
 //! Settings that operators make for cache nodes: cordon, drain and weight.
 
-use millpond_proto::{Member, MemberState, NodeId};
+use millpond_proto::{ErrorKind, Member, MemberState, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::command::OperatorChange;
 use super::members::is_live;
-use super::outcome::{CommandAnswer, CommandRefused, Effect};
+use super::outcome::{CommandAnswer, Effect};
 use super::state::ClusterState;
+use crate::failure::Failure;
 
 /// The settings of one node. They stay when its process restarts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,14 +86,19 @@ impl ClusterState {
         node: NodeId,
         change: OperatorChange,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         let record = self.members.get_mut(&node);
-        let record = record.ok_or(CommandRefused::NoSuchNode { node })?;
+        let record = record.ok_or_else(|| {
+            let message = format!("there is no {node}; millpond node ls lists the nodes");
+            Failure::new(ErrorKind::NotFound, message)
+        })?;
         let (member, settings) = (&mut record.member, &mut record.operator_settings);
         let (before, settings_before) = ((member.state, member.weight), *settings);
         match change {
             OperatorChange::Drain if !is_live(before.0) => {
-                return Err(CommandRefused::Gone { node });
+                return Err(Failure::invalid(format!(
+                    "{node} is dead or has left, so it cannot hand over its blocks"
+                )));
             }
             OperatorChange::Cordon | OperatorChange::Drain | OperatorChange::Uncordon => {
                 settings.cordoned = change != OperatorChange::Uncordon;
@@ -111,7 +117,10 @@ impl ClusterState {
                 member.weight = given.unwrap_or(requested);
             }
             OperatorChange::Remove if is_live(before.0) => {
-                return Err(CommandRefused::StillLive { node });
+                return Err(Failure::invalid(format!(
+                    "{node} is running: stop it first (millpond node drain also hands its blocks \
+                     over), or wait until it is declared dead"
+                )));
             }
             OperatorChange::Remove => {
                 self.members.remove(&node);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_proto::{
-    BlockSize, ClusterId, ClusterView, Epoch, Member, MountTable, NodeId, Revocation,
+    BlockSize, ClusterId, ClusterView, Epoch, ErrorKind, Member, MountTable, NodeId, Revocation,
 };
 use serde::{Deserialize, Serialize};
 
@@ -12,9 +12,16 @@ use super::command::{ClusterCommand, ClusterOp, SecretText, known_format};
 use super::jobs::JobTable;
 use super::locks::LockRegistry;
 use super::operator_settings::OperatorSettings;
-use super::outcome::{AppliedCommand, CommandAnswer, CommandRefused, Effect};
+use super::outcome::{AppliedCommand, CommandAnswer, Effect};
 use super::tokens::TokenTable;
 use super::write_back::WriteLogs;
+use crate::failure::Failure;
+
+/// The refusal while the cluster has no id yet.
+pub(crate) const NOT_BOOTSTRAPPED: Failure = Failure::fixed(
+    ErrorKind::Unavailable,
+    "the cluster has not been bootstrapped yet; try again in a moment",
+);
 
 /// The state on which the coordinators of a cluster agree.
 ///
@@ -24,12 +31,13 @@ use super::write_back::WriteLogs;
 /// - No two members have the same data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterState {
+    /// The latest format among the commands that were applied.
     #[serde(rename = "v", deserialize_with = "known_format")]
-    format: u32,
+    pub(crate) format: u32,
     pub(super) cluster: Option<ClusterConstants>,
-    pub(super) ca_pem: Option<String>,
+    pub(crate) ca_pem: Option<String>,
     #[serde(default)]
-    pub(super) ca_key_pem: Option<SecretText>,
+    pub(crate) ca_key_pem: Option<SecretText>,
     pub(super) version: u64,
     pub(super) epoch: Epoch,
     pub(super) next_node: u64,
@@ -39,21 +47,21 @@ pub(crate) struct ClusterState {
     pub(super) members: BTreeMap<NodeId, MemberRecord>,
     pub(super) mounts: MountTable,
     #[serde(default)]
-    pub(super) tokens: TokenTable,
+    pub(crate) tokens: TokenTable,
     #[serde(default)]
     pub(super) revoked: Vec<Revocation>,
     #[serde(default)]
-    pub(super) locks: LockRegistry,
+    pub(crate) locks: LockRegistry,
     #[serde(default)]
-    pub(super) audit: AuditTrail,
+    pub(crate) audit: AuditTrail,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) had_access_key: bool,
+    pub(crate) had_access_key: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) disk_secret: Option<SecretText>,
+    pub(crate) disk_secret: Option<SecretText>,
     #[serde(default, skip_serializing_if = "JobTable::is_unused")]
-    pub(super) jobs: JobTable,
+    pub(crate) jobs: JobTable,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) write_back: WriteLogs,
+    pub(crate) write_back: WriteLogs,
 }
 
 /// The properties of a cluster that are fixed at its first start.
@@ -141,7 +149,7 @@ impl ClusterState {
         &mut self,
         op: &ClusterOp,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         match op {
             ClusterOp::Bootstrap {
                 cluster,
@@ -256,32 +264,12 @@ impl ClusterState {
         }
     }
 
-    /// Returns the latest format among the commands that were applied.
-    pub(crate) const fn format(&self) -> u32 {
-        self.format
-    }
-
     /// Returns the cluster's id and block size.
     ///
     /// # Errors
-    /// [`CommandRefused::NotBootstrapped`] before the cluster has them.
-    pub(crate) fn constants(&self) -> Result<ClusterConstants, CommandRefused> {
-        self.cluster.ok_or(CommandRefused::NotBootstrapped)
-    }
-
-    /// Returns the certificate of the cluster's authority. `None` before it is recorded.
-    pub(crate) fn ca_pem(&self) -> Option<&str> {
-        self.ca_pem.as_deref()
-    }
-
-    /// Returns the key of the cluster's authority. `None` before it is recorded.
-    pub(crate) fn ca_key_pem(&self) -> Option<&str> {
-        self.ca_key_pem.as_ref().map(|key| key.0.as_str())
-    }
-
-    /// Returns the secret behind the keys of the nodes' disks. `None` before a node has asked for its key.
-    pub(crate) const fn disk_secret(&self) -> Option<&SecretText> {
-        self.disk_secret.as_ref()
+    /// [`NOT_BOOTSTRAPPED`] before the cluster has them.
+    pub(crate) fn constants(&self) -> Result<ClusterConstants, Failure> {
+        self.cluster.ok_or(NOT_BOOTSTRAPPED)
     }
 
     /// Returns the view of the cluster for nodes and clients. `None` before the cluster has an id.

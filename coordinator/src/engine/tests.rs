@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::command::JoinIdentity;
 use super::members::MAX_MEMBERS;
 use super::*;
+use crate::failure::Failure;
 
 const OURS: ClusterId = ClusterId([1; 16]);
 const OTHER: ClusterId = ClusterId([2; 16]);
@@ -31,12 +32,18 @@ fn apply(state: &mut ClusterState, op: ClusterOp) -> AppliedCommand {
 }
 
 /// Applies a command that must be refused, and checks that it changes nothing.
-fn refused(state: &mut ClusterState, op: ClusterOp) -> CommandRefused {
+fn refused(state: &mut ClusterState, op: ClusterOp) -> Failure {
     let before = state.clone();
     let applied = apply(state, op);
     assert_eq!(*state, before, "a refused command changes nothing");
     assert_eq!(applied.effects, []);
     applied.result.unwrap_err()
+}
+
+/// Checks the kind of `error`, and a part of its message.
+fn assert_says(error: &Failure, kind: ErrorKind, text: &str) {
+    assert_eq!(error.kind(), kind, "{error}");
+    assert!(error.to_string().contains(text), "{error}");
 }
 
 /// Returns the join of a node that was never in a cluster.
@@ -267,7 +274,11 @@ fn a_drain_ends_when_the_node_leaves_and_the_node_returns_cordoned() {
     apply(&mut state, leave).result.unwrap();
     assert!(state.draining().is_empty());
     let gone = change(&mut state, node, OperatorChange::Drain);
-    assert_eq!(gone.result, Err(CommandRefused::Gone { node }));
+    assert_says(
+        &gone.result.unwrap_err(),
+        ErrorKind::Invalid,
+        "node-1 is dead or has left",
+    );
     joined(&mut state, rejoin(node.0, "aa", 11));
     activate(&mut state, node, 11).result.unwrap();
     assert_eq!(seen(&state, node).0, MemberState::Draining);
@@ -312,13 +323,10 @@ fn only_a_dead_or_left_node_can_be_removed_and_it_may_return() {
         node,
         change: OperatorChange::Remove,
     };
-    assert_eq!(
-        refused(&mut state, remove(node)),
-        CommandRefused::StillLive { node }
-    );
-    let other = NodeId(9);
-    let unknown = CommandRefused::NoSuchNode { node: other };
-    assert_eq!(refused(&mut state, remove(other)), unknown);
+    let live = refused(&mut state, remove(node));
+    assert_says(&live, ErrorKind::Invalid, "node-1 is running");
+    let unknown = refused(&mut state, remove(NodeId(9)));
+    assert_says(&unknown, ErrorKind::NotFound, "there is no node-9");
     apply(
         &mut state,
         ClusterOp::Leave {
@@ -367,18 +375,11 @@ fn a_new_address_weight_or_zone_of_a_serving_node_advances_the_epoch() {
 fn the_earlier_of_two_processes_with_one_data_directory_is_fenced() {
     let (mut state, node) = with_active_node();
     joined(&mut state, rejoin(1, "aa", 20));
-    let superseded = CommandRefused::Superseded {
-        node,
-        incarnation: 10,
-        current: 20,
-    };
-    assert_eq!(superseded.kind(), ErrorKind::Stale);
-    assert!(
-        superseded
-            .to_string()
-            .contains("another process uses the data directory")
-    );
     let incarnation = 10;
+    let superseded = refused(&mut state, ClusterOp::Leave { node, incarnation });
+    let text = "another process uses the data directory of node-1: it started later \
+                (incarnation 20, this process is 10)";
+    assert_says(&superseded, ErrorKind::Stale, text);
     for op in [
         ClusterOp::Join(rejoin(1, "aa", 10)),
         ClusterOp::Join(first_join("aa", 10)),
@@ -473,14 +474,19 @@ fn a_data_directory_of_another_cluster_is_refused_with_both_ids() {
 fn a_node_cannot_claim_the_id_of_another_data_directory_or_an_unassigned_one() {
     let (mut state, node) = with_active_node();
     let stolen = refused(&mut state, ClusterOp::Join(rejoin(1, "bb", 11)));
-    assert_eq!(stolen, CommandRefused::OtherDataDir { node });
+    assert_says(
+        &stolen,
+        ErrorKind::Invalid,
+        &format!("{node} belongs to another data directory"),
+    );
     let invented = refused(&mut state, ClusterOp::Join(rejoin(2, "bb", 11)));
-    assert!(
-        matches!(invented, CommandRefused::NeverGiven { .. }),
-        "{invented}"
+    assert_says(
+        &invented,
+        ErrorKind::Invalid,
+        "never assigned the id node-2",
     );
     let zero = refused(&mut state, ClusterOp::Join(rejoin(0, "bb", 11)));
-    assert!(matches!(zero, CommandRefused::NeverGiven { .. }), "{zero}");
+    assert_says(&zero, ErrorKind::Invalid, "never assigned the id node-0");
 }
 
 #[test]
@@ -490,10 +496,11 @@ fn a_full_list_drops_the_member_that_has_been_gone_longest() {
         joined(&mut state, first_join(&format!("{i}"), 1));
     }
     let newcomer = || ClusterOp::Join(first_join("newcomer", 1));
-    let limit = MAX_MEMBERS;
-    assert_eq!(
-        refused(&mut state, newcomer()),
-        CommandRefused::Full { limit }
+    let full = refused(&mut state, newcomer());
+    assert_says(
+        &full,
+        ErrorKind::Busy,
+        &format!("has {MAX_MEMBERS} live members"),
     );
     for node in [7, 5] {
         let node = NodeId(node);

@@ -3,15 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use millpond_proto::MountPath;
+use millpond_proto::{ErrorKind, MountPath};
 use serde::{Deserialize, Serialize};
 
 use super::command::{AccessKeyRecord, NewToken, TokenRole};
-use super::outcome::{CommandAnswer, CommandRefused, Effect};
+use super::outcome::{CommandAnswer, Effect};
 use super::state::ClusterState;
+use crate::failure::Failure;
 
 /// Largest number of valid tokens.
 pub(crate) const MAX_TOKENS: usize = 1000;
+
+/// The refusal of a token that does not admit its holder.
+pub(crate) const BAD_TOKEN: Failure = Failure::fixed(
+    ErrorKind::Denied,
+    "the token is not valid for this: it may be expired, used up or revoked, or be for another \
+     role; millpond token create makes a new one",
+);
 
 /// The name of the role of a client token that may also run jobs in its mounts.
 pub(crate) const TEAM_ROLE: &str = "team";
@@ -116,7 +124,7 @@ impl ClusterState {
         &mut self,
         new: &NewToken,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         // Expired tokens are removed with the next new one. That needs no command of its own.
         let expired: Vec<_> = self
             .tokens
@@ -125,7 +133,11 @@ impl ClusterState {
             .map(|(id, _)| id.clone())
             .collect();
         if self.tokens.len() - expired.len() >= MAX_TOKENS {
-            return Err(CommandRefused::TooManyTokens);
+            let message = format!(
+                "there are {MAX_TOKENS} valid tokens, which is the limit; revoke some with \
+                 millpond token revoke"
+            );
+            return Err(Failure::new(ErrorKind::Busy, message));
         }
         for id in expired {
             self.tokens.remove(&id);
@@ -156,16 +168,16 @@ impl ClusterState {
         by: &str,
         now_ms: u64,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
-        let token = self.tokens.get_mut(id).ok_or(CommandRefused::BadToken)?;
+    ) -> Result<CommandAnswer, Failure> {
+        let token = self.tokens.get_mut(id).ok_or(BAD_TOKEN)?;
         // The time comes with the command. All coordinators must decide alike, even when they apply the log again after
         // a restart.
         if !token.admits(secret_sha256, role, now_ms) {
-            return Err(CommandRefused::BadToken);
+            return Err(BAD_TOKEN);
         }
         if token.uses.is_some() && !token.used_by.contains(by) {
             if token.uses_left() == Some(0) {
-                return Err(CommandRefused::BadToken);
+                return Err(BAD_TOKEN);
             }
             token.used_by.insert(by.to_owned());
             effects.push(Effect::Tokens);
@@ -178,22 +190,13 @@ impl ClusterState {
         &mut self,
         id: &str,
         effects: &mut Vec<Effect>,
-    ) -> Result<CommandAnswer, CommandRefused> {
+    ) -> Result<CommandAnswer, Failure> {
         if self.tokens.remove(id).is_none() {
-            return Err(CommandRefused::NoSuchToken { id: id.to_owned() });
+            let message = format!("there is no token {id}; millpond token ls lists the valid ones");
+            return Err(Failure::new(ErrorKind::NotFound, message));
         }
         effects.push(Effect::Tokens);
         Ok(CommandAnswer::Done)
-    }
-
-    /// Reports whether the cluster has ever had a token for the role `s3`.
-    pub(crate) const fn had_access_key(&self) -> bool {
-        self.had_access_key
-    }
-
-    /// Returns the tokens by id, including expired ones.
-    pub(crate) fn tokens(&self) -> &BTreeMap<String, TokenRecord> {
-        &self.tokens
     }
 }
 
@@ -229,7 +232,7 @@ mod tests {
     }
 
     /// Applies `op` and returns its result.
-    fn apply(state: &mut ClusterState, op: ClusterOp) -> Result<CommandAnswer, CommandRefused> {
+    fn apply(state: &mut ClusterState, op: ClusterOp) -> Result<CommandAnswer, Failure> {
         state.apply(&ClusterCommand::new(op)).result
     }
 
@@ -251,7 +254,7 @@ mod tests {
         let mut state = ClusterState::default();
         apply(&mut state, create("a", Some(1), 0)).unwrap();
         apply(&mut state, use_token("a", "right", TokenRole::Node, "x", 1)).unwrap();
-        let why = |id, secret, role, now| explain_refusal(state.tokens(), (id, secret), role, now);
+        let why = |id, secret, role, now| explain_refusal(&state.tokens, (id, secret), role, now);
         assert!(why("a", "right", TokenRole::Node, 2).contains("used up"));
         assert!(why("a", "right", TokenRole::Node, 61_000).contains("expired 1m ago"));
         assert!(why("a", "right", TokenRole::Client, 2).contains("--role client"));
@@ -269,7 +272,7 @@ mod tests {
             use_token("a", "right", TokenRole::Operator, "x", 1),
             use_token("b", "right", TokenRole::Node, "x", 1),
         ] {
-            assert_eq!(apply(&mut state, op), Err(CommandRefused::BadToken));
+            assert_eq!(apply(&mut state, op), Err(BAD_TOKEN));
         }
         apply(&mut state, use_token("a", "right", TokenRole::Node, "x", 1)).unwrap();
     }
@@ -280,15 +283,15 @@ mod tests {
         apply(&mut state, create("a", None, 0)).unwrap();
         apply(&mut state, create("b", None, 500)).unwrap();
         apply(&mut state, create("c", None, 1200)).unwrap();
-        let names: Vec<_> = state.tokens().keys().cloned().collect();
+        let names: Vec<_> = state.tokens.keys().cloned().collect();
         assert_eq!(names, ["b", "c"]);
         apply(&mut state, ClusterOp::RevokeToken { id: "b".into() }).unwrap();
         let shown = apply(
             &mut state,
             use_token("b", "right", TokenRole::Node, "x", 600),
         );
-        assert_eq!(shown, Err(CommandRefused::BadToken));
+        assert_eq!(shown, Err(BAD_TOKEN));
         let again = apply(&mut state, ClusterOp::RevokeToken { id: "b".into() });
-        assert!(matches!(again, Err(CommandRefused::NoSuchToken { .. })));
+        assert_eq!(again.unwrap_err().kind(), ErrorKind::NotFound);
     }
 }

@@ -7,7 +7,8 @@ use millpond_write_log::{Layout, LogOp, LogPosition, LogRefusal, WriteLog};
 use serde::{Deserialize, Serialize};
 
 use super::command::WRITE_BACK_FORMAT;
-use super::{ClusterState, CommandAnswer, CommandRefused, Effect};
+use super::{ClusterState, CommandAnswer, Effect};
+use crate::failure::Failure;
 
 /// The log of each mount that has ever used write-back.
 pub(crate) type WriteLogs = BTreeMap<MountId, WriteLog>;
@@ -40,11 +41,6 @@ pub(crate) fn writes_back(mount: &Mount) -> bool {
 }
 
 impl ClusterState {
-    /// Returns the write-back logs.
-    pub(crate) const fn write_logs(&self) -> &WriteLogs {
-        &self.write_back
-    }
-
     /// Makes `changes` in their order.
     pub(super) fn change_write_logs(
         &mut self,
@@ -60,7 +56,7 @@ impl ClusterState {
     }
 
     fn change_write_log(&mut self, change: &LogChange, now_ms: u64) -> Result<(), LogRefusal> {
-        let is_format_8 = self.format() >= 8;
+        let is_format_8 = self.format >= 8;
         let is_open = self.mounts.by_id(change.mount).is_some_and(writes_back);
         if !is_open && !self.write_back.contains_key(&change.mount) {
             return Err(LogRefusal::Closed);
@@ -92,13 +88,15 @@ impl ClusterState {
     }
 
     /// Refuses the end of write-back on `mount` while records wait.
-    pub(super) fn check_no_backlog(&self, mount: &Mount) -> Result<(), CommandRefused> {
+    pub(super) fn check_no_backlog(&self, mount: &Mount) -> Result<(), Failure> {
         match self.write_back.get(&mount.id).map_or(0, WriteLog::backlog) {
             0 => Ok(()),
-            records => Err(CommandRefused::Backlog {
-                path: mount.path.to_string(),
-                records,
-            }),
+            records => Err(Failure::invalid(format!(
+                "{path} has a write-back backlog (changes that its store lacks: {records}); stop its \
+                 writers and run `millpond write-back flush {path}`, or give the changes up with \
+                 `millpond write-back discard`",
+                path = mount.path
+            ))),
         }
     }
 

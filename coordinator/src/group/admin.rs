@@ -6,14 +6,13 @@
 use std::time::Duration;
 
 use millpond_net::NetError;
-use millpond_net::control::TokenInfo;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::pb::control_client::ControlClient;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::{CoordinatorPeers, call_within};
-use crate::raft::PeerError;
+use super::peers::{CoordinatorPeers, call_within};
+use crate::failure::Failure;
 use crate::secret::GroupSecret;
 
 /// Time limit for the answer of one coordinator.
@@ -29,7 +28,7 @@ pub struct GroupAdmin {
 /// The failures of one call at each coordinator.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
-pub struct GroupCallError(Vec<PeerError>);
+pub struct GroupCallError(Vec<Failure>);
 
 impl GroupCallError {
     /// Reports whether the same call may succeed later, as when the group has no leader yet.
@@ -58,7 +57,7 @@ impl GroupAdmin {
         &self,
         role: &str,
         ttl: Duration,
-    ) -> Result<(String, TokenInfo), GroupCallError> {
+    ) -> Result<(String, pb::Token), GroupCallError> {
         let request = pb::CreateTokenRequest {
             role: role.to_owned(),
             ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
@@ -68,18 +67,18 @@ impl GroupAdmin {
             client.create_token(request).await
         });
         let created = create.await?;
-        Ok((created.token, created.info.unwrap_or_default().into()))
+        Ok((created.token, created.info.unwrap_or_default()))
     }
 
     /// Returns the valid tokens, including all that were created before the call.
     ///
     /// # Errors
     /// Fails when no leader answers.
-    pub async fn tokens(&self) -> Result<Vec<TokenInfo>, GroupCallError> {
+    pub async fn tokens(&self) -> Result<Vec<pb::Token>, GroupCallError> {
         let list = self.call_leader(pb::ListTokensRequest {}, |mut client, request| async move {
             client.list_tokens(request).await
         });
-        Ok(list.await?.tokens.into_iter().map(Into::into).collect())
+        Ok(list.await?.tokens)
     }
 
     /// Revokes the token `id`.

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use futures::TryFutureExt as _;
 use millpond_net::NetError;
 use millpond_net::ca::ClusterCa;
 use millpond_net::tls::{self, PeerRole};
+use millpond_proto::ErrorKind;
 use millpond_proto::wire::pb::cache_client::CacheClient;
 use millpond_proto::wire::pb::control_client::ControlClient;
 use millpond_proto::wire::pb::group_client::GroupClient;
@@ -16,8 +18,9 @@ use millpond_proto::wire::{pb, status};
 use parking_lot::Mutex;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use crate::founding::{GroupSearch, Introduction};
-use crate::raft::{PeerError, RaftTransport};
+use crate::failure::Failure;
+use crate::founding::GroupSearch;
+use crate::raft::RaftTransport;
 use crate::secret::GroupSecret;
 
 /// Time limit for connecting to another coordinator.
@@ -124,29 +127,23 @@ impl CoordinatorPeers {
     }
 
     /// Returns a client for the `Control` service of the coordinator at `addr`.
-    ///
-    /// # Errors
-    /// [`PeerError::Address`] when `addr` is not valid.
-    pub fn control_client(&self, addr: &str) -> Result<ControlClient<Channel>, PeerError> {
+    pub(crate) fn control_client(&self, addr: &str) -> Result<ControlClient<Channel>, Failure> {
         let client = ControlClient::new(self.channel(addr)?);
         Ok(client.max_decoding_message_size(MAX_MESSAGE))
     }
 
     /// Returns a client for the `Cache` service of the coordinator at `addr`.
-    ///
-    /// # Errors
-    /// [`PeerError::Address`] when `addr` is not valid.
-    pub fn cache_client(&self, addr: &str) -> Result<CacheClient<Channel>, PeerError> {
+    pub(crate) fn cache_client(&self, addr: &str) -> Result<CacheClient<Channel>, Failure> {
         Ok(CacheClient::new(self.channel(addr)?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     /// Returns a client for the `Monitor` service of the coordinator at `addr`.
-    pub(crate) fn monitor_client(&self, addr: &str) -> Result<MonitorClient<Channel>, PeerError> {
+    pub(crate) fn monitor_client(&self, addr: &str) -> Result<MonitorClient<Channel>, Failure> {
         Ok(MonitorClient::new(self.channel(addr)?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     /// Returns a client for the `Group` service of the coordinator at `addr`.
-    fn group_client(&self, addr: &str) -> Result<GroupClient<Channel>, PeerError> {
+    fn group_client(&self, addr: &str) -> Result<GroupClient<Channel>, Failure> {
         let client = GroupClient::new(self.channel(addr)?);
         Ok(client
             .max_decoding_message_size(MAX_MESSAGE)
@@ -169,21 +166,22 @@ impl CoordinatorPeers {
     /// Asks the coordinator at `addr` to stand for election until it leads.
     ///
     /// # Errors
-    /// [`PeerError`] when it does not answer, or did not win.
-    pub(crate) async fn request_lead(&self, addr: &str) -> Result<(), PeerError> {
+    /// It does not answer, or did not win.
+    pub(crate) async fn request_lead(&self, addr: &str) -> Result<(), Failure> {
         let mut client = self.group_client(addr)?;
         call_within(ENTER_TIMEOUT, addr, client.lead(pb::LeadRequest {})).await?;
         Ok(())
     }
 
     /// Returns the connection to `addr`. It is opened at its first use, and again after a failure.
-    fn channel(&self, addr: &str) -> Result<Channel, PeerError> {
+    fn channel(&self, addr: &str) -> Result<Channel, Failure> {
         if let Some(channel) = self.channels.lock().get(addr) {
             return Ok(channel.clone());
         }
-        let invalid_address = |why: String| PeerError::Address {
-            addr: addr.to_owned(),
-            why,
+        let invalid_address = |why: String| {
+            Failure::invalid(format!(
+                "{addr:?} is not the address of a coordinator: {why}"
+            ))
         };
         let channel = Endpoint::from_shared(format!("https://{addr}"))
             .map_err(|e| invalid_address(e.to_string()))?
@@ -218,7 +216,7 @@ impl RaftTransport for CoordinatorPeers {
         kind: pb::ConsensusKind,
         body: Vec<u8>,
         limit: Duration,
-    ) -> Result<Vec<u8>, PeerError> {
+    ) -> Result<Vec<u8>, Failure> {
         // The next leader needs them, and may never hear from a coordinator that has died by then.
         let formats = match kind {
             pb::ConsensusKind::Append => self
@@ -244,19 +242,13 @@ impl RaftTransport for CoordinatorPeers {
 }
 
 impl GroupSearch for CoordinatorPeers {
-    async fn introduce(&self, addr: &str) -> Result<Introduction, PeerError> {
+    async fn introduce(&self, addr: &str) -> Result<pb::IntroduceResponse, Failure> {
         let mut client = self.group_client(addr)?;
         let asked = client.introduce(pb::IntroduceRequest {});
-        let answer = call_within(INTRODUCE_TIMEOUT, addr, asked).await?;
-        Ok(Introduction {
-            id: answer.id,
-            group: answer.group(),
-            peers: answer.peers,
-            release: answer.release,
-        })
+        call_within(INTRODUCE_TIMEOUT, addr, asked).await
     }
 
-    async fn request_entry(&self, addr: &str, id: u64, own: &str) -> Result<(), PeerError> {
+    async fn request_entry(&self, addr: &str, id: u64, own: &str) -> Result<(), Failure> {
         let request = pb::EnterRequest {
             id,
             addr: own.to_owned(),
@@ -269,39 +261,31 @@ impl GroupSearch for CoordinatorPeers {
 
 millpond_proto::debug_fields!(CoordinatorPeers {});
 
-/// Awaits `call`, which was sent to the coordinator at `addr`, and returns its answer if that arrives within `limit`.
-///
-/// # Errors
-/// [`PeerError::Failed`] with the other coordinator's error, or with a timeout.
-pub(crate) async fn call_within<T>(
+/// Awaits `call`, which was sent to the coordinator at `addr`, and names that in its error.
+pub(crate) fn call_within<T>(
     limit: Duration,
     addr: &str,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-) -> Result<T, PeerError> {
-    match tokio::time::timeout(limit, call).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
-        Ok(Err(status)) => Err(failure(addr, &status)),
-        Err(_) => Err(no_answer(addr, limit)),
-    }
+) -> impl Future<Output = Result<T, Failure>> {
+    let name =
+        move |error: Failure| Failure::new(error.kind(), format!("coordinator {addr}: {error}"));
+    answer_within(limit, call).map_err(name)
 }
 
-fn failure(addr: &str, status: &tonic::Status) -> PeerError {
-    PeerError::Failed {
-        addr: addr.to_owned(),
+/// Returns another coordinator's answer to `call`, or its error, if that arrives within `limit`.
+pub(crate) async fn answer_within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Result<T, Failure> {
+    let late = |_| Failure::new(ErrorKind::Timeout, format!("no answer within {limit:?}"));
+    let answer = tokio::time::timeout(limit, call).await.map_err(late)?;
+    answer.map(tonic::Response::into_inner).map_err(|error| {
         // gRPC gives a broken connection the code `Unknown`. Callers must try again, as after a
         // refused one.
-        kind: match std::error::Error::source(status) {
-            Some(_) => millpond_proto::ErrorKind::Unavailable,
-            None => status::from_grpc(status.code()),
-        },
-        why: status::failure_text(status),
-    }
-}
-
-fn no_answer(addr: &str, limit: Duration) -> PeerError {
-    PeerError::Failed {
-        addr: addr.to_owned(),
-        kind: millpond_proto::ErrorKind::Timeout,
-        why: format!("no answer within {limit:?}"),
-    }
+        let kind = match std::error::Error::source(&error) {
+            Some(_) => ErrorKind::Unavailable,
+            None => status::from_grpc(error.code()),
+        };
+        Failure::new(kind, status::failure_text(&error))
+    })
 }

@@ -47,7 +47,7 @@ pub(super) struct LogDatabase {
 
 /// The reason why a database operation failed.
 #[derive(Debug, thiserror::Error)]
-pub enum DbError {
+pub(super) enum DbError {
     /// redb failed.
     #[error("database: {0}")]
     Redb(#[source] Box<redb::Error>),

@@ -16,7 +16,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::timer::TICK;
-use super::{Consensus, ConsensusError, ENTERING, RaftTypes, Unfit};
+use super::{Consensus, ENTERING, RaftTypes, Unfit, cannot_start};
+use crate::failure::Failure;
 
 // Shorter than `ENTER_TIMEOUT`, after which the caller gives up, so that the caller learns the reason.
 /// Time limit for a new coordinator to receive the log.
@@ -86,27 +87,27 @@ impl Consensus {
     /// Returns the relation of this coordinator to the group that its log names.
     ///
     /// # Errors
-    /// [`ConsensusError::Start`] when the consensus has stopped.
-    pub(crate) async fn standing(&self) -> Result<GroupStanding, ConsensusError> {
+    /// The consensus has stopped.
+    pub(crate) async fn standing(&self) -> Result<GroupStanding, Failure> {
         let (id, entering) = (self.id, self.entering.load(Ordering::Relaxed));
         // openraft's metrics are empty for a moment after a start, so they are not used here.
         let standing = self.raft.with_raft_state(move |state| {
             GroupStanding::from_membership(id, entering, &state.membership_state)
         });
-        standing.await.map_err(ConsensusError::start)
+        standing.await.map_err(cannot_start)
     }
 
     /// Stores that this coordinator has entered its group. If the group's membership lacks it later, it was removed.
     ///
     /// # Errors
-    /// [`ConsensusError::Start`] when the disk fails.
-    pub(crate) async fn record_entered(&self) -> Result<(), ConsensusError> {
+    /// The disk fails.
+    pub(crate) async fn record_entered(&self) -> Result<(), Failure> {
         if self.entering.swap(false, Ordering::Relaxed) {
             let sealer = self.db.sealer();
             let noted = self
                 .db
                 .write(move |tx| sealer.put_value(tx, ENTERING, &false));
-            noted.await.map_err(ConsensusError::start)?;
+            noted.await.map_err(cannot_start)?;
         }
         Ok(())
     }
@@ -115,13 +116,10 @@ impl Consensus {
     /// coordinator may found a group.
     ///
     /// # Errors
-    /// [`ConsensusError::Start`] when the consensus has stopped.
-    pub(crate) async fn found_group(
-        &self,
-        members: BTreeMap<u64, String>,
-    ) -> Result<(), ConsensusError> {
+    /// The consensus has stopped.
+    pub(crate) async fn found_group(&self, members: BTreeMap<u64, String>) -> Result<(), Failure> {
         let initialized = self.raft.is_initialized().await;
-        if initialized.map_err(ConsensusError::start)? {
+        if initialized.map_err(cannot_start)? {
             return Ok(());
         }
         let members: BTreeMap<_, _> = members
@@ -131,7 +129,7 @@ impl Consensus {
         match self.raft.initialize(members).await {
             // `NotAllowed` means that the log has a vote or entries. The caller sees that in the standing.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(ConsensusError::start(error)),
+            Err(error) => Err(cannot_start(error)),
         }
     }
 
@@ -215,8 +213,8 @@ impl Consensus {
     /// Works only at the leader.
     ///
     /// # Errors
-    /// [`GroupError`]. A second call continues where the first one stopped.
-    pub(crate) async fn add_member(&self, id: u64, addr: &str) -> Result<(), GroupError> {
+    /// After any error, a second call continues where the first one stopped.
+    pub(crate) async fn add_member(&self, id: u64, addr: &str) -> Result<(), Failure> {
         let known = self
             .group_members()
             .into_iter()
@@ -232,7 +230,7 @@ impl Consensus {
             .raft
             .with_raft_state(move |state| is_full_voter(id, state.membership_state.effective()));
         let is_voter = is_voter.await;
-        if is_voter.map_err(|error| GroupError::Failed(error.to_string()))? {
+        if is_voter.map_err(not_changed)? {
             return Ok(());
         }
         // `true`: the call returns when the new member has the log.
@@ -240,13 +238,13 @@ impl Consensus {
         match taken_in.await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => return Err(membership_error(error)),
-            Err(_) => return Err(GroupError::Late(ENTRY_DEADLINE)),
+            Err(_) => return Err(late(ENTRY_DEADLINE)),
         }
         self.promote(id, addr).await
     }
 
     /// Makes the learner `id` at `addr` a voter, and removes other members with that address.
-    async fn promote(&self, id: u64, addr: &str) -> Result<(), GroupError> {
+    async fn promote(&self, id: u64, addr: &str) -> Result<(), Failure> {
         // The new set of voters is computed from the current one, which must not change in between.
         let _guard = self.membership_change.lock().await;
         let own = addr.to_owned();
@@ -258,9 +256,7 @@ impl Consensus {
             let former: BTreeSet<u64> = former.map(|(other, _)| *other).collect();
             (voters.unwrap_or_default(), former)
         });
-        let (voters, former) = present
-            .await
-            .map_err(|error| GroupError::Failed(error.to_string()))?;
+        let (voters, former) = present.await.map_err(not_changed)?;
         let stay = voters.iter().filter(|voter| !former.contains(voter));
         let promoted = ChangeMembers::ReplaceAllVoters(stay.copied().chain([id]).collect());
         self.change_membership(promoted, self.proposal_deadline())
@@ -290,18 +286,20 @@ impl Consensus {
     /// Removes the coordinator `id` from the group. Works only at the leader, which may remove itself.
     ///
     /// # Errors
-    /// [`GroupError::Unknown`], [`GroupError::Last`], or as for [`add_member`](Self::add_member).
-    pub(crate) async fn remove_member(&self, id: u64) -> Result<(), GroupError> {
+    /// It is not a member, or is the last voter; or as for [`add_member`](Self::add_member).
+    pub(crate) async fn remove_member(&self, id: u64) -> Result<(), Failure> {
         // Locked until the change is made. Two removals at the same time could each count on the voter that the other
         // one removes.
         let _guard = self.membership_change.lock().await;
         let group = self.group_members();
         let Some(member) = group.iter().find(|member| member.id == id) else {
-            return Err(GroupError::Unknown(id));
+            return Err(unknown_member(id));
         };
         let voters = group.iter().filter(|member| member.votes).count();
         if member.votes && voters == 1 {
-            return Err(GroupError::Last(id));
+            return Err(Failure::invalid(format!(
+                "coordinator {id} is the last one of its group and cannot be removed"
+            )));
         }
         let change = match member.votes {
             true => ChangeMembers::RemoveVoters([id].into()),
@@ -324,7 +322,7 @@ impl Consensus {
         &self,
         id: u64,
         election: impl Future<Output = T>,
-    ) -> Result<T, GroupError> {
+    ) -> Result<T, Failure> {
         let _turn = self.appending.lock().await;
         let has_log = |member: &GroupMember| member.id == id && member.behind == Some(0);
         let caught_up = async {
@@ -336,9 +334,7 @@ impl Consensus {
             }
         };
         let limit = 3 * self.timeouts.raft_answer();
-        timeout(limit, caught_up)
-            .await
-            .map_err(|_| GroupError::Late(limit))?;
+        timeout(limit, caught_up).await.map_err(|_| late(limit))?;
         Ok(self.pause_heartbeats_during(election).await)
     }
 
@@ -346,15 +342,15 @@ impl Consensus {
     /// this takes at least one election timeout.
     ///
     /// # Errors
-    /// [`GroupError::Late`] when it does not lead in time.
-    pub(crate) async fn stand_for_election(&self) -> Result<(), GroupError> {
+    /// `Timeout` when it does not lead in time.
+    pub(crate) async fn stand_for_election(&self) -> Result<(), Failure> {
         let limit = self.timeouts.scale(ELECTION_DEADLINE).min(ENTRY_DEADLINE);
         let mut metrics = self.raft.metrics();
         tokio::select! {
             biased;
             Ok(_) = metrics.wait_until(|now| now.current_leader == Some(self.id)) => Ok(()),
-            Err(error) = self.timer.take_over() => Err(GroupError::Failed(error.to_string())),
-            () = sleep(limit) => Err(GroupError::Late(limit)),
+            Err(error) = self.timer.take_over() => Err(not_changed(error)),
+            () = sleep(limit) => Err(late(limit)),
         }
     }
 
@@ -363,13 +359,13 @@ impl Consensus {
         &self,
         change: ChangeMembers<u64, BasicNode>,
         limit: Duration,
-    ) -> Result<(), GroupError> {
+    ) -> Result<(), Failure> {
         // `false`: voters that are removed leave the group, and do not stay as learners.
         // The time is limited, because openraft waits for as long as no majority answers.
         match timeout(limit, self.raft.change_membership(change, false)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(membership_error(error)),
-            Err(_) => Err(GroupError::Late(limit)),
+            Err(_) => Err(late(limit)),
         }
     }
 }
@@ -384,43 +380,33 @@ impl Drop for HeartbeatPause<'_> {
 }
 
 /// Converts openraft's error of a membership change.
-fn membership_error(error: RaftError<RaftTypes, ClientWriteError<RaftTypes>>) -> GroupError {
+fn membership_error(error: RaftError<RaftTypes, ClientWriteError<RaftTypes>>) -> Failure {
     match error {
         RaftError::APIError(
             ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
-        ) => GroupError::NotLeader,
-        error => GroupError::Failed(error.to_string()),
+        ) => Failure::new(
+            ErrorKind::Unavailable,
+            "this coordinator no longer leads; try again",
+        ),
+        error => not_changed(error),
     }
 }
 
-/// The reason why the group was not changed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum GroupError {
-    /// No member has this id.
-    #[error("there is no coordinator {0} in the group; millpond coordinators ls shows them")]
-    Unknown(u64),
-    /// It is the only voter.
-    #[error("coordinator {0} is the last one of its group and cannot be removed")]
-    Last(u64),
-    /// Another coordinator leads.
-    #[error("this coordinator no longer leads; try again")]
-    NotLeader,
-    /// The change took too long: a majority does not answer, or the new coordinator does not.
-    #[error("the group did not agree within {0:?}; it may still do so")]
-    Late(Duration),
-    /// The consensus refuses the change, or has stopped.
-    #[error("the group was not changed: {0}")]
-    Failed(String),
+/// Returns the error for an `id` that no member has.
+pub(crate) fn unknown_member(id: u64) -> Failure {
+    let message =
+        format!("there is no coordinator {id} in the group; millpond coordinators ls shows them");
+    Failure::new(ErrorKind::NotFound, message)
 }
 
-impl GroupError {
-    /// Returns the kind of the error, which tells the caller whether to retry.
-    pub(crate) const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Unknown(_) => ErrorKind::NotFound,
-            Self::Last(_) => ErrorKind::Invalid,
-            Self::NotLeader | Self::Failed(_) => ErrorKind::Unavailable,
-            Self::Late(_) => ErrorKind::Timeout,
-        }
-    }
+/// Returns the error for a change in which a majority, or the new coordinator, does not answer.
+fn late(limit: Duration) -> Failure {
+    let message = format!("the group did not agree within {limit:?}; it may still do so");
+    Failure::new(ErrorKind::Timeout, message)
+}
+
+/// Returns the error of a consensus that refuses a change, or has stopped.
+fn not_changed(error: impl std::fmt::Display) -> Failure {
+    let message = format!("the group was not changed: {error}");
+    Failure::new(ErrorKind::Unavailable, message)
 }

@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 
 use super::wire::{Answer, AppendAnswer, NamedSnapshotMeta, SnapshotPiece};
 use super::{BYTES_PER_MESSAGE, PROPOSAL_DEADLINE, RaftTypes, Snapshot, Vote};
+use crate::failure::Failure;
 
 /// Length from which a message may take longer than the usual time of an answer.
 const LONG_MESSAGE_BYTES: usize = 16 << 10;
@@ -28,7 +29,7 @@ pub(crate) trait RaftTransport: Send + Sync + 'static {
     /// Sends one message to the coordinator `target` at `addr`, and returns its answer if that arrives within `limit`.
     ///
     /// # Errors
-    /// [`PeerError`]. An error of the other coordinator's consensus is not one: it is in the answer.
+    /// It does not answer, or refuses. An error of its consensus is in the answer.
     async fn send(
         &self,
         target: u64,
@@ -36,7 +37,7 @@ pub(crate) trait RaftTransport: Send + Sync + 'static {
         kind: ConsensusKind,
         body: Vec<u8>,
         limit: Duration,
-    ) -> Result<Vec<u8>, PeerError>;
+    ) -> Result<Vec<u8>, Failure>;
 }
 
 /// Creates clients for the other coordinators. openraft asks for one for each kind of message.
@@ -136,7 +137,7 @@ impl RaftClient {
     }
 
     /// Logs one line when the coordinator stops answering, and one when it answers again.
-    fn log_reachability(&self, error: Option<&PeerError>) {
+    fn log_reachability(&self, error: Option<&Failure>) {
         let (coordinator, addr) = (self.target, &self.addr);
         match (error, self.silent.swap(error.is_some(), Ordering::Relaxed)) {
             (Some(error), false) => {
@@ -189,38 +190,5 @@ impl RaftNetworkV2<RaftTypes> for RaftClient {
         option: RPCOption,
     ) -> RaftReply<VoteResponse<RaftTypes>> {
         self.call(ConsensusKind::Vote, &rpc, &option).await
-    }
-}
-
-/// The reason why a call to another coordinator failed.
-#[derive(Debug, thiserror::Error)]
-pub enum PeerError {
-    /// The address is not valid.
-    #[error("{addr:?} is not the address of a coordinator: {why}")]
-    Address {
-        /// The address.
-        addr: String,
-        /// The reason.
-        why: String,
-    },
-    /// The coordinator does not answer, or refuses.
-    #[error("coordinator {addr}: {why}")]
-    Failed {
-        /// The coordinator's address.
-        addr: String,
-        /// The kind of the error.
-        kind: ErrorKind,
-        /// The reason.
-        why: String,
-    },
-}
-
-impl PeerError {
-    /// Returns the kind of the error, which tells the caller whether to retry.
-    pub const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Address { .. } => ErrorKind::Invalid,
-            Self::Failed { kind, .. } => *kind,
-        }
     }
 }

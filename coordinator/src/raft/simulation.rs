@@ -42,7 +42,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
-use super::{CommitError, GroupStanding, SNAPSHOT_EVERY};
+use super::{GroupStanding, SNAPSHOT_EVERY};
 use crate::engine::{ClusterOp, NewMount};
 use group::SimulatedGroup;
 
@@ -123,7 +123,7 @@ fn a_leader_answers_while_the_others_are_slow_and_stops_when_they_are_gone() {
         group.network.cut_off(group.place_of(leader.id()));
         let began = tokio::time::Instant::now();
         let error = leader.catch_up().await.unwrap_err();
-        assert!(matches!(error, CommitError::NotLeader { .. }), "{error}");
+        assert!(error.to_string().contains("does not lead"), "{error}");
         assert!(began.elapsed() < Duration::from_secs(7));
         drop(leader);
         group.stop().await;

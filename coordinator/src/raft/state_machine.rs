@@ -75,20 +75,18 @@ impl PublishedState {
         let coordinators = membership.nodes().map(|(_, node)| node.addr.clone());
         Self {
             coordinators: coordinators.collect(),
-            jobs: Arc::new(state.jobs().clone()),
+            jobs: Arc::new(state.jobs.clone()),
             backup: state.backup().map(Arc::new),
-            format: state.format(),
+            format: state.format,
             view: state.view().map(Arc::new),
-            ca_pem: state.ca_pem().map(Arc::from),
-            had_access_key: state.had_access_key(),
-            disk_secret: state.disk_secret().cloned(),
-            tokens: Arc::new(state.tokens().clone()),
-            audit: Arc::new(state.audit().clone()),
+            ca_pem: state.ca_pem.as_deref().map(Arc::from),
+            had_access_key: state.had_access_key,
+            disk_secret: state.disk_secret.clone(),
+            tokens: Arc::new(state.tokens.clone()),
+            audit: Arc::new(state.audit.clone()),
             draining: Arc::new(state.draining()),
             requested_weights: Arc::new(state.requested_weights()),
-            ca_key: state
-                .ca_key_pem()
-                .map(|key| Arc::new(SecretText(key.to_owned()))),
+            ca_key: state.ca_key_pem.clone().map(Arc::new),
         }
     }
 }
@@ -124,8 +122,8 @@ impl ClusterStateMachine {
             };
         }
         let published = watch::Sender::new(PublishedState::from_applied(&applied));
-        let locks = watch::Sender::new(Arc::new(applied.state.locks().clone()));
-        let write_logs = watch::Sender::new(applied.state.write_logs().clone());
+        let locks = watch::Sender::new(Arc::new(applied.state.locks.clone()));
+        let write_logs = watch::Sender::new(applied.state.write_back.clone());
         Ok(Self {
             db,
             applied,
@@ -142,7 +140,7 @@ impl ClusterStateMachine {
 
     /// Sends the file locks to the subscribers.
     fn publish_locks(&self) {
-        let locks = Arc::new(self.applied.state.locks().clone());
+        let locks = Arc::new(self.applied.state.locks.clone());
         // Not `send`, which keeps the old value while nobody is subscribed.
         self.locks.send_replace(locks);
     }
@@ -156,7 +154,7 @@ impl ClusterStateMachine {
     fn publish_write_logs(&self) {
         self.write_logs.send_if_modified(|copies| {
             let mut has_changed = false;
-            for (mount, log) in self.applied.state.write_logs() {
+            for (mount, log) in &self.applied.state.write_back {
                 let copy = copies.entry(*mount).or_default();
                 has_changed |= copy.follow(log.delta(copy.header().position));
             }

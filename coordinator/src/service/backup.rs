@@ -9,11 +9,12 @@ use serde_json::Value;
 
 use super::ControlService;
 use super::audit::audited;
-use super::failure::CallFailure;
 use super::rights::{now_ms, sha256};
-use crate::authority::Authority;
+use crate::authority;
+use crate::engine::ClusterOp;
 use crate::engine::backup::Backup;
-use crate::engine::{ClusterOp, CommandRefused};
+use crate::engine::state::NOT_BOOTSTRAPPED;
+use crate::failure::Failure;
 
 /// The format of backup files that this release writes, and the latest that it reads.
 const FILE_FORMAT: u32 = 1;
@@ -32,12 +33,12 @@ struct BackupFile {
 
 impl ControlService {
     /// Returns the text of a backup with all acknowledged changes.
-    pub(super) async fn make_backup(&self, by: String) -> Result<String, CallFailure> {
+    pub(super) async fn make_backup(&self, by: String) -> Result<String, Failure> {
         // The caller gets every secret, which the audit must show.
         self.context
             .propose(audited(ClusterOp::AuditOnly, by, "backup made"))
             .await?;
-        encode(&*self.present_state()?).map_err(|error| CallFailure::internal(error.to_string()))
+        encode(&*self.present_state()?).map_err(|error| Failure::internal(error.to_string()))
     }
 
     /// Restores a backup, unless the request is a dry run. Returns the changes in words.
@@ -45,7 +46,7 @@ impl ControlService {
         &self,
         request: &pb::RestoreRequest,
         by: String,
-    ) -> Result<Vec<String>, CallFailure> {
+    ) -> Result<Vec<String>, Failure> {
         let (backup, created) = decode(&request.backup)?;
         self.context.consensus.catch_up().await?;
         let changes = backup.changes_from(&*self.present_state()?)?;
@@ -70,9 +71,9 @@ impl ControlService {
         Ok(changes)
     }
 
-    fn present_state(&self) -> Result<Arc<Backup>, CommandRefused> {
+    fn present_state(&self) -> Result<Arc<Backup>, Failure> {
         let state = self.context.consensus.state().backup.clone();
-        state.ok_or(CommandRefused::NotBootstrapped)
+        state.ok_or(NOT_BOOTSTRAPPED)
     }
 }
 
@@ -87,27 +88,26 @@ fn encode(backup: &Backup) -> serde_json::Result<String> {
 }
 
 /// Checks the text of a backup, and returns its state and its time.
-fn decode(text: &str) -> Result<(Box<Backup>, String), CallFailure> {
+fn decode(text: &str) -> Result<(Box<Backup>, String), Failure> {
     let mut file: BackupFile = serde_json::from_str(text).map_err(|error| {
-        CallFailure::invalid(format!(
+        Failure::invalid(format!(
             "the file is not a complete output of `millpond backup`: {error}"
         ))
     })?;
     if file.millpond_backup > FILE_FORMAT {
-        return Err(CallFailure::invalid(
+        return Err(Failure::invalid(
             "a later release made this backup: upgrade the coordinators",
         ));
     }
-    let damaged = |why: String| {
-        CallFailure::invalid(format!("the backup is damaged ({why}): use another one"))
-    };
+    let damaged =
+        |why: String| Failure::invalid(format!("the backup is damaged ({why}): use another one"));
     if checksum(&mut file.state) != file.sha256 {
         return Err(damaged("it does not match its checksum".to_owned()));
     }
     let backup: Box<Backup> =
         serde_json::from_value(file.state).map_err(|error| damaged(error.to_string()))?;
     // No coordinator could start with an unusable authority in its log.
-    Authority::from_recorded(&backup.ca_pem, &backup.ca_key_pem.0)
+    authority::from_recorded(&backup.ca_pem, &backup.ca_key_pem.0)
         .map_err(|error| damaged(error.to_string()))?;
     Ok((backup, file.created))
 }

@@ -15,32 +15,18 @@ use tracing::instrument;
 
 use super::audit::{audited, caller_name};
 use super::caller_limits::CallerLimits;
-use super::failure::CallFailure;
+use super::forwarding::leave_to_leader;
 use super::rights::{Right, now_ms};
 use super::{ControlService, RpcResult, job_orders};
 use crate::engine::ClusterOp;
 use crate::engine::jobs::{JobOp, NewJob};
+use crate::failure::Failure;
 use crate::metrics::ControlRpc;
 
 /// Longest time for a measurement of what is cached.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Longest directory or reason in a usage report, in bytes.
 const MAX_TEXT: usize = 4096;
-
-/// Forwards the call to the leader and returns its answer, if another coordinator leads.
-macro_rules! leave_to_leader {
-    ($service:ident, $request:ident, $call:ident $(, within $limit:expr)?) => {
-        leave_to_leader!($service, $request, cache_client.$call $(, within $limit)?)
-    };
-    ($service:ident, $request:ident, $client:ident.$call:ident $(, within $limit:expr)?) => {
-        if let Some(leader) = $service.leader_for(&$request)? {
-            $(let leader = leader.with_limit($limit);)?
-            let mut client = $service.context.peers.$client(leader.addr())?;
-            return leader.forward($request, |_, request| async move { client.$call(request).await }).await;
-        }
-    };
-}
-pub(super) use leave_to_leader;
 
 type Answer = RpcResult<Document>;
 
@@ -51,7 +37,7 @@ impl Cache for ControlService {
     async fn submit_job(&self, request: Request<pb::SubmitJobRequest>) -> Answer {
         let call = async {
             let scope = self.authorize_jobs(&request, Right::Change)?;
-            leave_to_leader!(self, request, submit_job);
+            leave_to_leader!(self, request, cache_client.submit_job);
             let (by, request) = (caller_name(&request), request.into_inner());
             let (spec, list_within) = job_orders::parse_order(&request.spec, &*self.view()?)?;
             scope.check_order(&spec)?;
@@ -76,7 +62,7 @@ impl Cache for ControlService {
     async fn list_jobs(&self, request: Request<pb::ListJobsRequest>) -> Answer {
         let call = async {
             let scope = self.authorize_jobs(&request, Right::Inspect)?;
-            leave_to_leader!(self, request, list_jobs);
+            leave_to_leader!(self, request, cache_client.list_jobs);
             let only = Some(JobId(request.get_ref().id)).filter(|id| id.0 != 0);
             let mut all = self.current_jobs(only).await?;
             if only.is_some() {
@@ -93,7 +79,7 @@ impl Cache for ControlService {
     async fn change_job(&self, request: Request<pb::ChangeJobRequest>) -> Answer {
         let call = async {
             let scope = self.authorize_jobs(&request, Right::Change)?;
-            leave_to_leader!(self, request, change_job);
+            leave_to_leader!(self, request, cache_client.change_job);
             let id = JobId(request.get_ref().id);
             self.catch_up_once().await?;
             scope.check_job(self.job_table().job(id)?)?;
@@ -130,7 +116,7 @@ impl Cache for ControlService {
     async fn measure_cached(&self, request: Request<Document>) -> Answer {
         let call = async {
             self.authorize(&request, Right::Inspect)?;
-            leave_to_leader!(self, request, measure_cached, within MEASURE_TIMEOUT);
+            leave_to_leader!(self, request, cache_client.measure_cached, within MEASURE_TIMEOUT);
             let query: CachedQuery = parse(&request)?;
             self.check_measurable(&query.path)?;
             let result = self.context.measurements.paths.request(query);
@@ -146,7 +132,7 @@ impl Cache for ControlService {
         let call = async {
             let report: WorkReport = parse(&request)?;
             self.authorize(&request, Right::ActAsNode(report.node))?;
-            leave_to_leader!(self, request, exchange_work);
+            leave_to_leader!(self, request, cache_client.exchange_work);
             Ok(Document::of(&self.take_work_report(&report).await?))
         };
         self.answer_call(ControlRpc::ExchangeWork, call).await
@@ -163,7 +149,7 @@ impl Cache for ControlService {
             };
             self.authorize(&request, right)?;
             check_names(&report)?;
-            leave_to_leader!(self, request, report_usage);
+            leave_to_leader!(self, request, cache_client.report_usage);
             let view = self.view()?;
             Ok(Document::of(&self.context.usage.lock().record(
                 report,
@@ -179,7 +165,7 @@ impl Cache for ControlService {
     async fn usage(&self, request: Request<pb::UsageRequest>) -> Answer {
         let call = async {
             self.authorize(&request, Right::Inspect)?;
-            leave_to_leader!(self, request, usage);
+            leave_to_leader!(self, request, cache_client.usage);
             let view = self.view()?;
             let mut ledger = self.context.usage.lock();
             ledger.update_mounts(&view.mounts);
@@ -193,7 +179,7 @@ impl Cache for ControlService {
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Answer {
         let call = async {
             self.authorize(&request, Right::Change)?;
-            leave_to_leader!(self, request, backup);
+            leave_to_leader!(self, request, cache_client.backup);
             Ok(Document::of(
                 &self.make_backup(caller_name(&request)).await?,
             ))
@@ -206,7 +192,7 @@ impl Cache for ControlService {
     async fn restore(&self, request: Request<pb::RestoreRequest>) -> Answer {
         let call = async {
             self.authorize(&request, Right::Change)?;
-            leave_to_leader!(self, request, restore);
+            leave_to_leader!(self, request, cache_client.restore);
             let by = caller_name(&request);
             Ok(Document::of(
                 &self.restore_backup(request.get_ref(), by).await?,
@@ -224,7 +210,7 @@ impl Cache for ControlService {
                 Err(error) => {
                     let report: ShipperReport = parse(&request).map_err(|_| error)?;
                     self.authorize(&request, Right::ActAsNode(report.node))?;
-                    leave_to_leader!(self, request, write_back);
+                    leave_to_leader!(self, request, cache_client.write_back);
                     return Ok(self.take_shipper_report(report));
                 }
             };
@@ -232,7 +218,7 @@ impl Cache for ControlService {
             // The leader does not see the certificate behind a forwarded call.
             let limits = (call == LogCall::Status).then(|| CallerLimits::for_request(&request));
             let answer = async {
-                leave_to_leader!(self, request, write_back);
+                leave_to_leader!(self, request, cache_client.write_back);
                 self.answer_log_call(&request, call).await
             };
             let answer = answer.await?;
@@ -241,7 +227,7 @@ impl Cache for ControlService {
             };
             let mut all: Vec<LogStatus> = answer
                 .parse()
-                .map_err(|error| CallFailure::internal(error.to_string()))?;
+                .map_err(|error| Failure::internal(error.to_string()))?;
             all.retain(|status| limits.may_use(&status.mount));
             Ok(Document::of(&all))
         };
@@ -250,15 +236,15 @@ impl Cache for ControlService {
 }
 
 /// Returns the value in the document of `request`.
-pub(super) fn parse<T: DeserializeOwned>(request: &Request<Document>) -> Result<T, CallFailure> {
+pub(super) fn parse<T: DeserializeOwned>(request: &Request<Document>) -> Result<T, Failure> {
     request
         .get_ref()
         .parse()
-        .map_err(|error| CallFailure::invalid(format!("the request is not valid: {error}")))
+        .map_err(|error| Failure::invalid(format!("the request is not valid: {error}")))
 }
 
 /// Checks the lengths of the names that a report adds to the tables.
-fn check_names(report: &UsageReport) -> Result<(), CallFailure> {
+fn check_names(report: &UsageReport) -> Result<(), Failure> {
     let state = &report.state;
     let has_long_name =
         matches!(&report.reporter, Reporter::Client(name) if name.len() > MAX_CLIENT_NAME);
@@ -267,9 +253,7 @@ fn check_names(report: &UsageReport) -> Result<(), CallFailure> {
     let has_long_state = state.release.len() > MAX_CLIENT_NAME
         || (state.complaints.iter()).any(|it| it.last_error.len() > MAX_TEXT);
     match has_long_name || has_long_reason || has_long_state || report.growth.iter().any(is_long) {
-        true => Err(CallFailure::invalid(
-            "a name in the usage report is too long",
-        )),
+        true => Err(Failure::invalid("a name in the usage report is too long")),
         false => Ok(()),
     }
 }

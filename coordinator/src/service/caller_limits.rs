@@ -9,7 +9,7 @@ use millpond_proto::wire::pb;
 use millpond_proto::{ErrorKind, MountPath};
 use tonic::Request;
 
-use super::failure::CallFailure;
+use crate::failure::Failure;
 use crate::group::Caller;
 
 /// The mounts and credentials that the sender of a request may see. Most callers have no limits.
@@ -96,7 +96,7 @@ impl CallerLimits {
     ///
     /// # Errors
     /// `Denied` if it may not use one of them.
-    pub(super) fn check_locks(&self, calls: &[pb::LockCall]) -> Result<(), CallFailure> {
+    pub(super) fn check_locks(&self, calls: &[pb::LockCall]) -> Result<(), Failure> {
         let mut locks = calls.iter().filter_map(|call| call.lock.as_ref());
         match locks.find(|lock| !self.may_use(&lock.path)) {
             None => Ok(()),
@@ -105,7 +105,7 @@ impl CallerLimits {
                     "{} may not be locked: the client's token was made for other mounts",
                     lock.path
                 );
-                Err(CallFailure::new(ErrorKind::Denied, message))
+                Err(Failure::new(ErrorKind::Denied, message))
             }
         }
     }

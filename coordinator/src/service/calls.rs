@@ -11,24 +11,13 @@ use tracing::instrument;
 
 use super::audit::{audited, caller_name};
 use super::caller_limits::CallerLimits;
-use super::failure::CallFailure;
-use super::forwarding::LeaderClient;
+use super::forwarding::leave_to_leader;
 use super::rights::{self, Grant, Right};
 use super::{ControlService, MAX_WATCHERS, RpcResult, group_admin, mounts, validation, watch};
 use crate::engine::ClusterOp;
+use crate::failure::Failure;
 use crate::group::ENTER_TIMEOUT;
 use crate::metrics::ControlRpc;
-
-/// Forwards the call to the leader and returns its answer, if another coordinator leads.
-macro_rules! leave_to_leader {
-    ($service:ident, $request:ident, $call:ident $(, within $limit:expr)?) => {
-        if let Some(leader) = $service.leader_for(&$request)? {
-            $(let leader = leader.with_limit($limit);)?
-            let ask = |mut client: LeaderClient, request| async move { client.$call(request).await };
-            return leader.forward($request, ask).await;
-        }
-    };
-}
 
 #[tonic::async_trait]
 impl Control for ControlService {
@@ -38,7 +27,7 @@ impl Control for ControlService {
         let call = async {
             let node = NodeId(request.get_ref().node_id);
             let grant = self.authorize(&request, Right::JoinAsNode(node))?;
-            leave_to_leader!(self, request, join);
+            leave_to_leader!(self, request, control_client.join);
             // The data directory identifies the node: a join that is repeated after a lost answer uses the token only
             // once.
             let process = hex::encode(&request.get_ref().data_dir_id);
@@ -58,7 +47,7 @@ impl Control for ControlService {
         let call = async {
             let node = NodeId(request.get_ref().node_id);
             self.authorize(&request, Right::ActAsNode(node))?;
-            leave_to_leader!(self, request, heartbeat);
+            leave_to_leader!(self, request, control_client.heartbeat);
             self.take_heartbeat(request.into_inner()).await
         };
         self.answer_call(ControlRpc::Heartbeat, call).await
@@ -73,7 +62,7 @@ impl Control for ControlService {
         let call = async {
             let node = NodeId(request.get_ref().node_id);
             self.authorize(&request, Right::ActAsNode(node))?;
-            leave_to_leader!(self, request, report_trial);
+            leave_to_leader!(self, request, control_client.report_trial);
             let pb::ReportTrialRequest {
                 trial, findings, ..
             } = request.into_inner();
@@ -90,7 +79,7 @@ impl Control for ControlService {
         let call = async {
             let node = NodeId(request.get_ref().node_id);
             self.authorize(&request, Right::ActAsNode(node))?;
-            leave_to_leader!(self, request, leave);
+            leave_to_leader!(self, request, control_client.leave);
             let author = caller_name(&request);
             let request = request.into_inner();
             let incarnation = request.incarnation;
@@ -120,7 +109,7 @@ impl Control for ControlService {
             let grant = self.authorize(&request, Right::Certify)?;
             // Only the leader counts uses of tokens. A renewal needs no token, so any coordinator can sign it.
             if grant != Grant::Unconditional {
-                leave_to_leader!(self, request, certify);
+                leave_to_leader!(self, request, control_client.certify);
                 // The certificate request identifies the client, which has no data directory.
                 let process = rights::sha256(&request.get_ref().csr_pem);
                 self.use_token(grant, &request, &process).await?;
@@ -129,7 +118,7 @@ impl Control for ControlService {
             let request = request.into_inner();
             if request.role() != pb::Role::Client {
                 let message = "only clients get a certificate by this call; a cache node gets its own by joining";
-                return Err(CallFailure::new(ErrorKind::Invalid, message));
+                return Err(Failure::new(ErrorKind::Invalid, message));
             }
             let cert_pem = self.sign_certificate(&request.csr_pem, holder)?;
             self.context.metrics.certificates.inc();
@@ -154,7 +143,7 @@ impl Control for ControlService {
             let permit = Arc::clone(&self.watchers).try_acquire_owned();
             let permit = permit.map_err(|_| {
                 let message = format!("there are {MAX_WATCHERS} watchers, which is the limit");
-                CallFailure::new(ErrorKind::Busy, message)
+                Failure::new(ErrorKind::Busy, message)
             })?;
             Ok(watch::watch_views(&self.context, &request, permit))
         };
@@ -170,7 +159,7 @@ impl Control for ControlService {
         let call = async {
             self.authorize(&request, Right::Change)?;
             // A node may have to try the store before the leader can answer.
-            leave_to_leader!(self, request, add_mount, within mounts::TRIAL_TIMEOUT * 2);
+            leave_to_leader!(self, request, control_client.add_mount, within mounts::TRIAL_TIMEOUT * 2);
             let author = caller_name(&request);
             self.create_mount(request.into_inner(), author).await
         };
@@ -186,7 +175,7 @@ impl Control for ControlService {
         let call = async {
             self.authorize(&request, Right::Change)?;
             // A node may have to try the store before the leader can answer.
-            leave_to_leader!(self, request, update_mount, within mounts::TRIAL_TIMEOUT * 2);
+            leave_to_leader!(self, request, control_client.update_mount, within mounts::TRIAL_TIMEOUT * 2);
             let author = caller_name(&request);
             self.change_mount_options(request.into_inner(), author)
                 .await
@@ -202,7 +191,7 @@ impl Control for ControlService {
     ) -> RpcResult<pb::MountResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
-            leave_to_leader!(self, request, remove_mount);
+            leave_to_leader!(self, request, control_client.remove_mount);
             let author = caller_name(&request);
             self.delete_mount(request.into_inner(), author).await
         };
@@ -220,9 +209,9 @@ impl Control for ControlService {
             let leader = self.leader_for(&request);
             let mut status = match leader {
                 Ok(Some(leader)) if !redacted => {
-                    leader
-                        .forward(request, |mut c, r| async move { c.status(r).await })
-                        .await
+                    let mut client = self.context.peers.control_client(leader.addr())?;
+                    let ask = |request| async move { client.status(request).await };
+                    leader.forward(request, ask).await
                 }
                 // A majority must confirm the lead first, so that the answer shows every acknowledged change.
                 Ok(None) => {
@@ -250,9 +239,9 @@ impl Control for ControlService {
         let call = async {
             match self.leader_for(&request) {
                 Ok(Some(leader)) => {
-                    leader
-                        .forward(request, |mut c, r| async move { c.coordinators(r).await })
-                        .await
+                    let mut client = self.context.peers.control_client(leader.addr())?;
+                    let ask = |request| async move { client.coordinators(request).await };
+                    leader.forward(request, ask).await
                 }
                 _ => Ok(group_admin::members(&self.context).await),
             }
@@ -268,7 +257,7 @@ impl Control for ControlService {
     ) -> RpcResult<pb::CoordinatorsResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
-            leave_to_leader!(self, request, add_coordinator, within ENTER_TIMEOUT);
+            leave_to_leader!(self, request, control_client.add_coordinator, within ENTER_TIMEOUT);
             let author = caller_name(&request);
             group_admin::add(&self.context, &request.get_ref().addr, author).await
         };
@@ -283,7 +272,7 @@ impl Control for ControlService {
     ) -> RpcResult<pb::CoordinatorsResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
-            leave_to_leader!(self, request, remove_coordinator);
+            leave_to_leader!(self, request, control_client.remove_coordinator);
             group_admin::remove(&self.context, request.get_ref().id, caller_name(&request)).await
         };
         self.answer_call(ControlRpc::RemoveCoordinator, call).await
@@ -297,7 +286,7 @@ impl Control for ControlService {
     ) -> RpcResult<pb::CoordinatorsResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
-            leave_to_leader!(self, request, transfer_lead, within ENTER_TIMEOUT);
+            leave_to_leader!(self, request, control_client.transfer_lead, within ENTER_TIMEOUT);
             let by = caller_name(&request);
             Box::pin(group_admin::transfer(
                 &self.context,
@@ -317,7 +306,7 @@ impl Control for ControlService {
     ) -> RpcResult<pb::CreateTokenResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
-            leave_to_leader!(self, request, create_token);
+            leave_to_leader!(self, request, control_client.create_token);
             let author = caller_name(&request);
             self.issue_token(request.into_inner(), author).await
         };
@@ -332,7 +321,7 @@ impl Control for ControlService {
     ) -> RpcResult<pb::ListTokensResponse> {
         let call = async {
             self.authorize(&request, Right::Inspect)?;
-            leave_to_leader!(self, request, list_tokens);
+            leave_to_leader!(self, request, control_client.list_tokens);
             self.context.consensus.catch_up().await?;
             Ok(self.usable_tokens())
         };
@@ -349,7 +338,7 @@ impl Control for ControlService {
         let all = async {
             self.authorize(&request, Right::WatchView)?;
             // A coordinator that is cut off would bring revoked keys back.
-            leave_to_leader!(self, request, list_access_keys);
+            leave_to_leader!(self, request, control_client.list_access_keys);
             self.context.consensus.catch_up().await?;
             Ok(self.valid_access_keys())
         };
@@ -366,7 +355,7 @@ impl Control for ControlService {
         let call = async {
             let node = NodeId(request.get_ref().node_id);
             self.authorize(&request, Right::ActAsNode(node))?;
-            leave_to_leader!(self, request, disk_key);
+            leave_to_leader!(self, request, control_client.disk_key);
             self.derive_disk_key(node).await
         };
         self.answer_call(ControlRpc::DiskKey, call).await
@@ -380,7 +369,7 @@ impl Control for ControlService {
     ) -> RpcResult<pb::RevokeTokenResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
-            leave_to_leader!(self, request, revoke_token);
+            leave_to_leader!(self, request, control_client.revoke_token);
             let (author, id) = (caller_name(&request), request.into_inner().id);
             let what = format!("token {id} revoked");
             let revoke = audited(ClusterOp::RevokeToken { id }, author, what);
@@ -398,7 +387,7 @@ impl Control for ControlService {
     ) -> RpcResult<pb::RevokeCertificatesResponse> {
         let call = async {
             self.authorize(&request, Right::Change)?;
-            leave_to_leader!(self, request, revoke_certificates);
+            leave_to_leader!(self, request, control_client.revoke_certificates);
             if request.get_ref().all {
                 let author = caller_name(&request);
                 return self.replace_authority(author).await;
@@ -421,7 +410,7 @@ impl Control for ControlService {
     async fn audit(&self, request: Request<pb::AuditRequest>) -> RpcResult<pb::AuditResponse> {
         let call = async {
             self.authorize(&request, Right::Inspect)?;
-            leave_to_leader!(self, request, audit);
+            leave_to_leader!(self, request, control_client.audit);
             self.context.consensus.catch_up().await?;
             Ok(self.recent_changes(request.get_ref().last))
         };
@@ -437,7 +426,7 @@ impl Control for ControlService {
         let call = async {
             self.authorize(&request, Right::Change)?;
             let change = validation::node_change(request.get_ref())?;
-            leave_to_leader!(self, request, change_node);
+            leave_to_leader!(self, request, control_client.change_node);
             let node = NodeId(request.get_ref().node_id);
             let what = format!("{node} {change}");
             let change = audited(
@@ -459,7 +448,7 @@ impl Control for ControlService {
     ) -> RpcResult<pb::OpenLocksResponse> {
         let call = async {
             self.authorize(&request, Right::Lock)?;
-            leave_to_leader!(self, request, open_locks);
+            leave_to_leader!(self, request, control_client.open_locks);
             self.open_lock_session(request.into_inner()).await
         };
         self.answer_call(ControlRpc::OpenLocks, call).await
@@ -475,7 +464,7 @@ impl Control for ControlService {
             self.authorize(&request, Right::Lock)?;
             // Checked here: the leader sees the connection of this coordinator, and not the caller's certificate.
             CallerLimits::for_request(&request).check_locks(&request.get_ref().calls)?;
-            leave_to_leader!(self, request, change_locks);
+            leave_to_leader!(self, request, control_client.change_locks);
             self.run_lock_calls(request.into_inner()).await
         };
         self.answer_call(ControlRpc::ChangeLocks, call).await
@@ -489,7 +478,7 @@ impl Control for ControlService {
     ) -> RpcResult<pb::AwaitLocksResponse> {
         let call = async {
             self.authorize(&request, Right::Lock)?;
-            leave_to_leader!(self, request, await_locks);
+            leave_to_leader!(self, request, control_client.await_locks);
             self.wait_for_locks(request.into_inner()).await
         };
         self.answer_call(ControlRpc::AwaitLocks, call).await
@@ -503,7 +492,7 @@ impl Control for ControlService {
     ) -> RpcResult<pb::CloseLocksResponse> {
         let call = async {
             self.authorize(&request, Right::Lock)?;
-            leave_to_leader!(self, request, close_locks);
+            leave_to_leader!(self, request, control_client.close_locks);
             let session = request.get_ref().session;
             let close = ClusterOp::CloseLocks { session };
             self.context.propose(close).await?;
@@ -523,7 +512,8 @@ impl Control for ControlService {
             let limits = CallerLimits::for_request(&request);
             let mut listed = match self.leader_for(&request)? {
                 Some(leader) => {
-                    let ask = |mut c: LeaderClient, r| async move { c.list_locks(r).await };
+                    let mut client = self.context.peers.control_client(leader.addr())?;
+                    let ask = |request| async move { client.list_locks(request).await };
                     leader.forward(request, ask).await?
                 }
                 None => {

@@ -10,12 +10,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::LatestViewChange;
 use super::write_back::LogQueue;
+use crate::config::CoordinatorConfig;
 use crate::engine::command::COMMON_FORMAT;
-use crate::engine::members::state_name;
 use crate::engine::{
-    AppliedCommand, ClusterCommand, ClusterOp, CommandAnswer, CommandOrigin, CommandRefused,
-    Effect, SecretText,
+    AppliedCommand, ClusterCommand, ClusterOp, CommandAnswer, CommandOrigin, Effect, SecretText,
 };
+use crate::failure::Failure;
 use crate::group::CoordinatorPeers;
 use crate::job_board::JobBoard;
 use crate::liveness::NodeLiveness;
@@ -29,6 +29,8 @@ use crate::usage_ledger::UsageLedger;
 /// The parts of a running coordinator that its calls and background tasks share.
 #[derive(Debug)]
 pub(crate) struct CoordinatorContext {
+    /// The settings. Their times lack the factor of `--patience`.
+    pub config: CoordinatorConfig,
     /// The replicated state.
     pub consensus: Consensus,
     /// Connections to the other coordinators.
@@ -54,16 +56,8 @@ pub(crate) struct CoordinatorContext {
     pub pending_activations: Mutex<Vec<ClusterOp>>,
     /// Changes of write-back logs that are proposed together.
     pub log_queue: LogQueue,
-    /// The length of the lease of a client with file locks, without the factor of `--patience`.
-    pub lock_lease: Duration,
-    /// Lifetime of certificates.
-    pub certificate_ttl: Duration,
     /// Prometheus metrics.
     pub metrics: CoordinatorMetrics,
-    /// The interval at which nodes are told to send heartbeats.
-    pub heartbeat_interval: Duration,
-    /// `true`: every process that reaches the port is served and certified.
-    pub open_join: bool,
     /// The address at which this coordinator listens.
     pub addr: SocketAddr,
     /// The address at which the other coordinators reach it.
@@ -99,11 +93,11 @@ impl CoordinatorContext {
     /// Commits a command, logs and counts its effects, and returns the answer.
     ///
     /// # Errors
-    /// [`ProposalError`]: the engine refused the command, or it was not committed.
+    /// The engine refused the command, or it was not committed.
     pub(crate) async fn propose(
         &self,
         command: impl Into<ClusterCommand>,
-    ) -> Result<CommandAnswer, ProposalError> {
+    ) -> Result<CommandAnswer, Failure> {
         let command = command.into();
         self.check_understood(command.format())?;
         let origin = command.origin.clone();
@@ -116,12 +110,12 @@ impl CoordinatorContext {
         for effect in &effects {
             self.log_effect(effect);
         }
-        Ok(result?)
+        result
     }
 
     /// Checks that all coordinators of the group can read a command of `format`. One that cannot read an entry of the
     /// log can apply no later one either.
-    pub(super) fn check_understood(&self, format: u32) -> Result<(), ProposalError> {
+    pub(super) fn check_understood(&self, format: u32) -> Result<(), Failure> {
         // A format that the log has already is no new hurdle. A coordinator that does not lead gets
         // a clearer error from the consensus.
         let in_log = self.consensus.state().format.max(COMMON_FORMAT);
@@ -133,7 +127,13 @@ impl CoordinatorContext {
         let outdated = others.find(|m| m.id != own && !self.peers.understands(m.id, format));
         match outdated {
             None => Ok(()),
-            Some(GroupMember { id, addr, .. }) => Err(ProposalError::NotUnderstood { id, addr }),
+            Some(GroupMember { id, addr, .. }) => Err(Failure::new(
+                ErrorKind::Unsupported,
+                format!(
+                    "coordinator {id} at {addr} runs an earlier release, which does not know this \
+                     change, or has not said which release it runs: upgrade all coordinators first"
+                ),
+            )),
         }
     }
 
@@ -149,8 +149,8 @@ impl CoordinatorContext {
                 if *to == MemberState::Dead {
                     self.metrics.deaths.inc();
                 }
-                let from = from.map_or("none", state_name);
-                let to = state_name(*to);
+                let from = from.map_or("none", MemberState::name);
+                let to = to.name();
                 tracing::info!(%node, from, to, incarnation, "member changed");
             }
             Effect::Fenced { node, incarnation } => {
@@ -166,39 +166,6 @@ impl CoordinatorContext {
             | Effect::OutsideView
             | Effect::Locks
             | Effect::WriteBack => {}
-        }
-    }
-}
-
-/// The reason why a command was not carried out.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ProposalError {
-    /// The engine refused it.
-    #[error(transparent)]
-    Refused(#[from] CommandRefused),
-    /// It was not committed.
-    #[error(transparent)]
-    NotCommitted(#[from] crate::raft::CommitError),
-    /// A coordinator of the group cannot read it.
-    #[error(
-        "coordinator {id} at {addr} runs an earlier release, which does not know this change, or has not \
-         said which release it runs: upgrade all coordinators first"
-    )]
-    NotUnderstood {
-        /// The id of that coordinator.
-        id: u64,
-        /// Its address.
-        addr: String,
-    },
-}
-
-impl ProposalError {
-    /// Returns the kind of the error, which tells the caller whether to retry.
-    pub(crate) const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Refused(refused) => refused.kind(),
-            Self::NotCommitted(error) => error.kind(),
-            Self::NotUnderstood { .. } => ErrorKind::Unsupported,
         }
     }
 }

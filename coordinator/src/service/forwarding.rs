@@ -4,24 +4,30 @@ use std::future::Future;
 use std::time::Duration;
 
 use millpond_proto::ErrorKind;
-use millpond_proto::wire::pb::control_client::ControlClient;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::ControlService;
 use super::audit::{ORIGINAL_CALLER, caller_name};
-use super::failure::CallFailure;
 use super::rights::bearer;
-use crate::group::{Caller, call_within};
-use crate::raft::PeerError;
+use crate::failure::Failure;
+use crate::group::{Caller, answer_within};
 
-/// A client for the `Control` service of another coordinator.
-pub(super) type LeaderClient = ControlClient<Channel>;
+/// Forwards the call to the leader and returns its answer, if another coordinator leads.
+macro_rules! leave_to_leader {
+    ($service:ident, $request:ident, $client:ident.$call:ident $(, within $limit:expr)?) => {
+        if let Some(leader) = $service.leader_for(&$request)? {
+            $(let leader = leader.with_limit($limit);)?
+            let mut client = $service.context.peers.$client(leader.addr())?;
+            let ask = |request| async move { client.$call(request).await };
+            return leader.forward($request, ask).await;
+        }
+    };
+}
+pub(super) use leave_to_leader;
 
 /// The leader, where that is another coordinator.
 pub(super) struct RemoteLeader {
     addr: String,
-    client: LeaderClient,
     limit: Duration,
 }
 
@@ -34,12 +40,12 @@ impl ControlService {
     pub(super) fn leader_for<T>(
         &self,
         request: &Request<T>,
-    ) -> Result<Option<RemoteLeader>, CallFailure> {
+    ) -> Result<Option<RemoteLeader>, Failure> {
         let consensus = &self.context.consensus;
         if consensus.is_leader() {
             return Ok(None);
         }
-        let unavailable = |why| Err(CallFailure::new(ErrorKind::Unavailable, why));
+        let unavailable = |why| Err(Failure::new(ErrorKind::Unavailable, why));
         let caller = request.extensions().get::<Caller>();
         // Two coordinators that take each other for the leader would otherwise forward a call for ever.
         if caller.is_some_and(Caller::is_coordinator) {
@@ -47,7 +53,6 @@ impl ControlService {
         }
         match consensus.leader() {
             Some((id, addr)) if id != consensus.id() => Ok(Some(RemoteLeader {
-                client: self.context.peers.control_client(&addr)?,
                 addr,
                 // The caller would repeat a change that the leader is still making.
                 limit: 2 * consensus.proposal_deadline() + consensus.timeouts.raft_answer(),
@@ -69,20 +74,15 @@ impl RemoteLeader {
         &self.addr
     }
 
-    /// Forwards `request` to the leader, and returns its answer.
+    /// Has `call` send `request` to the leader. Its answer or error is passed on as it is.
     pub(super) async fn forward<Q, A, F>(
         self,
         request: Request<Q>,
-        call: impl FnOnce(LeaderClient, Request<Q>) -> F,
-    ) -> Result<A, CallFailure>
+        call: impl FnOnce(Request<Q>) -> F,
+    ) -> Result<A, Failure>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let Self {
-            addr,
-            client,
-            limit,
-        } = self;
         // The leader must see the token, because it counts its uses.
         let token = bearer(&request).and_then(|token| token.parse().ok());
         let caller = caller_name(&request).parse().ok();
@@ -94,11 +94,6 @@ impl RemoteLeader {
             forwarded.metadata_mut().insert("authorization", token);
         }
         // Boxed to keep the caller's future small: most calls are answered by this coordinator.
-        match Box::pin(call_within(limit, &addr, call(client, forwarded))).await {
-            Ok(answer) => Ok(answer),
-            // The caller gets the leader's error as if it had asked the leader.
-            Err(PeerError::Failed { kind, why, .. }) => Err(CallFailure::new(kind, why)),
-            Err(error) => Err(error.into()),
-        }
+        Box::pin(answer_within(self.limit, call(forwarded))).await
     }
 }

@@ -5,11 +5,11 @@ use millpond_proto::wire::pb;
 
 use super::CoordinatorContext;
 use super::audit::audited;
-use super::failure::CallFailure;
 use super::group_service::RELEASE;
 use crate::engine::ClusterOp;
+use crate::failure::Failure;
 use crate::founding::GroupSearch as _;
-use crate::raft::GroupError;
+use crate::raft::unknown_member;
 
 /// Returns the members of the group as this coordinator knows them. Asks each one for its release, to find out whether
 /// it is running.
@@ -52,7 +52,7 @@ pub(super) async fn add(
     context: &CoordinatorContext,
     addr: &str,
     by: String,
-) -> Result<pb::CoordinatorsResponse, CallFailure> {
+) -> Result<pb::CoordinatorsResponse, Failure> {
     let id = context.peers.introduce(addr).await?.id;
     context.consensus.add_member(id, addr).await?;
     let what = format!("coordinator {id} in the group, at {addr}");
@@ -65,7 +65,7 @@ pub(super) async fn remove(
     context: &CoordinatorContext,
     id: u64,
     by: String,
-) -> Result<pb::CoordinatorsResponse, CallFailure> {
+) -> Result<pb::CoordinatorsResponse, Failure> {
     context.consensus.remove_member(id).await?;
     record_in_audit(
         context,
@@ -81,18 +81,18 @@ pub(super) async fn transfer(
     context: &CoordinatorContext,
     id: u64,
     by: String,
-) -> Result<pb::CoordinatorsResponse, CallFailure> {
+) -> Result<pb::CoordinatorsResponse, Failure> {
     let consensus = &context.consensus;
     let group = consensus.group_members();
     let target = group.into_iter().find(|member| member.id == id);
     // A member without a vote cannot win an election.
     let Some(target) = target.filter(|member| member.votes) else {
-        return Err(GroupError::Unknown(id).into());
+        return Err(unknown_member(id));
     };
     if id != consensus.id() {
         // A coordinator that is down must not hold up other changes.
         if let Err(error) = context.peers.introduce(&target.addr).await {
-            return Err(CallFailure::invalid(format!(
+            return Err(Failure::invalid(format!(
                 "coordinator {id} does not answer, so start it or choose another one: {error}"
             )));
         }

@@ -8,10 +8,10 @@ use millpond_proto::wire::pb::group_server::{Group, GroupServer};
 use millpond_proto::wire::status::grpc_status;
 use tonic::{Request, Response, Status};
 
-use super::failure::CallFailure;
 use super::group_admin::record_in_audit;
 use super::{CoordinatorContext, RpcResult};
 use crate::engine::command::latest_format;
+use crate::failure::Failure;
 use crate::founding::GroupSearch as _;
 use crate::group::{Caller, MAX_MESSAGE};
 use crate::raft::GroupStanding;
@@ -74,7 +74,7 @@ impl Group for GroupService {
             .record_formats(of_others.map(|(id, format)| (*id, *format)));
         let body = consensus.receive(request.kind(), &request.body).await;
         Ok(Response::new(pb::ConsensusResponse {
-            body: body.map_err(|error| CallFailure::invalid(error.to_string()))?,
+            body: body.map_err(|error| Failure::invalid(error.to_string()))?,
             format: latest_format(),
         }))
     }
@@ -86,8 +86,7 @@ impl Group for GroupService {
         let request = request.into_inner();
         let consensus = &self.context.consensus;
         if consensus.is_leader() {
-            let entered = consensus.add_member(request.id, &request.addr).await;
-            entered.map_err(CallFailure::from)?;
+            consensus.add_member(request.id, &request.addr).await?;
             let by = format!("coordinator {}", request.id);
             let what = format!(
                 "coordinator {} in the group, at {}",
@@ -101,11 +100,10 @@ impl Group for GroupService {
         match consensus.leader() {
             // A leader whose own entry is half done completes it by itself, so its request is not sent back to it.
             Some((leader, addr)) if leader != consensus.id() && leader != request.id => {
-                let entered = self
-                    .context
-                    .peers
-                    .request_entry(&addr, request.id, &request.addr);
-                entered.await.map_err(CallFailure::from)?;
+                let peers = &self.context.peers;
+                peers
+                    .request_entry(&addr, request.id, &request.addr)
+                    .await?;
                 Ok(Response::new(pb::EnterResponse {}))
             }
             _ => Err(grpc_status(
@@ -140,8 +138,7 @@ impl Group for GroupService {
     /// Stands for election until this coordinator leads.
     async fn lead(&self, request: Request<pb::LeadRequest>) -> RpcResult<pb::LeadResponse> {
         require_coordinator(&request)?;
-        let led = self.context.consensus.stand_for_election().await;
-        led.map_err(CallFailure::from)?;
+        self.context.consensus.stand_for_election().await?;
         Ok(Response::new(pb::LeadResponse {}))
     }
 }

@@ -6,10 +6,10 @@
 use millpond_proto::wire::pb;
 use millpond_proto::{ClusterView, ErrorKind};
 
-use super::failure::CallFailure;
+use super::ControlService;
 use super::rights::now_ms;
-use super::{ControlService, ProposalError};
 use crate::engine::ClusterOp;
+use crate::failure::Failure;
 
 impl ControlService {
     /// Makes sure that the sender of `watch` will accept this coordinator's views. Begins a new history if the watcher has a
@@ -17,10 +17,7 @@ impl ControlService {
     ///
     /// # Errors
     /// `Unavailable` if the watcher is ahead and this coordinator does not lead: it may merely lag behind.
-    pub(super) async fn overtake_watcher(
-        &self,
-        watch: &pb::WatchRequest,
-    ) -> Result<(), CallFailure> {
+    pub(super) async fn overtake_watcher(&self, watch: &pb::WatchRequest) -> Result<(), Failure> {
         let is_ahead = || {
             self.view().is_ok_and(|view| {
                 watch.cluster_id == view.cluster.0 && watch.version > view.version
@@ -31,12 +28,12 @@ impl ControlService {
         }
         if self.context.consensus.catch_up().await.is_err() {
             let message = "this coordinator has an earlier view than the caller, and does not lead";
-            return Err(CallFailure::new(ErrorKind::Unavailable, message));
+            return Err(Failure::new(ErrorKind::Unavailable, message));
         }
         let now_ms = now_ms();
         if watch.version > ClusterView::first_version(now_ms / 1000) && is_ahead() {
             let message = "the caller has a view from the future: check the coordinator's clock";
-            return Err(CallFailure::new(ErrorKind::Unavailable, message));
+            return Err(Failure::new(ErrorKind::Unavailable, message));
         }
         if is_ahead() {
             tracing::warn!(
@@ -51,18 +48,11 @@ impl ControlService {
     }
 
     /// Makes sure that the next mount gets a number that no other mount ever had.
-    pub(super) async fn skip_lost_mount_numbers(&self) -> Result<(), CallFailure> {
+    pub(super) async fn skip_lost_mount_numbers(&self) -> Result<(), Failure> {
         if self.context.consensus.has_founded_cluster() {
             return Ok(());
         }
-        match self
-            .context
-            .propose(ClusterOp::SkipMountNumbers { now_ms: now_ms() })
-            .await
-        {
-            // Mounts can be added while a group is being upgraded.
-            Ok(_) | Err(ProposalError::NotUnderstood { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        let skip = ClusterOp::SkipMountNumbers { now_ms: now_ms() };
+        self.context.propose(skip).await.map(drop)
     }
 }

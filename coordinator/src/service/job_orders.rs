@@ -6,9 +6,9 @@ use millpond_proto::{ClusterView, ErrorKind, MountPath};
 use serde_json::Value;
 
 use super::audit::token_prefix;
-use super::failure::CallFailure;
 use crate::engine::jobs::{JobOp, NewJob, OrderOp};
 use crate::engine::{ClusterCommand, ClusterOp};
+use crate::failure::Failure;
 
 /// A field beside those of a submitted [`JobSpec`]: the cluster mounts in which its list lies.
 const LIST_WITHIN_FIELD: &str = "list_within";
@@ -45,17 +45,17 @@ fn parse_json(json: &[u8]) -> serde_json::Result<(JobSpec, Vec<MountPath>)> {
 pub(super) fn parse_order(
     json: &[u8],
     view: &ClusterView,
-) -> Result<(JobSpec, Vec<MountPath>), CallFailure> {
+) -> Result<(JobSpec, Vec<MountPath>), Failure> {
     let (mut spec, list_within) = parse_json(json)
-        .map_err(|error| CallFailure::invalid(format!("the job is not valid: {error}")))?;
+        .map_err(|error| Failure::invalid(format!("the job is not valid: {error}")))?;
     if !spec.can_name(&spec.paths) {
         let (count, bytes) = spec.path_limits();
-        return Err(CallFailure::invalid(format!(
+        return Err(Failure::invalid(format!(
             "a job may name {count} paths of {bytes} bytes together: name their directory, or use `millpond {} --list`",
             spec.kind
         )));
     }
-    check_options(&spec, view).map_err(CallFailure::invalid)?;
+    check_options(&spec, view).map_err(Failure::invalid)?;
     spec.paths.sort();
     spec.paths.dedup();
     let all = spec.paths.clone();
@@ -73,13 +73,13 @@ pub(super) fn parse_order(
 }
 
 /// Checks that `path` is in a mount, or above one.
-pub(super) fn check_mounted(path: &MountPath, view: &ClusterView) -> Result<(), CallFailure> {
+pub(super) fn check_mounted(path: &MountPath, view: &ClusterView) -> Result<(), Failure> {
     if view.mounts.iter().any(|mount| mount.path.overlaps(path)) {
         return Ok(());
     }
     let message =
         format!("{path} is in no mount; `millpond mounts ls` lists the paths of the namespace");
-    Err(CallFailure::new(ErrorKind::NotFound, message))
+    Err(Failure::new(ErrorKind::NotFound, message))
 }
 
 /// Checks that the options of `spec` fit its kind, each other and the cluster.

@@ -5,10 +5,10 @@ use millpond_proto::NodeId;
 use millpond_proto::wire::pb;
 
 use super::ControlService;
-use super::failure::CallFailure;
 use super::rights::now_ms;
 use super::tokens::token_info;
 use crate::engine::{ClusterOp, SecretText};
+use crate::failure::Failure;
 
 impl ControlService {
     /// Returns all access keys that have not expired.
@@ -35,14 +35,14 @@ impl ControlService {
     pub(super) async fn derive_disk_key(
         &self,
         node: NodeId,
-    ) -> Result<pb::DiskKeyResponse, CallFailure> {
+    ) -> Result<pb::DiskKeyResponse, Failure> {
         let recorded = || self.context.consensus.state().disk_secret.clone();
         if recorded().is_none() {
             let secret = SecretText(hex::encode(rand::random::<[u8; 32]>()));
             self.context.propose(ClusterOp::DiskSecret(secret)).await?;
         }
         let secret =
-            recorded().ok_or_else(|| CallFailure::internal("the disk secret was not recorded"))?;
+            recorded().ok_or_else(|| Failure::internal("the disk secret was not recorded"))?;
         let secret = hmac::Key::new(hmac::HMAC_SHA256, secret.0.as_bytes());
         let key = hmac::sign(&secret, &node.0.to_be_bytes()).as_ref().to_vec();
         Ok(pb::DiskKeyResponse { key })

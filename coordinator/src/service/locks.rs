@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use millpond_proto::LockRange;
 use millpond_proto::wire::pb;
 
-use super::failure::CallFailure;
 use super::{ControlService, validation};
-use crate::engine::{ClusterOp, CommandAnswer, CommandRefused};
+use crate::engine::locks::LOCKS_ENDED;
+use crate::engine::{ClusterOp, CommandAnswer};
+use crate::failure::Failure;
 
 /// Longest time that one call waits for a lock. The client then asks again, which renews its lease.
 const MAX_HOLD: Duration = Duration::from_secs(2);
@@ -18,9 +19,9 @@ impl ControlService {
     pub(super) async fn open_lock_session(
         &self,
         request: pb::OpenLocksRequest,
-    ) -> Result<pb::OpenLocksResponse, CallFailure> {
+    ) -> Result<pb::OpenLocksResponse, Failure> {
         validation::check_short_text("client", &request.client)?;
-        let lease = self.context.scale_timeout(self.context.lock_lease);
+        let lease = self.context.scale_timeout(self.context.config.lock_lease);
         let lease_ms = lease.as_millis() as u64;
         // Before the proposal: the first lease must not expire while the session is being committed.
         self.renew_lease(request.session);
@@ -37,7 +38,7 @@ impl ControlService {
     pub(super) async fn run_lock_calls(
         &self,
         request: pb::ChangeLocksRequest,
-    ) -> Result<pb::ChangeLocksResponse, CallFailure> {
+    ) -> Result<pb::ChangeLocksResponse, Failure> {
         let (session, number) = (request.session, request.number);
         let calls = validation::lock_calls(request.calls)?;
         // Before the proposal: the lease must not expire while the calls are being committed.
@@ -51,7 +52,7 @@ impl ControlService {
             CommandAnswer::Locks(answers) => Ok(pb::ChangeLocksResponse {
                 answers: answers.iter().map(Into::into).collect(),
             }),
-            _ => Err(CallFailure::internal(
+            _ => Err(Failure::internal(
                 "calls for locks were answered with something else",
             )),
         }
@@ -63,7 +64,7 @@ impl ControlService {
     pub(super) async fn wait_for_locks(
         &self,
         request: pb::AwaitLocksRequest,
-    ) -> Result<pb::AwaitLocksResponse, CallFailure> {
+    ) -> Result<pb::AwaitLocksResponse, Failure> {
         let session = request.session;
         // The time of arrival: the client counts its lease from when it sent the request, which is earlier.
         let heard = Instant::now();
@@ -72,10 +73,7 @@ impl ControlService {
         let mut locks = self.context.consensus.locks();
         let hold = {
             let locks = locks.borrow();
-            let known = locks
-                .sessions()
-                .get(&session)
-                .ok_or(CommandRefused::LocksEnded)?;
+            let known = locks.sessions().get(&session).ok_or(LOCKS_ENDED)?;
             // A quarter of the lease, so that one lost answer does not end it.
             Duration::from_millis(known.lease_ms / 4).min(MAX_HOLD)
         };

@@ -10,11 +10,12 @@ use millpond_proto::wire::pb::{Document, UsageRequest};
 use tonic::Request;
 use tracing::instrument;
 
-use super::cache_calls::{leave_to_leader, parse};
+use super::cache_calls::parse;
 use super::caller_limits::CallerLimits;
-use super::failure::CallFailure;
+use super::forwarding::leave_to_leader;
 use super::rights::{Right, now_ms};
 use super::{ControlService, RpcResult};
+use crate::failure::Failure;
 use crate::metrics::ControlRpc;
 
 /// Longest time for one page of a directory.
@@ -36,7 +37,7 @@ impl Monitor for ControlService {
                 Ok(Document::of(&all))
             };
             let all = answer.await?.parse::<Vec<StoreHealth>>();
-            let mut all = all.map_err(|error| CallFailure::internal(error.to_string()))?;
+            let mut all = all.map_err(|error| Failure::internal(error.to_string()))?;
             all.retain(|store| limits.may_use(&store.mount));
             Ok(Document::of(&all))
         };
@@ -75,7 +76,7 @@ impl Monitor for ControlService {
             leave_to_leader!(self, request, monitor_client.browse, within 2 * BROWSE_TIMEOUT);
             let query: BrowseQuery = parse(&request)?;
             if query.offset > MAX_OFFSET {
-                return Err(CallFailure::invalid(format!(
+                return Err(Failure::invalid(format!(
                     "offset must be at most {MAX_OFFSET}; `millpond fs ls` lists any number of entries"
                 )));
             }

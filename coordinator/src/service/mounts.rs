@@ -9,10 +9,10 @@ use millpond_write_log::WRITE_BACK_OPTION;
 use tokio::time::timeout;
 
 use super::audit::audited;
-use super::failure::CallFailure;
 use super::{ControlService, redacted_mount, validation};
 use crate::engine::write_back::writes_back;
 use crate::engine::{ClusterCommand, ClusterOp, CommandAnswer};
+use crate::failure::Failure;
 use crate::store_trials::TrialResult;
 
 /// Time limit for a cache node to try a store. The store may be far away, and the first node that is asked may be
@@ -28,7 +28,7 @@ impl ControlService {
         &self,
         request: pb::AddMountRequest,
         by: String,
-    ) -> Result<pb::MountResponse, CallFailure> {
+    ) -> Result<pb::MountResponse, Failure> {
         let (tries, dry_run) = (request.r#try, request.dry_run);
         let table = self.view()?.mounts.clone();
         let new = validation::add_mount(request, &table)?;
@@ -60,7 +60,7 @@ impl ControlService {
         &self,
         request: pb::UpdateMountRequest,
         by: String,
-    ) -> Result<pb::MountResponse, CallFailure> {
+    ) -> Result<pb::MountResponse, Failure> {
         let (tries, dry_run) = (request.r#try, request.dry_run);
         let table = self.view()?.mounts.clone();
         let change = validation::update_mount(request, &table)?;
@@ -98,7 +98,7 @@ impl ControlService {
         &self,
         request: pb::RemoveMountRequest,
         by: String,
-    ) -> Result<pb::MountResponse, CallFailure> {
+    ) -> Result<pb::MountResponse, Failure> {
         let path = validation::mount_path(&request.path)?;
         let what = format!("{path} unmounted");
         let remove = audited(ClusterOp::RemoveMount { path }, by, what);
@@ -110,7 +110,7 @@ impl ControlService {
         &self,
         mount: &Mount,
         tried: Option<TrialResult>,
-    ) -> Result<pb::MountResponse, CallFailure> {
+    ) -> Result<pb::MountResponse, Failure> {
         let findings = tried.as_ref().map(|(_, findings)| findings.as_slice());
         let mut warnings = self.write_back_warnings(mount, findings.unwrap_or_default())?;
         warnings.extend(warning_of_older(
@@ -124,7 +124,7 @@ impl ControlService {
     }
 
     /// Returns the name and release of each node in service and of each running client.
-    fn releases(&self) -> Result<Vec<(String, String)>, CallFailure> {
+    fn releases(&self) -> Result<Vec<(String, String)>, Failure> {
         let view = self.view()?;
         let clients = self.context.usage.lock().clients(Instant::now());
         let clients = clients
@@ -140,10 +140,10 @@ impl ControlService {
     }
 
     /// Changes the mount table through Raft, and returns the mount that was added, changed or removed.
-    async fn propose_mount_change(&self, change: ClusterCommand) -> Result<Mount, CallFailure> {
+    async fn propose_mount_change(&self, change: ClusterCommand) -> Result<Mount, Failure> {
         match self.context.propose(change).await? {
             CommandAnswer::Mount(mount) => Ok(mount),
-            _ => Err(CallFailure::internal(
+            _ => Err(Failure::internal(
                 "a mount command was answered with something else",
             )),
         }
@@ -158,7 +158,7 @@ impl ControlService {
         tries: bool,
         ufs: &str,
         options: &BTreeMap<String, String>,
-    ) -> Result<Option<TrialResult>, CallFailure> {
+    ) -> Result<Option<TrialResult>, Failure> {
         if !tries || self.view()?.serving().next().is_none() {
             return Ok(None);
         }
@@ -167,12 +167,12 @@ impl ControlService {
             let message = format!(
                 "no cache node has tried {ufs} within {TRIAL_TIMEOUT:?}; --no-check skips this check"
             );
-            return Err(CallFailure::new(ErrorKind::Unavailable, message));
+            return Err(Failure::new(ErrorKind::Unavailable, message));
         };
         if let Some(fatal) = findings.iter().find(|finding| finding.is_fatal) {
             let message =
                 format!("cache {node} has tried {ufs}: it {fatal}; --no-check skips this check");
-            return Err(CallFailure::invalid(message));
+            return Err(Failure::invalid(message));
         }
         Ok(Some((node, findings)))
     }

@@ -9,11 +9,11 @@ use millpond_proto::{MemberState, NodeId};
 use tokio::time::{sleep, timeout};
 
 use super::audit::audited;
-use super::failure::CallFailure;
 use super::rights::now_ms;
 use super::{ControlService, validation};
-use crate::engine::members::{check_incarnation, not_live_refusal};
-use crate::engine::{ClusterOp, CommandAnswer, CommandRefused, is_live};
+use crate::engine::members::{check_incarnation, not_live_refusal, not_member};
+use crate::engine::{ClusterOp, CommandAnswer, is_live};
+use crate::failure::Failure;
 
 /// Time for which the activation of a node waits for that of others, and time limit for the new view to arrive.
 const ACTIVATION_DELAY: Duration = Duration::from_millis(200);
@@ -24,7 +24,7 @@ impl ControlService {
         &self,
         request: pb::JoinRequest,
         by: String,
-    ) -> Result<pb::JoinResponse, CallFailure> {
+    ) -> Result<pb::JoinResponse, Failure> {
         let (mut join, csr_pem) = validation::join(request)?;
         if join.weight == 0 {
             let requested_weights = Arc::clone(&self.context.consensus.state().requested_weights);
@@ -41,9 +41,7 @@ impl ControlService {
         };
         let join = audited(ClusterOp::Join(join), by, what);
         let CommandAnswer::Joined(node) = self.context.propose(join).await? else {
-            return Err(CallFailure::internal(
-                "a join was answered with something else",
-            ));
+            return Err(Failure::internal("a join was answered with something else"));
         };
         let now = Instant::now();
         // A join counts as a sign of life, because the first heartbeat comes only once the node serves.
@@ -60,7 +58,7 @@ impl ControlService {
             view: Some(view.as_ref().into()),
             cert_pem,
             ca_pem: self.authority()?.cert_pem().to_owned(),
-            heartbeat_interval_ms: self.context.heartbeat_interval.as_millis() as u64,
+            heartbeat_interval_ms: self.context.config.heartbeat_interval.as_millis() as u64,
         })
     }
 
@@ -69,16 +67,14 @@ impl ControlService {
     pub(super) async fn take_heartbeat(
         &self,
         request: pb::HeartbeatRequest,
-    ) -> Result<pb::HeartbeatResponse, CallFailure> {
+    ) -> Result<pb::HeartbeatResponse, Failure> {
         let node = NodeId(request.node_id);
         let incarnation = request.incarnation;
         let view = self.view()?;
-        let member = view
-            .member(node)
-            .ok_or(CommandRefused::NotMember { node })?;
+        let member = view.member(node).ok_or_else(|| not_member(node))?;
         check_incarnation(member, incarnation)?;
         if !is_live(member.state) {
-            return Err(not_live_refusal(member).into());
+            return Err(not_live_refusal(member));
         }
         let stats = request.stats.map(Into::into);
         let now = Instant::now();
@@ -109,7 +105,7 @@ impl ControlService {
 
     /// Makes a node the owner of blocks, together with others that are ready at about the same time, because each epoch
     /// moves blocks. Returns the version of the new view.
-    async fn activate_together(&self, node: NodeId, incarnation: u64) -> Result<u64, CallFailure> {
+    async fn activate_together(&self, node: NodeId, incarnation: u64) -> Result<u64, Failure> {
         let activate = ClusterOp::Activate { node, incarnation };
         self.context.pending_activations.lock().push(activate);
         sleep(ACTIVATION_DELAY).await;

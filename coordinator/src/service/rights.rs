@@ -18,11 +18,12 @@ use millpond_proto::clock::unix_ms;
 use millpond_proto::{ErrorKind, NodeId};
 use tonic::Request;
 
+use super::ControlService;
 use super::audit::{audited, caller_name};
-use super::failure::CallFailure;
-use super::{ControlService, ProposalError};
 use crate::engine::certificates::client_name;
-use crate::engine::{ClusterOp, CommandRefused, TokenRole, tokens};
+use crate::engine::tokens::BAD_TOKEN;
+use crate::engine::{ClusterOp, TokenRole, tokens};
+use crate::failure::Failure;
 use crate::group::Caller;
 use crate::raft::PublishedState;
 
@@ -73,10 +74,10 @@ impl ControlService {
         &self,
         request: &Request<T>,
         right: Right,
-    ) -> Result<Grant, CallFailure> {
+    ) -> Result<Grant, Failure> {
         match request.extensions().get::<Caller>() {
             Some(caller) => self.authorize_caller(caller, bearer(request), right),
-            None => Err(CallFailure::internal("a call without a connection")),
+            None => Err(Failure::internal("a call without a connection")),
         }
     }
 
@@ -86,7 +87,7 @@ impl ControlService {
         caller: &Caller,
         bearer: Option<&str>,
         right: Right,
-    ) -> Result<Grant, CallFailure> {
+    ) -> Result<Grant, Failure> {
         // The coordinator that forwards a call has checked everything but the token.
         if caller.is_coordinator() && bearer.is_none() {
             return Ok(Grant::Unconditional);
@@ -146,8 +147,8 @@ impl ControlService {
 
     /// Checks the right of a caller without TLS: users of this host who need no token have every right, others only
     /// with `--open-join`.
-    fn authorize_without_tls(&self, caller: &Caller, right: Right) -> Result<Grant, CallFailure> {
-        if caller.is_own_host || self.context.open_join {
+    fn authorize_without_tls(&self, caller: &Caller, right: Right) -> Result<Grant, Failure> {
+        if caller.is_own_host || self.context.config.open_join {
             return Ok(Grant::Unconditional);
         }
         let from_loopback = caller.addr.ip().to_canonical().is_loopback();
@@ -184,12 +185,12 @@ impl ControlService {
     /// token, whose use has been counted, the certificate gets the token's name and limits.
     ///
     /// # Errors
-    /// [`CommandRefused::BadToken`] when the token was removed in the meantime.
+    /// [`BAD_TOKEN`] when the token was removed in the meantime.
     pub(super) fn client_holder<T>(
         &self,
         grant: Grant,
         request: &Request<T>,
-    ) -> Result<PeerIdentity, CallFailure> {
+    ) -> Result<PeerIdentity, Failure> {
         let new = PeerIdentity::new(PeerRole::Client);
         if grant == Grant::Unconditional {
             // A renewal keeps the name and the limits of the old certificate. The gateway of a node gets the node's
@@ -207,7 +208,7 @@ impl ControlService {
         let shown = shown_token(request);
         let tokens = Arc::clone(&self.context.consensus.state().tokens);
         let token = shown.and_then(|(id, _)| Some((id, tokens.get(id)?)));
-        let (id, token) = token.ok_or(CommandRefused::BadToken)?;
+        let (id, token) = token.ok_or(BAD_TOKEN)?;
         Ok(PeerIdentity {
             name: client_name(id),
             mounts: (!token.mounts.is_empty()).then(|| token.mounts.clone()),
@@ -225,13 +226,13 @@ impl ControlService {
         grant: Grant,
         request: &Request<T>,
         by: &str,
-    ) -> Result<(), CallFailure> {
+    ) -> Result<(), Failure> {
         let Grant::WithToken(role) = grant else {
             return Ok(());
         };
         let shown = shown_token(request);
         let Some((id, secret)) = shown else {
-            return Err(CallFailure::internal(
+            return Err(Failure::internal(
                 "a token was to be used, and there is none",
             ));
         };
@@ -247,10 +248,8 @@ impl ControlService {
             .context
             .propose(audited(show, caller_name(request), what));
         match used.await {
-            Err(ProposalError::Refused(CommandRefused::BadToken)) => {
-                Err(denied(self.explain_refusal(id, secret, role)))
-            }
-            used => Ok(used.map(|_| ())?),
+            Err(error) if error == BAD_TOKEN => Err(denied(self.explain_refusal(id, secret, role))),
+            used => used.map(drop),
         }
     }
 
@@ -324,8 +323,8 @@ pub(super) fn shown_token<T>(request: &Request<T>) -> Option<(&str, &str)> {
 }
 
 /// Returns the error of a call that is not permitted.
-pub(super) fn denied(message: String) -> CallFailure {
-    CallFailure::new(ErrorKind::Denied, message)
+pub(super) fn denied(message: String) -> Failure {
+    Failure::new(ErrorKind::Denied, message)
 }
 
 /// Returns the SHA-256 of a secret, in hexadecimal. A slow hash would add nothing: the secret has 128 random bits.

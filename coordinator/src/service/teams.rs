@@ -10,10 +10,10 @@ use tonic::Request;
 
 use super::ControlService;
 use super::audit::token_of_author;
-use super::failure::CallFailure;
 use super::rights::{Right, denied, shown_token};
 use crate::engine::TokenRole;
 use crate::engine::tokens::is_team_id;
+use crate::failure::Failure;
 use crate::group::Caller;
 
 /// The jobs that a caller may start, see and change.
@@ -36,7 +36,7 @@ impl ControlService {
         &self,
         request: &Request<T>,
         right: Right,
-    ) -> Result<JobScope, CallFailure> {
+    ) -> Result<JobScope, Failure> {
         let Err(refusal) = self.authorize(request, right) else {
             return Ok(JobScope::All);
         };
@@ -80,20 +80,20 @@ pub(super) fn check_team_token(
     request: &pb::CreateTokenRequest,
     paths: &[MountPath],
     view: &ClusterView,
-) -> Result<(), CallFailure> {
+) -> Result<(), Failure> {
     if paths.is_empty() {
         let message = "a team's token needs the team's cluster mounts: name them with --mount";
-        return Err(CallFailure::invalid(message));
+        return Err(Failure::invalid(message));
     }
     if request.uses > 0 {
         let message =
             "a team's token runs any number of jobs, so it takes no --uses: limit it with --ttl";
-        return Err(CallFailure::invalid(message));
+        return Err(Failure::invalid(message));
     }
     for path in paths {
         let has_mount = view.mounts.iter().any(|it| path.covers(it.path.as_str()));
         if let Some((outer, _)) = view.mounts.resolve(path.as_str()).filter(|_| !has_mount) {
-            return Err(CallFailure::invalid(format!(
+            return Err(Failure::invalid(format!(
                 "{path} is only a directory of the cluster mount {}, and rights and quotas hold for whole \
                  mounts: first add it with `millpond mounts add {path} URI`",
                 outer.path
@@ -105,7 +105,7 @@ pub(super) fn check_team_token(
 
 impl JobScope {
     /// Checks the paths that `spec` names.
-    pub(super) fn check_order(&self, spec: &JobSpec) -> Result<(), CallFailure> {
+    pub(super) fn check_order(&self, spec: &JobSpec) -> Result<(), Failure> {
         let Self::Team { token, mounts } = self else {
             return Ok(());
         };
@@ -121,7 +121,7 @@ impl JobScope {
     }
 
     /// Checks that the caller may see, cancel and retry `job`.
-    pub(super) fn check_job(&self, job: &Job) -> Result<(), CallFailure> {
+    pub(super) fn check_job(&self, job: &Job) -> Result<(), Failure> {
         match self.owns(job) {
             true => Ok(()),
             false => Err(denied(format!(

@@ -9,12 +9,12 @@ use millpond_net::tls;
 use millpond_proto::wire::pb;
 
 use super::audit::audited;
-use super::failure::CallFailure;
 use super::rights::{now_ms, sha256};
 use super::teams::check_team_token;
 use super::{ControlService, validation};
 use crate::engine::tokens::{TEAM_ROLE, TokenRecord, role_name, team_id};
 use crate::engine::{AccessKeyRecord, ClusterOp, NewToken, SecretText, TokenRole};
+use crate::failure::Failure;
 
 /// Largest number of mounts of one token. Its clients' certificates carry their names.
 const MAX_TOKEN_MOUNTS: usize = 64;
@@ -29,7 +29,7 @@ impl ControlService {
     pub(super) async fn replace_authority(
         &self,
         by: String,
-    ) -> Result<pb::RevokeCertificatesResponse, CallFailure> {
+    ) -> Result<pb::RevokeCertificatesResponse, Failure> {
         let ca = ClusterCa::create(&self.view()?.cluster)?;
         let replace = ClusterOp::ReplaceAuthority {
             ca_pem: ca.cert_pem().to_owned(),
@@ -47,11 +47,11 @@ impl ControlService {
         &self,
         request: pb::CreateTokenRequest,
         by: String,
-    ) -> Result<pb::CreateTokenResponse, CallFailure> {
+    ) -> Result<pb::CreateTokenResponse, Failure> {
         let is_team = request.role == TEAM_ROLE;
         let role = match is_team {
             true => TokenRole::Client,
-            false => (request.role.parse()).map_err(|why: String| CallFailure::invalid(why))?,
+            false => (request.role.parse()).map_err(|why: String| Failure::invalid(why))?,
         };
         let mounts = request
             .mounts
@@ -64,7 +64,7 @@ impl ControlService {
         }
         if mounts.len() > MAX_TOKEN_MOUNTS {
             let message = format!("a certificate can name at most {MAX_TOKEN_MOUNTS} mounts");
-            return Err(CallFailure::invalid(message));
+            return Err(Failure::invalid(message));
         }
         let ttl = Duration::from_millis(request.ttl_ms);
         if !TOKEN_TTL.contains(&ttl) {
@@ -73,7 +73,7 @@ impl ControlService {
                 TOKEN_TTL.start(),
                 TOKEN_TTL.end()
             );
-            return Err(CallFailure::invalid(message));
+            return Err(Failure::invalid(message));
         }
         let (id, secret) = draw_id_and_secret(role);
         let token = JoinToken {
@@ -147,7 +147,7 @@ impl ControlService {
 }
 
 /// Refuses limits that tokens for `role` cannot have.
-fn check_limits(request: &pb::CreateTokenRequest, role: TokenRole) -> Result<(), CallFailure> {
+fn check_limits(request: &pb::CreateTokenRequest, role: TokenRole) -> Result<(), Failure> {
     let (is_client, is_key) = (role == TokenRole::Client, role == TokenRole::S3);
     let rule = if !request.mounts.is_empty() && !is_client && !is_key {
         "mounts are only for tokens of clients and for the role s3"
@@ -160,7 +160,7 @@ fn check_limits(request: &pb::CreateTokenRequest, role: TokenRole) -> Result<(),
     } else {
         return Ok(());
     };
-    Err(CallFailure::invalid(format!(
+    Err(Failure::invalid(format!(
         "{rule}, not for the role {}",
         request.role
     )))

@@ -11,9 +11,9 @@ use millpond_proto::store_kind::{SNAPSHOT_PREFIX, VOLUME_PREFIX, is_snapshot};
 use millpond_proto::wire::pb;
 use millpond_proto::{ClusterId, Lock, LockCall, MountPath, MountTable, NodeId};
 
-use super::failure::CallFailure;
 use crate::engine::command::JoinIdentity;
 use crate::engine::{MountChange, NewMount, NodeJoin, OperatorChange};
+use crate::failure::Failure;
 
 /// Schemes that the URI of a store may have. `millpond-ufs` has a driver for each.
 const UFS_SCHEMES: [&str; 14] = [
@@ -39,7 +39,7 @@ const MAX_PATH_BYTES: usize = 4096 + 64;
 const MAX_LOCK_CALLS: usize = 64;
 
 /// Converts an operator's request to change a node's settings.
-pub(super) fn node_change(request: &pb::ChangeNodeRequest) -> Result<OperatorChange, CallFailure> {
+pub(super) fn node_change(request: &pb::ChangeNodeRequest) -> Result<OperatorChange, Failure> {
     use pb::change_node_request::Change;
 
     match request.change {
@@ -52,23 +52,23 @@ pub(super) fn node_change(request: &pb::ChangeNodeRequest) -> Result<OperatorCha
         }
         Some(Change::Removed(true)) => Ok(OperatorChange::Remove),
         Some(Change::Drained(true)) => Ok(OperatorChange::Drain),
-        Some(Change::Removed(false) | Change::Drained(false)) | None => Err(CallFailure::invalid(
+        Some(Change::Removed(false) | Change::Drained(false)) | None => Err(Failure::invalid(
             "the request changes nothing about the node",
         )),
     }
 }
 
 /// Checks that an explicit weight is in the permitted range.
-fn check_weight(weight: u32) -> Result<(), CallFailure> {
+fn check_weight(weight: u32) -> Result<(), Failure> {
     if (1..=MAX_WEIGHT).contains(&weight) {
         return Ok(());
     }
     let message = format!("weight {weight} is not within 1 to {MAX_WEIGHT}");
-    Err(CallFailure::invalid(message))
+    Err(Failure::invalid(message))
 }
 
 /// Checks that `name` can be the name in the certificate of a node or client, and returns it.
-pub(super) fn certificate_holder(name: &str) -> Result<String, CallFailure> {
+pub(super) fn certificate_holder(name: &str) -> Result<String, Failure> {
     let token_id = name.strip_prefix("client-");
     let is_id = |id: &str| !id.is_empty() && id.bytes().all(|b| b.is_ascii_hexdigit());
     let known = matches!(
@@ -78,7 +78,7 @@ pub(super) fn certificate_holder(name: &str) -> Result<String, CallFailure> {
     if known || token_id.is_some_and(is_id) {
         return Ok(name.to_owned());
     }
-    Err(CallFailure::invalid(format!(
+    Err(Failure::invalid(format!(
         "no certificate has the name {name:?}: nodes have names like node-7, clients have names \
          like client-1f2e3d4c after the id of their token, or client without a token"
     )))
@@ -86,13 +86,13 @@ pub(super) fn certificate_holder(name: &str) -> Result<String, CallFailure> {
 
 /// Checks a node's request to join, and returns it with the node's certificate request. A weight of 0 leaves the weight
 /// to the cluster.
-pub(super) fn join(request: pb::JoinRequest) -> Result<(NodeJoin, String), CallFailure> {
+pub(super) fn join(request: pb::JoinRequest) -> Result<(NodeJoin, String), Failure> {
     let identity = match (request.cluster_id.as_slice(), request.node_id) {
         ([], 0) => None,
         ([], id) => {
             let node = NodeId(id);
             let message = format!("{node} joins without the id of its cluster");
-            return Err(CallFailure::invalid(message));
+            return Err(Failure::invalid(message));
         }
         (_, 0) => None,
         (cluster, id) => Some(JoinIdentity {
@@ -102,14 +102,14 @@ pub(super) fn join(request: pb::JoinRequest) -> Result<(NodeJoin, String), CallF
     };
     if identity.is_none() && request.data_dir_id.is_empty() {
         let message = "a first join needs the id of the data directory (data_dir_id)";
-        return Err(CallFailure::invalid(message));
+        return Err(Failure::invalid(message));
     }
     if request.data_dir_id.len() > 64 {
-        return Err(CallFailure::invalid("data_dir_id is longer than 64 bytes"));
+        return Err(Failure::invalid("data_dir_id is longer than 64 bytes"));
     }
     if request.incarnation == 0 {
         let message = "incarnation is 0; it must grow with every start of the process";
-        return Err(CallFailure::invalid(message));
+        return Err(Failure::invalid(message));
     }
     check_node_address(&request.addr)?;
     check_short_text("zone", &request.zone)?;
@@ -131,10 +131,10 @@ pub(super) fn join(request: pb::JoinRequest) -> Result<(NodeJoin, String), CallF
 }
 
 /// Checks and converts the lock calls of one request.
-pub(super) fn lock_calls(calls: Vec<pb::LockCall>) -> Result<Vec<LockCall>, CallFailure> {
+pub(super) fn lock_calls(calls: Vec<pb::LockCall>) -> Result<Vec<LockCall>, Failure> {
     if calls.len() > MAX_LOCK_CALLS {
         let message = format!("a request can have at most {MAX_LOCK_CALLS} lock calls");
-        return Err(CallFailure::invalid(message));
+        return Err(Failure::invalid(message));
     }
     let calls = calls.into_iter().map(LockCall::try_from);
     let calls = calls.collect::<Result<Vec<_>, _>>()?;
@@ -155,13 +155,13 @@ pub(super) fn lock_calls(calls: Vec<pb::LockCall>) -> Result<Vec<LockCall>, Call
         .any(|call| !(1..=MAX_PATH_BYTES).contains(&path_len(call)))
     {
         let message = format!("the path of a lock must have 1 to {MAX_PATH_BYTES} bytes");
-        return Err(CallFailure::invalid(message));
+        return Err(Failure::invalid(message));
     }
     Ok(calls)
 }
 
 /// Checks that `addr` has the form `host:port`, and that others can connect to it.
-fn check_node_address(addr: &str) -> Result<(), CallFailure> {
+fn check_node_address(addr: &str) -> Result<(), Failure> {
     check_short_text("address", addr)?;
     let why = match addr.rsplit_once(':') {
         None => "it has no port",
@@ -173,7 +173,7 @@ fn check_node_address(addr: &str) -> Result<(), CallFailure> {
             Ok(_) => return Ok(()),
         },
     };
-    Err(CallFailure::invalid(format!(
+    Err(Failure::invalid(format!(
         "node address {addr:?} cannot be connected to: {why}; set --advertise HOST:PORT"
     )))
 }
@@ -185,14 +185,14 @@ fn is_wildcard(addr: &str) -> bool {
 }
 
 /// Checks that `text` is short and has no control characters. `what` names it in the error.
-pub(super) fn check_short_text(what: &str, text: &str) -> Result<(), CallFailure> {
+pub(super) fn check_short_text(what: &str, text: &str) -> Result<(), Failure> {
     if text.len() > MAX_NAME_BYTES {
-        return Err(CallFailure::invalid(format!(
+        return Err(Failure::invalid(format!(
             "{what} is longer than {MAX_NAME_BYTES} bytes"
         )));
     }
     if text.chars().any(char::is_control) {
-        return Err(CallFailure::invalid(format!(
+        return Err(Failure::invalid(format!(
             "{what} {text:?} has control characters"
         )));
     }
@@ -200,7 +200,7 @@ pub(super) fn check_short_text(what: &str, text: &str) -> Result<(), CallFailure
 }
 
 /// Checks that `text` is a path of the namespace.
-pub(super) fn mount_path(text: &str) -> Result<MountPath, CallFailure> {
+pub(super) fn mount_path(text: &str) -> Result<MountPath, Failure> {
     Ok(MountPath::parse(text)?)
 }
 
@@ -208,7 +208,7 @@ pub(super) fn mount_path(text: &str) -> Result<MountPath, CallFailure> {
 pub(super) fn add_mount(
     request: pb::AddMountRequest,
     table: &MountTable,
-) -> Result<NewMount, CallFailure> {
+) -> Result<NewMount, Failure> {
     let mount = NewMount {
         path: mount_path(&request.path)?,
         ufs: check_ufs_uri(&request.ufs)?,
@@ -216,7 +216,7 @@ pub(super) fn add_mount(
     };
     if table.iter().len() >= MAX_MOUNTS {
         let message = format!("the mount table has {MAX_MOUNTS} entries, which is the limit");
-        return Err(CallFailure::invalid(message));
+        return Err(Failure::invalid(message));
     }
     let added = mount.ufs.len() + mount.path.as_str().len() + text_size(&mount.options);
     check_table_size(table, added)?;
@@ -227,7 +227,7 @@ pub(super) fn add_mount(
 pub(super) fn update_mount(
     request: pb::UpdateMountRequest,
     table: &MountTable,
-) -> Result<MountChange, CallFailure> {
+) -> Result<MountChange, Failure> {
     let change = MountChange {
         path: mount_path(&request.path)?,
         set: check_options(request.set)?,
@@ -235,14 +235,14 @@ pub(super) fn update_mount(
     };
     if change.set.is_empty() && change.unset.is_empty() {
         let message = "nothing to change: name options to set or to unset";
-        return Err(CallFailure::invalid(message));
+        return Err(Failure::invalid(message));
     }
     if let Some(both) = change
         .unset
         .iter()
         .find(|key| change.set.contains_key(*key))
     {
-        return Err(CallFailure::invalid(format!(
+        return Err(Failure::invalid(format!(
             "option {both:?} is both set and unset"
         )));
     }
@@ -261,16 +261,16 @@ pub(super) fn update_mount(
 
 /// Checks the basic syntax of a store's URI: an absolute path, or `scheme://…` with a known scheme. The driver checks
 /// the rest when the mount is used.
-fn check_ufs_uri(text: &str) -> Result<String, CallFailure> {
+fn check_ufs_uri(text: &str) -> Result<String, Failure> {
     let bad = |why: String| {
-        CallFailure::invalid(format!(
+        Failure::invalid(format!(
             "UFS {:?} is not usable: {why}; write something like s3://bucket/prefix, \
              gs://bucket, az://container, https://host/dir or file:///dir",
             redact_password(text)
         ))
     };
     if text.len() > MAX_URI_BYTES {
-        return Err(CallFailure::invalid(format!(
+        return Err(Failure::invalid(format!(
             "the UFS URI is longer than {MAX_URI_BYTES} bytes"
         )));
     }
@@ -288,7 +288,7 @@ fn check_ufs_uri(text: &str) -> Result<String, CallFailure> {
     if is_snapshot(text) && !text.rsplit_once('.').is_some_and(has_id) {
         // Hosts that open it at different times might find different snapshots under its name.
         let why = "it lacks the id of the snapshot, which `millpond snapshot ls` shows";
-        return Err(CallFailure::invalid(format!(
+        return Err(Failure::invalid(format!(
             "UFS {:?} is not usable: {why}; end it with @NAME.ID",
             redact_password(text)
         )));
@@ -342,7 +342,7 @@ fn redact_password(text: &str) -> String {
 /// Checks the names and the sizes of mount options.
 fn check_options(
     options: impl IntoIterator<Item = (String, String)>,
-) -> Result<BTreeMap<String, String>, CallFailure> {
+) -> Result<BTreeMap<String, String>, Failure> {
     let options: BTreeMap<_, _> = options.into_iter().collect();
     if options.len() > MAX_OPTIONS {
         return Err(too_many_options());
@@ -350,7 +350,7 @@ fn check_options(
     for (key, value) in &options {
         let good = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
         if key.is_empty() || key.len() > MAX_NAME_BYTES || !key.chars().all(good) {
-            return Err(CallFailure::invalid(format!(
+            return Err(Failure::invalid(format!(
                 "{key:?} is not the name of an option"
             )));
         }
@@ -358,15 +358,15 @@ fn check_options(
         if value.len() > MAX_OPTION_VALUE_BYTES {
             let message =
                 format!("the value of option {key:?} exceeds {MAX_OPTION_VALUE_BYTES} bytes");
-            return Err(CallFailure::invalid(message));
+            return Err(Failure::invalid(message));
         }
     }
     Ok(options)
 }
 
 /// Returns the error for a mount with too many options.
-fn too_many_options() -> CallFailure {
-    CallFailure::invalid(format!("a mount can have {MAX_OPTIONS} options"))
+fn too_many_options() -> Failure {
+    Failure::invalid(format!("a mount can have {MAX_OPTIONS} options"))
 }
 
 /// Returns the size of all option names and values, in bytes.
@@ -375,14 +375,14 @@ fn text_size(options: &BTreeMap<String, String>) -> usize {
 }
 
 /// Checks that `more` bytes of text fit into the mount table.
-fn check_table_size(table: &MountTable, more: usize) -> Result<(), CallFailure> {
+fn check_table_size(table: &MountTable, more: usize) -> Result<(), Failure> {
     let sizes = table
         .iter()
         .map(|m| m.ufs.len() + m.path.as_str().len() + text_size(&m.options));
     let used: usize = sizes.sum();
     if used + more > MAX_TABLE_BYTES {
         let message = format!("the mount table would exceed {MAX_TABLE_BYTES} bytes of text");
-        return Err(CallFailure::invalid(message));
+        return Err(Failure::invalid(message));
     }
     Ok(())
 }

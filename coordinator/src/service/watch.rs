@@ -17,8 +17,8 @@ use tonic::{Request, Status};
 
 use super::CoordinatorContext;
 use super::caller_limits::CallerLimits;
-use super::failure::CallFailure;
 use super::rights::is_revoked;
+use crate::failure::Failure;
 use crate::group::Caller;
 use crate::raft::{PublishedState, Unfit};
 
@@ -89,14 +89,14 @@ pub(crate) struct ViewStream {
 pub(super) fn refuse_if_unfit(
     context: &CoordinatorContext,
     watch: &pb::WatchRequest,
-) -> Result<(), CallFailure> {
+) -> Result<(), Failure> {
     let has_view = context
         .consensus
         .view()
         .is_ok_and(|view| watch.cluster_id == view.cluster.0 && watch.version >= view.version);
     match *context.consensus.unfit().borrow() {
         Some(why) if has_view || context.consensus.hears_other_leader() => {
-            Err(CallFailure::new(ErrorKind::Unavailable, why.to_string()))
+            Err(Failure::new(ErrorKind::Unavailable, why.to_string()))
         }
         _ => Ok(()),
     }

@@ -13,11 +13,11 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::ControlService;
-use super::failure::CallFailure;
 use super::job_orders;
 use super::rights::now_ms;
 use crate::engine::jobs::{JobOp, JobRole, JobTable, OrderOp};
 use crate::engine::{ClusterCommand, ClusterOp, CommandAnswer};
+use crate::failure::Failure;
 use crate::measurements::Measurements;
 
 /// Time for which the exchange with a node that runs a job is held open. Its progress is renewed that often.
@@ -32,7 +32,7 @@ impl ControlService {
     pub(super) async fn take_work_report(
         &self,
         report: &WorkReport,
-    ) -> Result<WorkResponse, CallFailure> {
+    ) -> Result<WorkResponse, Failure> {
         let context = &self.context;
         {
             let (table, mut board) = (self.job_table(), context.job_board.lock());
@@ -84,7 +84,7 @@ impl ControlService {
     }
 
     /// Commits the ends of the jobs in a node's report.
-    async fn record_ends(&self, report: &WorkReport) -> Result<(), CallFailure> {
+    async fn record_ends(&self, report: &WorkReport) -> Result<(), Failure> {
         for job in report.jobs.iter().filter(|job| job.ended) {
             let (id, table) = (job.id, self.job_table());
             let runs_there =
@@ -114,7 +114,7 @@ impl ControlService {
     }
 
     /// Returns the plan for `node`, which has `reported` its own.
-    fn plan_for(&self, node: NodeId, reported: NodePlan) -> Result<NodePlan, CallFailure> {
+    fn plan_for(&self, node: NodeId, reported: NodePlan) -> Result<NodePlan, Failure> {
         if reported == NodePlan::Stays {
             return Ok(reported);
         }
@@ -124,13 +124,13 @@ impl ControlService {
     }
 
     /// Checks that a node can measure `path`.
-    pub(super) fn check_measurable(&self, path: &MountPath) -> Result<(), CallFailure> {
+    pub(super) fn check_measurable(&self, path: &MountPath) -> Result<(), Failure> {
         let view = self.view()?;
         job_orders::check_mounted(path, &view)?;
         let no_node = "no cache node is in service, so nothing is cached";
         match view.serving().next().is_some() {
             true => Ok(()),
-            false => Err(CallFailure::new(ErrorKind::Unavailable, no_node)),
+            false => Err(Failure::new(ErrorKind::Unavailable, no_node)),
         }
     }
 
@@ -141,20 +141,20 @@ impl ControlService {
         result: Option<oneshot::Receiver<Result<T, (ErrorKind, String)>>>,
         limit: Duration,
         late: &str,
-    ) -> Result<Document, CallFailure> {
+    ) -> Result<Document, Failure> {
         let busy = "too many measurements are running; try again";
-        let result = result.ok_or_else(|| CallFailure::new(ErrorKind::Busy, busy))?;
+        let result = result.ok_or_else(|| Failure::new(ErrorKind::Busy, busy))?;
         let stop = &self.context.stop;
         match stop.run_until_cancelled(timeout(limit, result)).await {
             Some(Ok(Ok(Ok(answer)))) => Ok(Document::of(&answer)),
-            Some(Ok(Ok(Err((kind, message))))) => Err(CallFailure::new(kind, message)),
-            _ => Err(CallFailure::new(ErrorKind::Timeout, late)),
+            Some(Ok(Ok(Err((kind, message))))) => Err(Failure::new(kind, message)),
+            _ => Err(Failure::new(ErrorKind::Timeout, late)),
         }
     }
 
     /// Waits until a new leader has applied the whole log. An older state would stop jobs and undo pins.
     // Once per term is enough, since all later changes pass through this leader. Progress is asked for all the time.
-    pub(super) async fn catch_up_once(&self) -> Result<(), CallFailure> {
+    pub(super) async fn catch_up_once(&self) -> Result<(), Failure> {
         let term = Some(self.context.consensus.term());
         if self.context.job_board.lock().caught_up_in != term {
             self.context.consensus.catch_up().await?;
@@ -164,7 +164,7 @@ impl ControlService {
     }
 
     /// Puts the work of `node` into `response`.
-    fn add_work_order(&self, node: NodeId, response: &mut WorkResponse) -> Result<(), CallFailure> {
+    fn add_work_order(&self, node: NodeId, response: &mut WorkResponse) -> Result<(), Failure> {
         let (table, board) = (self.job_table(), self.context.job_board.lock());
         let own = table
             .jobs()
@@ -192,7 +192,7 @@ impl ControlService {
     }
 
     /// Returns the pins with all jobs, or with `only` this one, and their latest progress.
-    pub(super) async fn current_jobs(&self, only: Option<JobId>) -> Result<JobList, CallFailure> {
+    pub(super) async fn current_jobs(&self, only: Option<JobId>) -> Result<JobList, Failure> {
         self.catch_up_once().await?;
         // The log has the progress only from the start of an attempt. A new leader would show that it went back.
         let awaits_progress = || {
@@ -234,13 +234,10 @@ impl ControlService {
     }
 
     /// Commits a change of the jobs, and returns the job that it is about.
-    pub(super) async fn propose_job_change(
-        &self,
-        command: ClusterCommand,
-    ) -> Result<Job, CallFailure> {
+    pub(super) async fn propose_job_change(&self, command: ClusterCommand) -> Result<Job, Failure> {
         match self.context.propose(command).await? {
             CommandAnswer::Job(job) => Ok(self.context.job_board.lock().current(&job)),
-            _ => Err(CallFailure::internal(
+            _ => Err(Failure::internal(
                 "a change of a job was answered with something else",
             )),
         }

@@ -21,9 +21,10 @@ use tonic::Request;
 use super::audit::{audited, caller_name};
 use super::caller_limits::CallerLimits;
 use super::rights::{Right, now_ms};
-use super::{CallFailure, ControlService, CoordinatorContext};
+use super::{ControlService, CoordinatorContext};
 use crate::engine::write_back::{LogChange, writes_back};
 use crate::engine::{ClusterCommand, ClusterOp, CommandAnswer, is_live};
+use crate::failure::Failure;
 
 pub(crate) use metrics::BacklogCollector;
 pub(crate) use queue::LogQueue;
@@ -38,7 +39,7 @@ impl ControlService {
         &self,
         request: &Request<Document>,
         call: &LogCall,
-    ) -> Result<(), CallFailure> {
+    ) -> Result<(), Failure> {
         let (mount, ops) = match call {
             LogCall::Sync { mount, op, .. } => (mount, op.as_slice()),
             LogCall::Batch { mount, ops, .. } => (mount, ops.as_slice()),
@@ -60,7 +61,7 @@ impl ControlService {
             None if !self.context.consensus.is_leader() => ErrorKind::Unavailable,
             _ => ErrorKind::Denied,
         };
-        Err(CallFailure::new(
+        Err(Failure::new(
             kind,
             "the mount is gone, or the client's token was made for other mounts",
         ))
@@ -71,7 +72,7 @@ impl ControlService {
         &self,
         request: &Request<Document>,
         call: LogCall,
-    ) -> Result<Document, CallFailure> {
+    ) -> Result<Document, Failure> {
         match call {
             LogCall::Status => {
                 self.context.consensus.catch_up().await?;
@@ -116,10 +117,10 @@ impl ControlService {
         &self,
         request: &Request<Document>,
         changes: Vec<LogChange>,
-    ) -> Result<Vec<Option<LogRefusal>>, CallFailure> {
+    ) -> Result<Vec<Option<LogRefusal>>, Failure> {
         let is_discard = |change: &LogChange| matches!(change.op, Some(LogOp::Discard(_)));
         if changes.is_empty() || changes.iter().any(is_discard) {
-            return Err(CallFailure::invalid(
+            return Err(Failure::invalid(
                 "a batch must have changes, and none that discards records",
             ));
         }
@@ -130,11 +131,11 @@ impl ControlService {
     }
 
     /// Refuses a change that is malformed, or would fail the Raft entry that it shares with others.
-    fn check_change(&self, change: &LogChange) -> Result<(), CallFailure> {
+    fn check_change(&self, change: &LogChange) -> Result<(), Failure> {
         if let Some(op) = &change.op {
-            op.validate().map_err(CallFailure::invalid)?;
+            op.validate().map_err(Failure::invalid)?;
         }
-        Ok(self.context.check_understood(change.first_format())?)
+        self.context.check_understood(change.first_format())
     }
 
     /// Makes `change`. Afterwards the published log has all that was acknowledged before the call.
@@ -142,7 +143,7 @@ impl ControlService {
         &self,
         request: &Request<Document>,
         change: LogChange,
-    ) -> Result<Option<LogRefusal>, CallFailure> {
+    ) -> Result<Option<LogRefusal>, Failure> {
         let context = &self.context;
         if change.op.is_some() {
             self.check_change(&change)?;
@@ -171,7 +172,7 @@ impl ControlService {
     }
 
     /// Reports whether the reader behind `change` is a log's first, or knows lost changes of it.
-    fn needs_identity(&self, change: &LogChange) -> Result<bool, CallFailure> {
+    fn needs_identity(&self, change: &LogChange) -> Result<bool, Failure> {
         let view = self.view()?;
         Ok(
             match self
@@ -234,10 +235,10 @@ impl CoordinatorContext {
     async fn propose_log_changes(
         &self,
         entry: ClusterCommand,
-    ) -> Result<Vec<Option<LogRefusal>>, CallFailure> {
+    ) -> Result<Vec<Option<LogRefusal>>, Failure> {
         match self.propose(entry).await? {
             CommandAnswer::WriteBack(refusals) => Ok(refusals),
-            _ => Err(CallFailure::internal(
+            _ => Err(Failure::internal(
                 "changes of a write-back log were answered with something else",
             )),
         }
@@ -248,12 +249,12 @@ impl CoordinatorContext {
 async fn encode(
     is_whole: bool,
     answer: impl Serialize + Send + 'static,
-) -> Result<Document, CallFailure> {
+) -> Result<Document, Failure> {
     if !is_whole {
         return Ok(Document::of(&answer));
     }
     let encoded = tokio::task::spawn_blocking(move || Document::of(&answer)).await;
-    encoded.map_err(|error| CallFailure::internal(error.to_string()))
+    encoded.map_err(|error| Failure::internal(error.to_string()))
 }
 
 /// Returns the Raft entry that makes `changes` now.

@@ -37,7 +37,7 @@ impl FromRequestParts<Website> for WebCaller {
             )
         };
         let opened = website.opened.get().ok_or_else(starting)?;
-        let context = opened.context.upgrade().ok_or_else(starting)?;
+        let context = opened.upgrade().ok_or_else(starting)?;
         let ends = parts.extensions.get::<ConnectInfo<ConnectionEnds>>();
         let (addr, local) = ends
             .and_then(|ends| Some((ends.peer, ends.local?)))
@@ -51,7 +51,7 @@ impl FromRequestParts<Website> for WebCaller {
             uses_tls: bearer.is_some(),
             is_own_host: trusts_host
                 && is_meant_for_loopback(&parts.headers)
-                && needs_no_token(addr, local, opened.only_own_user).await,
+                && needs_no_token(addr, local, context.config.only_own_user).await,
             holder: None,
             authority: None,
         };

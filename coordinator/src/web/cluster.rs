@@ -7,7 +7,6 @@ use axum::extract::State;
 use millpond_net::control::ClusterStatus;
 use millpond_proto::health::{StoreHealth, StoreState};
 use millpond_proto::job::JobList;
-use millpond_proto::pinned_load::PinnedLoad;
 use millpond_proto::process::describe_scans;
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::usage::UsageTables;
@@ -20,6 +19,7 @@ use millpond_proto::{
     BlockId, ClusterView, Epoch, FileId, MemberState, MountPath, NodeId, NodeStats, Ring,
 };
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
@@ -172,15 +172,22 @@ pub(super) async fn overview(caller: WebCaller) -> ApiResult {
         silent: member.silent,
         release: member.release.clone(),
     });
-    let stores = store_health(&caller, &status).await;
+    let request = || caller.as_coordinator(pb::UsageRequest {});
+    let stores: Vec<StoreHealth> = from_leader(&status, caller.service.stores(request())).await;
+    let usage: UsageTables = from_leader(&status, caller.service.usage(request())).await;
+    let request = caller.as_coordinator(pb::ListJobsRequest { id: 0 });
+    let mut jobs: JobList = from_leader(&status, caller.service.list_jobs(request)).await;
+    // The failures name files, which not everybody may see.
+    for load in &mut jobs.pinned_loads {
+        load.failure = None;
+    }
     let advice = stores.iter().filter_map(|store| store.advice(true));
     let advice = advice.map(|(finding, remedy)| format!("The {finding}: {remedy}."));
-    let scans = describe_scans(&scanning_nodes(&caller, &status).await);
+    let scans = describe_scans(&usage.scanning);
     let advice = advice.chain(scans.map(|nodes| format!("Jobs wait for {nodes}.")));
     let mut problems = store_problems(&stores, &status);
     problems.extend(cluster_problems(&status, &group));
-    let loads = pinned_loads(&caller, &status).await;
-    let incomplete = loads.iter().filter(|load| load.is_incomplete());
+    let incomplete = jobs.pinned_loads.iter().filter(|load| load.is_incomplete());
     problems.extend(incomplete.map(|load| format!("{}: {}.", load.describe(), load.remedy())));
     json(&Cluster {
         cluster: view.cluster.to_string(),
@@ -293,42 +300,16 @@ fn node_list(status: &ClusterStatus) -> Vec<Node> {
     nodes.collect()
 }
 
-/// Returns the state of each store. Only a leader knows it.
-async fn store_health(caller: &WebCaller, status: &ClusterStatus) -> Vec<StoreHealth> {
+/// Returns the answer to a `call` that only a leader can answer; an empty one if there is none.
+async fn from_leader<T: DeserializeOwned + Default>(
+    status: &ClusterStatus,
+    call: impl Future<Output = Result<tonic::Response<pb::Document>, tonic::Status>>,
+) -> T {
     if status.leader.is_empty() {
-        return Vec::new();
+        return T::default();
     }
-    let request = caller.as_coordinator(pb::UsageRequest {});
-    let answer = caller.service.stores(request).await.ok();
-    answer
-        .and_then(|answer| parse(&answer).ok())
-        .unwrap_or_default()
-}
-
-/// Returns the nodes that scan their disks. Only a leader knows them.
-async fn scanning_nodes(caller: &WebCaller, status: &ClusterStatus) -> Vec<NodeId> {
-    if status.leader.is_empty() {
-        return Vec::new();
-    }
-    let request = caller.as_coordinator(pb::UsageRequest {});
-    let answer = caller.service.usage(request).await.ok();
-    let usage = answer.and_then(|answer| parse::<UsageTables>(&answer).ok());
-    usage.unwrap_or_default().scanning
-}
-
-/// Returns the pinned loads, without the failures that name files. Only a leader knows them.
-async fn pinned_loads(caller: &WebCaller, status: &ClusterStatus) -> Vec<PinnedLoad> {
-    if status.leader.is_empty() {
-        return Vec::new();
-    }
-    let request = caller.as_coordinator(pb::ListJobsRequest { id: 0 });
-    let answer = caller.service.list_jobs(request).await.ok();
-    let all = answer.and_then(|answer| parse::<JobList>(&answer).ok());
-    let mut loads = all.unwrap_or_default().pinned_loads;
-    for load in &mut loads {
-        load.failure = None;
-    }
-    loads
+    let answer = call.await.ok().and_then(|answer| parse(&answer).ok());
+    answer.unwrap_or_default()
 }
 
 /// Returns a sentence for each of `stores` that is in trouble.

@@ -6,8 +6,7 @@ use std::time::Duration;
 use super::common::{Client, PATIENCE, connect, csr, heartbeat, join, mount, status, view_where};
 use millpond_coordinator::{Coordinator, CoordinatorConfig, FirstStart};
 use millpond_net::control::{
-    ControlAccess, ControlClient, ControlConfig, JoinRequest, JoinToken, TokenRequest, ViewWatch,
-    WatchConfig,
+    ControlAccess, ControlClient, ControlConfig, JoinToken, ViewWatch, WatchConfig,
 };
 use millpond_net::tls::{KeyRequest, PeerRole, TlsIdentity};
 use millpond_proto::timeouts::Timeouts;
@@ -472,15 +471,24 @@ pub(crate) fn with_token(cluster: &Cluster, token: &str) -> ControlClient {
     ControlClient::with_access(addrs, config, access).unwrap()
 }
 
+/// Returns the request for a token that any number of processes may use, for all mounts.
+pub(crate) fn token_request(role: &str, ttl: Duration) -> pb::CreateTokenRequest {
+    pb::CreateTokenRequest {
+        role: role.to_owned(),
+        ttl_ms: ttl.as_millis() as u64,
+        ..pb::CreateTokenRequest::default()
+    }
+}
+
 /// Returns the join of the data directory `dir`. `node` is its id if it was a member before.
-pub(crate) fn join_request(dir: u8, key: &KeyRequest, node: Option<NodeId>) -> JoinRequest {
-    JoinRequest {
-        cluster: None,
-        node,
+pub(crate) fn join_request(dir: u8, key: &KeyRequest, node: Option<NodeId>) -> pb::JoinRequest {
+    pb::JoinRequest {
+        cluster_id: Vec::new(),
+        node_id: node.map_or(0, |node| node.0),
         addr: "127.0.0.1:7100".to_owned(),
         admin: String::new(),
         zone: String::new(),
-        weight: Some(100),
+        weight: 100,
         capacity: 1 << 30,
         incarnation: 5,
         csr_pem: key.csr_pem.clone(),
@@ -491,7 +499,7 @@ pub(crate) fn join_request(dir: u8, key: &KeyRequest, node: Option<NodeId>) -> J
 /// Changes the cluster as `client`: adds a mount at `path`.
 async fn add_mount(client: &ControlClient, path: &str) -> Result<(), ErrorKind> {
     let path = MountPath::parse(path).unwrap();
-    let added = client.add_mount(&path, "s3://bucket", Default::default());
+    let added = client.add_mount(&path, "s3://bucket", Default::default(), Default::default());
     added.await.map(|_| ()).map_err(|error| error.kind())
 }
 
@@ -513,16 +521,16 @@ async fn a_client_sees_only_the_mounts_of_its_token_until_it_is_revoked() {
     }
     let of_a = vec!["/a".to_owned()];
     let wrong = local
-        .create_token(TokenRequest {
+        .create_token(pb::CreateTokenRequest {
             mounts: of_a.clone(),
-            ..TokenRequest::new("node", hour)
+            ..token_request("node", hour)
         })
         .await;
     assert_eq!(wrong.unwrap_err().kind(), ErrorKind::Invalid);
     let made = local
-        .create_token(TokenRequest {
+        .create_token(pb::CreateTokenRequest {
             mounts: of_a.clone(),
-            ..TokenRequest::new("client", hour)
+            ..token_request("client", hour)
         })
         .await;
     let (token, info) = made.unwrap();
@@ -547,7 +555,7 @@ async fn a_client_sees_only_the_mounts_of_its_token_until_it_is_revoked() {
     assert_eq!(mount_paths(&first.view), ["/a", "/a/b"]);
 
     // A viewer sees all of this, and changes nothing.
-    let made = local.create_token(TokenRequest::new("viewer", hour)).await;
+    let made = local.create_token(token_request("viewer", hour)).await;
     let viewer = with_token(&cluster, &made.unwrap().0);
     assert!(!viewer.audit(0).await.unwrap().is_empty());
     assert_eq!(viewer.tokens().await.unwrap().len(), 2);
@@ -581,7 +589,7 @@ async fn a_new_authority_invalidates_all_certificates_and_tokens() {
     let addr = cluster.coordinator.addr().to_string();
     let local = ControlClient::new(vec![addr]).unwrap();
     let make = async |role: &str| {
-        let order = TokenRequest::new(role, Duration::from_secs(3600));
+        let order = token_request(role, Duration::from_secs(3600));
         local.create_token(order).await.unwrap().0
     };
     let key = KeyRequest::generate().unwrap();
@@ -608,10 +616,10 @@ async fn a_token_gives_the_rights_of_its_role_and_no_others() {
     let addr = cluster.coordinator.addr().to_string();
     let local = ControlClient::new(vec![addr]).unwrap();
     let hour = Duration::from_secs(3600);
-    let make = async |role: &str, uses| {
-        let order = TokenRequest {
-            uses,
-            ..TokenRequest::new(role, hour)
+    let make = async |role: &str, uses: Option<u32>| {
+        let order = pb::CreateTokenRequest {
+            uses: uses.unwrap_or(0),
+            ..token_request(role, hour)
         };
         local.create_token(order).await.unwrap()
     };
@@ -711,7 +719,7 @@ async fn a_token_gives_the_rights_of_its_role_and_no_others() {
         let addr = foreign.coordinator.addr().to_string();
         let foreign = ControlClient::new(vec![addr]).unwrap();
         foreign
-            .create_token(TokenRequest::new("client", hour))
+            .create_token(token_request("client", hour))
             .await
             .unwrap()
     };
@@ -722,11 +730,11 @@ async fn a_token_gives_the_rights_of_its_role_and_no_others() {
 
     let (wrong, nonsense) = (
         local
-            .create_token(TokenRequest::new("king", hour))
+            .create_token(token_request("king", hour))
             .await
             .unwrap_err(),
         local
-            .create_token(TokenRequest::new("node", Duration::ZERO))
+            .create_token(token_request("node", Duration::ZERO))
             .await
             .unwrap_err(),
     );

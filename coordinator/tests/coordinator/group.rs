@@ -8,9 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::common::{self, PATIENCE};
-use millpond_net::control::{
-    ClusterStatus, ControlClient, ControlConfig, CoordinatorInfo, JoinRequest,
-};
+use millpond_net::control::{ClusterStatus, ControlClient, ControlConfig};
 use millpond_net::tls::KeyRequest;
 use millpond_proto::wire::pb;
 use millpond_proto::wire::pb::group_client::GroupClient;
@@ -73,7 +71,7 @@ impl Group {
             patience: PATIENCE,
             ..ControlConfig::default()
         };
-        ControlClient::with_config(self.addrs.clone(), config).unwrap()
+        ControlClient::with_access(self.addrs.clone(), config, Default::default()).unwrap()
     }
 }
 
@@ -95,8 +93,8 @@ impl DerefMut for Group {
 pub(crate) async fn group_where(
     client: &ControlClient,
     what: &str,
-    wanted: impl Fn(&[CoordinatorInfo]) -> bool,
-) -> Vec<CoordinatorInfo> {
+    wanted: impl Fn(&[pb::Coordinator]) -> bool,
+) -> Vec<pb::Coordinator> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let group = client.coordinators().await.unwrap();
@@ -124,7 +122,7 @@ pub(crate) async fn fresh_status(client: &ControlClient) -> ClusterStatus {
 /// Adds a mount at `path`, and returns once that is acknowledged.
 pub(crate) async fn add_mount(client: &ControlClient, path: &str) -> MountPath {
     let path = MountPath::parse(path).unwrap();
-    let added = client.add_mount(&path, "s3://bucket", BTreeMap::new());
+    let added = client.add_mount(&path, "s3://bucket", BTreeMap::new(), Default::default());
     // The client retries. If the answer to its first request was lost, the mount exists already.
     if let Err(error) = added.await {
         assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
@@ -132,7 +130,7 @@ pub(crate) async fn add_mount(client: &ControlClient, path: &str) -> MountPath {
     path
 }
 
-fn leader(group: &[CoordinatorInfo]) -> Option<&CoordinatorInfo> {
+fn leader(group: &[pb::Coordinator]) -> Option<&pb::Coordinator> {
     group.iter().find(|member| member.leads)
 }
 
@@ -174,7 +172,7 @@ async fn change(client: ControlClient, round: u64, stop: Arc<AtomicBool>) -> Ack
     let path = |n| MountPath::parse(&format!("/r{round}/m{n}")).unwrap();
     for n in 0_u64.. {
         let new = path(n);
-        let added = client.add_mount(&new, "s3://bucket", BTreeMap::new());
+        let added = client.add_mount(&new, "s3://bucket", BTreeMap::new(), Default::default());
         if added.await.is_ok() {
             acknowledged.mounts.insert(new.to_string(), true);
         }
@@ -185,13 +183,13 @@ async fn change(client: ControlClient, round: u64, stop: Arc<AtomicBool>) -> Ack
             acknowledged.mounts.insert(old.to_string(), false);
         }
         let incarnation = round << 32 | n;
-        let join = JoinRequest {
-            cluster: None,
-            node: None,
+        let join = pb::JoinRequest {
+            cluster_id: Vec::new(),
+            node_id: 0,
             addr: format!("10.0.0.{}:7100", n % NODES),
             admin: String::new(),
             zone: String::new(),
-            weight: Some(100),
+            weight: 100,
             capacity: 0,
             incarnation,
             csr_pem: key.csr_pem.clone(),
@@ -277,7 +275,7 @@ async fn coordinators_enter_lead_and_leave_and_need_the_secret() {
     let client = group.client();
     let mount = MountPath::parse("/data").unwrap();
     let options = [("secret_access_key".to_owned(), "hush".to_owned())];
-    let added = client.add_mount(&mount, "s3://bucket", options.into());
+    let added = client.add_mount(&mount, "s3://bucket", options.into(), Default::default());
     added.await.unwrap();
 
     // The second waits until it is added. Both sign with the same authority.

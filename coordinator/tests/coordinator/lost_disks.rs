@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use millpond_net::control::{CoordinatorInfo, ViewWatch, WatchConfig};
+use millpond_net::control::{ViewWatch, WatchConfig};
+use millpond_proto::wire::pb;
 use millpond_test_cluster::run_to_end;
 
 use super::common::PATIENCE;
@@ -35,9 +36,9 @@ async fn a_coordinator_that_lost_its_disk_enters_again_and_no_change_is_lost() {
     group.wait_ready(2).unwrap();
     let status = fresh_status(&client).await;
     assert!(status.view.mounts.at(&path).is_some());
-    let whole = |g: &[CoordinatorInfo]| g.len() == 3 && g.iter().all(|m| m.votes);
+    let whole = |g: &[pb::Coordinator]| g.len() == 3 && g.iter().all(|m| m.votes);
     let after = group_where(&client, "three voters", whole).await;
-    let id = |members: &[CoordinatorInfo], i: usize| {
+    let id = |members: &[pb::Coordinator], i: usize| {
         let member = members.iter().find(|m| m.addr == group.addrs[i]);
         member.unwrap().id
     };

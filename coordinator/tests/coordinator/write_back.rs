@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use millpond_coordinator::Coordinator;
 use millpond_net::NetError;
-use millpond_net::control::{ControlClient, ControlConfig, MountChecks, MountResult, TokenRequest};
+use millpond_net::control::{ControlClient, ControlConfig, MountChecks, MountResult};
 use millpond_net::tls::{KeyRequest, TlsIdentity};
+use millpond_proto::wire::pb;
 use millpond_proto::{ErrorKind, MountId, MountPath, NodeId, NodeStats};
 use millpond_write_log::{
     BatchAnswer, Change, Commit, Content, Expected, LogAnswer, LogCall, LogOp, LogPosition,
@@ -14,7 +15,7 @@ use millpond_write_log::{
 };
 
 use super::common::{PATIENCE, connect, heartbeat};
-use super::control::{Cluster, config, join_request, with_token};
+use super::control::{Cluster, config, join_request, token_request, with_token};
 use super::group::{Group, group_where};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -135,7 +136,7 @@ async fn add(
 ) -> Result<MountResult, NetError> {
     let options = [("write_back".to_owned(), layout.to_owned())].into();
     client
-        .add_mount_with(
+        .add_mount(
             &MountPath::parse(path).unwrap(),
             ufs,
             options,
@@ -290,7 +291,7 @@ async fn a_file_is_unreadable_only_until_its_node_returns() {
     let (cluster, mut writer) = start().await;
     writer.save(1).await;
     for node in [1, 2] {
-        writer.client.leave(NodeId(node), 1).await.unwrap();
+        writer.client.leave(NodeId(node), 1, false).await.unwrap();
     }
     assert_eq!(writer.status().await[0].unreadable, 1);
     join_node(&writer.client, 1, 2).await;
@@ -340,9 +341,9 @@ async fn each_role_has_its_own_operations() {
         ("node", None, 4),
         ("operator", None, 6),
     ] {
-        let order = TokenRequest {
+        let order = pb::CreateTokenRequest {
             mounts: only.into_iter().map(str::to_owned).collect(),
-            ..TokenRequest::new(role, HOUR)
+            ..token_request(role, HOUR)
         };
         let client = with_token(&cluster, &local.client.create_token(order).await.unwrap().0);
         let certified = match role {

@@ -63,6 +63,9 @@ const LOCK: &str = "lock";
 /// The directory that `mkfs` creates at the root of a file system.
 const LOST_AND_FOUND: &str = "lost+found";
 
+/// The version of a directory's layout that this release reads and writes.
+const FORMAT: u32 = 1;
+
 /// Number of threads that scan a directory. They wait for the disk, so there may be more than CPUs.
 const SCAN_THREADS: usize = 4;
 
@@ -74,13 +77,6 @@ impl DirKind {
         match self {
             Self::Blocks => "millpond-store.json",
             Self::Files => "millpond-cache.json",
-        }
-    }
-
-    /// Returns the version of the directory's layout that this release reads and writes.
-    const fn format(self) -> u32 {
-        match self {
-            Self::Blocks | Self::Files => 1,
         }
     }
 }
@@ -239,13 +235,14 @@ impl CacheDir {
 
     /// Fails if the unclaimed directory is a cache for another purpose, or contains other files.
     fn refuse_foreign(&self) -> Result<(), DiskError> {
+        let kind = self.kind;
+        let path = self.path.display();
         for other in DirKind::ALL {
-            if other != self.kind && self.path.join(other.marker()).exists() {
-                return Err(DiskError::OtherKind {
-                    path: self.path.clone(),
-                    found: other,
-                    wanted: self.kind,
-                });
+            if other != kind && self.path.join(other.marker()).exists() {
+                return Err(DiskError::Foreign(format!(
+                    "{path} is a {other}, not a {kind}; name another directory, or empty this one \
+                     if nothing else uses it"
+                )));
             }
         }
         let list = |e| DiskError::io("list", &self.path, e);
@@ -254,11 +251,10 @@ impl CacheDir {
             let name = entry.map_err(list)?.file_name();
             // A first start that was killed leaves the lock file alone behind.
             if name != LOCK && name != LOST_AND_FOUND && name != aside.as_str() {
-                return Err(DiskError::NotOurs {
-                    kind: self.kind,
-                    path: self.path.clone(),
-                    entry: name.to_string_lossy().into_owned(),
-                });
+                return Err(DiskError::Foreign(format!(
+                    "{path} is not a {kind} and not empty ({name:?} is in it); name an empty or \
+                     new directory"
+                )));
             }
         }
         Ok(())
@@ -293,33 +289,29 @@ impl CacheDir {
     fn check_marker(&self, text: &[u8], cluster: Option<String>) -> Result<(), DiskError> {
         let marker: Marker = serde_json::from_slice(text)
             .map_err(|e| DiskError::io("understand", &self.marker(), io::Error::other(e)))?;
-        let kind = self.kind;
-        let path = self.path.clone();
+        let name = |cluster: Option<String>| cluster.unwrap_or_else(|| "none (standalone)".into());
         // Refused instead of emptied: the files may belong to another release that is still in use.
-        if marker.format != kind.format() {
-            return Err(DiskError::Format {
-                kind,
-                path,
-                found: marker.format,
-                expected: kind.format(),
-            });
-        }
-        if marker.cluster != cluster {
-            let name =
-                |cluster: Option<String>| cluster.unwrap_or_else(|| "none (standalone)".to_owned());
-            return Err(DiskError::OtherCluster {
-                kind,
-                path,
-                found: name(marker.cluster),
-                expected: name(cluster),
-            });
-        }
-        Ok(())
+        let difference = if marker.format != FORMAT {
+            format!("has format {}, this release reads {FORMAT}", marker.format)
+        } else if marker.cluster != cluster {
+            let found = name(marker.cluster);
+            format!(
+                "belongs to cluster {found}, this process to {}",
+                name(cluster)
+            )
+        } else {
+            return Ok(());
+        };
+        Err(DiskError::Foreign(format!(
+            "{} {} {difference}; name another directory or empty this one",
+            self.kind,
+            self.path.display()
+        )))
     }
 
     /// Marks the directory as a cache of `cluster`.
     fn write_marker(&self, cluster: Option<String>) -> Result<(), DiskError> {
-        let format = self.kind.format();
+        let format = FORMAT;
         let path = self.marker();
         let aside = self.path.join(self.temporary_marker());
         serde_json::to_vec_pretty(&Marker { format, cluster })
@@ -371,13 +363,13 @@ mod tests {
             drop(held);
             for other in [Some(&two), None] {
                 let error = dir.claim(other).unwrap_err();
-                assert!(matches!(error, DiskError::OtherCluster { .. }), "{error}");
+                assert!(error.to_string().contains("belongs to cluster"), "{error}");
                 assert!(error.to_string().contains(&one.to_string()), "{error}");
             }
             drop(dir.claim(Some(&one)).unwrap());
             fs::write(dir.marker(), r#"{"format":9,"cluster":null}"#).unwrap();
             let error = dir.claim(None).unwrap_err();
-            assert!(matches!(error, DiskError::Format { found: 9, .. }));
+            assert!(error.to_string().contains("has format 9"));
             fs::write(dir.marker(), "{").unwrap();
             let error = dir.claim(None).unwrap_err();
             assert!(error.to_string().contains("cannot understand"), "{error}");

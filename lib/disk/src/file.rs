@@ -29,6 +29,20 @@ pub fn create_private(path: &Path) -> io::Result<File> {
     options.mode(0o600).open(path)
 }
 
+/// Replaces the file at `path` by a private one that `write` fills. A crash or a power failure leaves
+/// the old file or the new one. Only one process may write `path` at a time.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn replace_private(path: &Path, write: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+    // A fixed name, so that crashes leave at most one such file.
+    let aside = path.with_added_extension("new");
+    let file = create_private(&aside)?;
+    write(&file)?;
+    file.sync_all()?;
+    fs::rename(aside, path)
+}
+
 /// Takes all permissions for the file or directory at `path` from other users than its owner.
 ///
 /// # Errors

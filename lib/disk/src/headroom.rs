@@ -70,7 +70,6 @@ impl CacheLimit {
     }
 
     /// Leaves a further `percent` of the file system's bytes and inodes free.
-    #[doc(hidden)]
     pub const fn keep_free(&mut self, percent: u8) {
         self.bytes.kept_percent = percent;
         self.files.kept_percent = percent;

@@ -31,7 +31,7 @@ pub use breaker::{BreakerState, DiskBreaker, IoFailure};
 pub use dir::{CacheDir, ClaimState, DirKind, DirLock};
 pub use direct::DirectWrites;
 pub use error::DiskError;
-pub use file::{create_private, make_private, make_private_dir, read_up_to};
+pub use file::{create_private, make_private, make_private_dir, read_up_to, replace_private};
 pub use headroom::{CacheLimit, Room, RoomWaiter, is_full, wait_for_room};
 pub use health::Health;
 pub use lock::LockableFile;

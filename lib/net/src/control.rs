@@ -20,9 +20,8 @@ pub use client::{ControlClient, ControlConfig};
 pub use routing::Routing;
 pub use token::JoinToken;
 pub use types::{
-    AuditRecord, CertifyReply, ClusterStatus, CoordinatorInfo, HeartbeatReply, JoinReply,
-    JoinRequest, LockInfo, MountChecks, MountResult, NodeStatus, NodeUpdate, StoreTrial, TokenInfo,
-    TokenRequest,
+    CertifyReply, ClusterStatus, HeartbeatReply, JoinReply, LockInfo, MountChecks, MountResult,
+    NodeStatus, NodeUpdate, StoreTrial,
 };
 pub use usage_reporter::{UsageReporter, UsageTotals};
 pub use watch::{ViewWatch, WatchConfig};

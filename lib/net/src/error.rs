@@ -14,22 +14,9 @@ use millpond_proto::{BlockId, Epoch, ErrorKind, NodeId};
 /// An error of the network layer. [`kind`](Self::kind) says what to do about it.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
-    /// A key, a certificate or a TLS setting cannot be used.
-    #[error("{doing}: {why}")]
-    Tls {
-        /// The failed step.
-        doing: &'static str,
-        /// The library's message.
-        why: String,
-    },
-    /// The peer's certificate gives it no role, or none that allows the request.
-    #[error("connection with {addr} refused: {why}")]
-    Denied {
-        /// Address of the peer.
-        addr: SocketAddr,
-        /// The problem with its certificate.
-        why: String,
-    },
+    /// A setting, a certificate or the content of a file cannot be used.
+    #[error("{0}")]
+    Invalid(String),
     /// A file could not be read or written.
     #[error("cannot {doing} {path}", path = path.display())]
     File {
@@ -39,22 +26,6 @@ pub enum NetError {
         path: PathBuf,
         /// The error of the system.
         source: io::Error,
-    },
-    /// The content of a file is damaged.
-    #[error("{path} is damaged: {why}; move the file away to start without it", path = path.display())]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// The problem with its content.
-        why: String,
-    },
-    /// The file that should contain a join token has none.
-    #[error("no token in {path}: {why}", path = path.display())]
-    NoToken {
-        /// The file.
-        path: PathBuf,
-        /// The problem, and what to do.
-        why: String,
     },
     /// The process cannot listen on an address.
     #[error("cannot listen on {addr}")]
@@ -182,27 +153,9 @@ pub enum NetError {
         /// The last failure.
         last: String,
     },
-    /// The text is not the address of a coordinator.
-    #[error("{addr:?} is not a coordinator address, expected HOST:PORT: {why}")]
-    Address {
-        /// The text.
-        addr: String,
-        /// The problem.
-        why: String,
-    },
     /// A message of a coordinator cannot be decoded.
     #[error("coordinator sent a malformed message")]
     Message(#[from] BadMessage),
-    /// The cluster view belongs to another cluster.
-    #[error(
-        "cluster {found} answered instead of cluster {expected}; check the address of the coordinator"
-    )]
-    OtherCluster {
-        /// The cluster that this process belongs to.
-        expected: millpond_proto::ClusterId,
-        /// The cluster that answered.
-        found: millpond_proto::ClusterId,
-    },
 }
 
 /// Returns the `message` of a refusal, or names its `kind` if the other side gave none.
@@ -225,19 +178,24 @@ pub fn io_kind(error: &io::Error) -> ErrorKind {
 impl NetError {
     /// Returns the error for a file whose content cannot be used.
     pub(crate) fn damaged(path: &Path, why: impl ToString) -> Self {
-        let (path, why) = (path.to_owned(), why.to_string());
-        Self::Damaged { path, why }
+        let (path, why) = (path.display(), why.to_string());
+        Self::Invalid(format!(
+            "{path} is damaged: {why}; move the file away to start without it"
+        ))
+    }
+
+    /// Returns the error for a text that is not the address of a coordinator.
+    pub(crate) fn address(addr: &str, why: &str) -> Self {
+        Self::Invalid(format!(
+            "{addr:?} is not a coordinator address, expected HOST:PORT: {why}"
+        ))
     }
 
     /// Returns the kind of the error.
     pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::Tls { .. } | Self::Address { .. } => ErrorKind::Invalid,
-            Self::Denied { .. } => ErrorKind::Denied,
+            Self::Invalid(_) => ErrorKind::Invalid,
             Self::File { source, .. } | Self::Bind { source, .. } => io_kind(source),
-            Self::Damaged { .. } | Self::NoToken { .. } | Self::OtherCluster { .. } => {
-                ErrorKind::Invalid
-            }
             Self::Connect { .. }
             | Self::Down { .. }
             | Self::Lost { .. }

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use crate::NetError;
@@ -37,28 +36,10 @@ fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
         _ => Path::new("."),
     };
     fs::create_dir_all(dir)?;
-    let name = path
-        .file_name()
-        .ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
-    // Written beside its place and renamed, so that a crash leaves the old file or the new one.
-    let mut aside = name.to_owned();
-    aside.push(format!(".{:016x}.tmp", rand::random::<u64>()));
-    let aside = dir.join(aside);
-    let written = fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&aside)
-        .and_then(|mut file| {
-            file.write_all(content)?;
-            file.sync_all()
-        })
-        .and_then(|()| fs::rename(&aside, path))
-        // The new name is part of the directory, which has to be synced too.
-        .and_then(|()| fs::File::open(dir)?.sync_all());
-    if written.is_err() {
-        // An error here would hide the one that matters.
-        let _ = fs::remove_file(&aside);
-    }
-    written
+    let mut aside = tempfile::NamedTempFile::new_in(dir)?;
+    aside.write_all(content)?;
+    aside.as_file().sync_all()?;
+    aside.persist(path)?;
+    // The new name is part of the directory, which has to be synced too.
+    fs::File::open(dir)?.sync_all()
 }

@@ -30,7 +30,7 @@ millpond_proto::metrics! {
         /// Open connections to peers
         pub connections: Gauge = "connections",
         /// Connection attempts
-        pub connects: Family<OutcomeLabels, Counter> = "connects",
+        pub connects: Family<Label<CallOutcome>, Counter> = "connects",
         /// Bytes of block data received from peers
         pub received_bytes: Counter = "received_bytes",
         /// Bytes of block data sent to peers that accepted them
@@ -41,9 +41,9 @@ millpond_proto::metrics! {
         pub breaker_opens: Counter = "breaker_opens",
         /// Bytes of block data received from peers, by transport
         // Not a label of `received_bytes`: the same name with and without a label would count every byte twice.
-        pub read_bytes: Family<TransportLabels, Counter> = "read_bytes",
+        pub read_bytes: Family<Label<DataTransport>, Counter> = "read_bytes",
         /// Failures on sockets of nodes on this host, after which the network was used
-        pub local_failures: Family<LocalFailureLabels, Counter> = "local_failures",
+        pub local_failures: Family<Label<LocalFailure>, Counter> = "local_failures",
         /// Open descriptors of block files of nodes on this host
         pub descriptors: Gauge = "descriptors",
     }
@@ -60,7 +60,7 @@ impl BlockClientMetrics {
     pub(crate) fn request_ended(&self, op: NodeOp, outcome: CallOutcome) {
         self.requests
             .get_or_create(&BlockRequestLabels {
-                op: op.into(),
+                op: op_name(op),
                 outcome,
             })
             .inc();
@@ -70,13 +70,13 @@ impl BlockClientMetrics {
     pub(crate) fn received(&self, transport: DataTransport, bytes: u64) {
         self.received_bytes.inc_by(bytes);
         self.read_bytes
-            .get_or_create(&TransportLabels { transport })
+            .get_or_create(&[("transport", transport)])
             .inc_by(bytes);
     }
 
     /// Returns the bytes that came from nodes on this host, and so took no transport of the network.
     pub(crate) fn bytes_from_own_host(&self) -> u64 {
-        let bytes = |transport| Some(self.read_bytes.get(&TransportLabels { transport })?.get());
+        let bytes = |transport| Some(self.read_bytes.get(&[("transport", transport)])?.get());
         let own = [DataTransport::Socket, DataTransport::Descriptor];
         own.into_iter().filter_map(bytes).sum()
     }
@@ -84,7 +84,7 @@ impl BlockClientMetrics {
     /// Counts a failure on the Unix socket of a node.
     pub(crate) fn local_failed(&self, reason: LocalFailure) {
         self.local_failures
-            .get_or_create(&LocalFailureLabels { reason })
+            .get_or_create(&[("reason", reason)])
             .inc();
     }
 
@@ -94,9 +94,7 @@ impl BlockClientMetrics {
             true => CallOutcome::Ok,
             false => CallOutcome::Failed(ErrorKind::Unavailable),
         };
-        self.connects
-            .get_or_create(&OutcomeLabels { outcome })
-            .inc();
+        self.connects.get_or_create(&[("outcome", outcome)]).inc();
     }
 }
 
@@ -113,7 +111,7 @@ millpond_proto::metrics! {
         /// Response bytes held until acknowledged
         pub in_flight_bytes: Gauge = "served_in_flight_bytes",
         /// Requests and connections refused before they were served
-        pub rejected: Family<RejectLabels, Counter> = "rejected_requests",
+        pub rejected: Family<Label<RejectReason>, Counter> = "rejected_requests",
         /// Bytes of block data passed to the network
         pub sent_bytes: Counter = "sent_bytes",
         /// Bytes of blocks received from callers
@@ -121,7 +119,7 @@ millpond_proto::metrics! {
         /// Open connections of clients on this host to the Unix socket
         pub local_connections: Gauge = "local_connections",
         /// Answers on the Unix socket, by kind of data
-        pub local_answers: Family<LocalAnswerLabels, Counter> = "local_answers",
+        pub local_answers: Family<Label<LocalAnswer>, Counter> = "local_answers",
     }
 }
 
@@ -135,7 +133,7 @@ impl BlockServerMetrics {
     pub(crate) fn request_ended(&self, op: NodeOp, outcome: CallOutcome) {
         self.requests
             .get_or_create(&BlockRequestLabels {
-                op: op.into(),
+                op: op_name(op),
                 outcome,
             })
             .inc();
@@ -144,58 +142,26 @@ impl BlockServerMetrics {
     /// Counts an answer on the Unix socket.
     pub(crate) fn local_answered(&self, answer: LocalAnswer) {
         self.local_answers
-            .get_or_create(&LocalAnswerLabels { answer })
+            .get_or_create(&[("answer", answer)])
             .inc();
     }
 
     /// Counts a request or connection that was refused before it was served.
     pub(crate) fn count_rejected(&self, reason: RejectReason) {
-        self.rejected.get_or_create(&RejectLabels { reason }).inc();
+        self.rejected.get_or_create(&[("reason", reason)]).inc();
     }
 }
+
+/// The only label of a counter: its name and its value.
+pub type Label<T> = [(&'static str, T); 1];
 
 /// Labels of a counter of requests.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct BlockRequestLabels {
-    /// The operation.
-    pub op: OpLabel,
+    /// Name of the operation.
+    pub op: &'static str,
     /// The outcome of the request.
     pub outcome: CallOutcome,
-}
-
-/// Labels of a counter with an outcome alone.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct OutcomeLabels {
-    /// The outcome.
-    pub outcome: CallOutcome,
-}
-
-/// Labels of the counter of refused requests.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct RejectLabels {
-    /// The reason.
-    pub reason: RejectReason,
-}
-
-/// Labels of a counter of received bytes.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct TransportLabels {
-    /// The transport that carried the bytes.
-    pub transport: DataTransport,
-}
-
-/// Labels of the counter of failures on Unix sockets.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct LocalFailureLabels {
-    /// The failure.
-    pub reason: LocalFailure,
-}
-
-/// Labels of the counter of answers on the Unix socket.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct LocalAnswerLabels {
-    /// The kind of data.
-    pub answer: LocalAnswer,
 }
 
 millpond_proto::label_enum! {
@@ -256,55 +222,22 @@ millpond_proto::label_enum! {
     }
 }
 
-millpond_proto::label_enum! {
-    /// The operation of a request; see [`NodeOp`].
-    pub enum OpLabel {
-        /// A read that fetches missing blocks.
-        Read = "read",
-        /// A read of cached data only.
-        Peek = "peek",
-        /// A question whether a block is cached.
-        Probe = "probe",
-        /// The node's counters.
-        Stats = "stats",
-        /// Attributes of a path.
-        Stat = "stat",
-        /// A page of a directory listing.
-        List = "list",
-        /// A report of changed paths.
-        Forget = "forget",
-        /// A wait for changed paths.
-        Watch = "watch",
-        /// A question for the Unix socket.
-        Local = "local",
-        /// The transfer of a block.
-        Put = "put",
-        /// A call of a store on behalf of a client.
-        Store = "store",
-        /// A call that inspects or changes the cache.
-        Manage = "manage",
-        /// A read of several small files.
-        Batch = "batch",
-    }
-}
-
-impl From<NodeOp> for OpLabel {
-    fn from(op: NodeOp) -> Self {
-        match op {
-            NodeOp::Read => Self::Read,
-            NodeOp::Peek => Self::Peek,
-            NodeOp::Probe => Self::Probe,
-            NodeOp::Stats => Self::Stats,
-            NodeOp::Stat => Self::Stat,
-            NodeOp::List => Self::List,
-            NodeOp::Forget => Self::Forget,
-            NodeOp::Watch => Self::Watch,
-            NodeOp::Local => Self::Local,
-            NodeOp::Put => Self::Put,
-            NodeOp::Store => Self::Store,
-            NodeOp::Manage => Self::Manage,
-            NodeOp::Batch => Self::Batch,
-        }
+/// Returns the name of an operation in labels. Queries select by it, so it must not change.
+const fn op_name(op: NodeOp) -> &'static str {
+    match op {
+        NodeOp::Read => "read",
+        NodeOp::Peek => "peek",
+        NodeOp::Probe => "probe",
+        NodeOp::Stats => "stats",
+        NodeOp::Stat => "stat",
+        NodeOp::List => "list",
+        NodeOp::Forget => "forget",
+        NodeOp::Watch => "watch",
+        NodeOp::Local => "local",
+        NodeOp::Put => "put",
+        NodeOp::Store => "store",
+        NodeOp::Manage => "manage",
+        NodeOp::Batch => "batch",
     }
 }
 
@@ -337,7 +270,7 @@ impl EncodeLabelValue for CallOutcome {
     fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
         let label = match self {
             Self::Ok => "ok",
-            Self::Failed(kind) => kind.label(),
+            Self::Failed(kind) => kind.name(),
         };
         EncodeLabelValue::encode(&label, encoder)
     }

@@ -286,7 +286,7 @@ pub fn tcp_client_config(identity: &TlsIdentity) -> Result<rustls::ClientConfig,
 }
 
 /// Returns the TLS settings for connecting to a peer of the same cluster that speaks `protocol`.
-fn client_config_for(
+pub(crate) fn client_config_for(
     identity: &TlsIdentity,
     protocol: &[u8],
 ) -> Result<rustls::ClientConfig, NetError> {
@@ -320,14 +320,6 @@ pub fn grpc_server_config(
     let mut tls = server_tls(verifier, chain, key)?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
     Ok(tls)
-}
-
-/// Returns the TLS settings for gRPC connections with a certificate.
-///
-/// # Errors
-/// `Invalid` if key, certificate and authority do not belong together.
-pub(crate) fn grpc_client_config(identity: &TlsIdentity) -> Result<rustls::ClientConfig, NetError> {
-    client_config_for(identity, b"h2")
 }
 
 /// Returns the TLS settings for gRPC connections without a certificate. The server's authority is recognised by the
@@ -374,12 +366,9 @@ pub fn identity_in_chain(chain: Option<&[CertificateDer<'_>]>) -> Result<PeerIde
 /// Returns the identity of the peer of a QUIC connection.
 ///
 /// # Errors
-/// `Denied` if its certificate gives no role.
-pub(crate) fn connection_peer(connection: &quinn::Connection) -> Result<PeerIdentity, NetError> {
-    identity_in_chain(peer_chain(connection).as_deref()).map_err(|why| NetError::Denied {
-        addr: connection.remote_address(),
-        why,
-    })
+/// The problem with its certificate.
+pub(crate) fn connection_peer(connection: &quinn::Connection) -> Result<PeerIdentity, String> {
+    identity_in_chain(peer_chain(connection).as_deref())
 }
 
 /// Returns the [hash](chain_hash) of the certificates of the peer of a QUIC connection.
@@ -404,10 +393,7 @@ fn peer_chain(connection: &quinn::Connection) -> Option<Vec<CertificateDer<'stat
 
 /// Returns the error for the failed step `doing`.
 pub(crate) fn tls_error(doing: &'static str, why: impl fmt::Display) -> NetError {
-    NetError::Tls {
-        doing,
-        why: why.to_string(),
-    }
+    NetError::Invalid(format!("{doing}: {why}"))
 }
 
 /// Returns the authorities that the identity trusts.

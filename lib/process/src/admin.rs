@@ -80,22 +80,11 @@ pub struct AdminServer {
 
 impl AdminServer {
     /// Starts the server on `addr`. Port 0 lets the system choose one.
+    /// It serves `routes` too, which can ask for the [`ConnectionEnds`].
     ///
     /// # Errors
     /// [`ProcessError::Listen`] if the address cannot be used.
     pub fn start(
-        addr: SocketAddr,
-        registry: Arc<Mutex<Registry>>,
-        ready: Readiness,
-    ) -> BoxFuture<'static, Result<Self, ProcessError>> {
-        Self::start_with(addr, registry, ready, Router::new())
-    }
-
-    /// Does the same as [`start`](Self::start), and serves `routes`, too. They can ask for the [`ConnectionEnds`].
-    ///
-    /// # Errors
-    /// [`ProcessError::Listen`] if the address cannot be used.
-    pub fn start_with(
         addr: SocketAddr,
         registry: Arc<Mutex<Registry>>,
         ready: Readiness,
@@ -249,7 +238,7 @@ mod tests {
         reads.inc_by(7);
         let ready = Readiness::new("joining");
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        let server = AdminServer::start(any, registry, ready.clone())
+        let server = AdminServer::start(any, registry, ready.clone(), Default::default())
             .await
             .unwrap();
         let addr = server.addr();
@@ -257,7 +246,6 @@ mod tests {
         let (status, text) = get_text(addr, "/metrics").await;
         assert_eq!(status, 200);
         assert!(text.contains("millpond_test_reads_total 7"), "{text}");
-        assert!(text.ends_with("# EOF\n"), "{text}");
         assert_eq!(get_text(addr, "/healthz").await.0, 200);
         assert_eq!(
             get_text(addr, "/readyz").await,
@@ -283,7 +271,13 @@ mod tests {
     async fn the_error_for_a_taken_port_suggests_another_address() {
         let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = taken.local_addr().unwrap();
-        let error = AdminServer::start(addr, shared_registry(), Readiness::new("x")).await;
+        let error = AdminServer::start(
+            addr,
+            shared_registry(),
+            Readiness::new("x"),
+            Default::default(),
+        )
+        .await;
         let message = error.unwrap_err().to_string();
         assert!(
             message.contains(&addr.to_string()) && message.contains("--admin"),

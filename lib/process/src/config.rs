@@ -1,7 +1,8 @@
 //! Loads the configuration of a process from layers: defaults, TOML file, environment, flags. Later layers win.
 //!
 //! A process describes its settings as one serde struct `T`. The `Default` of `T` holds the default values. Every key
-//! must be serialized (no `skip_serializing_if`), because the defaults also serve as the list of known keys. The flags
+//! must be serialized (no `skip_serializing_if`), because the defaults also serve as the list of known keys, and each
+//! section must deny unknown fields. The flags
 //! are a second struct with the same shape. [`settings!`](crate::settings) declares both.
 
 mod declare;
@@ -10,16 +11,16 @@ mod keys;
 mod print;
 
 use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use figment::error::Kind;
 use figment::providers::{Format, Toml};
 use figment::value::{Dict, Map, Value};
 use figment::{Figment, Metadata, Profile, Provider};
-use millpond_proto::ErrorKind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::error::UsageError;
 
 pub use declare::is_not_given;
 pub use millpond_proto::size::{BadSize, Size};
@@ -28,34 +29,31 @@ pub use print::to_toml;
 /// The prefix of all environment variables of Millpond.
 pub const ENV_PREFIX: &str = "MILLPOND_";
 
-/// Loads the settings `T`: its defaults, then the TOML `file`, then environment variables (`<env_prefix>SECTION__KEY`),
+/// Loads the settings `T`: its defaults, then the TOML `file`, then environment variables (`MILLPOND_SECTION__KEY`),
 /// then the `flags` that were given.
 ///
 /// - An unknown key in the file is an error. An unknown environment variable is ignored.
 /// - In `flags`, `None` stands for a flag that was not given.
 ///
 /// # Errors
-/// [`ConfigError`], which names the key and the layer of its value.
+/// [`UsageError`], which names the key and the layer of its value.
 pub fn load<T: DeserializeOwned + Serialize + Default>(
     file: Option<&Path>,
-    env_prefix: &str,
     flags: &impl Serialize,
-) -> Result<T, ConfigError> {
-    load_from(file, env_prefix, variables(), flags)
+) -> Result<T, UsageError> {
+    extract(&merge_layers::<T>(file, variables(), flags)?, file)
 }
 
 /// Does the same as [`load`], and reports whether any layer above the defaults sets the dotted `key`.
 ///
 /// # Errors
 /// The errors of [`load`].
-#[doc(hidden)]
 pub fn load_and_find<T: DeserializeOwned + Serialize + Default>(
     file: Option<&Path>,
-    env_prefix: &str,
     flags: &impl Serialize,
     key: &str,
-) -> Result<(T, bool), ConfigError> {
-    let layers = merge_layers::<T>(file, env_prefix, variables(), flags)?;
+) -> Result<(T, bool), UsageError> {
+    let layers = merge_layers::<T>(file, variables(), flags)?;
     let is_set = layers
         .find_metadata(key)
         .is_some_and(|it| it.name != DEFAULT_LAYER);
@@ -64,7 +62,6 @@ pub fn load_and_find<T: DeserializeOwned + Serialize + Default>(
 
 /// Returns the settings that `load` reads with `file`, for a process that loads them again later.
 /// `None` if they are wrong, or if `file` can be read only once, as a pipe can.
-#[doc(hidden)]
 pub fn peek<T, E>(file: Option<&Path>, load: impl FnOnce() -> Result<T, E>) -> Option<T> {
     file.is_none_or(Path::is_file).then(load)?.ok()
 }
@@ -80,30 +77,16 @@ fn variables() -> impl Iterator<Item = (String, String)> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
-/// Does the work of [`load`] with the given environment `variables`.
-fn load_from<T: DeserializeOwned + Serialize + Default>(
-    file: Option<&Path>,
-    env_prefix: &str,
-    variables: impl Iterator<Item = (String, String)>,
-    flags: &impl Serialize,
-) -> Result<T, ConfigError> {
-    extract(
-        &merge_layers::<T>(file, env_prefix, variables, flags)?,
-        file,
-    )
-}
-
 /// Lays the file, the variables and the flags over the defaults of `T`.
 fn merge_layers<T: Serialize + Default>(
     file: Option<&Path>,
-    env_prefix: &str,
     variables: impl Iterator<Item = (String, String)>,
     flags: &impl Serialize,
-) -> Result<Figment, ConfigError> {
+) -> Result<Figment, UsageError> {
     let defaults = dict_of(&T::default())?;
     let file = ConfigLayer::of_file(file, &defaults)?;
     let mut layers = Figment::from(ConfigLayer::new(DEFAULT_LAYER, defaults.clone())).merge(file);
-    for (name, dict) in env::layers(variables, env_prefix, &defaults) {
+    for (name, dict) in env::layers(variables, ENV_PREFIX, &defaults) {
         layers = layers.merge(ConfigLayer::new(
             format!("environment variable {name}"),
             dict,
@@ -113,10 +96,8 @@ fn merge_layers<T: Serialize + Default>(
     Ok(layers.merge(ConfigLayer::new("command line", flags)))
 }
 
-fn extract<T: DeserializeOwned>(layers: &Figment, file: Option<&Path>) -> Result<T, ConfigError> {
-    layers
-        .extract()
-        .map_err(|error| ConfigError::from_figment(error, file))
+fn extract<T: DeserializeOwned>(layers: &Figment, file: Option<&Path>) -> Result<T, UsageError> {
+    layers.extract().map_err(|error| explain(&error, file))
 }
 
 /// Returns the default data directory for `role`.
@@ -144,7 +125,6 @@ pub fn default_data_dir(role: &str) -> PathBuf {
 const SYSTEM_DIR: &str = "/var/lib/millpond";
 
 /// Returns the ID of the user whose home has the default directories; `None` for root.
-#[doc(hidden)]
 pub fn ordinary_user() -> Option<u32> {
     let uid = nix::unistd::geteuid();
     if !uid.is_root() {
@@ -167,102 +147,30 @@ pub fn ordinary_user() -> Option<u32> {
     denied.then_some(user)
 }
 
-/// An error in the configuration. The user has to correct it, so the process ends with exit code 2.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// The file cannot be read.
-    #[error("cannot read the configuration file {}: {source}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The error of the system.
-        source: io::Error,
-    },
-    /// The file is not valid TOML.
-    #[error("the configuration file {} is not valid TOML: {message}", path.display())]
-    Syntax {
-        /// The file.
-        path: PathBuf,
-        /// The parser's message, with the position.
-        message: String,
-    },
-    /// The file has an unknown key.
-    #[error("unknown key `{key}` in {}{}", path.display(), hint(nearest.as_deref()))]
-    UnknownKey {
-        /// The file.
-        path: PathBuf,
-        /// The key with its sections.
-        key: String,
-        /// The most similar known key, if there is one.
-        nearest: Option<String>,
-    },
-    /// A key has an invalid value.
-    #[error("`{key}` ({origin}): {message}")]
-    Value {
-        /// The key with its sections.
-        key: String,
-        /// Name of the layer that the value came from.
-        origin: String,
-        /// The problem.
-        message: String,
-    },
+/// Returns the error for a value that has the right type but is not allowed. For checks that a
+/// process makes after loading.
+pub fn invalid(key: &str, why: impl fmt::Display) -> UsageError {
+    UsageError(format!("`{key}` (configuration): {why}"))
 }
 
-impl ConfigError {
-    /// Returns the error for a value that has the right type but is not allowed. For checks that a process makes after
-    /// loading.
-    pub fn invalid(key: &str, message: impl fmt::Display) -> Self {
-        Self::Value {
-            key: key.to_owned(),
-            origin: "configuration".to_owned(),
-            message: message.to_string(),
-        }
-    }
-
-    /// Returns the kind of the error.
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Read { source, .. } if source.kind() == io::ErrorKind::NotFound => {
-                ErrorKind::NotFound
-            }
-            Self::Read { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
-                ErrorKind::Denied
-            }
-            _ => ErrorKind::Invalid,
-        }
-    }
-
-    /// Converts an error of figment. `file` is the configuration file that may have caused it.
-    fn from_figment(error: figment::Error, file: Option<&Path>) -> Self {
-        let mut path = error.path.clone();
-        if let (Kind::UnknownField(field, known), Some(file)) = (&error.kind, file) {
-            if path.last() != Some(field) {
-                path.push(field.clone());
-            }
-            return Self::UnknownKey {
-                path: file.to_owned(),
-                key: path.join("."),
-                nearest: keys::nearest(field, known.iter().copied()),
-            };
-        }
-        let origin = error
-            .origins()
+/// Describes an error of figment. `file` is the configuration file that may have caused it.
+fn explain(error: &figment::Error, file: Option<&Path>) -> UsageError {
+    let mut path = error.path.clone();
+    let (Kind::UnknownField(field, known), Some(file)) = (&error.kind, file) else {
+        let origins = error.origins();
+        let origin = origins
             .first()
-            .map(|origin| origin.metadata.name.to_string());
-        Self::Value {
-            key: path.join("."),
-            origin: origin.unwrap_or_else(|| "configuration".to_owned()),
-            message: error.kind.to_string(),
-        }
-    }
-}
-
-/// Returns the end of the error for an unknown key: the most similar known key, or how to list all of them.
-fn hint(nearest: Option<&str>) -> String {
-    match nearest {
-        Some(nearest) => format!("; did you mean `{nearest}`?"),
-        None => "; --print-config lists the known keys".to_owned(),
-    }
+            .map_or("configuration", |it| &it.metadata.name);
+        return UsageError(format!("`{}` ({origin}): {}", path.join("."), error.kind));
+    };
+    path.pop_if(|last| last == field);
+    let with_section = |key: &str| [&path[..], &[key.to_owned()]].concat().join(".");
+    let hint = match keys::nearest(field, known.iter().copied()) {
+        Some(nearest) => format!("did you mean `{}`?", with_section(&nearest)),
+        None => "--print-config lists the known keys".to_owned(),
+    };
+    let key = with_section(field);
+    UsageError(format!("unknown key `{key}` in {}; {hint}", file.display()))
 }
 
 /// One layer of the configuration, with its name for error messages.
@@ -279,13 +187,12 @@ impl ConfigLayer {
         }
     }
 
-    /// Reads `file`, which may have only keys of `known`. Without a file, the layer is empty.
-    fn of_file(file: Option<&Path>, known: &Dict) -> Result<Self, ConfigError> {
+    /// Reads `file`, and corrects the case of the keys in `known`. Without a file, the layer is empty.
+    fn of_file(file: Option<&Path>, known: &Dict) -> Result<Self, UsageError> {
         let Some(path) = file else {
             return Ok(Self::new("no file", Dict::new()));
         };
         let dict = keys::with_known_case(read_file(path)?, known);
-        keys::check(&dict, known, path)?;
         Ok(Self::new(path.display().to_string(), dict))
     }
 }
@@ -301,25 +208,30 @@ impl Provider for ConfigLayer {
 }
 
 /// Reads a TOML file.
-fn read_file(path: &Path) -> Result<Dict, ConfigError> {
-    let text = millpond_proto::text::read(path).map_err(|source| ConfigError::Read {
-        path: path.to_owned(),
-        source,
+fn read_file(path: &Path) -> Result<Dict, UsageError> {
+    let file = path.display();
+    let text = millpond_proto::text::read(path).map_err(|error| {
+        UsageError(format!(
+            "cannot read the configuration file {file}: {error}"
+        ))
     })?;
-    Toml::from_str(&text).map_err(|error| ConfigError::Syntax {
-        path: path.to_owned(),
-        message: error.to_string().trim_end().to_owned(),
+    Toml::from_str(&text).map_err(|error| {
+        let why = error.to_string();
+        UsageError(format!(
+            "the configuration file {file} is not valid TOML: {}",
+            why.trim_end()
+        ))
     })
 }
 
 /// Converts settings or flags into a table. Fails if they are not a struct.
-fn dict_of(value: &impl Serialize) -> Result<Dict, ConfigError> {
+fn dict_of(value: &impl Serialize) -> Result<Dict, UsageError> {
     match Value::serialize(value) {
         Ok(Value::Dict(_, dict)) => Ok(dict),
         // No flags at all.
         Ok(Value::Empty(..)) => Ok(Dict::new()),
-        Ok(_) => Err(ConfigError::invalid("", "settings must be a table")),
-        Err(error) => Err(ConfigError::invalid("", error)),
+        Ok(_) => Err(invalid("", "settings must be a table")),
+        Err(error) => Err(invalid("", error)),
     }
 }
 

@@ -3,8 +3,6 @@
 use std::fmt::Display;
 use std::io;
 
-use millpond_proto::ErrorKind;
-
 /// An error of the user, such as a wrong argument: exit code 2. The text says what is wrong, where, and what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -19,11 +17,6 @@ impl UsageError {
     /// Returns the conversion of a parser's complaint about the value of `--flag`.
     pub fn in_flag<Why: Display>(flag: &str) -> impl Fn(Why) -> Self {
         move |why| Self(format!("--{flag} {why}"))
-    }
-
-    /// Returns [`ErrorKind::Invalid`].
-    pub const fn kind(&self) -> ErrorKind {
-        ErrorKind::Invalid
     }
 }
 
@@ -44,16 +37,4 @@ pub enum ProcessError {
     /// The tokio runtime cannot be started.
     #[error("cannot start the runtime: {0}")]
     Runtime(#[source] io::Error),
-}
-
-impl ProcessError {
-    /// Returns the kind of the error.
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Listen { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
-                ErrorKind::Denied
-            }
-            Self::Listen { .. } | Self::Runtime(_) => ErrorKind::Unavailable,
-        }
-    }
 }

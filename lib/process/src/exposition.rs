@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 
 /// A text format for `/metrics`.
@@ -40,42 +40,13 @@ impl Exposition {
     /// # Errors
     /// If a collector fails.
     pub fn write(self, registry: &Registry) -> Result<String, fmt::Error> {
-        let mut text = String::new();
-        encode(&mut text, registry)?;
-        Ok(match self {
-            Self::OpenMetrics => text,
-            Self::Text => as_text(&text),
-        })
-    }
-}
-
-/// Converts OpenMetrics to the older text format.
-fn as_text(open_metrics: &str) -> String {
-    // Only the descriptions of counters differ. `# UNIT` and `# EOF` are comments in the older format.
-    let mut text = String::with_capacity(open_metrics.len());
-    let mut lines = open_metrics.lines().peekable();
-    while let Some(line) = lines.next() {
-        // HELP stands right before TYPE.
-        let describes = lines
-            .peek()
-            .copied()
-            .filter(|_| line.starts_with("# HELP "));
-        let counter = counter(describes.unwrap_or(line));
-        match counter.and_then(|name| line.split_once(name)) {
-            Some((keyword, rest)) => {
-                text.extend([keyword, counter.unwrap_or_default(), "_total", rest]);
-            }
-            None => text.push_str(line),
+        let mut out = String::new();
+        match self {
+            Self::OpenMetrics => text::encode(&mut out, registry)?,
+            Self::Text => prometheus_text::encode(&mut out, registry)?,
         }
-        text.push('\n');
+        Ok(out)
     }
-    text
-}
-
-/// Returns the counter's name if `line` is the `# TYPE` line of a counter.
-fn counter(line: &str) -> Option<&str> {
-    let name = line.strip_prefix("# TYPE ")?.strip_suffix(" counter")?;
-    (!name.ends_with("_total")).then_some(name)
 }
 
 #[cfg(test)]
@@ -97,7 +68,7 @@ mod tests {
         let expected = "# HELP reads_total Reads of reads.\n# TYPE reads_total counter\nreads_total 0\n\
                         # HELP open Open files.\n# TYPE open gauge\nopen 0\n\
                         # HELP sent_bytes_total Sent.\n# TYPE sent_bytes_total counter\n\
-                        # UNIT sent_bytes bytes\nsent_bytes_total 0\n# EOF\n";
+                        sent_bytes_total 0\n";
         assert_eq!(text, expected);
     }
 

@@ -31,7 +31,7 @@ pub mod shutdown;
 pub mod telemetry;
 
 pub use admin::{AdminServer, Readiness, admin_address};
-pub use config::{ConfigError, Size, default_data_dir};
+pub use config::{Size, default_data_dir};
 pub use crypto::init_crypto;
 pub use error::{ProcessError, UsageError};
 pub use exposition::Exposition;

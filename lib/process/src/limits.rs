@@ -11,13 +11,11 @@ use crate::memory::SystemMemory;
 const MEMORY_PER_CPU: u64 = 8 << 20;
 
 /// Returns the default memory of processes on this host, or in this container.
-#[doc(hidden)]
 pub fn default_memory() -> DefaultMemory {
     this_host().default_memory()
 }
 
 /// Returns the CPUs and the memory of this host, or of this container.
-#[doc(hidden)]
 pub fn this_host() -> Host {
     Host {
         cpus: std::thread::available_parallelism().map_or(1, usize::from) as u64,
@@ -26,7 +24,6 @@ pub fn this_host() -> Host {
 }
 
 /// Returns the number of CPUs for which a process starts threads, if it is to stay within `memory`.
-#[doc(hidden)]
 pub fn usable_cpus(memory: Option<Size>) -> usize {
     let cpus = std::thread::available_parallelism().map_or(2, usize::from);
     memory.map_or(cpus, |memory| cpus.min(affordable_cpus(memory)))

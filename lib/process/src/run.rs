@@ -7,7 +7,7 @@ use std::time::Duration;
 use millpond_proto::error::error_chain;
 use tokio::runtime::Runtime;
 
-use crate::config::{BadSize, ConfigError, Size};
+use crate::config::{BadSize, Size};
 use crate::crypto::init_crypto;
 use crate::error::{ProcessError, UsageError};
 use crate::limits::{raise_open_files, usable_cpus};
@@ -16,35 +16,15 @@ use crate::memory::{allocator, overrun, trimming};
 /// Longest time for which tasks that ignore the shutdown may delay the end of the process.
 const TASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Settings of the tokio runtime.
-#[derive(Debug, Default, Clone, Copy)]
-pub struct RunOptions {
-    /// Number of worker threads; `None` for the number of CPUs. At least 2 are started, so that one busy task never
-    /// delays heartbeats.
-    pub worker_threads: Option<usize>,
-}
-
-/// Runs `future` on a multi-threaded runtime with default [`RunOptions`].
+/// Runs `future` on a multi-threaded runtime, in a process that is to stay within `memory`, if that
+/// is given. Without `threads`, there is a worker for each CPU. At least two are started, so that
+/// one busy task never delays heartbeats.
 ///
 /// Prints an error with its causes on stderr. Returns exit code 0 for success, 2 if the error is or comes from a
-/// [`UsageError`] or [`ConfigError`], and 1 for all others.
-pub fn main<E: Into<anyhow::Error>>(future: impl Future<Output = Result<(), E>>) -> ExitCode {
-    main_with(RunOptions::default(), future)
-}
-
-/// Like [`main`], with `options`.
-pub fn main_with<E: Into<anyhow::Error>>(
-    options: RunOptions,
-    future: impl Future<Output = Result<(), E>>,
-) -> ExitCode {
-    main_within(None, options, future)
-}
-
-/// Like [`main_with`], for a process that is to stay within `memory`, if that is given.
-#[doc(hidden)]
-pub fn main_within<E: Into<anyhow::Error>>(
+/// [`UsageError`], and 1 for all others.
+pub fn main<E: Into<anyhow::Error>>(
     memory: Option<Size>,
-    options: RunOptions,
+    threads: Option<usize>,
     future: impl Future<Output = Result<(), E>>,
 ) -> ExitCode {
     let limit = memory.map_or(0, Size::bytes);
@@ -52,10 +32,10 @@ pub fn main_within<E: Into<anyhow::Error>>(
     overrun::set_limit(limit);
     let cpus = usable_cpus(memory);
     // Before the runtime starts threads.
-    allocator::tune_for(cpus);
+    allocator::tune(cpus);
     raise_open_files();
     init_crypto();
-    match block_on(options.worker_threads.unwrap_or(cpus), future) {
+    match block_on(threads.unwrap_or(cpus), future) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             report(&error);
@@ -94,9 +74,9 @@ pub fn report(error: &anyhow::Error) {
 
 /// Returns the exit code for `error`: 2 for wrong input of the user, else 1.
 pub fn exit_code(error: &anyhow::Error) -> u8 {
-    let usage = error.chain().any(|cause| {
-        cause.is::<UsageError>() || cause.is::<ConfigError>() || cause.is::<BadSize>()
-    });
+    let usage = error
+        .chain()
+        .any(|cause| cause.is::<UsageError>() || cause.is::<BadSize>());
     if usage { 2 } else { 1 }
 }
 
@@ -134,12 +114,14 @@ mod tests {
 
     #[test]
     fn the_exit_code_depends_on_the_result_of_the_future() {
-        let done = main(async {
+        let done = main(None, None, async {
             tokio::time::sleep(Duration::from_millis(1)).await;
             anyhow::Ok(())
         });
         assert_eq!(done, ExitCode::SUCCESS);
-        let failed = main(async { Err::<(), _>(UsageError::new("expected by this test")) });
+        let failed = main(None, None, async {
+            Err::<(), _>(UsageError::new("expected by this test"))
+        });
         assert_eq!(failed, ExitCode::from(2));
     }
 }

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use millpond_process::config::Size;
 use millpond_process::memory::{ShrinkableCache, allocator, watch};
-use millpond_process::run::{RunOptions, main_within};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
@@ -97,6 +96,6 @@ fn a_cache_shrinks_only_while_memory_that_nothing_counts_needs_the_room() {
         cache.refill_until("the cache is full", is_full).await;
         anyhow::Ok(())
     };
-    let code = main_within(Some(Size(PROCESS_LIMIT)), RunOptions::default(), test);
+    let code = millpond_process::run::main(Some(Size(PROCESS_LIMIT)), None, test);
     assert_eq!(code, ExitCode::SUCCESS);
 }

@@ -42,7 +42,7 @@ impl From<&ClusterView> for pb::View {
             members: view.members.iter().map(Into::into).collect(),
             mounts: view.mounts.iter().map(Into::into).collect(),
             // The fields that stay empty are for differences between views.
-            revoked: view.revoked.iter().map(Into::into).collect(),
+            revoked: view.revoked.iter().cloned().map(Into::into).collect(),
             ..Self::default()
         }
     }
@@ -101,24 +101,6 @@ impl From<pb::Finding> for Finding {
             what: finding.what,
             problem: Some(finding.problem).filter(|problem| !problem.is_empty()),
             is_fatal: finding.fatal,
-        }
-    }
-}
-
-impl From<&Revocation> for pb::Revocation {
-    fn from(revocation: &Revocation) -> Self {
-        Self {
-            name: revocation.name.clone(),
-            before: revocation.before,
-        }
-    }
-}
-
-impl From<pb::Revocation> for Revocation {
-    fn from(revocation: pb::Revocation) -> Self {
-        Self {
-            name: revocation.name,
-            before: revocation.before,
         }
     }
 }
@@ -237,6 +219,7 @@ macro_rules! same_fields {
     };
 }
 
+same_fields!(Revocation, pb::Revocation, { name, before });
 same_fields!(NodeStats, pb::NodeStats, {
     memory_used, memory_capacity, disk_used, disk_capacity, memory_blocks, disk_blocks,
     memory_hits, disk_hits, misses, served_bytes, ufs_reads, ufs_bytes, peer_bytes, corrupt,

@@ -80,44 +80,46 @@ const MAGIC: [u8; 2] = *b"MP";
 /// The header flag for [`NodeRequest::cached_only`]. The lower bits hold the profile of [`Retention`].
 const CACHED_ONLY: u16 = 0x100;
 
-/// The operation that a request asks for.
+/// The operation that a request asks for, with its code in the header. Nodes and clients of
+/// different releases talk to each other, so an operation must keep its code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeOp {
     /// Reads bytes of a block. The node fetches the block from the UFS if it has not cached it.
-    Read,
+    Read = 1,
     /// Reads bytes of a block that the node has cached. Fails with `NotFound` otherwise, without fetching it.
-    Peek,
+    Peek = 2,
     /// Asks in which tier the node has cached the block, without data. Tier `None` means that it has not.
     /// With [`NodeRequest::cached_only`] and a source, it asks the node to fill ahead: one that has room fetches the
     /// block, and answers when the range has arrived.
-    Probe,
+    Probe = 3,
     /// Returns the node's counters as data: a protobuf `NodeStats`.
-    Stats,
+    Stats = 4,
     /// Returns the attributes of a path. The bodies of this and the following operations are in
     /// [`query`](mod@super::query).
-    Stat,
+    Stat = 5,
     /// Returns a page of a directory listing.
-    List,
+    List = 6,
     /// Tells the node that paths changed, so that it drops what it has cached of them.
-    Forget,
+    Forget = 7,
     /// Waits for changes of paths.
-    Watch,
+    Watch = 8,
     /// Asks for the node's Unix socket, see [`local`](mod@super::local). The request's file id holds the id of the
     /// client's host. Fails with `NotFound` if the node is on another host, and with `Unsupported` if it has no socket.
-    Local,
+    Local = 9,
     /// Transfers a whole block to the node. The response's tier says where the node has stored it; `None` if it has
     /// not.
-    Put,
+    Put = 10,
     /// Makes the node call a store on behalf of a client without credentials.
-    Store,
+    Store = 11,
     /// Inspects or changes the node's cache, see [`manage`](mod@super::manage).
-    Manage,
+    Manage = 12,
     /// Reads those of several small files that the node has cached, see [`batch`](mod@super::batch).
-    Batch,
+    Batch = 13,
 }
 
 crate::named_enum! {
-    /// The place from which the answering node took the data.
+    /// The place from which the answering node took the data. Headers and postcard number the
+    /// variants by their position, so a new one goes to the end.
     #[derive(Default, Serialize, Deserialize)]
     #[serde(rename_all = "lowercase")]
     pub enum Tier {
@@ -327,7 +329,7 @@ impl NodeRequest {
         }
         let mut out = Vec::with_capacity(REQUEST_HEADER_LEN + body.len());
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&[VERSION, self.op.code()]);
+        out.extend_from_slice(&[VERSION, self.op as u8]);
         let cached_only = if self.cached_only { CACHED_ONLY } else { 0 };
         let flags = self.retention.flags() | cached_only;
         out.extend_from_slice(&flags.to_le_bytes());
@@ -399,7 +401,7 @@ impl ResponseHead {
             Ok(()) => 0,
             Err(kind) => status::to_code(kind),
         };
-        out[4] = self.tier.code();
+        out[4] = self.tier as u8;
         out[5] = self.owners;
         out[6] = self.effort.started_fill.into();
         out[7] = self.effort.limited_percent;
@@ -457,27 +459,6 @@ impl NodeOp {
         }
     }
 
-    /// Returns the operation's code in request headers.
-    // Nodes and clients of different releases talk to each other, so an operation must keep its code. A node answers
-    // `Invalid` to one that it does not know.
-    const fn code(self) -> u8 {
-        match self {
-            Self::Read => 1,
-            Self::Peek => 2,
-            Self::Probe => 3,
-            Self::Stats => 4,
-            Self::Stat => 5,
-            Self::List => 6,
-            Self::Forget => 7,
-            Self::Watch => 8,
-            Self::Local => 9,
-            Self::Put => 10,
-            Self::Store => 11,
-            Self::Manage => 12,
-            Self::Batch => 13,
-        }
-    }
-
     /// Returns the operation with this code.
     const fn from_code(code: u8) -> Result<Self, FrameError> {
         match code {
@@ -500,27 +481,10 @@ impl NodeOp {
 }
 
 impl Tier {
-    /// Returns the tier's code in response headers.
-    pub(super) const fn code(self) -> u8 {
-        match self {
-            Self::None => 0,
-            Self::Memory => 1,
-            Self::Disk => 2,
-            Self::Peer => 3,
-            Self::Ufs => 4,
-        }
-    }
-
     /// Returns the tier with this code.
-    pub(super) const fn from_code(code: u8) -> Result<Self, FrameError> {
-        match code {
-            0 => Ok(Self::None),
-            1 => Ok(Self::Memory),
-            2 => Ok(Self::Disk),
-            3 => Ok(Self::Peer),
-            4 => Ok(Self::Ufs),
-            _ => Err(FrameError::Field("tier")),
-        }
+    pub(super) fn from_code(code: u8) -> Result<Self, FrameError> {
+        let tier = Self::ALL.get(usize::from(code));
+        tier.copied().ok_or(FrameError::Field("tier"))
     }
 }
 

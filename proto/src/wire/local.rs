@@ -69,14 +69,8 @@ pub struct LocalOffer {
     pub secret: [u8; 32],
 }
 
-impl std::fmt::Debug for LocalOffer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // The secret must not reach any log.
-        f.debug_struct("LocalOffer")
-            .field("name", &self.name)
-            .finish_non_exhaustive()
-    }
-}
+// The secret must not reach any log.
+crate::debug_fields!(LocalOffer { name });
 
 /// A client's first message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -234,7 +228,7 @@ impl LocalResponse {
             LocalPayload::Bytes { len, pieces } => (2, 0, len, pieces),
         };
         let mut out = begin(kind);
-        out[4] = self.tier.code();
+        out[4] = self.tier as u8;
         out[8..16].copy_from_slice(&self.epoch.0.to_le_bytes());
         out[16..24].copy_from_slice(&start.to_le_bytes());
         out[24..28].copy_from_slice(&len.to_le_bytes());

@@ -154,7 +154,7 @@ pub struct WatchPosition {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathAttr {
     /// The type of the file.
-    pub kind: PathKind,
+    pub kind: EntryKind,
     /// Length in bytes.
     pub size: u64,
     /// The version of the content.
@@ -172,16 +172,27 @@ pub struct PathAttr {
 }
 
 /// The type of a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PathKind {
-    /// A regular file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum EntryKind {
+    /// A regular file or an object.
     File,
-    /// A directory.
+    /// A directory, or a prefix that some key has.
     Directory,
     /// A symbolic link.
     Symlink,
     /// A pipe, socket or device.
     Special(SpecialFile),
+}
+
+impl std::fmt::Display for EntryKind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::File => f.write_str("file"),
+            Self::Directory => f.write_str("directory"),
+            Self::Symlink => f.write_str("symlink"),
+            Self::Special(special) => write!(f, "{special}"),
+        }
+    }
 }
 
 /// The answer to [`PathQuery::Stat`].

@@ -80,20 +80,11 @@ pub const fn to_code(kind: ErrorKind) -> u8 {
 }
 
 /// Returns the kind for a code that a peer sent; `Internal` for an unknown one.
-pub const fn from_code(code: u64) -> ErrorKind {
-    match code {
-        1 => ErrorKind::NotFound,
-        2 => ErrorKind::Invalid,
-        3 => ErrorKind::Unsupported,
-        4 => ErrorKind::Denied,
-        5 => ErrorKind::Stale,
-        6 => ErrorKind::Busy,
-        7 => ErrorKind::Unavailable,
-        8 => ErrorKind::Timeout,
-        9 => ErrorKind::Corrupt,
-        // A later release may have more kinds.
-        _ => ErrorKind::Internal,
-    }
+pub fn from_code(code: u64) -> ErrorKind {
+    let mut kinds = ErrorKind::ALL.into_iter();
+    let kind = kinds.find(|kind| u64::from(to_code(*kind)) == code);
+    // A later release may have more kinds.
+    kind.unwrap_or(ErrorKind::Internal)
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub fn diff(before: &ClusterView, after: &ClusterView) -> pb::View {
     // Mounts and revocations change rarely, so they are sent as a whole or not at all.
     if !settings_stay {
         delta.mounts = after.mounts.iter().map(Into::into).collect();
-        delta.revoked = after.revoked.iter().map(Into::into).collect();
+        delta.revoked = after.revoked.iter().cloned().map(Into::into).collect();
     }
     delta
 }

@@ -16,7 +16,7 @@ use millpond_proto::wire::frame::{
 use millpond_proto::wire::local::{LocalOffer, LocalPayload, LocalResponse};
 use millpond_proto::wire::pb;
 use millpond_proto::wire::query::{
-    self, ListAnswer, MaxAge, PathAttr, PathInMount, PathKind, PathQuery, StatAnswer, WatchAnswer,
+    self, EntryKind, ListAnswer, MaxAge, PathAttr, PathInMount, PathQuery, StatAnswer, WatchAnswer,
     WatchPosition,
 };
 use millpond_proto::{
@@ -187,10 +187,10 @@ fn queries() -> impl Strategy<Value = PathQuery> {
 
 fn attrs() -> impl Strategy<Value = PathAttr> {
     let kind = prop_oneof![
-        Just(PathKind::File),
-        Just(PathKind::Directory),
-        Just(PathKind::Symlink),
-        any::<u64>().prop_map(|number| PathKind::Special(SpecialFile::CharDevice(number))),
+        Just(EntryKind::File),
+        Just(EntryKind::Directory),
+        Just(EntryKind::Symlink),
+        any::<u64>().prop_map(|number| EntryKind::Special(SpecialFile::CharDevice(number))),
     ];
     let rest = any::<(u64, Option<(i64, u32)>, Option<u32>, Option<u32>)>();
     (kind, rest, prop::option::of(versions())).prop_map(|(kind, rest, version)| PathAttr {

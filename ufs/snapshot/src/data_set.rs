@@ -15,7 +15,7 @@ use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
 use millpond_proto::{ErrorKind, MetadataOptions, Refusal};
 use millpond_ufs::object_call::{KeyBatch, KeyQuery, ObjectCall, Versioning};
 use millpond_ufs::parts::{abort_on_error, equal_parts, send_parts};
-use millpond_ufs::{Attributes, Condition, Ufs, UfsContext, UfsError, UfsOp};
+use millpond_ufs::{Attributes, Condition, RemoveMode, Ufs, UfsContext, UfsError, UfsOp};
 use parking_lot::Mutex;
 
 use crate::address::{Location, SnapshotName};
@@ -258,7 +258,7 @@ impl DataSet {
             let put = place.put(path, read(0..size)?, attributes, &Condition::Absent);
             return Ok(put.await?.mtime);
         }
-        let upload = &*place.upload_with(path, attributes, true).await?;
+        let upload = &*place.upload(path, attributes, true).await?;
         let send = |(number, range): (u32, std::ops::Range<u64>)| async move {
             let sent = upload.part(number, range.start, read(range)?).await;
             sent.map_err(SnapshotError::from)
@@ -318,7 +318,9 @@ impl DataSet {
             Err(error) if error.kind() == ErrorKind::Corrupt && name.id.is_none() => {}
             Err(error) => return Err(error),
         }
-        self.place().remove_member(&name.object()).await
+        self.place()
+            .remove(&name.object(), RemoveMode::Member)
+            .await
     }
 
     /// Returns the object of the snapshot `name`, as the store describes it.

@@ -4,7 +4,6 @@ mod csv_checks;
 mod csv_file;
 mod inventory;
 mod listing;
-mod quotes;
 
 use std::path::PathBuf;
 

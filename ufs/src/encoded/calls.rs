@@ -19,8 +19,8 @@ use crate::metadata::{Metadata, NamePage, SortedKeys};
 use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, PathErrors, RangeChooser, Ufs, choose_and_read};
 use crate::write::{
-    Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream,
-    UnfinishedUpload, Upload,
+    Abilities, AttributeChange, Attributes, Condition, RemoveMode, RenameMode, Space,
+    UnfinishedStream, UnfinishedUpload, Upload,
 };
 
 // A call that is missing here would get the trait's default, and not reach the store.
@@ -196,14 +196,6 @@ impl Ufs for EncodedUfs {
         &self,
         path: &str,
         attributes: &Attributes,
-    ) -> Result<Box<dyn Upload>, UfsError> {
-        self.upload_with(path, attributes, false).await
-    }
-
-    async fn upload_with(
-        &self,
-        path: &str,
-        attributes: &Attributes,
         is_conditional: bool,
     ) -> Result<Box<dyn Upload>, UfsError> {
         Ok(Box::new(
@@ -229,6 +221,7 @@ impl Ufs for EncodedUfs {
     async fn copy(
         &self,
         from: &str,
+        _: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
@@ -241,7 +234,7 @@ impl Ufs for EncodedUfs {
         );
         let stored = self
             .inner
-            .copy(&source, &target, &etag::stored_condition(condition))
+            .copy(&source, None, &target, &etag::stored_condition(condition))
             .await?;
         let copied = etag::shown_metadata(stored.clone(), 0).version;
         let mut shown = self.shown_metadata(to, stored).await?;
@@ -250,16 +243,6 @@ impl Ufs for EncodedUfs {
             .version
             .take_if(|version| copied.as_ref() != Some(version));
         Ok(shown)
-    }
-
-    async fn copy_seen(
-        &self,
-        from: &str,
-        _: &Metadata,
-        to: &str,
-        condition: &Condition,
-    ) -> Result<Metadata, UfsError> {
-        self.copy(from, to, condition).await
     }
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
@@ -308,10 +291,14 @@ impl Ufs for EncodedUfs {
     async fn set_attributes(
         &self,
         path: &str,
+        _: Option<&Metadata>,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
         let stored_path = self.stored_path(UfsOp::SetAttributes, path)?;
-        let stored = self.inner.set_attributes(&stored_path, change).await?;
+        let stored = self
+            .inner
+            .set_attributes(&stored_path, None, change)
+            .await?;
         self.shown_metadata(path, stored).await
     }
 
@@ -379,41 +366,20 @@ impl Ufs for EncodedUfs {
             .await
     }
 
-    async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        self.inner
-            .remove(&self.stored_path(UfsOp::Remove, path)?)
-            .await
+    async fn remove(&self, path: &str, mode: RemoveMode<'_>) -> Result<(), UfsError> {
+        let path = self.stored_path(UfsOp::Remove, path)?;
+        let stored = mode.version().map(etag::stored_version);
+        let mode = match (mode, &stored) {
+            (RemoveMode::Copied(_), Some(stored)) => RemoveMode::Copied(stored),
+            (RemoveMode::BesideCopy(_), Some(stored)) => RemoveMode::BesideCopy(stored),
+            _ => mode,
+        };
+        self.inner.remove(&path, mode).await
     }
 
     async fn remove_seen(&self, path: &str) -> Result<bool, UfsError> {
         let path = self.stored_path(UfsOp::Remove, path)?;
         self.inner.remove_seen(&path).await
-    }
-
-    async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        let path = self.stored_path(UfsOp::Remove, path)?;
-        self.inner
-            .remove_copied(&path, &etag::stored_version(version))
-            .await
-    }
-
-    async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        let path = self.stored_path(UfsOp::Remove, path)?;
-        self.inner
-            .remove_beside_copy(&path, &etag::stored_version(version))
-            .await
-    }
-
-    async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
-        self.inner
-            .remove_member(&self.stored_path(UfsOp::Remove, path)?)
-            .await
-    }
-
-    async fn remove_old_name(&self, path: &str) -> Result<(), UfsError> {
-        self.inner
-            .remove_old_name(&self.stored_path(UfsOp::Remove, path)?)
-            .await
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -443,23 +409,10 @@ impl Ufs for EncodedUfs {
             .await
     }
 
-    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
+    async fn attributes(&self, path: &str, _: Option<&Metadata>) -> Result<Attributes, UfsError> {
         self.inner
-            .attributes(&self.stored_path(UfsOp::GetAttributes, path)?)
+            .attributes(&self.stored_path(UfsOp::GetAttributes, path)?, None)
             .await
-    }
-
-    async fn attributes_seen(&self, path: &str, _: &Metadata) -> Result<Attributes, UfsError> {
-        self.attributes(path).await
-    }
-
-    async fn set_attributes_seen(
-        &self,
-        path: &str,
-        _: &Metadata,
-        change: &AttributeChange,
-    ) -> Result<Metadata, UfsError> {
-        self.set_attributes(path, change).await
     }
 
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {

@@ -63,7 +63,7 @@ impl EncodedUpload {
         let spool = spool.map_err(|error| spool_error(&uri, &error))?;
         let encoder = ObjectEncoder::begin(ufs.keys.as_deref(), ufs.compresses, path).await;
         let attributes = ufs.stored_attributes(attributes);
-        let begun = (ufs.inner).upload_with(&stored_path, &attributes, is_conditional);
+        let begun = (ufs.inner).upload(&stored_path, &attributes, is_conditional);
         let inner = begun.await?;
         let state = EncodingState {
             spool,

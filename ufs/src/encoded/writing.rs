@@ -15,7 +15,7 @@ use crate::move_file::FileMove;
 use crate::object_call::{ObjectCall, ObjectInfo};
 use crate::parts::{abort_on_error, equal_parts, send_parts};
 use crate::ufs::{PathErrors, Ufs as _, read_to_bytes};
-use crate::write::{Attributes, Condition, RenameMode, Upload};
+use crate::write::{Attributes, Condition, RemoveMode, RenameMode, Upload};
 
 /// Slices of a file that are rewritten at a time.
 const PARALLEL_SLICES: usize = 4;
@@ -78,7 +78,7 @@ impl EncodedUfs {
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        let mut attributes = self.attributes(from).await?;
+        let mut attributes = self.attributes(from, None).await?;
         let described = self.object_call(from, &ObjectCall::Describe(None)).await?;
         let mut headers = ObjectInfo::try_from(described)?.headers;
         headers.tags = match self.object_call(from, &ObjectCall::Tags(None)).await {
@@ -137,7 +137,8 @@ impl EncodedUfs {
         let copy = self.rewrite(from, file, to, &condition).await?;
         // After a power failure, a local directory must have one of the two.
         self.sync(to).await?;
-        let removed = crate::ufs::ignore_replaced(self.remove_copied(from, &copied).await);
+        let removed =
+            crate::ufs::ignore_replaced(self.remove(from, RemoveMode::Copied(&copied)).await);
         if let Err(error) = &removed {
             file_move.undo_if_refused(&copy, error).await;
         }

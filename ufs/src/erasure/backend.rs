@@ -21,8 +21,9 @@ use crate::error::{UfsError, UfsOp};
 use crate::held::{HeldVersion, HeldVersions};
 use crate::metadata::Metadata;
 use crate::object::{
-    ExtraHeaders, HeadResult, JoinBackend, ObjectBackend, ObjectMeta, ObjectWriter, RawPage,
-    RawUploads, TagBackend, relative_batch, tags_from_header, tags_to_header,
+    BackendTraits, DescribedObject, ExtraHeaders, HeadResult, JoinBackend, ObjectBackend,
+    ObjectMeta, ObjectWriter, RawPage, RawUploads, TagBackend, relative_batch, tags_from_header,
+    tags_to_header,
 };
 use crate::object_call::{
     JoinEnd, KeyBatch, KeyQuery, KeyState, ObjectInfo, ObjectTags, PartMove, STANDARD_HEADERS,
@@ -134,21 +135,18 @@ impl ObjectBackend for ErasureBackend {
         self.store.uri_of(key)
     }
 
-    fn pages_show_their_prefix(&self) -> bool {
-        true
-    }
-
-    fn prefers_head(&self) -> bool {
-        true
+    fn traits(&self) -> BackendTraits {
+        BackendTraits {
+            prefers_head: true,
+            // A key of S3, below the name of its bucket and a prefix.
+            max_key_len: 1024 + 256,
+            describes_reads: false,
+            ..BackendTraits::S3
+        }
     }
 
     fn space(&self) -> Option<Space> {
         self.store.space()
-    }
-
-    fn max_key_len(&self) -> usize {
-        // A key of S3, below the name of its bucket and a prefix.
-        1024 + 256
     }
 
     async fn hold(
@@ -166,10 +164,6 @@ impl ObjectBackend for ErasureBackend {
     async fn any_names(&self, below: &str, most: usize) -> Result<Option<RawPage>, UfsError> {
         let page = self.store.sample(below.to_owned(), most).await;
         page.map(Some).map_err(self.failed(UfsOp::List, below))
-    }
-
-    fn lists_from_any_key(&self) -> bool {
-        true
     }
 
     async fn page(
@@ -199,7 +193,8 @@ impl ObjectBackend for ErasureBackend {
         key: &str,
         version: &FileVersion,
         range: Range<u64>,
-    ) -> Result<ByteStream, UfsError> {
+        _: bool,
+    ) -> Result<(ByteStream, Option<DescribedObject>), UfsError> {
         let reader = Reader::open(&self.store, key, Some(version)).await;
         let held = || self.held.get(&(key.to_owned(), version.clone()));
         let batches = reader
@@ -208,10 +203,8 @@ impl ObjectBackend for ErasureBackend {
             .map_err(self.failed(UfsOp::Read, key))?;
         let uri = self.uri_of(key);
         let batches = batches.map_err(move |fault| fault.at(UfsOp::Read, uri.clone()));
-        Ok(batches
-            .map_ok(|pieces| stream::iter(pieces).map(Ok))
-            .try_flatten()
-            .boxed())
+        let pieces = batches.map_ok(|pieces| stream::iter(pieces).map(Ok));
+        Ok((pieces.try_flatten().boxed(), None))
     }
 
     fn writer(&self) -> &dyn ObjectWriter {

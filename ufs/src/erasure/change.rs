@@ -11,7 +11,7 @@ use super::lock::KeyLock;
 use super::quorum::Answers;
 use super::read::Reader;
 use super::shard::Record;
-use super::staged::Staged;
+use super::staged::{Purpose, Staged};
 use super::survey::Survey;
 use super::{ErasureStore, since_1970};
 use crate::write::Condition;
@@ -24,7 +24,7 @@ impl ErasureStore {
         data: Bytes,
         condition: &Condition,
     ) -> Result<Arc<Record>, Fault> {
-        let staged = Staged::new(self).await?;
+        let staged = Staged::new(self, Purpose::Object).await?;
         record.push(self.geometry, staged.append(data).await?);
         self.publish(&staged, record, condition).await
     }
@@ -36,7 +36,10 @@ impl ErasureStore {
         mut record: Record,
         condition: &Condition,
     ) -> Result<Arc<Record>, Fault> {
-        let (staged, size) = (Staged::new(self).await?, source.record.size());
+        let (staged, size) = (
+            Staged::new(self, Purpose::Object).await?,
+            source.record.size(),
+        );
         record.runs.clear();
         record.push(self.geometry, staged.append_from(source, 0..size).await?);
         self.publish(&staged, record, condition).await
@@ -51,7 +54,7 @@ impl ErasureStore {
             ..Record::default()
         };
         let removed = async {
-            let staged = Staged::for_tombstone(self).await?;
+            let staged = Staged::new(self, Purpose::Tombstone).await?;
             self.publish(&staged, tombstone, condition).await.map(drop)
         };
         match removed.await {

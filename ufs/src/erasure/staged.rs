@@ -48,7 +48,7 @@ pub(super) struct Staged {
 
 /// The kinds of write, which differ in their need for room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+pub(super) enum Purpose {
     /// It fails if any disk is full. No repair could add the missing shard later.
     Object,
     /// It goes on without a full disk.
@@ -76,17 +76,8 @@ impl Purpose {
 }
 
 impl Staged {
-    /// Begins a new version on all disks that work.
-    pub(super) async fn new(store: &ErasureStore) -> Result<Self, Fault> {
-        Self::on_all(store, Purpose::Object).await
-    }
-
-    /// Begins a tombstone on all disks that work.
-    pub(super) async fn for_tombstone(store: &ErasureStore) -> Result<Self, Fault> {
-        Self::on_all(store, Purpose::Tombstone).await
-    }
-
-    async fn on_all(store: &ErasureStore, purpose: Purpose) -> Result<Self, Fault> {
+    /// Begins a new version or tombstone on all disks that work.
+    pub(super) async fn new(store: &ErasureStore, purpose: Purpose) -> Result<Self, Fault> {
         let need = store.geometry.write_quorum();
         let create = |members: Arc<Members>| async move {
             Self::create(store, &members.disks, need, None, purpose).await

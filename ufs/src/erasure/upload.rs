@@ -16,7 +16,7 @@ use super::disk::{Disk, STAGING, UPLOADS, if_present, read_record};
 use super::fault::Fault;
 use super::read::Reader;
 use super::shard::{Extent, Record};
-use super::staged::Staged;
+use super::staged::{Purpose, Staged};
 use crate::error::{UfsError, UfsOp};
 use crate::metadata::Metadata;
 use crate::object::SentParts;
@@ -36,7 +36,7 @@ pub(super) struct ErasureUpload {
 impl ErasureUpload {
     /// Begins an upload with the key and headers of `record`.
     pub(super) async fn begin(store: &Arc<ErasureStore>, record: Record) -> Result<Self, Fault> {
-        let staged = Staged::new(store).await?;
+        let staged = Staged::new(store, Purpose::Object).await?;
         let (name, key) = (staged.name, record.key.clone());
         let note = move |disk: &Arc<Disk>| fs::write(disk.path_of(UPLOADS, name), &key);
         store.writing(0).each(&staged.disks(), note).await;

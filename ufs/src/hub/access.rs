@@ -43,7 +43,6 @@ pub fn admits_by_hub(options: &BTreeMap<String, String>) -> bool {
 
 /// A user's request that the hub itself has to answer.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct PassedRequest<'a> {
     /// Its method.
     pub method: Method,
@@ -55,20 +54,7 @@ pub struct PassedRequest<'a> {
     pub body: Bytes,
 }
 
-impl<'a> PassedRequest<'a> {
-    /// Returns the request without headers and body.
-    pub const fn new(method: Method, path: &'a str) -> Self {
-        Self {
-            method,
-            path,
-            headers: Vec::new(),
-            body: Bytes::new(),
-        }
-    }
-}
-
 /// The hub's answer to a [`PassedRequest`], after all redirects.
-#[non_exhaustive]
 pub struct PassedAnswer {
     /// Its status.
     pub status: StatusCode,
@@ -119,24 +105,12 @@ impl HubAccess {
 
     /// Returns the hub's refusal to let the holder of `token` read the repository of `revision`,
     /// or `None` if it may. The answer is up to a minute old, or as `stale_if_error` allows.
-    ///
-    /// # Errors
-    /// The hub does not tell, and has not told before.
-    pub async fn refusal(
-        &self,
-        revision: &HubRevision,
-        token: Option<&str>,
-    ) -> Result<Option<HubRefusal>, UfsError> {
-        let is_public = std::future::ready(false).boxed();
-        self.refusal_or_public(revision, token, is_public).await
-    }
-
-    /// Does the same as [`refusal`](Self::refusal). If the hub does not tell soon and has not told
-    /// before, `was_public` is asked whether the cache knows this very commit as open to everybody.
+    /// If the hub does not tell soon and has not told before, `was_public` is asked whether the cache
+    /// knows this very commit as open to everybody.
     ///
     /// # Errors
     /// Neither tells.
-    pub async fn refusal_or_public(
+    pub async fn refusal(
         &self,
         revision: &HubRevision,
         token: Option<&str>,
@@ -209,7 +183,10 @@ impl HubAccess {
             self.client.token(),
         );
         match self.ask(&url, token).await.ok()? {
-            None => self.refusal(revision, token).await.ok()?,
+            None => self
+                .refusal(revision, token, async { false }.boxed())
+                .await
+                .ok()?,
             refusal => refusal,
         }
     }

@@ -4,9 +4,6 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 use super::record::RecordFile;
 
-/// The main kinds of repository. [`is_repository_kind`] knows all.
-pub const REPOSITORY_KINDS: [&str; 3] = ["models", "datasets", "spaces"];
-
 /// The kinds of repository, as the URLs of the hub's API name them. Other paths omit the first.
 const KINDS: [&str; 4] = ["models", "datasets", "spaces", "kernels"];
 

@@ -11,7 +11,7 @@ mod budget;
 mod controller;
 mod limiter;
 mod slot_pool;
-mod token_bucket;
+pub(super) mod token_bucket;
 
 use std::ops::Range;
 use std::sync::Arc;

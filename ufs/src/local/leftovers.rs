@@ -17,6 +17,7 @@ use rustix::fs::{AtFlags, Dir, Mode, OFlags};
 use super::name_in_dir::NameInDir;
 use super::root::Root;
 use super::{long_headers, unfinished, unnamed};
+use crate::environment::host_name;
 use crate::error::UfsOp;
 use crate::name::{LONG_HEADERS_DIR, is_well_formed};
 
@@ -135,11 +136,4 @@ fn settle_if_abandoned(root: &Root, name: &str, subject: &str) -> Option<()> {
         }
     }
     rustix::fs::unlinkat(place.dir(), place.name(), AtFlags::empty()).ok()
-}
-
-fn host_name() -> String {
-    rustix::system::uname()
-        .nodename()
-        .to_string_lossy()
-        .into_owned()
 }

@@ -146,7 +146,7 @@ impl ObjectTree {
             let cause = "its target is longer than any path";
             return Err(error(ErrorKind::Invalid, cause));
         };
-        let target = self.backend.get(&key, &version, 0..size).await?;
+        let (target, _) = self.backend.get(&key, &version, 0..size, false).await?;
         let target: BytesMut = target.try_collect().await?;
         // s3fs and other tools that write such links remove white space when they read them.
         let text = String::from_utf8(target.to_vec());

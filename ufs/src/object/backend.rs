@@ -21,21 +21,53 @@ use crate::write::{Abilities, Condition, Space, UnfinishedUpload, Upload};
 /// An object with its headers, and the id of its version if the store keeps versions.
 pub(crate) type DescribedObject = (ObjectMeta, ExtraHeaders, Option<String>);
 
+/// The ways in which stores of keys differ.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BackendTraits {
+    /// A page shows the object whose key is exactly its prefix, if that does not end in a slash.
+    pub(crate) pages_show_their_prefix: bool,
+    /// A prefix stays in its parent's listing after its last key, until it is removed like a marker.
+    pub(crate) keeps_empty_prefixes: bool,
+    /// The default of [`Ufs::lists_from_any_key`](crate::Ufs::lists_from_any_key).
+    pub(crate) lists_from_any_key: bool,
+    /// An empty object may stand for a directory. Its metadata tells.
+    pub(crate) has_folder_blobs: bool,
+    /// Pages follow each other in the order of their keys. If not, a prefix must end in a slash.
+    pub(crate) sorts_keys: bool,
+    /// A sorted page costs so much that paths are looked up with [`ObjectBackend::head`] and
+    /// [`ObjectBackend::any_names`].
+    pub(crate) prefers_head: bool,
+    /// The most bytes of a key.
+    pub(crate) max_key_len: usize,
+    /// The treatment of a backslash in a key.
+    pub(crate) backslash: Backslash,
+    /// [`ObjectBackend::get`] can describe the object.
+    pub(crate) describes_reads: bool,
+}
+
+impl BackendTraits {
+    /// The traits of Amazon's S3.
+    pub(crate) const S3: Self = Self {
+        pages_show_their_prefix: true,
+        keeps_empty_prefixes: false,
+        lists_from_any_key: true,
+        has_folder_blobs: false,
+        sorts_keys: true,
+        prefers_head: false,
+        max_key_len: 1024,
+        backslash: Backslash::Kept,
+        describes_reads: true,
+    };
+}
+
 /// A flat set of keys. It knows nothing of files, directories or mounts.
 #[async_trait]
 pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
     /// Returns the canonical URI of the object with `key`. No other store has the same.
     fn uri_of(&self, key: &str) -> String;
 
-    /// Reports whether [`page`](Self::page) shows the object whose key is exactly the prefix, if
-    /// that does not end in a slash.
-    fn pages_show_their_prefix(&self) -> bool;
-
-    /// Reports whether a prefix stays in the listing of its parent after its last key was removed, until it is removed
-    /// like a marker.
-    fn keeps_empty_prefixes(&self) -> bool {
-        false
-    }
+    /// Returns what is known of the store so far.
+    fn traits(&self) -> BackendTraits;
 
     /// Lists up to `max` keys and common prefixes (delimiter `/`) that begin with `prefix`, in byte
     /// order. `token` comes from the page before.
@@ -62,26 +94,6 @@ pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Returns the default of [`Ufs::lists_from_any_key`](crate::Ufs::lists_from_any_key).
-    fn lists_from_any_key(&self) -> bool;
-
-    /// Reports whether an empty object may stand for a directory. Its metadata tells.
-    fn has_folder_blobs(&self) -> bool {
-        false
-    }
-
-    /// Reports whether pages follow each other in the order of their keys. If not, a prefix must
-    /// also end in a slash.
-    fn sorts_keys(&self) -> bool {
-        true
-    }
-
-    /// Reports whether a sorted page costs so much that paths are looked up with
-    /// [`head`](Self::head) and [`any_names`](Self::any_names).
-    fn prefers_head(&self) -> bool {
-        false
-    }
-
     /// Returns at least `most` names in the directory `below`, or all, which need not be its first.
     /// Returns `None` if that is no cheaper than a [`page`](Self::page).
     async fn any_names(&self, below: &str, most: usize) -> Result<Option<RawPage>, UfsError> {
@@ -92,11 +104,6 @@ pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
     /// Returns the size and free space of a store with a limit.
     fn space(&self) -> Option<Space> {
         None
-    }
-
-    /// Returns the most bytes of a key.
-    fn max_key_len(&self) -> usize {
-        1024
     }
 
     /// Does the work of [`Ufs::hold`](crate::Ufs::hold).
@@ -112,35 +119,16 @@ pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
     /// Looks up the object at `key`.
     async fn head(&self, key: &str) -> Result<HeadResult, UfsError>;
 
-    /// Returns how the store treats a backslash in a key.
-    fn backslash(&self) -> Backslash {
-        Backslash::Kept
-    }
-
     /// Reads the bytes `range`, which is not empty, of the object at `key` in `version`. The caller
-    /// checks their number.
+    /// checks their number. With `describes`, it also describes the object if the response proves it
+    /// to be the latest one.
     async fn get(
         &self,
         key: &str,
         version: &FileVersion,
         range: Range<u64>,
-    ) -> Result<ByteStream, UfsError>;
-
-    /// Reports whether it implements [`get_described`](Self::get_described).
-    fn describes_reads(&self) -> bool {
-        false
-    }
-
-    /// Does the same as [`get`](Self::get), and also describes the object if the response proves
-    /// it to be the latest one.
-    async fn get_described(
-        &self,
-        key: &str,
-        version: &FileVersion,
-        range: Range<u64>,
-    ) -> Result<(ByteStream, Option<DescribedObject>), UfsError> {
-        Ok((self.get(key, version, range).await?, None))
-    }
+        describes: bool,
+    ) -> Result<(ByteStream, Option<DescribedObject>), UfsError>;
 
     /// Returns the part of the store's client that describes and changes objects.
     fn writer(&self) -> &dyn ObjectWriter;

@@ -62,7 +62,7 @@ impl ObjectTree {
     /// Reports whether the store treats a backslash as a slash, or returns `None` if that is not
     /// known.
     fn backslash_is_slash(&self) -> Option<bool> {
-        match self.backend.backslash() {
+        match self.backend.traits().backslash {
             Backslash::Kept => Some(false),
             Backslash::Slash => Some(true),
             Backslash::Unknown => self.backslash.0.get().copied(),

@@ -292,7 +292,7 @@ impl ObjectTree {
                 // Another client has created the first file meanwhile.
                 (_, true) => refused(Refusal::NotEmpty, "it is not empty"),
                 (None, false) => {
-                    if self.backend.keeps_empty_prefixes() {
+                    if self.backend.traits().keeps_empty_prefixes {
                         // Otherwise the parent could never be removed.
                         self.writer().delete(UfsOp::RemoveDir, &below).await?;
                     }
@@ -356,7 +356,7 @@ impl ObjectTree {
         let Err(error) = put else {
             return Ok(());
         };
-        if error.refusal() != Some(Refusal::Exists) || !self.backend.keeps_empty_prefixes() {
+        if error.refusal() != Some(Refusal::Exists) || !self.backend.traits().keeps_empty_prefixes {
             return Err(error);
         }
         // Such a store also refuses the condition for a prefix that has keys, or has had some.
@@ -410,7 +410,7 @@ impl ObjectTree {
             }
             None => self.key(op, path)?,
         };
-        let max = self.backend.max_key_len();
+        let max = self.backend.traits().max_key_len;
         if key.len() > max {
             let cause = format!("its key is longer than {max} bytes");
             return Err(self.refused(Refusal::NameTooLong, op, path, &cause));

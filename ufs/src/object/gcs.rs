@@ -108,10 +108,11 @@ pub(crate) fn open(
     )?);
     let client = target.client(http, url, signer, policy);
     let types = ContentTypes::from_options(options)?;
-    let backend = StoreBackend::new(store, service, client, |client| {
+    let mut backend = StoreBackend::new(store, service, client, |client| {
         S3Writer::new(client, bucket, Dialect::Google, true, types)
     });
-    Ok(backend.with_any_start(is_google))
+    backend.lists_from_any_key = is_google;
+    Ok(backend)
 }
 
 /// Signs requests with a token, or not at all for public buckets.

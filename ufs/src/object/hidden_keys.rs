@@ -161,7 +161,7 @@ impl ObjectTree {
         listed: Option<&HashSet<String>>,
         entries: &mut [UfsEntry],
     ) -> Result<(), UfsError> {
-        if !self.backend.has_folder_blobs() {
+        if !self.backend.traits().has_folder_blobs {
             return Ok(());
         }
         let empty =

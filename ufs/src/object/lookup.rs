@@ -61,7 +61,11 @@ impl ObjectTree {
             }
         }
         // These requests miss the flag. But in a sorted page, the mark of a rename follows the marker.
-        let most = if self.backend.prefers_head() { 1 } else { 2 };
+        let most = if self.backend.traits().prefers_head {
+            1
+        } else {
+            2
+        };
         let (head, page) = futures::join!(self.backend.head(key), self.any_names(below, most));
         // The error of the listing comes first: it has a document, while the response to a HEAD has
         // no body.
@@ -128,7 +132,7 @@ impl ObjectTree {
     ) -> Result<NamePage, UfsError> {
         let below = self.directory(dir)?;
         self.refuse_backslash(UfsOp::List, start)?;
-        if !self.backend.sorts_keys() {
+        if !self.backend.traits().sorts_keys {
             let cause = "the store cannot search names";
             let uri = self.object_uri(dir);
             return Err(UfsError::new(
@@ -150,7 +154,7 @@ impl ObjectTree {
             // The marker of the directory itself has no name in it.
             .filter(|name| !name.is_empty())
             .collect();
-        if !start.is_empty() && !self.backend.pages_show_their_prefix() {
+        if !start.is_empty() && !self.backend.traits().pages_show_their_prefix {
             names.push(start.to_owned());
         }
         Ok(NamePage { names, is_complete })

@@ -197,13 +197,15 @@ pub(crate) fn open(
     let client = target.client(http, url, signer, policy);
     let types = ContentTypes::from_options(options)?;
     let encryption = NewEncryption::from_options(options)?;
-    let backend = StoreBackend::new(store, service, client, |client| {
-        let writer = S3Writer::new(client, bucket, Dialect::Amazon, checksums, types);
-        writer.with_missing(missing).with_encryption(encryption)
+    let mut backend = StoreBackend::new(store, service, client, |client| {
+        let mut writer = S3Writer::new(client, bucket, Dialect::Amazon, checksums, types);
+        writer.missing = missing;
+        writer.encryption = encryption;
+        writer
     });
-    Ok(backend
-        .with_sorted_keys(!is_express)
-        .with_any_start(is_s3_itself))
+    backend.sorts_keys = !is_express;
+    backend.lists_from_any_key = is_s3_itself;
+    Ok(backend)
 }
 
 /// Reports whether `host`, which has a domain of AWS, belongs to S3.

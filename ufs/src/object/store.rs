@@ -12,7 +12,7 @@ use object_store::list::{PaginatedListOptions, PaginatedListResult};
 
 use crate::error::{UfsError, UfsOp};
 use crate::object::backend::{
-    Backslash, DescribedObject, HeadResult, ObjectBackend, ObjectWriter, RawPage,
+    BackendTraits, Backslash, DescribedObject, HeadResult, ObjectBackend, ObjectWriter, RawPage,
 };
 use crate::object::bucket_reader::{
     BucketClient, BucketReader, ReadResponse, is_directory, is_stub, modified_version, to_meta,
@@ -30,8 +30,9 @@ pub(crate) struct StoreBackend {
     service: StoreService,
     /// A response came from SeaweedFS, which treats a backslash in a key as a slash, and keeps empty prefixes.
     is_seaweed: AtomicBool,
-    sorts_keys: bool,
-    lists_from_any_key: bool,
+    pub(super) sorts_keys: bool,
+    /// The provider documents that a listing can begin at any key.
+    pub(super) lists_from_any_key: bool,
     writer: Box<dyn ObjectWriter>,
 }
 
@@ -84,19 +85,6 @@ impl StoreBackend {
             sorts_keys: true,
             lists_from_any_key: service == StoreService::Azure,
             writer: Box::new(make_writer(client)),
-        }
-    }
-
-    /// Says whether the store lists its keys in the order of their bytes.
-    pub(super) fn with_sorted_keys(self, sorts_keys: bool) -> Self {
-        Self { sorts_keys, ..self }
-    }
-
-    /// Says whether the provider documents that a listing can begin at any key.
-    pub(super) fn with_any_start(self, lists_from_any_key: bool) -> Self {
-        Self {
-            lists_from_any_key,
-            ..self
         }
     }
 
@@ -155,36 +143,25 @@ impl ObjectBackend for StoreBackend {
         self.bucket.uri_of(key)
     }
 
-    /// Returns `false` for Azure.
-    // Its client takes every prefix for a directory, and drops the blob of that name as the
-    // directory's marker.
-    fn pages_show_their_prefix(&self) -> bool {
-        self.service != StoreService::Azure
-    }
-
-    fn sorts_keys(&self) -> bool {
-        self.sorts_keys
-    }
-
-    fn lists_from_any_key(&self) -> bool {
-        self.lists_from_any_key
-    }
-
-    fn keeps_empty_prefixes(&self) -> bool {
-        self.is_seaweed.load(Ordering::Relaxed)
-    }
-
-    fn backslash(&self) -> Backslash {
-        match self.service {
-            StoreService::Amazon | StoreService::Google => Backslash::Kept,
-            StoreService::Azure => Backslash::Slash,
-            StoreService::Compatible if self.is_seaweed.load(Ordering::Relaxed) => Backslash::Slash,
-            StoreService::Compatible => Backslash::Unknown,
+    fn traits(&self) -> BackendTraits {
+        let is_azure = self.service == StoreService::Azure;
+        let is_seaweed = self.is_seaweed.load(Ordering::Relaxed);
+        BackendTraits {
+            // Azure's client takes every prefix for a directory, and drops the blob of that name as
+            // the directory's marker.
+            pages_show_their_prefix: !is_azure,
+            has_folder_blobs: is_azure,
+            keeps_empty_prefixes: is_seaweed,
+            sorts_keys: self.sorts_keys,
+            lists_from_any_key: self.lists_from_any_key,
+            backslash: match self.service {
+                StoreService::Amazon | StoreService::Google => Backslash::Kept,
+                StoreService::Azure => Backslash::Slash,
+                StoreService::Compatible if is_seaweed => Backslash::Slash,
+                StoreService::Compatible => Backslash::Unknown,
+            },
+            ..BackendTraits::S3
         }
-    }
-
-    fn has_folder_blobs(&self) -> bool {
-        self.service == StoreService::Azure
     }
 
     async fn sorted_page(
@@ -322,23 +299,12 @@ impl ObjectBackend for StoreBackend {
         key: &str,
         version: &FileVersion,
         range: Range<u64>,
-    ) -> Result<ByteStream, UfsError> {
-        let log = CallLog::new(None);
-        let response = self.bucket.get(key, version, range.clone(), log).await?;
-        Ok(self.verified(response, key, version, range))
-    }
-
-    fn describes_reads(&self) -> bool {
-        true
-    }
-
-    async fn get_described(
-        &self,
-        key: &str,
-        version: &FileVersion,
-        range: Range<u64>,
+        describes: bool,
     ) -> Result<(ByteStream, Option<DescribedObject>), UfsError> {
-        let log = CallLog::with_headers();
+        let log = match describes {
+            true => CallLog::with_headers(),
+            false => CallLog::new(None),
+        };
         let mut response = self.bucket.get(key, version, range.clone(), log).await?;
         let headers = response.headers.take();
         let headers = headers.filter(|it| !StoreAnswer::is_from_cache(it));

@@ -26,7 +26,10 @@ impl Rig {
         let (uri, options) = (format!("memory:///parts-{name}"), BTreeMap::new());
         let store = crate::open(&uri, &options, UfsContext::detached()).await;
         let store = store.unwrap();
-        let upload = store.upload("file", &Attributes::default()).await.unwrap();
+        let upload = store
+            .upload("file", &Attributes::default(), false)
+            .await
+            .unwrap();
         let begun = AtomicUsize::new(0);
         Self {
             store,

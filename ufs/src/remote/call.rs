@@ -138,19 +138,18 @@ pub enum RemoteCall {
         path: String,
         attributes: Attributes,
     },
-    /// [`RemoteAnswer::Done`]. Cache nodes of earlier releases do not know this call.
+    /// [`RemoteAnswer::Done`].
     CheckAttributes {
         path: String,
         attributes: Attributes,
     },
-    /// [`RemoteAnswer::Names`]. Cache nodes of earlier releases do not know this call.
+    /// [`RemoteAnswer::Names`].
     Names {
         dir: String,
         start: String,
         most: u32,
     },
-    /// [`RemoteAnswer::Object`]. Cache nodes of earlier releases know neither this call nor the
-    /// following ones.
+    /// [`RemoteAnswer::Object`].
     Object { path: String, call: ObjectCall },
     /// [`ObjectCall::Describe`] for the latest version. The answer may be a cached one for `stamp`.
     DescribeCached { path: String, stamp: ObjectStamp },
@@ -179,7 +178,7 @@ pub enum RemoteCall {
         patch: Box<Patch>,
         condition: Condition,
     },
-    /// [`RemoteAnswer::Position`]. Cache nodes of 0.4.0 know neither this call nor the following ones.
+    /// [`RemoteAnswer::Position`].
     Seek {
         number: u64,
         offset: u64,

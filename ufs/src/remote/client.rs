@@ -24,7 +24,8 @@ use crate::object_call::{ObjectAnswer, ObjectCall};
 use crate::ufs::{ByteStream, EntryStream, RangeChooser, Ufs, choose_and_read, file_id_in};
 use crate::uri::encode_path;
 use crate::write::{
-    Abilities, AttributeChange, Attributes, Condition, RenameMode, Space, UnfinishedStream, Upload,
+    Abilities, AttributeChange, Attributes, Condition, RemoveMode, RenameMode, Space,
+    UnfinishedStream, Upload,
 };
 
 /// Bytes of one request of a read.
@@ -195,7 +196,7 @@ impl Ufs for RemoteUfs {
         file_id_in(self.uri(), object_uri, version, size)
     }
 
-    // `RemoteCall` has none of the next seven. They do what the trait does by default.
+    // `RemoteCall` has none of the next ones. They do what the trait does by default.
     fn list_without_attributes(&self, dir: &str) -> EntryStream {
         self.list(dir)
     }
@@ -232,10 +233,6 @@ impl Ufs for RemoteUfs {
 
     async fn sync(&self, _: &str) -> Result<(), UfsError> {
         Ok(())
-    }
-
-    async fn remove_old_name(&self, path: &str) -> Result<(), UfsError> {
-        self.remove(path).await
     }
 
     fn inodes(&self) -> Option<&dyn InodeStore> {
@@ -390,14 +387,6 @@ impl Ufs for RemoteUfs {
         &self,
         path: &str,
         attributes: &Attributes,
-    ) -> Result<Box<dyn Upload>, UfsError> {
-        self.upload_with(path, attributes, false).await
-    }
-
-    async fn upload_with(
-        &self,
-        path: &str,
-        attributes: &Attributes,
         is_conditional: bool,
     ) -> Result<Box<dyn Upload>, UfsError> {
         let uri = self.object_uri(path);
@@ -456,6 +445,7 @@ impl Ufs for RemoteUfs {
     async fn copy(
         &self,
         from: &str,
+        _: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
@@ -467,16 +457,6 @@ impl Ufs for RemoteUfs {
         self.ask(UfsOp::Copy, from, call).await
     }
 
-    async fn copy_seen(
-        &self,
-        from: &str,
-        _: &Metadata,
-        to: &str,
-        condition: &Condition,
-    ) -> Result<Metadata, UfsError> {
-        self.copy(from, to, condition).await
-    }
-
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
         let call = RemoteCall::Rename {
             from: from.into(),
@@ -486,26 +466,19 @@ impl Ufs for RemoteUfs {
         self.ask(UfsOp::Rename, from, call).await
     }
 
-    async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        let call = RemoteCall::Remove { path: path.into() };
-        self.ask(UfsOp::Remove, path, call).await
+    async fn remove(&self, path: &str, mode: RemoveMode<'_>) -> Result<(), UfsError> {
+        let call = match mode {
+            RemoveMode::Any | RemoveMode::Copied(_) => RemoteCall::Remove { path: path.into() },
+            RemoveMode::Member | RemoveMode::BesideCopy(_) => {
+                RemoteCall::RemoveMember { path: path.into() }
+            }
+        };
+        let plain = Box::pin(self.ask(UfsOp::Remove, path, call));
+        crate::ufs::remove_if_unchanged(self, path, mode, plain).await
     }
 
     async fn remove_seen(&self, path: &str) -> Result<bool, UfsError> {
-        self.remove(path).await.map(|()| false)
-    }
-
-    async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        crate::ufs::remove_if_unchanged(self, path, version, self.remove(path)).await
-    }
-
-    async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        crate::ufs::remove_if_unchanged(self, path, version, self.remove_member(path)).await
-    }
-
-    async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
-        let call = RemoteCall::RemoveMember { path: path.into() };
-        self.ask(UfsOp::Remove, path, call).await
+        self.remove(path, RemoveMode::Any).await.map(|()| false)
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -557,7 +530,7 @@ impl Ufs for RemoteUfs {
         self.ask(UfsOp::MakeSpecial, path, call).await
     }
 
-    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
+    async fn attributes(&self, path: &str, _: Option<&Metadata>) -> Result<Attributes, UfsError> {
         let call = RemoteCall::Attributes { path: path.into() };
         self.ask(UfsOp::GetAttributes, path, call).await
     }
@@ -570,19 +543,6 @@ impl Ufs for RemoteUfs {
         self.ask(call.op(), path, sent).await
     }
 
-    async fn attributes_seen(&self, path: &str, _: &Metadata) -> Result<Attributes, UfsError> {
-        self.attributes(path).await
-    }
-
-    async fn set_attributes_seen(
-        &self,
-        path: &str,
-        _: &Metadata,
-        change: &AttributeChange,
-    ) -> Result<Metadata, UfsError> {
-        self.set_attributes(path, change).await
-    }
-
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
         let call = RemoteCall::CheckAttributes {
             path: path.into(),
@@ -590,8 +550,7 @@ impl Ufs for RemoteUfs {
         };
         match self.ask(UfsOp::SetAttributes, path, call).await {
             Err(error) if error.refusal().is_some() => Err(error),
-            // A cache node of an earlier release does not know this call. The error then comes when
-            // the file is closed.
+            // If no node answers, the error comes when the file is closed.
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -599,6 +558,7 @@ impl Ufs for RemoteUfs {
     async fn set_attributes(
         &self,
         path: &str,
+        _: Option<&Metadata>,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
         let call = RemoteCall::SetAttributes {

@@ -20,7 +20,7 @@ use crate::error::{UfsError, UfsOp};
 use crate::inodes::split_inode_path;
 use crate::object_call::ObjectCall;
 use crate::ufs::{EntryStream, Ufs, read_to_bytes};
-use crate::write::{Attributes, UnfinishedStream, Upload};
+use crate::write::{Attributes, RemoveMode, UnfinishedStream, Upload};
 
 /// Time after which a running call is answered with [`RemoteAnswer::UnderWay`].
 // The client then knows that somebody is working on it.
@@ -68,18 +68,8 @@ enum PendingKind {
 
 impl CallServer {
     /// Runs `call` with `data` on `ufs`. A change runs to its end even if the future is dropped.
+    /// The permits for the `memory` of `data` are held until then.
     pub fn carry_out(
-        &self,
-        ufs: Arc<dyn Ufs>,
-        call: RemoteCall,
-        data: Bytes,
-    ) -> BoxFuture<'_, (RemoteAnswer, Bytes)> {
-        self.carry_out_holding(ufs, call, data, Vec::new())
-    }
-
-    /// Does the same, and holds the permits for the `memory` of `data` until the call has ended.
-    #[doc(hidden)]
-    pub fn carry_out_holding(
         &self,
         ufs: Arc<dyn Ufs>,
         call: RemoteCall,
@@ -154,7 +144,7 @@ impl RunningCall {
             RemoteCall::Stat { path } => RemoteAnswer::Metadata(ufs.stat(&path).await?),
             RemoteCall::ReadLink { path } => RemoteAnswer::Link(ufs.read_link(&path).await?),
             RemoteCall::Attributes { path } => {
-                RemoteAnswer::Attributes(ufs.attributes(&path).await?)
+                RemoteAnswer::Attributes(ufs.attributes(&path, None).await?)
             }
             RemoteCall::Space => RemoteAnswer::Space(ufs.space().await?),
             RemoteCall::Read {
@@ -188,7 +178,7 @@ impl RunningCall {
                 RemoteAnswer::Metadata(put)
             }
             RemoteCall::Upload { path, attributes } => {
-                let begun = ufs.upload_with(&path, &attributes, data == CONDITIONAL_UPLOAD);
+                let begun = ufs.upload(&path, &attributes, data == CONDITIONAL_UPLOAD);
                 let upload: Arc<dyn Upload> = Arc::from(begun.await?);
                 let id = upload.id().to_owned();
                 let upload = self
@@ -242,10 +232,12 @@ impl RunningCall {
                 from,
                 to,
                 condition,
-            } => RemoteAnswer::Metadata(ufs.copy(&from, &to, &condition).await?),
+            } => RemoteAnswer::Metadata(ufs.copy(&from, None, &to, &condition).await?),
             RemoteCall::Rename { from, to, mode } => to_answer(ufs.rename(&from, &to, mode).await)?,
-            RemoteCall::Remove { path } => to_answer(ufs.remove(&path).await)?,
-            RemoteCall::RemoveMember { path } => to_answer(ufs.remove_member(&path).await)?,
+            RemoteCall::Remove { path } => to_answer(ufs.remove(&path, RemoveMode::Any).await)?,
+            RemoteCall::RemoveMember { path } => {
+                to_answer(ufs.remove(&path, RemoveMode::Member).await)?
+            }
             RemoteCall::CreateDir { path, attributes } => {
                 to_answer(ufs.create_dir(&path, &attributes).await)?
             }
@@ -262,7 +254,7 @@ impl RunningCall {
                 attributes,
             } => to_answer(ufs.make_special(&path, special, &attributes).await)?,
             RemoteCall::SetAttributes { path, change } => {
-                RemoteAnswer::Metadata(ufs.set_attributes(&path, &change).await?)
+                RemoteAnswer::Metadata(ufs.set_attributes(&path, None, &change).await?)
             }
             RemoteCall::CheckAttributes { path, attributes } => {
                 to_answer(ufs.check_attributes(&path, &attributes).await)?
@@ -534,7 +526,7 @@ mod tests {
         let serving = CallServer::default();
         let slow: Arc<dyn Ufs> = Arc::new(Slow(PATIENCE * 5 / 2));
         let other: Arc<dyn Ufs> = Arc::new(Slow(PATIENCE));
-        let ask = |call| serving.carry_out(Arc::clone(&slow), call, Bytes::new());
+        let ask = |call| serving.carry_out(Arc::clone(&slow), call, Bytes::new(), Vec::new());
         let stat = RemoteCall::Stat {
             path: String::new(),
         };
@@ -547,7 +539,12 @@ mod tests {
         assert_eq!(answer, RemoteAnswer::Metadata(Metadata::directory()));
         assert_eq!(asked, 3);
         // The result can be fetched only once.
-        let again = serving.carry_out(other, RemoteCall::Await { call: 1 }, Bytes::new());
+        let again = serving.carry_out(
+            other,
+            RemoteCall::Await { call: 1 },
+            Bytes::new(),
+            Vec::new(),
+        );
         assert!(matches!(again.await.0, RemoteAnswer::Failed(_)));
     }
 
@@ -560,8 +557,7 @@ mod tests {
         let stat = RemoteCall::Stat {
             path: String::new(),
         };
-        let asked =
-            serving.carry_out_holding(slow, stat, Bytes::new(), permit.into_iter().collect());
+        let asked = serving.carry_out(slow, stat, Bytes::new(), permit.into_iter().collect());
         assert!(matches!(asked.await.0, RemoteAnswer::UnderWay { .. }));
         assert_eq!(memory.available_permits(), 0);
         assert!(timeout(PATIENCE * 2, memory.acquire()).await.is_ok());

@@ -35,24 +35,11 @@ pub enum Role<'a> {
 }
 
 /// Opens the store, snapshot or formatted volume at `uri`, with the `options` of its driver.
+/// A mount of the model hub shares its trees through `cache`, and a snapshot its rows.
 ///
 /// # Errors
 /// The errors of [`millpond_ufs::open()`] and [`millpond_volume::Volume::open`].
 pub fn open<'a>(
-    uri: &'a str,
-    options: &'a BTreeMap<String, String>,
-    context: UfsContext,
-    role: Role<'a>,
-) -> BoxFuture<'a, Result<Arc<dyn Ufs>, UfsError>> {
-    open_in_cluster(uri, options, context, role, None)
-}
-
-/// Does the same as [`open()`]. A mount of the model hub shares its trees through `cache`, and a
-/// snapshot its rows.
-///
-/// # Errors
-/// The errors of [`open()`].
-pub fn open_in_cluster<'a>(
     uri: &'a str,
     options: &'a BTreeMap<String, String>,
     context: UfsContext,
@@ -124,13 +111,17 @@ mod tests {
     async fn write_back_needs_a_cluster_except_in_a_trial() {
         let (uri, context) = ("memory:///stack", UfsContext::detached);
         let on = options(&[("write_back", "2"), ("compression", "zstd")]);
-        let refused = open(uri, &on, context(), alone(false)).await.unwrap_err();
+        let refused = open(uri, &on, context(), alone(false), None)
+            .await
+            .unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::Invalid);
         assert!(refused.to_string().contains("needs a cluster"), "{refused}");
-        let tried = open(uri, &on, context(), Role::Trial).await.unwrap();
+        let tried = open(uri, &on, context(), Role::Trial, None).await.unwrap();
         assert!(tried.object_uri("a").starts_with("zstd+"));
         let off = options(&[("write_back", "off")]);
-        open(uri, &off, context(), alone(false)).await.unwrap();
+        open(uri, &off, context(), alone(false), None)
+            .await
+            .unwrap();
     }
 
     #[tokio::test]
@@ -145,7 +136,7 @@ mod tests {
             (&none, alone(true), false),
             (&write_back, Role::Trial, true),
         ] {
-            let volume = open(&uri, options, context(), role).await.unwrap();
+            let volume = open(&uri, options, context(), role, None).await.unwrap();
             assert_eq!(volume.abilities().write, writes, "{role:?}");
             volume.inodes().unwrap().close().await;
         }

@@ -7,7 +7,7 @@ use axum::http::Method;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use millpond_proto::{ErrorKind, Refusal as Refused};
-use millpond_ufs::{Attributes, Condition, RenameMode, Ufs, UfsError, read_to_bytes};
+use millpond_ufs::{Attributes, Condition, RemoveMode, RenameMode, Ufs, UfsError, read_to_bytes};
 
 use super::support::mount_anonymously;
 use account::{Account, Blob, Refusal};
@@ -36,7 +36,7 @@ async fn real_directories_are_listed_created_and_removed() {
         Some(Refused::NotEmpty)
     );
     ufs.remove_dir("dir/empty").await.unwrap();
-    ufs.remove("dir/f").await.unwrap();
+    ufs.remove("dir/f", RemoveMode::Any).await.unwrap();
     assert!(ufs.stat("dir").await.unwrap().is_directory());
     ufs.remove_dir("dir").await.unwrap();
     let gone = ufs.stat("dir").await.unwrap_err();
@@ -108,7 +108,10 @@ async fn a_file_of_the_data_lake_is_replaced_although_it_accepts_no_blocks() {
     };
     account.put("dir/f", of_lake);
     let version = ufs.stat("dir/f").await.unwrap().version.unwrap();
-    let upload = ufs.upload("dir/f", &Attributes::default()).await.unwrap();
+    let upload = ufs
+        .upload("dir/f", &Attributes::default(), false)
+        .await
+        .unwrap();
     for (number, data) in [(0, "new "), (1, "text")] {
         let offset = u64::from(number) * 4;
         let data = Bytes::from_static(data.as_bytes());
@@ -145,11 +148,13 @@ async fn a_name_with_a_backslash_is_refused_in_every_call() {
         ufs.stat(name).await.map(drop),
         ufs.check_name(name).await,
         ufs.put(name, data, &none, &Condition::Any).await.map(drop),
-        ufs.upload(name, &none).await.map(drop),
+        ufs.upload(name, &none, false).await.map(drop),
         ufs.create_dir(name, &none).await,
         ufs.rename("dir/f", name, RenameMode::Replace).await,
-        ufs.copy("dir/f", name, &Condition::Any).await.map(drop),
-        ufs.remove(name).await,
+        ufs.copy("dir/f", None, name, &Condition::Any)
+            .await
+            .map(drop),
+        ufs.remove(name, RemoveMode::Any).await,
         names(&*ufs, name).await.map(drop),
     ];
     for (index, result) in refused.into_iter().enumerate() {
@@ -177,7 +182,10 @@ async fn permanent_refusals_are_reported_without_retries() {
     assert!(archived.to_string().contains("archived"), "{archived}");
 
     refuse(Method::DELETE, 412, "LeaseIdMissing", "x-ms-lease-id");
-    assert_eq!(refusal(ufs.remove("f").await), Some(Refused::InUse));
+    assert_eq!(
+        refusal(ufs.remove("f", RemoveMode::Any).await),
+        Some(Refused::InUse)
+    );
     let renamed = ufs.rename("f", "g", RenameMode::Replace).await;
     assert_eq!(refusal(renamed), Some(Refused::InUse));
     assert!(!account.state.lock().blobs.contains_key("g"));
@@ -192,7 +200,7 @@ async fn permanent_refusals_are_reported_without_retries() {
         "SnapshotsPresent",
         "x-ms-delete-snapshots",
     );
-    ufs.remove("f").await.unwrap();
+    ufs.remove("f", RemoveMode::Any).await.unwrap();
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_s3_fixture::{FixtureConfig, ListRequest, S3Fixture};
-use millpond_ufs::{Attributes, Condition, Ufs, UfsContext, open};
+use millpond_ufs::{Attributes, Condition, RemoveMode, Ufs, UfsContext, open};
 
 use super::loopback::Loopback;
 use super::support::{mount_anonymously, text_map};
@@ -25,7 +25,7 @@ async fn empty_pages_do_not_end_a_listing() {
     let full = ufs.remove_dir("dir").await.unwrap_err();
     assert_eq!(full.refusal(), Some(Refusal::NotEmpty));
     ufs.remove_dir("empty").await.unwrap();
-    ufs.remove("dir/f").await.unwrap();
+    ufs.remove("dir/f", RemoveMode::Any).await.unwrap();
     assert!(ufs.stat("dir").await.unwrap().is_directory());
 }
 
@@ -57,7 +57,7 @@ async fn the_target_of_a_copy_is_asked_for_unless_the_store_checks_it() {
         s3.put("lake", "dir/taken", "precious");
         s3.faults().set_ignore_preconditions(is_blind);
         let seen = ufs.stat("dir/f").await.unwrap();
-        let copy = async |to: &str| ufs.copy_seen("dir/f", &seen, to, &Condition::Absent).await;
+        let copy = async |to: &str| ufs.copy("dir/f", Some(&seen), to, &Condition::Absent).await;
         for _ in 0..10 {
             let refused = copy("dir/taken").await.unwrap_err();
             assert_eq!(refused.refusal(), Some(Refusal::Exists));

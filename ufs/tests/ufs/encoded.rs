@@ -8,7 +8,7 @@ use futures::TryStreamExt as _;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_s3_fixture::{S3Fixture, pattern};
 use millpond_ufs::keyset::Keyset;
-use millpond_ufs::{Attributes, Condition, Ufs, UfsContext, open, read_to_bytes};
+use millpond_ufs::{Attributes, Condition, RemoveMode, Ufs, UfsContext, open, read_to_bytes};
 
 use super::support::text_map;
 
@@ -119,7 +119,7 @@ async fn truncated_swapped_and_modified_objects_fail_to_read_and_can_be_removed(
                 "{options:?} {number}"
             );
             assert_eq!(ufs.list("").try_concat().await.unwrap().len(), 1);
-            ufs.remove("f").await.unwrap();
+            ufs.remove("f", RemoveMode::Any).await.unwrap();
         }
     }
 }
@@ -138,7 +138,9 @@ async fn an_object_fails_to_read_where_its_binding_differs() {
             bucket.server.put("bucket", other, bucket.stored("run1/a"));
             let expected = is_readable.then(|| Bytes::from("secret"));
             assert_eq!(read(&*ufs, other).await, expected.ok_or(ErrorKind::Corrupt));
-            ufs.copy("run1/a", other, &Condition::Any).await.unwrap();
+            ufs.copy("run1/a", None, other, &Condition::Any)
+                .await
+                .unwrap();
             assert_eq!(read(&*ufs, other).await.unwrap(), "secret");
             let is_copied_by_store = bucket.stored(other) == bucket.stored("run1/a");
             assert_eq!(is_copied_by_store, is_readable, "{options:?} {other}");
@@ -187,7 +189,10 @@ async fn a_long_upload_is_read_at_random_with_one_short_request() {
     let bucket = KeyedBucket::start().await;
     let (ufs, data) = (bucket.mount(&[ZSTD]).await, compressible(6 * PART));
     let send_all = async || {
-        let upload = ufs.upload("f", &Attributes::default()).await.unwrap();
+        let upload = ufs
+            .upload("f", &Attributes::default(), false)
+            .await
+            .unwrap();
         for number in [1, 0, 3, 2, 5, 4] {
             let at = number as usize * PART;
             upload

@@ -13,7 +13,7 @@ use millpond_proto::ErrorKind;
 use millpond_test_cluster::Wait;
 use millpond_ufs::erasure::{CheckMode, DiskState};
 use millpond_ufs::object_call::{KeyBatch, KeyQuery, ObjectCall, ObjectInfo, ObjectTags};
-use millpond_ufs::{Attributes, Condition, read_to_bytes};
+use millpond_ufs::{Attributes, Condition, RemoveMode, read_to_bytes};
 use rand::prelude::*;
 use rustix::fs::{CWD, Mode, mkfifoat};
 
@@ -37,7 +37,10 @@ async fn any_range_of_any_parts_is_read_in_any_geometry_with_damaged_disks() {
     for (data, parity) in [(1, 1), (3, 3), (4, 2), (30, 2)] {
         let disks = Disks::formatted(data, parity).await;
         let ufs = disks.ufs().await;
-        let upload = ufs.upload("parts", &Attributes::default()).await.unwrap();
+        let upload = ufs
+            .upload("parts", &Attributes::default(), false)
+            .await
+            .unwrap();
         let ends = [0, 1, 70_001, 140_001, 210_001, 4_900_000, all.len()];
         for number in [5, 1, 2, 3, 0, 5, 4] {
             let part = all.slice(ends[number]..ends[number + 1]);
@@ -51,7 +54,9 @@ async fn any_range_of_any_parts_is_read_in_any_geometry_with_damaged_disks() {
             .await
             .unwrap();
         assert!(upload.part(6, 0, all.clone()).await.is_err());
-        ufs.copy("parts", "copy", &Condition::Absent).await.unwrap();
+        ufs.copy("parts", None, "copy", &Condition::Absent)
+            .await
+            .unwrap();
         for _ in 0..2 {
             for place in (0..data + parity).sample(&mut random, parity) {
                 disks.damage(
@@ -202,7 +207,10 @@ async fn bad_pages_on_all_disks_are_survived_in_different_stripes() {
 async fn a_reader_uses_the_staged_shard_of_an_interrupted_commit() {
     let (disks, data) = (Disks::formatted(2, 1).await, content(1, 1000));
     let ufs = disks.ufs().await;
-    let upload = ufs.upload("f", &Attributes::default()).await.unwrap();
+    let upload = ufs
+        .upload("f", &Attributes::default(), false)
+        .await
+        .unwrap();
     upload.part(0, 0, data.clone()).await.unwrap();
     upload.complete(1000, &Condition::Any).await.unwrap();
     let shard = disks.shards(2).remove(0);
@@ -288,7 +296,7 @@ async fn a_tombstone_stays_until_all_disks_have_it() {
     let ufs = disks.ufs().await;
     put(&*ufs, "a/b/f", &content(1, 10)).await.unwrap();
     disks.unmount(0);
-    ufs.remove_member("a/b/f").await.unwrap();
+    ufs.remove("a/b/f", RemoveMode::Member).await.unwrap();
     disks.check(CheckMode::Repair).await;
     assert_eq!(disks.shards(1).len(), 1);
     disks.bring_back();
@@ -305,7 +313,7 @@ async fn tombstones_are_kept_apart_from_what_listings_read() {
     let ufs = disks.ufs().await;
     for key in ["a/gone", "a/back"] {
         put(&*ufs, key, &data).await.unwrap();
-        ufs.remove_member(key).await.unwrap();
+        ufs.remove(key, RemoveMode::Member).await.unwrap();
     }
     let in_tree = |tree| {
         let shards = disks.shards(1).into_iter();

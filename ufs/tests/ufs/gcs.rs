@@ -85,7 +85,7 @@ async fn upload_of(ufs: &dyn Ufs, text: &str) -> Box<dyn Upload> {
 
 async fn begin(ufs: &dyn Ufs, path: &str, text: &str, is_conditional: bool) -> Box<dyn Upload> {
     let none = Attributes::default();
-    let upload = ufs.upload_with(path, &none, is_conditional).await.unwrap();
+    let upload = ufs.upload(path, &none, is_conditional).await.unwrap();
     let data = Bytes::from(text.to_owned());
     upload.part(0, 0, data).await.unwrap();
     upload
@@ -127,7 +127,7 @@ impl CallCarrier for Node {
         data: Bytes,
     ) -> Result<CarriedCall, (ErrorKind, String)> {
         let ufs = Arc::clone(&self.0);
-        let (answer, data) = self.1.carry_out(ufs, call.clone(), data).await;
+        let (answer, data) = self.1.carry_out(ufs, call.clone(), data, Vec::new()).await;
         Ok(CarriedCall {
             by: 1,
             answer,

@@ -119,7 +119,7 @@ async fn a_file_brings_along_no_more_directories_than_it_may() {
     let put = async || (ufs.put("b/d/f", Bytes::new(), &below_bucket, &Condition::Any)).await;
     assert_eq!(put().await.unwrap_err().kind(), ErrorKind::NotFound);
     std::fs::create_dir(dir.path().join("b")).unwrap();
-    let upload = ufs.upload("b/d/f", &below_bucket).await.unwrap();
+    let upload = ufs.upload("b/d/f", &below_bucket, false).await.unwrap();
     std::fs::remove_dir(dir.path().join("b")).unwrap();
     let refused = upload.complete(0, &Condition::Any).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::NotFound);

@@ -14,8 +14,8 @@ use futures::{StreamExt, TryStreamExt};
 use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
 use millpond_ufs::object_call::{ObjectCall, ObjectHeaders, ObjectInfo};
 use millpond_ufs::{
-    AttributeChange, Attributes, Condition, EntryKind, Metadata, RenameMode, Ufs, UfsContext,
-    UfsEntry, open, read_to_bytes,
+    AttributeChange, Attributes, Condition, EntryKind, Metadata, RemoveMode, RenameMode, Ufs,
+    UfsContext, UfsEntry, open, read_to_bytes,
 };
 use rustix::fs::{CWD, Mode, mkfifoat};
 use tokio::sync::oneshot::error::TryRecvError;
@@ -182,7 +182,7 @@ async fn pipes_sockets_and_devices_are_shown_and_never_opened() {
     let moved = ufs.rename("pipe", "moved", RenameMode::Replace).await;
     moved.unwrap();
     assert_eq!(kind("moved").await, EntryKind::Special(SpecialFile::Pipe));
-    ufs.remove("moved").await.unwrap();
+    ufs.remove("moved", RemoveMode::Any).await.unwrap();
     assert_eq!(
         ufs.stat("moved").await.unwrap_err().kind(),
         ErrorKind::NotFound
@@ -325,7 +325,7 @@ async fn a_file_that_just_changed_has_no_version_in_listings() {
 async fn a_gateway_leaves_no_trace_of_an_object_until_it_is_complete() {
     let dir = tempfile::tempdir().unwrap();
     let (ufs, plain) = (open_as_gateway(dir.path()).await, Attributes::default());
-    let upload = ufs.upload("a/b/f", &plain).await.unwrap();
+    let upload = ufs.upload("a/b/f", &plain, false).await.unwrap();
     upload.part(0, 0, Bytes::from("old")).await.unwrap();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     upload.complete(3, &Condition::Absent).await.unwrap();
@@ -352,7 +352,7 @@ async fn a_gateway_leaves_no_trace_of_an_object_until_it_is_complete() {
             .iter()
             .all(|file| std::fs::read(file).unwrap() == b"x")
     );
-    ufs.remove("a/b/f").await.unwrap();
+    ufs.remove("a/b/f", RemoveMode::Any).await.unwrap();
     ufs.remove_dir("a/b").await.unwrap();
 }
 
@@ -450,7 +450,7 @@ async fn a_written_file_has_the_given_attributes_or_those_of_the_old_file() {
         ..AttributeChange::default()
     };
     // Not every file system has extended attributes.
-    let has_xattrs = match ufs.set_attributes("f", &change).await {
+    let has_xattrs = match ufs.set_attributes("f", None, &change).await {
         Ok(metadata) => {
             assert_eq!(metadata.mode, Some(0o751));
             true
@@ -464,11 +464,11 @@ async fn a_written_file_has_the_given_attributes_or_those_of_the_old_file() {
         mode: Some(0o751),
         ..AttributeChange::default()
     };
-    ufs.set_attributes("f", &change).await.unwrap();
+    ufs.set_attributes("f", None, &change).await.unwrap();
     let replaced = put(&*ufs, "f", &Attributes::default()).await;
     assert_eq!(replaced.mode, Some(0o751));
     assert_ne!(replaced.mtime, Some(then));
-    let attributes = ufs.attributes("f").await.unwrap();
+    let attributes = ufs.attributes("f", None).await.unwrap();
     assert_eq!(attributes.mode, Some(0o751));
     if has_xattrs {
         assert_eq!(attributes.xattrs["user.note"], "kept");
@@ -476,8 +476,8 @@ async fn a_written_file_has_the_given_attributes_or_those_of_the_old_file() {
             xattrs: BTreeMap::from([("user.note".into(), None)]),
             ..AttributeChange::default()
         };
-        ufs.set_attributes("f", &change).await.unwrap();
-        assert!(ufs.attributes("f").await.unwrap().xattrs.is_empty());
+        ufs.set_attributes("f", None, &change).await.unwrap();
+        assert!(ufs.attributes("f", None).await.unwrap().xattrs.is_empty());
     }
     ufs.create_dir("d", &asked).await.unwrap();
     let inode = std::fs::metadata(dir.path().join("d")).unwrap();
@@ -575,11 +575,11 @@ async fn writes_do_not_follow_links_out_of_the_root() {
     assert_eq!(put_out.unwrap_err().kind(), ErrorKind::Denied);
     for error in [
         ufs.create_dir("out/d", &none).await.unwrap_err(),
-        ufs.remove("out/secret").await.unwrap_err(),
+        ufs.remove("out/secret", RemoveMode::Any).await.unwrap_err(),
         ufs.rename("out/secret", "mine", RenameMode::Replace)
             .await
             .unwrap_err(),
-        ufs.copy("out/secret", "mine", &Condition::Any)
+        ufs.copy("out/secret", None, "mine", &Condition::Any)
             .await
             .unwrap_err(),
     ] {

@@ -45,14 +45,14 @@ impl Creation {
             Self::Link => ufs.symlink(path, "target", none).await,
             Self::Directory => ufs.create_dir(path, none).await,
             Self::Parts => {
-                let upload = ufs.upload_with(path, none, true).await?;
+                let upload = ufs.upload(path, none, true).await?;
                 upload.part(0, 0, "text".into()).await?;
                 upload.complete(4, absent).await.map(drop)
             }
             Self::Copy => {
                 ufs.put("source", "text".into(), none, &Condition::Any)
                     .await?;
-                ufs.copy("source", path, absent).await.map(drop)
+                ufs.copy("source", None, path, absent).await.map(drop)
             }
         }
     }
@@ -175,7 +175,7 @@ async fn the_nonce_is_hidden_takes_no_room_and_ends_with_its_version() {
         mode: Some(0o600),
         ..AttributeChange::default()
     };
-    ufs.set_attributes("changed", &private).await.unwrap();
+    ufs.set_attributes("changed", None, &private).await.unwrap();
     let full = Attributes {
         headers: Some(Box::new(ObjectHeaders {
             user: text_map(&[("long", "x".repeat(1960).as_str())]),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use millpond_ufs::object_call::ObjectCall;
-use millpond_ufs::trial::try_out_opened;
+use millpond_ufs::trial::try_out;
 use millpond_ufs::{Attributes, Condition, RenameMode, Ufs, UfsContext, UfsError, open};
 use parking_lot::Mutex;
 
@@ -291,8 +291,11 @@ async fn a_refused_condition_is_left_out_only_of_its_own_kind_of_request() {
         let ufs = store.mount("b", &[]).await;
         for _ in 0..2 {
             store.take_seen();
-            ufs.copy("f", "g", &Condition::Absent).await.unwrap();
-            let upload = ufs.upload("g", &Attributes::default()).await.unwrap();
+            ufs.copy("f", None, "g", &Condition::Absent).await.unwrap();
+            let upload = ufs
+                .upload("g", &Attributes::default(), false)
+                .await
+                .unwrap();
             upload.part(0, 0, Bytes::from_static(b"x")).await.unwrap();
             upload.complete(1, &Condition::Absent).await.unwrap();
             put(&*ufs, "g", Condition::Absent).await.unwrap();
@@ -313,7 +316,7 @@ async fn a_copy_whose_condition_is_refused_replaces_no_file() {
     .await;
     // Google is trusted to check conditions, so nothing looks at the new name first.
     let ufs = mount_anonymously("gs://b", &store.server.endpoint).await;
-    let copied = ufs.copy("f", "other/f", &Condition::Absent).await;
+    let copied = ufs.copy("f", None, "other/f", &Condition::Absent).await;
     let error = copied.unwrap_err();
     assert_eq!(error.refusal(), Some(Refusal::Exists), "{error}");
     let seen = store.take_seen();
@@ -505,7 +508,7 @@ async fn replace_both_ways(ufs: &dyn Ufs) {
     ufs.put("f", data.clone(), &replacing, &Condition::Any)
         .await
         .unwrap();
-    let upload = ufs.upload("f", &replacing).await.unwrap();
+    let upload = ufs.upload("f", &replacing, false).await.unwrap();
     upload.part(0, 0, data).await.unwrap();
     upload.complete(1, &Condition::Any).await.unwrap();
 }
@@ -529,7 +532,7 @@ fn written_with(store: &Store, name: &str) -> Vec<String> {
 /// Returns what the trial of `store` finds that it cannot do.
 async fn failed_in_trial(store: &Store) -> Vec<String> {
     let opening = Box::pin(async { Ok(store.mount("b", &[]).await) });
-    let findings = try_out_opened("s3://b", opening).await.into_iter();
+    let findings = try_out("s3://b", opening).await.into_iter();
     findings
         .filter_map(|it| it.problem.and(Some(it.what)))
         .collect()
@@ -541,14 +544,14 @@ async fn an_object_at_google_keeps_its_key_without_the_version() {
     let store = Store::start(|it| with_uploads(it, &[(KEY, "k/cryptoKeyVersions/7")])).await;
     let ufs = mount_anonymously("gs://b", &store.server.endpoint).await;
     replace_both_ways(&*ufs).await;
-    ufs.copy("f", "g", &Condition::Any).await.unwrap();
+    ufs.copy("f", None, "g", &Condition::Any).await.unwrap();
     put(&*ufs, "h", Condition::Absent).await.unwrap();
     assert_eq!(written_with(&store, KEY), ["k", "k", "k", ""]);
     let replacing = Attributes {
         replaces: true,
         ..Attributes::default()
     };
-    let upload = ufs.upload_with("f", &replacing, true).await.unwrap();
+    let upload = ufs.upload("f", &replacing, true).await.unwrap();
     upload.part(0, 0, Bytes::from_static(b"x")).await.unwrap();
     upload.complete(1, &Condition::Any).await.unwrap();
     // A conditional upload makes three requests for objects: two for its hidden one, and a copy.
@@ -577,7 +580,7 @@ async fn a_blob_keeps_its_scope_and_azure_copies_it_only_within_the_default_one(
         .await;
         let ufs = mount_anonymously("abfs://b@account", &store.server.endpoint).await;
         replace_both_ways(&*ufs).await;
-        ufs.copy("f", "g", &Condition::Any).await.unwrap();
+        ufs.copy("f", None, "g", &Condition::Any).await.unwrap();
         assert_eq!(written_with(&store, SCOPE), [scope, scope, scope, of_copy]);
     }
 }

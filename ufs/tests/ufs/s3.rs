@@ -13,8 +13,8 @@ use futures::{StreamExt, TryStreamExt};
 use millpond_proto::{ErrorKind, FileVersion};
 use millpond_s3_fixture::{S3Fixture, S3Op, pattern};
 use millpond_ufs::{
-    Attributes, Condition, Environment, RenameMode, Ufs, UfsContext, UfsError, UfsMetrics, UfsOp,
-    open, probe, read_to_bytes,
+    Attributes, Condition, Environment, RemoveMode, RenameMode, Ufs, UfsContext, UfsError,
+    UfsMetrics, open, probe, read_to_bytes,
 };
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
@@ -267,18 +267,24 @@ async fn a_listing_counts_hidden_keys_but_not_millponds_own() {
 #[tokio::test]
 async fn requests_and_bytes_are_counted() {
     let (s3, _) = mount(&[]).await;
-    let metrics = Arc::new(UfsMetrics::new(&mut Registry::default()));
+    let mut registry = Registry::default();
     let mut context = UfsContext::detached();
-    context.metrics = Arc::clone(&metrics);
+    context.metrics = Arc::new(UfsMetrics::new(&mut registry));
     let ufs = open("s3://lake", &s3.options(), context).await.unwrap();
     s3.put("lake", "f", "bytes");
     let version = version_of(&*ufs, "f").await;
     read(&*ufs, "f", &version, 5).await.unwrap();
     ufs.stat("none").await.unwrap_err();
-    assert_eq!(metrics.read_bytes(), 5);
-    assert_eq!(metrics.succeeded(UfsOp::Stat), 1);
-    assert_eq!(metrics.succeeded(UfsOp::Read), 1);
-    assert_eq!(metrics.failed(UfsOp::Stat, ErrorKind::NotFound), 1);
+    let mut metrics = String::new();
+    prometheus_client::encoding::text::encode(&mut metrics, &registry).unwrap();
+    for sample in [
+        "read_bytes_total 5\n",
+        "requests_total{op=\"stat\",outcome=\"ok\"} 1\n",
+        "requests_total{op=\"read\",outcome=\"ok\"} 1\n",
+        "requests_total{op=\"stat\",outcome=\"not_found\"} 1\n",
+    ] {
+        assert!(metrics.contains(sample), "{sample} in {metrics}");
+    }
 }
 
 #[tokio::test]
@@ -463,7 +469,7 @@ async fn a_small_file_is_written_with_one_request() {
     }
     assert_eq!(s3.object("lake", "d/f").unwrap().metadata["mode"], "33152");
     s3.reset_counters();
-    let upload = ufs.upload("d/g", &attributes).await.unwrap();
+    let upload = ufs.upload("d/g", &attributes, false).await.unwrap();
     upload.part(0, 0, data()).await.unwrap();
     upload.complete(4, &Condition::Absent).await.unwrap();
     // The beginning, a part, the completion, and a HEAD for the modification time.
@@ -478,7 +484,7 @@ async fn the_option_directories_decides_whether_an_empty_directory_stays() {
         let (s3, ufs) = mount(&[("directories", directories)]).await;
         s3.put("lake", "d/f", "bytes");
         s3.reset_counters();
-        ufs.remove("d/f").await.unwrap();
+        ufs.remove("d/f", RemoveMode::Any).await.unwrap();
         assert_eq!(s3.counters().requests, requests, "{directories}");
         assert_eq!(ufs.stat("d").await.is_ok(), stays, "{directories}");
         assert_eq!(s3.object("lake", "d/").is_some(), stays);
@@ -490,7 +496,9 @@ async fn an_object_too_large_for_one_copy_is_copied_in_parts() {
     let (s3, ufs) = mount(&[]).await;
     let size = (5 << 30) + 7;
     s3.put_sparse("lake", "big", size, vec![(size - 3, "end".into())]);
-    ufs.copy("big", "copy", &Condition::Any).await.unwrap();
+    ufs.copy("big", None, "copy", &Condition::Any)
+        .await
+        .unwrap();
     let copy = s3.object("lake", "copy").unwrap();
     assert_eq!(copy.content.len(), size);
     assert_eq!(copy.content.read(size - 4, 9), "\0end");
@@ -506,7 +514,10 @@ async fn an_object_too_large_for_one_copy_is_copied_in_parts() {
 #[tokio::test]
 async fn an_upload_returns_the_time_that_the_store_gives_the_file() {
     let (_s3, ufs) = mount(&[]).await;
-    let upload = ufs.upload("f", &Attributes::default()).await.unwrap();
+    let upload = ufs
+        .upload("f", &Attributes::default(), false)
+        .await
+        .unwrap();
     // Times in headers are whole seconds.
     tokio::time::sleep(Duration::from_millis(1100)).await;
     upload
@@ -525,7 +536,10 @@ async fn an_upload_returns_the_time_that_the_store_gives_the_file() {
 #[tokio::test]
 async fn the_store_refuses_parts_that_are_too_small() {
     let (s3, ufs) = mount(&[]).await;
-    let upload = ufs.upload("f", &Attributes::default()).await.unwrap();
+    let upload = ufs
+        .upload("f", &Attributes::default(), false)
+        .await
+        .unwrap();
     for number in 0..2 {
         let data = Bytes::from_static(b"data");
         upload

@@ -17,7 +17,7 @@ use millpond_proto::clock::from_unix_ns;
 use millpond_ufs::error::if_found;
 use millpond_ufs::parts::{abort_on_error, equal_parts, send_parts};
 use millpond_ufs::ufs::entries_if_any;
-use millpond_ufs::{Condition, Ufs, UfsError, UfsOp, Upload};
+use millpond_ufs::{Condition, RemoveMode, Ufs, UfsError, UfsOp, Upload};
 use serde::Serialize;
 
 use crate::Volume;
@@ -147,7 +147,7 @@ async fn make(volume: &Volume) -> Result<Backup> {
     if volume.blocks.is_local {
         volume.blocks.make_directory(BACKUPS_DIR).await?;
     }
-    let upload = store.upload(&path, &private(0o600)).await?;
+    let upload = store.upload(&path, &private(0o600), false).await?;
     let sent = send(volume, dump, &*upload).await;
     let bytes = abort_on_error(&*upload, &path, sent).await?;
     store.sync(&path).await?;
@@ -160,7 +160,7 @@ async fn make(volume: &Volume) -> Result<Backup> {
     noted.await?;
     history::advance(volume).await;
     for old in names(store).await?.into_iter().rev().skip(KEPT) {
-        if_found(store.remove_member(&path_of(&old)).await)?;
+        if_found(store.remove(&path_of(&old), RemoveMode::Member).await)?;
     }
     Ok(Backup { name, bytes })
 }

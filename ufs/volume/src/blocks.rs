@@ -8,7 +8,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::checksum::{PAGE_SIZE, crc32c, page_checksums};
 use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use millpond_ufs::error::if_found;
-use millpond_ufs::{Attributes, Condition, Space, Ufs, UfsError};
+use millpond_ufs::{Attributes, Condition, RemoveMode, Space, Ufs, UfsError};
 use tokio::sync::OnceCell;
 
 use crate::database::{FromRow, Row, Transaction};
@@ -222,10 +222,9 @@ impl BlockStore {
     }
 
     pub(crate) async fn delete(&self, keys: Vec<BlockKey>) -> Result<()> {
-        for_each(
-            keys,
-            |path| async move { self.ufs.remove_member(&path).await },
-        )
+        for_each(keys, |path| async move {
+            self.ufs.remove(&path, RemoveMode::Member).await
+        })
         .await
     }
 }

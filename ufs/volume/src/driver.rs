@@ -14,7 +14,7 @@ use millpond_ufs::ufs::{ByteStream, EntryStream};
 use millpond_ufs::write::UnfinishedStream;
 use millpond_ufs::{
     Abilities, AttributeChange, Attributes, Condition, EntryKind, Metadata, NamePage, PartRules,
-    RenameMode, Space, Ufs, UfsEntry, UfsError, UfsOp, Upload,
+    RemoveMode, RenameMode, Space, Ufs, UfsEntry, UfsError, UfsOp, Upload,
 };
 
 use crate::database::{Access, Transaction, nanos};
@@ -210,7 +210,10 @@ impl Ufs for VolumeUfs {
         attributes: &Attributes,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        let (upload, size) = (self.upload(path, attributes).await?, data.len() as u64);
+        let (upload, size) = (
+            self.upload(path, attributes, false).await?,
+            data.len() as u64,
+        );
         upload.part(0, 0, data).await?;
         upload.complete(size, condition).await
     }
@@ -219,6 +222,7 @@ impl Ufs for VolumeUfs {
         &self,
         path: &str,
         attributes: &Attributes,
+        _: bool,
     ) -> Result<Box<dyn Upload>, UfsError> {
         let upload = async { VolumeUpload::new(&self.volume, path, attributes) };
         Ok(Box::new(
@@ -237,6 +241,7 @@ impl Ufs for VolumeUfs {
     async fn copy(
         &self,
         from: &str,
+        _: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
@@ -253,7 +258,7 @@ impl Ufs for VolumeUfs {
             ))
         });
         let (attributes, file) = found.await?;
-        let upload = self.upload(to, &attributes).await?;
+        let upload = self.upload(to, &attributes, false).await?;
         upload
             .copy_part(0, 0, from, &file.version(), 0..file.size)
             .await?;
@@ -268,11 +273,11 @@ impl Ufs for VolumeUfs {
         .await
     }
 
-    async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        self.transact(UfsOp::Remove, path, |tx, path| {
+    async fn remove(&self, path: &str, mode: RemoveMode<'_>) -> Result<(), UfsError> {
+        let plain = self.transact(UfsOp::Remove, path, |tx, path| {
             Entry::at(tx, path, Refusal::IsADirectory)?.remove(tx, false)
-        })
-        .await
+        });
+        millpond_ufs::ufs::remove_if_unchanged(self, path, mode, Box::pin(plain)).await
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -329,7 +334,7 @@ impl Ufs for VolumeUfs {
         .await
     }
 
-    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
+    async fn attributes(&self, path: &str, _: Option<&Metadata>) -> Result<Attributes, UfsError> {
         self.transact(UfsOp::GetAttributes, path, |tx, path| {
             resolve(tx, path)?.attributes(tx)
         })
@@ -347,6 +352,7 @@ impl Ufs for VolumeUfs {
     async fn set_attributes(
         &self,
         path: &str,
+        _: Option<&Metadata>,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
         let change = change.clone();

@@ -161,7 +161,6 @@ pub(crate) async fn unbind_all(volume: &Volume) -> Result<()> {
 
 /// The settings of [`adopt`].
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct AdoptOptions {
     /// The URI is a further way to the same objects, so the known ones stay valid.
     pub alias: bool,

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use millpond_proto::Refusal;
+use millpond_ufs::environment::host_name;
 use millpond_ufs::inodes::VersionHold;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -267,11 +268,6 @@ async fn heartbeat(volume: Arc<Volume>) -> Result<()> {
             .store(steady.saturating_add(1), Relaxed);
     }
     Ok(())
-}
-
-pub(crate) fn host_name() -> String {
-    let system = rustix::system::uname();
-    system.nodename().to_string_lossy().into_owned()
 }
 
 /// Refuses a volume that has a session whose `lease` has not run out.

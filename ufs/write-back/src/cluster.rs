@@ -11,7 +11,6 @@ use millpond_net::control::{Routing, ViewWatch};
 use millpond_proto::wire::call::Reserved;
 use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, Member, MemberState, Mount, MountId, NodeId};
-use millpond_ufs::UfsContext;
 use millpond_write_log::Expected;
 use millpond_write_log::Layout;
 use parking_lot::Mutex;
@@ -94,15 +93,6 @@ impl Cluster {
             refusals: Mutex::default(),
             tasks: TaskTracker::new(),
         })
-    }
-
-    /// Returns the context in which [`millpond_ufs::open()`] calls [`lay_over`](Self::lay_over).
-    pub fn context_for(self: &Arc<Self>, mount: &Mount, context: UfsContext) -> UfsContext {
-        if log_of(mount).is_none() {
-            return context;
-        }
-        let (cluster, mount) = (Arc::clone(self), mount.clone());
-        context.with_write_back(move |store| cluster.lay_over(&mount, &store).unwrap_or(store))
     }
 
     /// Returns this process's copy of the log of `mount`.

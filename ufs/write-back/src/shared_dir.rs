@@ -11,7 +11,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use millpond_proto::wire::query::decode;
 use millpond_proto::{ErrorKind, Finding, MountId};
-use millpond_ufs::{AttributeChange, Attributes, Condition, Scheme, Ufs, UfsError, UfsUri};
+use millpond_ufs::{
+    AttributeChange, Attributes, Condition, RemoveMode, Scheme, Ufs, UfsError, UfsUri,
+};
 use millpond_write_log::{Change, Layout, LogOp, Record, WriteLog};
 use rustix::process::{geteuid, getgroups};
 use tokio::time::timeout;
@@ -78,7 +80,7 @@ fn mark_change(id: u64, value: Option<Bytes>) -> AttributeChange {
 /// Leaves the mark `id` on `store`.
 pub(crate) async fn set_mark(store: &dyn Ufs, id: u64) -> Result<(), UfsError> {
     let change = mark_change(id, Some(Bytes::from_static(b"1")));
-    if store.set_attributes("", &change).await.is_err() {
+    if store.set_attributes("", None, &change).await.is_err() {
         let (path, none) = (format!("{MARK_FILE}{id}"), Attributes::default());
         store
             .put(&path, Bytes::new(), &none, &Condition::Any)
@@ -89,14 +91,16 @@ pub(crate) async fn set_mark(store: &dyn Ufs, id: u64) -> Result<(), UfsError> {
 
 /// Takes back a mark that no log names. One that stays does no harm.
 pub(crate) async fn remove_mark(store: &dyn Ufs, id: u64) {
-    let _ = store.set_attributes("", &mark_change(id, None)).await;
-    let _ = store.remove(&format!("{MARK_FILE}{id}")).await;
+    let _ = store.set_attributes("", None, &mark_change(id, None)).await;
+    let _ = store
+        .remove(&format!("{MARK_FILE}{id}"), RemoveMode::Any)
+        .await;
 }
 
 /// Reports whether `store` has the mark `id`.
 pub(crate) async fn has_mark(store: &dyn Ufs, id: u64) -> Result<bool, UfsError> {
     let name = format!("{MARK_XATTR}{id}");
-    if store.attributes("").await?.xattrs.contains_key(&name) {
+    if store.attributes("", None).await?.xattrs.contains_key(&name) {
         return Ok(true);
     }
     match store.stat(&format!("{MARK_FILE}{id}")).await {
@@ -105,7 +109,7 @@ pub(crate) async fn has_mark(store: &dyn Ufs, id: u64) -> Result<bool, UfsError>
     }
     // This opens the directory, which makes an NFS client check its cached attributes.
     let _ = store.sync("").await;
-    Ok(store.attributes("").await?.xattrs.contains_key(&name))
+    Ok(store.attributes("", None).await?.xattrs.contains_key(&name))
 }
 
 /// Checks that `store` has the mark that `log` names.

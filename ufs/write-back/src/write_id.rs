@@ -67,7 +67,11 @@ pub(crate) async fn write_id_at(
 ) -> Result<Option<(WriteId, FileVersion)>> {
     if store.abilities().local_files {
         let metadata = store.stat(path).await?;
-        let found = store.attributes(path).await?.xattrs.remove(WRITE_ID_XATTR);
+        let found = store
+            .attributes(path, None)
+            .await?
+            .xattrs
+            .remove(WRITE_ID_XATTR);
         let id = found.and_then(|found| {
             let id = std::str::from_utf8(&found).ok()?.split(' ').next()?;
             id.parse()

@@ -58,7 +58,7 @@ impl ThrottledUfs {
 }
 
 /// Reads each block completely. Returns the outcomes in the order of `readers`.
-async fn read_all(readers: Vec<(u64, FillReader)>) -> Vec<Result<Tier, FillError>> {
+async fn read_all(readers: Vec<(u64, FillReader)>) -> Vec<Result<Tier, RequestRefusal>> {
     let readers = readers
         .into_iter()
         .map(|(index, reader)| read(reader, index, 0..LEN));
@@ -205,7 +205,7 @@ async fn a_permanent_failure_fails_all_fills_of_the_request_and_stores_nothing()
         ufs.permit_reads(1);
         for (_, reader) in &mut readers {
             let error = reader.finished().await.unwrap_err();
-            assert_eq!(error.kind(), kind, "{fault:?}");
+            assert_eq!(error.kind, kind, "{fault:?}");
         }
         rig.wait_until_idle().await;
         assert_eq!(ufs.fake.reads(), before + 1, "{fault:?}");
@@ -222,7 +222,7 @@ async fn fills_that_may_not_read_fail_and_leave_the_queue() {
     let readers = ufs.queue(&rig, &[0, 1]).await;
     ufs.fake.read_permits.close();
     for outcome in read_all(readers).await {
-        assert_eq!(outcome.unwrap_err().kind(), ErrorKind::Busy);
+        assert_eq!(outcome.unwrap_err().kind, ErrorKind::Busy);
     }
     assert_eq!((rig.fills.inner.queue.len(), ufs.fake.reads()), (0, 0));
     assert_eq!(rig.metrics.ufs_reads.get(), 0);
@@ -242,7 +242,7 @@ async fn a_shutdown_fails_merged_fills_too() {
     rig.fills.shutdown().await;
     for (_, mut reader) in readers {
         let error = reader.finished().await.unwrap_err();
-        assert!(matches!(error, FillError::ShuttingDown { .. }), "{error}");
+        assert!(error.message.contains("shutting down"), "{error}");
     }
 }
 

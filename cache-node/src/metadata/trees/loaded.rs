@@ -130,9 +130,7 @@ impl LoadedTrees {
 impl SavedTrees {
     /// Replaces `file` in one step.
     fn write(&self, file: &Path) -> io::Result<()> {
-        let unfinished = file.with_extension("new");
-        millpond_disk::create_private(&unfinished)?.write_all(&serde_json::to_vec(self)?)?;
-        fs::rename(unfinished, file)
+        millpond_disk::replace_private(file, |mut out| out.write_all(&serde_json::to_vec(self)?))
     }
 }
 

@@ -77,7 +77,7 @@ pub(super) type EvictedBlocks = Vec<(BlockId, BlockEntry)>;
 
 /// The index of one directory, limited in bytes on disk and in the number of blocks.
 #[derive(Debug)]
-pub(super) struct BlockIndex {
+pub(crate) struct BlockIndex {
     /// The blocks with [`Policy::Hold`] or [`Policy::Pin`].
     held: HeldBlocks<BlockEntry>,
     /// All others. They have the room that `held` leaves.
@@ -134,12 +134,12 @@ impl BlockIndex {
     }
 
     /// Reports whether the block is pinned. Does not count as a use.
-    pub(super) fn is_pinned(&self, id: &BlockId) -> bool {
+    pub(crate) fn is_pinned(&self, id: &BlockId) -> bool {
         self.held.is_pinned(id)
     }
 
     /// Counts a block as loaded just now.
-    pub(super) fn renew(&mut self, id: &BlockId) {
+    pub(crate) fn renew(&mut self, id: &BlockId) {
         match self.unheld.get_mut(id) {
             Some(entry) => entry.uses = MAX_COUNTED_USES as u8,
             None => self.held.renew(id),
@@ -152,12 +152,12 @@ impl BlockIndex {
     }
 
     /// Counts a reader's miss of a block that is not fetched.
-    pub(super) fn count_miss(&mut self, id: &BlockId) {
+    pub(crate) fn count_miss(&mut self, id: &BlockId) {
         self.held.record_miss(id, Demand::Read);
     }
 
     /// Reports whether a block of `len` bytes would be held.
-    pub(super) fn would_hold(&self, len: u32) -> bool {
+    pub(crate) fn would_hold(&self, len: u32) -> bool {
         self.held.admits(len.into(), self.room(), Demand::Read)
     }
 
@@ -337,11 +337,11 @@ impl BlockIndex {
     }
 
     /// Keeps the number of blocks from growing beyond `blocks`.
-    pub(super) fn set_memory_limit(&mut self, blocks: u64) {
+    pub(crate) fn set_memory_limit(&mut self, blocks: u64) {
         self.memory_limit = blocks.min(u32::MAX.into());
     }
 
-    pub(super) const fn memory_limit(&self) -> u64 {
+    pub(crate) const fn memory_limit(&self) -> u64 {
         self.memory_limit
     }
 
@@ -361,7 +361,7 @@ impl BlockIndex {
     }
 
     /// Reports whether an insert of `bytes` may evict a block.
-    pub(super) fn lacks_room(&self, bytes: u64) -> bool {
+    pub(crate) fn lacks_room(&self, bytes: u64) -> bool {
         self.is_tight(bytes) || self.len() >= self.max_blocks()
     }
 
@@ -400,7 +400,7 @@ impl BlockIndex {
     }
 
     /// Returns all blocks, in no order.
-    pub(super) fn ids(&self) -> impl Iterator<Item = BlockId> {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = BlockId> {
         self.held.ids().chain(self.unheld.ids())
     }
 

@@ -21,7 +21,8 @@ const SLOW_CHANGE: Duration = Duration::from_millis(250);
 impl BlockStore {
     /// Reports whether a tier has the block as a pinned one. Does not count as a use.
     pub fn is_pinned(&self, id: &BlockId) -> bool {
-        self.inner.memory.is_pinned(id) || self.inner.disks.iter().any(|disk| disk.is_pinned(id))
+        let mut disks = self.inner.disks.iter();
+        self.inner.memory.is_pinned(id) || disks.any(|disk| disk.index().is_pinned(id))
     }
 
     /// Waits until a new block is on disk, and counts a use of it.
@@ -29,21 +30,23 @@ impl BlockStore {
     pub async fn keep_loaded(&self, id: &BlockId) {
         self.inner.writes.wait_until_written(id).await;
         self.inner.memory.renew(id);
-        self.inner.disks.iter().for_each(|disk| disk.renew(id));
+        for disk in self.inner.disks.iter() {
+            disk.index().renew(id);
+        }
     }
 
     /// Counts a reader's miss of a block that is not fetched. Misses show which held blocks nobody reads any more.
     pub fn count_miss(&self, id: &BlockId) {
         self.inner.memory.count_miss(id);
         if let Some(disk) = self.inner.disks.preferred(id) {
-            disk.count_miss(id);
+            disk.index().count_miss(id);
         }
     }
 
     /// Reports whether a tier would keep a block of `len` bytes with [`Policy::Hold`].
     pub fn would_hold(&self, id: &BlockId, len: u32) -> bool {
         let disk = self.inner.disks.preferred(id);
-        self.inner.memory.would_hold(id, len) || disk.is_some_and(|it| it.would_hold(len))
+        self.inner.memory.would_hold(id, len) || disk.is_some_and(|it| it.index().would_hold(len))
     }
 
     /// Returns room for a pinned block of `len` bytes, or `None` if it would evict another one from the last tier.
@@ -80,13 +83,11 @@ impl BlockStore {
     /// Reports whether an insert of `bytes` may evict a block from the last tier.
     fn lacks_room(&self, bytes: u64) -> bool {
         let inner = &self.inner;
-        match inner.disks.is_empty() {
-            true => inner.memory.lacks_room(bytes),
-            false => inner
-                .disks
-                .iter()
-                .any(|disk| disk.lacks_room(bytes + inner.writes.bytes())),
+        if inner.disks.is_empty() {
+            return inner.memory.lacks_room(bytes);
         }
+        let bytes = bytes + inner.writes.bytes();
+        inner.disks.iter().any(|it| it.index().lacks_room(bytes))
     }
 
     /// Removes released blocks until the last tier has room for `bytes`, or none is left.

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
-use crate::admission::{Admission, DiskOutcome, RefusalReason};
+use crate::admission::{Admission, InsertOutcome, RefusalReason};
 use crate::block::{Block, has_expired};
 use crate::disk::{LONG_BLOCK, WriteRoute, unless_hurried};
 use crate::disks::Disks;
@@ -113,11 +113,16 @@ impl WriteBuffer {
 
     /// Accepts a block and writes it to disk in the background. Refuses it if the disks fail, or if the buffer has no
     /// room for it in time. Joins the pending write if the block is already in the buffer.
-    pub(super) async fn insert(&self, id: BlockId, block: Block, route: WriteRoute) -> DiskOutcome {
+    pub(super) async fn insert(
+        &self,
+        id: BlockId,
+        block: Block,
+        route: WriteRoute,
+    ) -> InsertOutcome {
         if let Some(present) = self.join_present(&id) {
             return present;
         }
-        let refused = |why| DiskOutcome::Known(Some(self.disks.count_refusal(&id, why)));
+        let refused = |why| InsertOutcome::Known(Some(self.disks.count_refusal(&id, why)));
         // While every disk fails, the buffer does not empty, and waiting for room would be in vain.
         if !self.disks.admits_writes() {
             return refused(RefusalReason::Bypassed);
@@ -139,13 +144,13 @@ impl WriteBuffer {
         let mut pending = self.pending.lock();
         if let Some(write) = pending.get_mut(&id) {
             self.disks.count_present(&id);
-            return write.subscribe(Admission::Present);
+            return write.subscribe();
         }
         let mut write = PendingWrite {
             block: block.clone(),
             listeners: Vec::new(),
         };
-        let outcome = write.subscribe(Admission::Accepted);
+        let outcome = write.subscribe();
         pending.insert(id, write);
         drop(pending);
         let (disks, pending) = (Arc::clone(&self.disks), Arc::clone(&self.pending));
@@ -176,26 +181,23 @@ impl WriteBuffer {
 
     /// Returns the outcome of an insert whose block is already on disk or being written, and counts it. Returns `None`
     /// for a new block.
-    fn join_present(&self, id: &BlockId) -> Option<DiskOutcome> {
+    fn join_present(&self, id: &BlockId) -> Option<InsertOutcome> {
         if let Some(write) = self.pending.lock().get_mut(id) {
             self.disks.count_present(id);
-            return Some(write.subscribe(Admission::Present));
+            return Some(write.subscribe());
         }
         let on_disk = self.disks.contains(id);
-        on_disk.then(|| DiskOutcome::Known(Some(self.disks.count_present(id))))
+        on_disk.then(|| InsertOutcome::Known(Some(self.disks.count_present(id))))
     }
 
     /// Waits until the block is no longer in the buffer, if it is there.
     pub(super) async fn wait_until_written(&self, id: &BlockId) {
         let outcome = {
             let mut pending = self.pending.lock();
-            pending
-                .get_mut(id)
-                .map(|write| write.subscribe(Admission::Present))
+            pending.get_mut(id).map(PendingWrite::subscribe)
         };
-        if let Some(DiskOutcome::Pending { outcome, .. }) = outcome {
-            // A closed channel means that the write has ended, too.
-            let _ = outcome.await;
+        if let Some(outcome) = outcome {
+            outcome.on_disk().await;
         }
     }
 
@@ -222,13 +224,13 @@ impl WriteBuffer {
 }
 
 impl PendingWrite {
-    /// Adds a caller that waits for the outcome. `so_far` is the outcome that it gets if nothing fails.
-    fn subscribe(&mut self, so_far: Admission) -> DiskOutcome {
+    /// Adds a caller that waits for the outcome.
+    fn subscribe(&mut self) -> InsertOutcome {
         let (listener, outcome) = oneshot::channel();
         // Cancelled callers are removed here. Otherwise a block that many insert at once would collect them.
         self.listeners.retain(|listener| !listener.is_closed());
         self.listeners.push(listener);
-        DiskOutcome::Pending { so_far, outcome }
+        InsertOutcome::Pending(outcome)
     }
 }
 

@@ -203,10 +203,7 @@ async fn a_store_reads_from_the_fastest_tier_and_reports_it() {
         assert_eq!(store.read_memory(&id, 0, 1).is_some(), tier == Tier::Memory);
     }
     let stats = store.stats();
-    assert_eq!(
-        (stats.disk_blocks, stats.disk_writes, stats.disk_hits),
-        (2, 2, 1)
-    );
+    assert_eq!((stats.disk_blocks, stats.disk_writes), (2, 2));
     assert_eq!(stats.writing_bytes, 0);
 }
 
@@ -217,10 +214,7 @@ async fn a_block_that_is_being_written_to_disk_can_be_read() {
     let store = BlockStore::open(config).await.unwrap();
     for index in 0..20 {
         let id = id(1, index);
-        assert_eq!(
-            store.insert(id, block(&id, 1 << 20)).await.so_far(),
-            Admission::Accepted
-        );
+        store.insert(id, block(&id, 1 << 20)).await;
         let hit = store.read(&id, 0, 1 << 20).await.unwrap();
         assert_right(&hit, &id, 1 << 20, 0);
         let stats = store.stats();

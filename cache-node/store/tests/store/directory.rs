@@ -222,10 +222,7 @@ fn a_directory_of_another_cluster_is_refused() {
         .replace("\"format\": 1", "\"format\": 9");
     fs::write(&marker, newer).unwrap();
     let error = DiskTier::open(config(Some(one))).unwrap_err();
-    assert!(
-        matches!(error, DiskError::Format { found: 9, .. }),
-        "{error}"
-    );
+    assert!(error.to_string().contains("has format 9"), "{error}");
 }
 
 #[test]

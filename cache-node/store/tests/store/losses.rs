@@ -100,7 +100,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn an_insert_returns_its_outcome_in_each_tier() {
+async fn an_insert_returns_its_outcome_on_disk() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("d");
     let config = |memory| StoreConfig::new(memory, Some((path.clone(), ROOM)), None);
@@ -108,12 +108,9 @@ async fn an_insert_returns_its_outcome_in_each_tier() {
     let (small, large) = (id(1, 1), id(1, 2));
     let inserted = store.insert(small, block(&small, 100_000)).await;
     let too_large = Admission::Refused(RefusalReason::TooLarge);
-    assert_eq!(
-        (inserted.memory, inserted.so_far()),
-        (too_large, Admission::Accepted)
-    );
+    assert_eq!(store.stats().memory_refused, 1);
     let again = store.insert(small, block(&small, 100_000)).await;
-    assert_eq!(again.so_far(), Admission::Present);
+    assert_eq!(store.stats().disk_present, 1);
     assert_eq!(inserted.on_disk().await, Some(Admission::Accepted));
     assert!(again.on_disk().await.unwrap().is_in());
     let inserted = store.insert(large, block(&large, 400_000)).await;
@@ -140,10 +137,8 @@ async fn an_insert_returns_its_outcome_in_each_tier() {
         .await
         .unwrap();
     let inserted = memory.insert(small, block(&small, 100)).await;
-    assert_eq!(
-        (inserted.so_far(), inserted.on_disk().await),
-        (Admission::Accepted, None)
-    );
+    assert_eq!(inserted.on_disk().await, None);
+    assert!(memory.read_memory(&small, 0, 100).is_some());
 }
 
 #[tokio::test]

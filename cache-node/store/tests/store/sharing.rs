@@ -64,7 +64,6 @@ async fn a_damaged_file_is_dropped_even_if_the_block_is_in_memory() {
     store.insert(id, block(&id, LEN)).await;
     store.flush().await;
     assert!(store.open_file(&id).await.is_some());
-    assert_eq!(store.stats().disk_hits, 1);
     assert!(store.read_disk(&id, 0, 10).await.is_some());
     let path = block_files(dir.path()).remove(0);
     let mut file = std::fs::read(&path).unwrap();
@@ -186,6 +185,5 @@ async fn small_ranges_come_from_memory_if_it_has_them() {
         store.flush().await;
         let range = store.open_range(&id, 0, 65_536).await;
         assert_eq!(range.is_some(), from_file);
-        assert_eq!(store.stats().disk_hits, u64::from(from_file));
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use async_trait::async_trait;
 use millpond_proto::BlockId;
 use millpond_proto::wire::frame::Tier;
-use millpond_store::{Admission, Block, BlockStore, DiskTier, Hit, MemoryTier};
+use millpond_store::{Admission, Block, BlockStore, DiskTier, Hit, InsertOutcome, MemoryTier};
 
 /// A cache of blocks. `conformance.rs` tests the rules for every implementation.
 #[async_trait]
@@ -74,7 +74,10 @@ impl BlockTier for DiskTier {
 #[async_trait]
 impl BlockTier for BlockStore {
     async fn insert(&self, id: BlockId, block: Block) -> Admission {
-        Self::insert(self, id, block).await.so_far()
+        match Self::insert(self, id, block).await {
+            InsertOutcome::Known(disk) => disk.expect("the store has a disk"),
+            InsertOutcome::Pending(_) => Admission::Accepted,
+        }
     }
 
     async fn read(&self, id: &BlockId, offset: u32, len: u32) -> Option<Hit> {

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::stream::StreamExt;
-use millpond_client::{Attr, Attributes, ClientError, Condition, FileKind, UploadSource};
+use millpond_client::{Attr, Attributes, ClientError, Condition, EntryKind, UploadSource};
 use millpond_proto::{ErrorKind, Refusal};
 
 use super::comparison::{self, TimeVerdict};
@@ -28,7 +28,7 @@ impl Transfer {
     /// Copies one file or link, unless the same file is at the destination.
     pub(super) async fn copy_one(&self, pair: &TransferPair) -> anyhow::Result<()> {
         let TransferPair { from, to, there } = pair;
-        if let FileKind::Special(special) = from.attr.kind {
+        if let EntryKind::Special(special) = from.attr.kind {
             // Opening a pipe would block until another process writes to it.
             self.progress.skip_special(&from.place, special);
             return Ok(());
@@ -43,7 +43,7 @@ impl Transfer {
             self.progress.plan_copy(&from.place, to, from.attr.size);
             return Ok(());
         }
-        if from.attr.kind == FileKind::Symlink {
+        if from.attr.kind == EntryKind::Symlink {
             copy_link(&from.place, to, there.is_some()).await?;
             self.progress.count_copied(&from.place, 0);
             return Ok(());
@@ -82,7 +82,7 @@ impl Transfer {
         if compare == SameFileRule::Never || there.kind != from.attr.kind {
             return Ok(false);
         }
-        if there.kind == FileKind::Symlink {
+        if there.kind == EntryKind::Symlink {
             return Ok(from.place.read_link().await? == to.read_link().await?);
         }
         if there.size != from.attr.size {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail};
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
-use millpond_client::{Attr, FileKind};
+use millpond_client::{Attr, EntryKind};
 use millpond_proto::path::join;
 use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
 use tokio::sync::mpsc::Sender;
@@ -88,7 +88,7 @@ impl Transfer {
         } else {
             &source.path
         };
-        let paths = match fs.hidden_objects(dir).await {
+        let paths = match fs.changing().hidden_objects(dir).await {
             Ok(paths) => paths,
             Err(error) => return self.report_failure(source, &error.into()),
         };
@@ -220,7 +220,7 @@ impl Transfer {
         old: Option<Arc<Attr>>,
         below: String,
     ) -> anyhow::Result<Option<ScannedEntry>> {
-        if from.attr.kind == FileKind::Symlink && !self.features.links {
+        if from.attr.kind == EntryKind::Symlink && !self.features.links {
             from.attr = follow_link(&from.place).await?;
         }
         let is_dir = from.attr.is_dir();

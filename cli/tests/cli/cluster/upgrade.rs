@@ -38,9 +38,9 @@ impl World {
     fn adds_a_mount(&mut self) {
         self.mounts += 1;
         let path = MountPath::parse(&format!("/m{}", self.mounts)).unwrap();
-        let added = self
-            .control
-            .add_mount(&path, "s3://bucket", BTreeMap::new());
+        let added =
+            self.control
+                .add_mount(&path, "s3://bucket", BTreeMap::new(), Default::default());
         // If the first answer was lost, the repeated request finds the mount and is refused.
         let taken = self
             .runtime
@@ -74,7 +74,7 @@ fn coordinators_are_upgraded_one_by_one_while_the_group_works() {
     };
     let control = {
         let _entered = runtime.enter();
-        ControlClient::with_config(group.addrs(), config).unwrap()
+        ControlClient::with_access(group.addrs(), config, Default::default()).unwrap()
     };
     let mut world = World {
         group,

@@ -228,7 +228,7 @@ fn what_was_written_is_read_elsewhere_without_the_store() {
     seen("all blocks in their nodes", || {
         let located = world
             .runtime
-            .block_on(reader.location_report(&path, 0..4))
+            .block_on(reader.reading().locate(&path, 0..4))
             .unwrap();
         let blocks = located.blocks;
         blocks.len() == 4 && blocks.iter().all(|block| !block.cached.is_empty())

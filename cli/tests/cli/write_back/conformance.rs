@@ -24,8 +24,8 @@ use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::ufs::{ByteStream, EntryStream};
 use millpond_ufs::write::UnfinishedStream;
 use millpond_ufs::{
-    Abilities, AttributeChange, Attributes, Condition, Metadata, NamePage, RenameMode, Ufs,
-    UfsContext, UfsError, Upload,
+    Abilities, AttributeChange, Attributes, Condition, Metadata, NamePage, RemoveMode, RenameMode,
+    Ufs, UfsContext, UfsError, Upload,
 };
 use millpond_write_back::LogCopy;
 use tokio::runtime::{Handle, Runtime};
@@ -95,8 +95,12 @@ impl<'a> Mounted<'a> {
 
     async fn open(&self, uri: &str, options: &BTreeMap<String, String>) -> Arc<dyn Ufs> {
         let cluster = self.fs.write_back().unwrap();
-        let context = cluster.context_for(&self.mount, UfsContext::detached());
-        let ufs = millpond_ufs::open(uri, options, context).await.unwrap();
+        let role = millpond_stack::Role::Serve {
+            mount: Some((&self.mount, cluster)),
+            is_read_only: false,
+        };
+        let opened = millpond_stack::open(uri, options, UfsContext::detached(), role, None);
+        let ufs = opened.await.unwrap();
         match self.flushed.clone() {
             Some(log) => Arc::new(Flushing { ufs, log }),
             None => ufs,
@@ -208,17 +212,17 @@ flush_before! {
     read(path: &str, version: &FileVersion, range: Range<u64>) -> ByteStream;
     read_link(path: &str) -> String;
     put(path: &str, data: Bytes, with: &Attributes, condition: &Condition) -> Metadata;
-    upload(path: &str, with: &Attributes) -> Box<dyn Upload>;
-    copy(from: &str, to: &str, condition: &Condition) -> Metadata;
+    upload(path: &str, with: &Attributes, is_conditional: bool) -> Box<dyn Upload>;
+    copy(from: &str, seen: Option<&Metadata>, to: &str, condition: &Condition) -> Metadata;
     rename(from: &str, to: &str, mode: RenameMode) -> ();
-    remove(path: &str) -> ();
+    remove(path: &str, mode: RemoveMode<'_>) -> ();
     create_dir(path: &str, with: &Attributes) -> ();
     remove_dir(path: &str) -> ();
     symlink(path: &str, target: &str, with: &Attributes) -> ();
     hard_link(from: &str, to: &str) -> ();
     make_special(path: &str, special: SpecialFile, with: &Attributes) -> ();
-    attributes(path: &str) -> Attributes;
-    set_attributes(path: &str, change: &AttributeChange) -> Metadata;
+    attributes(path: &str, seen: Option<&Metadata>) -> Attributes;
+    set_attributes(path: &str, seen: Option<&Metadata>, change: &AttributeChange) -> Metadata;
     object_call(path: &str, call: &ObjectCall) -> ObjectAnswer;
 }
 

@@ -4,7 +4,6 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use millpond_disk::LockableFile;
@@ -196,14 +195,7 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<(), Status> {
     let write = || -> io::Result<()> {
         let dir = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
         millpond_disk::make_private_dir(dir)?;
-        let next = path.with_added_extension("next");
-        let mut options = File::options();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(&next)?;
-        file.write_all(content)?;
-        // After a power failure the file must be the old or the new one. Either will do, since the mounts are gone.
-        file.sync_data()?;
-        fs::rename(&next, path)
+        millpond_disk::replace_private(path, |mut file| file.write_all(content))
     };
     write().map_err(|error| io_status("write", path, error))
 }

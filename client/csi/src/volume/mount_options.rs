@@ -298,7 +298,7 @@ mod tests {
             log_interval=1s,log_names=*.out,locks=cluster,xattr=off";
         let for_administrators = "memory_limit=1Gi,staging_size=1Gi,staging_reserve=1,\
             read_ahead=1Mi,cache_size=1Gi,rename_limit=1,nodes_only,transport=tcp,encryption=off,\
-            local_socket=off,passthrough=off,page_cache=never,io_uring=off,zone=a,label=a=b";
+            local_socket=off,passthrough=off,page_cache=never,zone=a,label=a=b";
         parse(for_everybody).unwrap().check_inline().unwrap();
         for option in for_administrators.split(',') {
             assert!(parse(option).unwrap().check_inline().is_err(), "{option}");

@@ -129,7 +129,7 @@ impl EntryReply {
         Self {
             reply,
             timer: mount.metrics.start(op),
-            mark: mount.fs.change_mark(),
+            mark: mount.fs.metadata().change_mark(),
         }
     }
 
@@ -148,6 +148,7 @@ impl EntryReply {
         // A later change finds the inode in the table, and invalidates it.
         if mount
             .fs
+            .metadata()
             .has_changed_since(self.mark, || mount.inodes.lock().path(entry.attr.ino.0))
         {
             valid = Duration::ZERO;
@@ -181,7 +182,7 @@ fn version_by_first_name(
     attr: &Attr,
 ) -> Option<FileId> {
     match inodes.first_link_path(parent, name) {
-        Some(first) => mount.fs.identity_at(&first, attr),
+        Some(first) => mount.fs.reading().identity_at(&first, attr),
         None => attr.file_id,
     }
 }

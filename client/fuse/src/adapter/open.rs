@@ -49,7 +49,7 @@ pub(super) fn open(
     };
     let timer = mount.metrics.start(FuseOp::Open);
     let (task, Attempt(number)) = (Arc::clone(mount), Attempt::opening(mount));
-    let began = mount.fs.change_mark();
+    let began = mount.fs.metadata().change_mark();
     let request = async move {
         let opened = match file {
             Stored::Object(object) if writes => {

@@ -223,6 +223,7 @@ async fn store_change(
         // The path only selects the volume.
         Stored::Volume(file) => mount
             .fs
+            .changing()
             .check_writable(file.path())
             .await
             .map_err(failure)?,

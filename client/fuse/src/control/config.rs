@@ -64,8 +64,6 @@ pub struct Config {
     pub page_cache: String,
     /// The reason why that is not the setting. `None` if it is.
     pub page_cache_because: Option<String>,
-    /// Always false: requests come through `/dev/fuse`.
-    pub io_uring: bool,
     /// The ID of the process that serves the mount, in its own PID namespace.
     pub process: u32,
     /// Number of times that another process has taken the mount over. `None` if none could.
@@ -121,7 +119,7 @@ pub struct ConfigNode {
     /// True while this mount bypasses the node, because the store itself is faster.
     #[serde(default)]
     pub bypassed: bool,
-    /// The same as `bypassed`, under the name that scripts know from the first release.
+    /// The same as `bypassed`, under the name that the manual shows too.
     #[serde(default)]
     pub gone_round: bool,
     /// The transport of block data, `quic` or `tcp`. `None` while this mount is not connected.
@@ -202,7 +200,6 @@ impl Config {
             takeovers: mount.takeovers,
             page_cache: mount.page_cache.to_string(),
             page_cache_because: mount.page_cache_because.map(str::to_owned),
-            io_uring: false,
             locks: shown.locks.name().to_owned(),
             metadata_mode: client.metadata_mode.to_string(),
             metadata_ttl: control.fs.metadata_ttl().as_secs_f64(),
@@ -211,9 +208,9 @@ impl Config {
             kernel_read_ahead_kb: shown.read_ahead_kb,
             threads: shown.threads,
             takes_hints: control.serves_pipes.load(Ordering::Relaxed),
-            unsent: control.fs.unsent(),
+            unsent: control.fs.changing().unsent(),
             not_stored: control.fs.not_stored(),
-            caveats: control.fs.caveats(),
+            caveats: control.fs.cluster().caveats(),
             allow_other: shown.allow_other,
             uid: shown.uid,
             gid: shown.gid,

@@ -103,12 +103,13 @@ impl Control {
     /// Replaces the client's hint list by `text`.
     fn prefetch_list(&self, text: &[u8]) {
         // Drops the previous list first, so that only one is in memory.
-        self.fs.prefetch(HintList::default());
+        self.fs.reading().start_list(HintList::default());
         let text = decode_lossy(text);
         let inside = self.dir.to_string_lossy();
         let root = self.root();
         self.fs
-            .prefetch(HintList::parse_mounted(&text, root, &inside));
+            .reading()
+            .start_list(HintList::parse_mounted(&text, root, &inside));
     }
 
     /// Reads commands from `record`, which start and stop the recording of traces.

@@ -209,7 +209,8 @@ impl KernelCache {
         // In this order, because the end of a change is published before it stops being pending. A
         // later change finds the file in use.
         let path = || self.inodes.lock().current_path(ino);
-        let is_changing = self.fs.is_being_changed(path) || self.fs.has_changed_since(began, path);
+        let is_changing =
+            self.fs.is_being_changed(path) || self.fs.metadata().has_changed_since(began, path);
         let expired = is_changing.then(|| self.report(ino, Event::NameLost))?;
         // The change was announced before there was an open version to compare it with.
         let path = self.inodes.lock().current_path(ino);

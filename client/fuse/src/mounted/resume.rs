@@ -133,13 +133,23 @@ async fn restore(mount: &Arc<MountState>) -> io::Result<()> {
     let mut handles = Vec::new();
     for (id, handle) in records.read_all::<SavedFile<'_>>(RecordKind::FileHandle)? {
         let file = match &handle.version {
-            Some(version) => mount.fs.reopen(version).await.map_err(io::Error::other)?,
+            Some(version) => mount
+                .fs
+                .reading()
+                .reopen(version)
+                .await
+                .map_err(io::Error::other)?,
             None => None,
         };
         let file = file.map(|file| handle.opened.restore(file));
         handles.push((id, handle, file));
     }
-    let resumed = mount.fs.resume_drafts().await.map_err(io::Error::other)?;
+    let resumed = mount
+        .fs
+        .changing()
+        .resume_drafts()
+        .await
+        .map_err(io::Error::other)?;
 
     // Nothing fails or waits from here on.
     let drafts = resumed

@@ -106,7 +106,7 @@ impl DirCursor {
         inherited: Option<DirPosition>,
     ) -> Self {
         Self {
-            mark: fs.change_mark(),
+            mark: fs.metadata().change_mark(),
             fs,
             attr_defaults,
             path,
@@ -139,7 +139,9 @@ impl DirCursor {
 
     /// Reports whether an entry has changed since the window was listed.
     pub(crate) fn is_outdated(&self) -> bool {
-        self.fs.has_listing_changed_since(self.mark, &self.path)
+        self.fs
+            .metadata()
+            .has_listing_changed_since(self.mark, &self.path)
     }
 
     /// Forgets the listing: the next [`seek`](Self::seek) starts a new one.
@@ -181,7 +183,7 @@ impl DirCursor {
 
     /// Drops the stream and the window. The anchors stay.
     fn restart(&mut self) {
-        self.mark = self.fs.change_mark();
+        self.mark = self.fs.metadata().change_mark();
         self.pages = None;
         self.base = 0;
         self.window.clear();

@@ -73,7 +73,7 @@ impl InMemoryDir {
     ) -> Result<(Arc<Directory>, bool), ClientError> {
         // Called only to confirm that the kernel has dropped earlier listings.
         let _ = self.listing(kernel);
-        let mark = fs.change_mark();
+        let mark = fs.metadata().change_mark();
         let mut fresh = fs.list_cached(path);
         let at_hand = fresh.is_some();
         if !at_hand {
@@ -97,7 +97,7 @@ impl InMemoryDir {
     /// Reports whether an entry has changed since the listing was taken.
     pub(crate) fn is_outdated(&self, fs: &FileSystem) -> bool {
         let (path, mark) = &*self.origin.lock();
-        fs.has_listing_changed_since(*mark, path)
+        fs.metadata().has_listing_changed_since(*mark, path)
     }
 
     /// Counts the close of the handle.

@@ -86,5 +86,6 @@ pub(crate) fn connect(fs: &FileSystem, dir: &Path) -> Result<ClusterLocks, Clien
     let name = format!("{}:{}", host.trim(), dir.display());
     let end = name.floor_char_boundary(MAX_CLIENT_NAME);
     // Coordinators refuse names with control characters.
-    fs.cluster_locks(&name[..end].replace(char::is_control, ""))
+    fs.cluster()
+        .cluster_locks(&name[..end].replace(char::is_control, ""))
 }

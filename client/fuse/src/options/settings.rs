@@ -59,9 +59,6 @@ millpond_process::settings! {
     /// fits into the host's memory and is read many times.
     #[arg(long, value_name = "auto|always|never", help_heading = CACHES)]
     page_cache: Option<String> => String = "auto".into(),
-    /// Has no effect
-    #[arg(long, value_name = "auto|off", hide = true)]
-    io_uring: Option<String> => String = "off".into(),
     /// Support extended attributes: auto or off [default: auto]
     ///
     /// Turning them off saves one request from the kernel for each written file.

@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 use arc_swap::ArcSwap;
 use millpond_client::FileSystem;
 use millpond_net::control::{AccessKeyList, ClusterAccessKey};
-use millpond_proto::ErrorKind;
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
@@ -156,8 +155,6 @@ impl ClusterKeys {
                 self.list.store(Arc::new(list));
                 true
             }
-            // Coordinators of an earlier release have no keys.
-            Err(error) if error.kind() == ErrorKind::Unsupported => false,
             Err(error) => {
                 tracing::debug!(%error, "the access keys stay as they are");
                 return false;

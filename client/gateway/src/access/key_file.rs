@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use millpond_process::UsageError;
 use millpond_proto::text;
 use s3s::auth::SecretKey;
 
@@ -53,59 +54,12 @@ pub struct AccessKeys {
     file: Option<PathBuf>,
 }
 
-/// The error for keys that cannot be used. Never contains a key.
-#[derive(Debug, thiserror::Error)]
-pub enum KeysError {
-    /// The file cannot be read.
-    #[error("cannot read the access keys in {}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The error of the system.
-        source: io::Error,
-    },
-    /// Other users can read the file.
-    #[error(
-        "{} has access keys, and other users can read it (mode {mode:03o}): run `chmod 600` on it",
-        path.display()
-    )]
-    Exposed {
-        /// The file.
-        path: PathBuf,
-        /// Its permission bits.
-        mode: u32,
-    },
-    /// A line is no pair of keys.
-    #[error("line {line} of the access keys is not ACCESS_KEY:SECRET_KEY")]
-    Line {
-        /// Its number, from 1.
-        line: usize,
-    },
-    /// A word behind a key is no limit.
-    #[error(
-        "line {line} of the access keys has a word that is not understood: after the key may come `read-only` and `buckets=NAME,NAME`, and after `public` only the latter"
-    )]
-    Limit {
-        /// Its number, from 1.
-        line: usize,
-    },
-    /// An access key appears twice.
-    #[error("line {line} repeats the access key of an earlier line: remove one of them")]
-    Twice {
-        /// The number of the later line, from 1.
-        line: usize,
-    },
-    /// There is no key.
-    #[error("there are no access keys: write one ACCESS_KEY:SECRET_KEY a line")]
-    Empty,
-}
-
 impl AccessKeys {
     /// Returns the keys in `text`.
     ///
     /// # Errors
-    /// The line that is wrong, or [`KeysError::Empty`].
-    pub fn parse(text: &str) -> Result<Self, KeysError> {
+    /// The number of the line that is wrong, or that there is no key. No error contains a key.
+    pub fn parse(text: &str) -> Result<Self, UsageError> {
         Ok(Self {
             keys: Arc::new(ArcSwap::from_pointee(parse(text)?)),
             file: None,
@@ -115,8 +69,8 @@ impl AccessKeys {
     /// Reads the keys in the file `path`. A running gateway reads it again within seconds after a change.
     ///
     /// # Errors
-    /// [`KeysError::Read`], [`KeysError::Exposed`], and the errors of [`parse`](Self::parse).
-    pub fn read(path: &Path) -> Result<Self, KeysError> {
+    /// The file cannot be read, or other users can read it; the errors of [`parse`](Self::parse).
+    pub fn read(path: &Path) -> Result<Self, UsageError> {
         Ok(Self {
             keys: Arc::new(ArcSwap::from_pointee(read(path)?)),
             file: Some(path.to_owned()),
@@ -176,19 +130,18 @@ impl AccessKeys {
 millpond_proto::debug_fields!(AccessKeys as it { count: it.keys.load().keys.len(), file });
 
 /// Reads the keys in the file `path`. Blocks.
-fn read(path: &Path) -> Result<KeyTable, KeysError> {
-    let failed = |source| KeysError::Read {
-        path: path.to_owned(),
-        source,
-    };
+fn read(path: &Path) -> Result<KeyTable, UsageError> {
+    let name = path.display();
+    let failed =
+        |error: io::Error| UsageError(format!("cannot read the access keys in {name}: {error}"));
     let file = std::fs::File::open(path).map_err(failed)?;
     let metadata = file.metadata().map_err(failed)?;
     let mode = metadata.permissions().mode() & 0o777;
     if metadata.is_file() && mode & 0o077 != 0 {
-        return Err(KeysError::Exposed {
-            path: path.to_owned(),
-            mode,
-        });
+        return Err(UsageError(format!(
+            "{name} has access keys, and other users can read it (mode {mode:03o}): run `chmod 600` \
+             on it"
+        )));
     }
     let mut bytes = Vec::new();
     file.take(MOST_BYTES)
@@ -199,30 +152,42 @@ fn read(path: &Path) -> Result<KeyTable, KeysError> {
 }
 
 /// Returns the keys in `text`.
-fn parse(text: &str) -> Result<KeyTable, KeysError> {
+fn parse(text: &str) -> Result<KeyTable, UsageError> {
     let mut table = KeyTable::default();
     for (line, text) in (1..).zip(text.lines()) {
         let mut words = text.split_whitespace();
         let Some(first) = words.next().filter(|first| !first.starts_with('#')) else {
             continue;
         };
-        let limits = parse_limits(words).ok_or(KeysError::Limit { line });
+        let wrong = |why: &str| UsageError(format!("line {line} {why}"));
+        let unknown_word = || {
+            wrong(
+                "of the access keys has a word that is not understood: after the key may come \
+                 `read-only` and `buckets=NAME,NAME`, and after `public` only the latter",
+            )
+        };
+        let limits = parse_limits(words).ok_or_else(unknown_word);
         if first == "public" {
             table
                 .public
-                .extend(limits?.buckets.ok_or(KeysError::Limit { line })?);
+                .extend(limits?.buckets.ok_or_else(unknown_word)?);
             continue;
         }
         let pair = first.split_once(':');
         let pair = pair.filter(|(access, secret)| !access.is_empty() && !secret.is_empty());
-        let (access, secret) = pair.ok_or(KeysError::Line { line })?;
+        let (access, secret) =
+            pair.ok_or_else(|| wrong("of the access keys is not ACCESS_KEY:SECRET_KEY"))?;
         let key = (Secret(secret.into()), limits?);
         if table.keys.insert(access.to_owned(), key).is_some() {
-            return Err(KeysError::Twice { line });
+            return Err(wrong(
+                "repeats the access key of an earlier line: remove one of them",
+            ));
         }
     }
     match table == KeyTable::default() {
-        true => Err(KeysError::Empty),
+        true => Err(UsageError::new(
+            "there are no access keys: write one ACCESS_KEY:SECRET_KEY a line",
+        )),
         false => Ok(table),
     }
 }

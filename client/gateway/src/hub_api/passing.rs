@@ -48,13 +48,14 @@ pub(super) async fn pass_on(hub: &HubAccess, request: &HubRequest<'_>) -> S3Resu
         Some(query) => format!("{path}?{query}"),
         None => path.clone(),
     };
-    let mut passed = PassedRequest::new(parts.method.clone(), &target);
     let copy =
         |name: HeaderName| Some((name.clone(), header_text(&parts.headers, name)?.to_owned()));
-    passed
-        .headers
-        .extend(REQUEST_HEADERS.into_iter().filter_map(copy));
-    passed.body = request.form.clone();
+    let passed = PassedRequest {
+        method: parts.method.clone(),
+        path: &target,
+        headers: REQUEST_HEADERS.into_iter().filter_map(copy).collect(),
+        body: request.form.clone(),
+    };
     let answer = hub.pass_on(passed, request.token).await;
     let answer = answer.map_err(unanswered)?.map_err(|it| refused(&it))?;
 

@@ -139,7 +139,7 @@ impl PieceReader {
         let BodyOrigin { fs, path, facts } = self.origin.as_ref()?;
         fs.refresh(path, false).await.ok()?;
         let file = fs.open_without_prefetch(path).await.ok()?;
-        let info = fs.object_info(path, file.attr()).await.ok()?;
+        let info = fs.metadata().object_info(path, file.attr()).await.ok()?;
         // Otherwise it has changed once more, and the next attempt looks again.
         if info.metadata.version == file.attr().version {
             let found = ObjectFacts::of_file(file.attr()).with_info(&info);

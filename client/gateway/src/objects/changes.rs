@@ -101,7 +101,7 @@ impl StoredObject {
             let is_kept = local.is_some_and(|mount| served.keeps_digests.lock().contains(&mount));
             let info = match is_kept {
                 true => None,
-                false => served.fs.object_info(path, attr).await.ok(),
+                false => served.fs.metadata().object_info(path, attr).await.ok(),
             };
             facts = match info.filter(|info| info.metadata.version == attr.version) {
                 Some(info) => {
@@ -132,7 +132,7 @@ pub(crate) async fn put_marker(
         && headers.standard.keys().all(|name| name == "content-type");
     let (fs, call) = (&served.fs, ObjectCall::PutMarker(headers));
     let put = || async {
-        match fs.object_call(path, &call).await {
+        match fs.changing().object_call(path, &call).await {
             // In a file system without markers, the directory has to do.
             Err(error) if error.kind() == ErrorKind::Unsupported && is_plain => {
                 fs.stat(path).await.map(drop)
@@ -159,7 +159,7 @@ pub(crate) async fn provide_bucket(served: &ServedFiles, path: &str) -> S3Result
 /// Removes the object at `place`. It is no error if there is none.
 pub(crate) async fn delete(served: &ServedFiles, place: &KeyPath) -> S3Result<()> {
     let (fs, path) = (&served.fs, place.path());
-    fs.check_writable(path).await.map_err(s3_error)?;
+    fs.changing().check_writable(path).await.map_err(s3_error)?;
     let mut attr = attr_of(fs, path).await?;
     // An object that was found by its key alone may stand beside the directory.
     if matches!(place, KeyPath::Marker(_)) && attr.as_ref().is_some_and(|attr| !attr.is_dir()) {
@@ -176,7 +176,7 @@ pub(crate) async fn delete(served: &ServedFiles, place: &KeyPath) -> S3Result<()
         {
             (Err(error), parent(path))
         }
-        KeyPath::File(_) => (fs.remove_object(path).await, parent(path)),
+        KeyPath::File(_) => (fs.changing().remove_object(path).await, parent(path)),
     };
     match removed {
         Ok(()) => tidy(served, dir).await,
@@ -240,5 +240,5 @@ pub(crate) async fn object_call<T>(
 where
     T: TryFrom<ObjectAnswer, Error = UfsError>,
 {
-    Ok(fs.object_call(path, &call).await?.try_into()?)
+    Ok(fs.changing().object_call(path, &call).await?.try_into()?)
 }

@@ -161,7 +161,8 @@ impl WriteCondition {
                 &ObjectFacts::of_file(&attr).with_info(&info).etag_text(),
             )
             || former_etag(fs, path, &attr, etag).await.is_some();
-        attr.version
+        attr.metadata
+            .version
             .filter(|_| is_same == must_match)
             .map(Condition::Version)
             .ok_or_else(precondition_failed)
@@ -220,7 +221,7 @@ impl DeleteCondition {
             _ => true,
         } && self.size.is_none_or(|size| size == facts.length())
             && (self.modified.is_none() || self.modified == facts.modified());
-        let version = attr.version.filter(|_| holds);
+        let version = attr.metadata.version.filter(|_| holds);
         version.map(Some).ok_or_else(precondition_failed)
     }
 }

@@ -175,6 +175,7 @@ pub(crate) async fn tidy(served: &ServedFiles, dir: &str) -> S3Result<()> {
                 break;
             }
             let has_marker = fs
+                .changing()
                 .object_call(dir, &ObjectCall::DescribeMarker)
                 .await
                 .is_ok();
@@ -185,7 +186,8 @@ pub(crate) async fn tidy(served: &ServedFiles, dir: &str) -> S3Result<()> {
     } else if let Some(bucket) = bucket
         && attr_of(fs, bucket).await?.is_none()
     {
-        fs.object_call(bucket, &ObjectCall::PutMarker(ObjectHeaders::default()))
+        fs.changing()
+            .object_call(bucket, &ObjectCall::PutMarker(ObjectHeaders::default()))
             .await
             .map_err(s3_error)?;
     }
@@ -207,7 +209,7 @@ pub(crate) fn is_on_own_disks(fs: &FileSystem, path: &str) -> bool {
 }
 
 /// Reports whether `attr` is of a file system, and not of an object or a prefix.
-pub(crate) const fn is_inode(attr: &Attr) -> bool {
+pub(crate) fn is_inode(attr: &Attr) -> bool {
     attr.nlink.is_some()
 }
 

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use hyper::{HeaderMap, Method};
 use millpond_proto::budget::ByteBudget;
@@ -16,6 +16,7 @@ use s3s::dto::StreamingBlob;
 use s3s::stream::ByteStream as _;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, StdError, TrailingHeaders};
 use tokio::io::AsyncWriteExt as _;
+use tokio_util::either::Either;
 
 use crate::objects::checksums::{BodyChecksums, VerifiedChecksums};
 use crate::objects::headers::header_text;
@@ -177,8 +178,8 @@ impl UploadSpace {
             .then(|| ReservedBytes::take(&self.memory, size))
             .flatten();
         let mut received = match &memory {
-            Some(_) => PartialObject::Memory(BytesMut::with_capacity(size as usize)),
-            None => PartialObject::File(self.create_file().await.map_err(disk_error)?),
+            Some(_) => Either::Left(Vec::with_capacity(size as usize)),
+            None => Either::Right(self.create_file().await.map_err(disk_error)?),
         };
         let (mut len, mut _buffers) = (0, None);
         while let Some(data) = body.next().await {
@@ -191,15 +192,20 @@ impl UploadSpace {
                 _buffers = Some(pool.take(2 * READ_BUFFER).await?);
             }
             checksums.update(&data);
-            received.write(&data).await.map_err(disk_error)?;
+            received.write_all(&data).await.map_err(disk_error)?;
         }
         if len != size {
             let message = format!("The request announces {size} bytes, and has another number.");
             return Err(S3Error::with_message(S3ErrorCode::IncompleteBody, message));
         }
         let checksums = checksums.verify(trailers().as_ref())?;
+        received.flush().await.map_err(disk_error)?;
+        let content = match received {
+            Either::Left(bytes) => IncomingContent::Memory(bytes.into()),
+            Either::Right(file) => IncomingContent::File(Arc::new(file.into_std().await)),
+        };
         let object = IncomingObject {
-            content: received.finish().await.map_err(disk_error)?,
+            content,
             size,
             _space: space,
             _memory: memory,
@@ -218,36 +224,6 @@ impl UploadSpace {
 impl Drop for ReservedBytes {
     fn drop(&mut self) {
         self.budget.give_back(self.bytes);
-    }
-}
-
-/// The bytes that arrived so far.
-enum PartialObject {
-    Memory(BytesMut),
-    File(tokio::fs::File),
-}
-
-impl PartialObject {
-    /// Appends `data`.
-    async fn write(&mut self, data: &[u8]) -> io::Result<()> {
-        match self {
-            Self::Memory(bytes) => {
-                bytes.extend_from_slice(data);
-                Ok(())
-            }
-            Self::File(file) => file.write_all(data).await,
-        }
-    }
-
-    /// Returns all bytes.
-    async fn finish(self) -> io::Result<IncomingContent> {
-        Ok(match self {
-            Self::Memory(bytes) => IncomingContent::Memory(bytes.freeze()),
-            Self::File(mut file) => {
-                file.flush().await?;
-                IncomingContent::File(Arc::new(file.into_std().await))
-            }
-        })
     }
 }
 

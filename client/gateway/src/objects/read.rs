@@ -169,7 +169,7 @@ impl ObjectRead {
             attr,
             info,
             mut data,
-        } = served.fs.read_object_cached(path)?;
+        } = served.fs.reading().read_cached_object(path)?;
         if data.len() > SMALL_BODY {
             let memory = served.memory.pieces.try_take(data.len())?;
             data = guarded(data, memory);
@@ -272,7 +272,8 @@ impl ObjectRead {
         };
         let latest = opened.map_err(read_error).map(|file| {
             let info = fs
-                .object_info_cached(path, file.attr())
+                .metadata()
+                .cached_object_info(path, file.attr())
                 .filter(|info| describes(info, &file));
             FoundObject::new(ObjectFacts::of_file(file.attr()), info, Some(file))
         });
@@ -306,13 +307,14 @@ impl ObjectRead {
         versions::stored_id(fs, path, Some(id))
             .await?
             .ok_or_else(no_such_key)?;
-        let (file, info) = fs
-            .open_version(path, id)
-            .await
-            .map_err(|error| match error.kind() {
-                ErrorKind::NotFound => S3ErrorCode::NoSuchVersion.into(),
-                _ => read_error(error),
-            })?;
+        let (file, info) =
+            fs.reading()
+                .open_version(path, id)
+                .await
+                .map_err(|error| match error.kind() {
+                    ErrorKind::NotFound => S3ErrorCode::NoSuchVersion.into(),
+                    _ => read_error(error),
+                })?;
         Ok(FoundObject::new(
             ObjectFacts::of_stored(&info.metadata),
             Some(Arc::new(info)),
@@ -419,10 +421,10 @@ async fn describe(
     path: &str,
     file: &FileHandle,
 ) -> Result<Option<Arc<ObjectInfo>>, ClientError> {
-    let may_go_without = fs.outlasts_outages(path);
+    let may_go_without = fs.metadata().outlasts_outages(path);
     let described = tokio::select! {
         biased;
-        described = fs.object_info(path, file.attr()) => described,
+        described = fs.metadata().object_info(path, file.attr()) => described,
         () = tokio::time::sleep(HEADERS_TIMEOUT), if may_go_without => return Ok(None),
     };
     match described {

@@ -12,7 +12,7 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, dto};
 
 use super::acl::{check_acl, owner};
 use super::unsupported::refuse;
-use crate::buckets::BucketError;
+use crate::buckets::wrong_name;
 use crate::error::{invalid, is_missing, not_implemented, s3_error};
 use crate::listing::ListQuery;
 use crate::objects::changes::{object_call, put_marker, remove_marker};
@@ -151,7 +151,7 @@ pub(super) async fn create(
         || input.bucket.contains("-.")
         || input.bucket.contains(".-")
     {
-        let message = BucketError::Name { name: input.bucket }.to_string();
+        let message = wrong_name(&input.bucket);
         return Err(S3Error::with_message(
             S3ErrorCode::InvalidBucketName,
             message,
@@ -211,7 +211,7 @@ pub(super) async fn delete(
             "The bucket's directory has links or names that are no keys. Remove them in the store.",
         );
     }
-    for upload in fs.uploads(&dir).await.map_err(s3_error)? {
+    for upload in fs.changing().uploads(&dir).await.map_err(s3_error)? {
         upload.abort().await.map_err(s3_error)?;
     }
     Ok(())

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use millpond_ufs::object_call::{ObjectCall, ObjectTags, Versioning};
 use s3s::dto::{self, BucketVersioningStatus};
 use s3s::{S3, S3ErrorCode, S3Request, S3Response, S3Result};
@@ -54,24 +55,42 @@ impl Gateway {
     }
 }
 
+/// Declares the operations that one function answers, in the form that `async_trait` gives them.
+macro_rules! answered_by {
+    ($($operation:ident($input:ident) -> $output:ident = $function:path;)*) => {$(
+        fn $operation<'a, 'f>(
+            &'a self,
+            request: S3Request<dto::$input>,
+        ) -> BoxFuture<'f, Answer<dto::$output>>
+        where
+            'a: 'f,
+            Self: 'f,
+        {
+            Box::pin(async move { $function(&self.served, request).await.map(S3Response::new) })
+        }
+    )*};
+}
+
 #[async_trait]
 impl S3 for Gateway {
-    async fn list_buckets(
-        &self,
-        request: S3Request<dto::ListBucketsInput>,
-    ) -> Answer<dto::ListBucketsOutput> {
-        bucket_requests::list(&self.served, request)
-            .await
-            .map(S3Response::new)
-    }
-
-    async fn create_bucket(
-        &self,
-        request: S3Request<dto::CreateBucketInput>,
-    ) -> Answer<dto::CreateBucketOutput> {
-        bucket_requests::create(&self.served, request)
-            .await
-            .map(S3Response::new)
+    answered_by! {
+        list_buckets(ListBucketsInput) -> ListBucketsOutput = bucket_requests::list;
+        create_bucket(CreateBucketInput) -> CreateBucketOutput = bucket_requests::create;
+        get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput
+            = read_requests::attributes;
+        put_object(PutObjectInput) -> PutObjectOutput = write_requests::put_object;
+        copy_object(CopyObjectInput) -> CopyObjectOutput = write_requests::copy_object;
+        delete_object(DeleteObjectInput) -> DeleteObjectOutput = delete_requests::delete_object;
+        delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput = delete_requests::delete_objects;
+        create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput
+            = part_requests::begin;
+        upload_part(UploadPartInput) -> UploadPartOutput = part_requests::upload_part;
+        upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput = part_requests::copy_part;
+        complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput
+            = completion::complete;
+        list_parts(ListPartsInput) -> ListPartsOutput = part_listings::list_parts;
+        list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput
+            = part_listings::list_uploads;
     }
 
     async fn delete_bucket(
@@ -220,15 +239,6 @@ impl S3 for Gateway {
         read_requests::get(&self.served, request).await
     }
 
-    async fn get_object_attributes(
-        &self,
-        request: S3Request<dto::GetObjectAttributesInput>,
-    ) -> Answer<dto::GetObjectAttributesOutput> {
-        read_requests::attributes(&self.served, request)
-            .await
-            .map(S3Response::new)
-    }
-
     async fn get_object_tagging(
         &self,
         request: S3Request<dto::GetObjectTaggingInput>,
@@ -305,96 +315,6 @@ impl S3 for Gateway {
         let directory = scope.listed(&input.bucket, input.prefix.as_deref())?;
         let listed = versions::list(&self.served.fs, &self.served.listings, directory, input);
         listed.await.map(S3Response::new)
-    }
-
-    async fn put_object(
-        &self,
-        request: S3Request<dto::PutObjectInput>,
-    ) -> Answer<dto::PutObjectOutput> {
-        write_requests::put_object(&self.served, request)
-            .await
-            .map(S3Response::new)
-    }
-
-    async fn copy_object(
-        &self,
-        request: S3Request<dto::CopyObjectInput>,
-    ) -> Answer<dto::CopyObjectOutput> {
-        write_requests::copy_object(&self.served, request)
-            .await
-            .map(S3Response::new)
-    }
-
-    async fn delete_object(
-        &self,
-        request: S3Request<dto::DeleteObjectInput>,
-    ) -> Answer<dto::DeleteObjectOutput> {
-        delete_requests::delete_object(&self.served, request)
-            .await
-            .map(S3Response::new)
-    }
-
-    async fn delete_objects(
-        &self,
-        request: S3Request<dto::DeleteObjectsInput>,
-    ) -> Answer<dto::DeleteObjectsOutput> {
-        delete_requests::delete_objects(&self.served, request)
-            .await
-            .map(S3Response::new)
-    }
-
-    async fn create_multipart_upload(
-        &self,
-        request: S3Request<dto::CreateMultipartUploadInput>,
-    ) -> Answer<dto::CreateMultipartUploadOutput> {
-        part_requests::begin(&self.served, request)
-            .await
-            .map(S3Response::new)
-    }
-
-    async fn upload_part(
-        &self,
-        request: S3Request<dto::UploadPartInput>,
-    ) -> Answer<dto::UploadPartOutput> {
-        part_requests::upload_part(&self.served, request)
-            .await
-            .map(S3Response::new)
-    }
-
-    async fn upload_part_copy(
-        &self,
-        request: S3Request<dto::UploadPartCopyInput>,
-    ) -> Answer<dto::UploadPartCopyOutput> {
-        part_requests::copy_part(&self.served, request)
-            .await
-            .map(S3Response::new)
-    }
-
-    async fn complete_multipart_upload(
-        &self,
-        request: S3Request<dto::CompleteMultipartUploadInput>,
-    ) -> Answer<dto::CompleteMultipartUploadOutput> {
-        completion::complete(&self.served, request)
-            .await
-            .map(S3Response::new)
-    }
-
-    async fn list_parts(
-        &self,
-        request: S3Request<dto::ListPartsInput>,
-    ) -> Answer<dto::ListPartsOutput> {
-        part_listings::list_parts(&self.served, request)
-            .await
-            .map(S3Response::new)
-    }
-
-    async fn list_multipart_uploads(
-        &self,
-        request: S3Request<dto::ListMultipartUploadsInput>,
-    ) -> Answer<dto::ListMultipartUploadsOutput> {
-        part_listings::list_uploads(&self.served, request)
-            .await
-            .map(S3Response::new)
     }
 
     async fn abort_multipart_upload(

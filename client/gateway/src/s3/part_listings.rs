@@ -73,7 +73,12 @@ pub(crate) async fn list_uploads(
         NameEncoding::new(input.encoding_type.as_ref())?,
         page_size(input.max_uploads)?,
     );
-    let uploads = served.fs.uploads(&directory).await.map_err(s3_error)?;
+    let uploads = served
+        .fs
+        .changing()
+        .uploads(&directory)
+        .await
+        .map_err(s3_error)?;
     let selected = select(&uploads, &directory, &input);
     let encode = |text: &str| Some(encoding.encode(text.to_owned()));
     let mut output = ListMultipartUploadsOutput {

@@ -44,6 +44,7 @@ pub(crate) async fn find_upload(
 ) -> S3Result<PartUpload> {
     served
         .fs
+        .changing()
         .find_upload(path, id)
         .await
         .map_err(s3_error)?
@@ -65,6 +66,7 @@ pub(crate) async fn begin(
     )?;
     let upload = served
         .fs
+        .changing()
         .begin_upload(&path, headers_of!(input)?, checksum.to_note());
     Ok(CreateMultipartUploadOutput {
         upload_id: Some(upload.await.map_err(s3_error)?.id().to_owned()),

@@ -43,7 +43,7 @@ impl VersionedMounts {
     /// Returns the version id of the file that was just written at `path`; `None` if it has none, or was replaced since.
     pub(crate) async fn id_of_new(&self, path: &str, attr: &Attr) -> Option<String> {
         self.has_versions(path).await.then_some(())?;
-        let info = self.fs.object_info(path, attr).await.ok()?;
+        let info = self.fs.metadata().object_info(path, attr).await.ok()?;
         info.version_id
             .clone()
             .filter(|_| info.metadata.version == attr.version)

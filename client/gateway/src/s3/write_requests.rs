@@ -59,6 +59,7 @@ async fn receive_and_store(
     refuse(input.write_offset_bytes.is_some(), "appending to objects")?;
     served
         .fs
+        .changing()
         .check_writable(place.path())
         .await
         .map_err(s3_error)?;

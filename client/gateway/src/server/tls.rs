@@ -1,10 +1,11 @@
 //! The certificate of a gateway.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use millpond_process::UsageError;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -21,27 +22,17 @@ pub struct CertificateFiles {
     pub key: PathBuf,
 }
 
-/// The error for a certificate that cannot be used.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("cannot use {}: {why}", path.display())]
-pub struct TlsError {
-    path: PathBuf,
-    why: String,
-}
-
 impl CertificateFiles {
     /// Reads the files, and returns the settings of a server that shows this certificate. Blocks.
-    fn load(&self) -> Result<Arc<ServerConfig>, TlsError> {
+    fn load(&self) -> Result<Arc<ServerConfig>, UsageError> {
         let certificates = CertificateDer::pem_file_iter(&self.certificate)
             .and_then(|found| found.collect::<Result<Vec<_>, _>>())
-            .map_err(|error| self.wrong_certificate(error))?;
+            .map_err(|error| unusable(&self.certificate, error))?;
         if certificates.is_empty() {
-            return Err(self.wrong_certificate("it has no certificate in PEM"));
+            return Err(unusable(&self.certificate, "it has no certificate in PEM"));
         }
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| TlsError {
-            path: self.key.clone(),
-            why: error.to_string(),
-        })?;
+        let key =
+            PrivateKeyDer::from_pem_file(&self.key).map_err(|error| unusable(&self.key, error))?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -49,18 +40,14 @@ impl CertificateFiles {
                 let open = versions.with_no_client_auth();
                 open.with_single_cert(certificates, key)
             })
-            .map_err(|error| self.wrong_certificate(error))?;
+            .map_err(|error| unusable(&self.certificate, error))?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Arc::new(config))
     }
+}
 
-    /// Returns the error for the file of the certificate.
-    fn wrong_certificate(&self, why: impl fmt::Display) -> TlsError {
-        TlsError {
-            path: self.certificate.clone(),
-            why: why.to_string(),
-        }
-    }
+fn unusable(file: &Path, why: impl fmt::Display) -> UsageError {
+    UsageError(format!("cannot use {}: {why}", file.display()))
 }
 
 /// The certificate that a server shows at present. Clones share it.
@@ -72,7 +59,7 @@ pub(crate) struct ServerCertificate {
 
 impl ServerCertificate {
     /// Reads the certificate in `files`. Blocks.
-    pub(crate) fn read(files: &CertificateFiles) -> Result<Self, TlsError> {
+    pub(crate) fn read(files: &CertificateFiles) -> Result<Self, UsageError> {
         let config = files.load()?;
         Ok(Self {
             files: files.clone(),

@@ -2,6 +2,7 @@
 
 use hyper::header::{self, HeaderValue};
 use hyper::{HeaderMap, StatusCode};
+use millpond_process::UsageError;
 use s3s::dto::CORSRule;
 use s3s::host::{S3Host, VirtualHost};
 use s3s::{HttpResponse, S3Result};
@@ -24,37 +25,28 @@ pub struct WebOptions {
     origins: Vec<String>,
 }
 
-/// The error for a wrong setting of [`WebOptions`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WebError {
-    /// The text is no host name.
-    #[error(
-        "{0:?} is not a domain: write a host name without scheme and port, like s3.example.com"
-    )]
-    Domain(String),
-    /// The text is no origin.
-    #[error(
-        "{0:?} is not an origin: write scheme and host without a path, like https://app.example.com, or * for all"
-    )]
-    Origin(String),
-}
-
 impl WebOptions {
     /// Makes `BUCKET.DOMAIN` a name of each bucket for all `domains`, and admits the pages of `origins`, or all for `*`.
     ///
     /// # Errors
     /// The first text that is malformed.
-    pub fn new(domains: &[String], origins: &[String]) -> Result<Self, WebError> {
+    pub fn new(domains: &[String], origins: &[String]) -> Result<Self, UsageError> {
         let domain = |text: &String| match Host::parse(text) {
             Ok(Host::Domain(domain)) => Ok(domain),
-            _ => Err(WebError::Domain(text.clone())),
+            _ => Err(UsageError(format!(
+                "{text:?} is not a domain: write a host name without scheme and port, like \
+                 s3.example.com"
+            ))),
         };
         let origin = |text: &String| match Url::parse(text) {
             _ if text == "*" => Ok(text.clone()),
             Ok(url) if url.origin().is_tuple() && url.path() == "/" && !text.contains('*') => {
                 Ok(url.origin().ascii_serialization())
             }
-            _ => Err(WebError::Origin(text.clone())),
+            _ => Err(UsageError(format!(
+                "{text:?} is not an origin: write scheme and host without a path, like \
+                 https://app.example.com, or * for all"
+            ))),
         };
         Ok(Self {
             domains: domains.iter().map(domain).collect::<Result<_, _>>()?,

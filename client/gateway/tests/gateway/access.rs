@@ -60,9 +60,13 @@ async fn without_keys_a_gateway_serves_all_programs_of_this_host() {
         keys: None,
         ..options_of_gateway(cluster.servers.dir())
     };
-    let gateway = GatewayServer::start(cluster.fs.clone(), open.clone())
-        .await
-        .unwrap();
+    let gateway = GatewayServer::start(
+        cluster.fs.clone(),
+        open.clone(),
+        millpond_process::shared_registry(),
+    )
+    .await
+    .unwrap();
     let client = S3Client::new(gateway.addr(), "ANY", "key");
     assert_eq!(
         client.send("GET", "/lake/k", "", &[], b"").await.text(),
@@ -96,9 +100,13 @@ async fn requests_in_progress_end_before_the_gateway() {
         keys: None,
         ..options_of_gateway(cluster.servers.dir())
     };
-    let gateway = GatewayServer::start(cluster.fs.clone(), open)
-        .await
-        .unwrap();
+    let gateway = GatewayServer::start(
+        cluster.fs.clone(),
+        open,
+        millpond_process::shared_registry(),
+    )
+    .await
+    .unwrap();
     let addr = gateway.addr();
     let mut reading = TcpStream::connect(addr).await.unwrap();
     let idle = TcpStream::connect(addr).await.unwrap();
@@ -135,9 +143,13 @@ async fn a_gateway_with_a_certificate_speaks_https() {
     assert!(missing.contains("gateway.pem"), "{missing}");
     std::fs::write(&files.certificate, made.cert.pem()).unwrap();
     std::fs::write(&files.key, made.signing_key.serialize_pem()).unwrap();
-    let gateway = GatewayServer::start(cluster.fs.clone(), options)
-        .await
-        .unwrap();
+    let gateway = GatewayServer::start(
+        cluster.fs.clone(),
+        options,
+        millpond_process::shared_registry(),
+    )
+    .await
+    .unwrap();
 
     let mut roots = rustls::RootCertStore::empty();
     roots

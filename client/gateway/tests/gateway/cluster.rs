@@ -57,11 +57,14 @@ impl Cluster {
         options.extend(more.iter().map(|&(key, value)| (key.into(), value.into())));
         let path = MountPath::parse("/lake").unwrap();
         control
-            .add_mount(&path, "s3://lake", options)
+            .add_mount(&path, "s3://lake", options, Default::default())
             .await
             .unwrap();
         if let Some((path, uri, options)) = mount {
-            control.add_mount(&path, uri, options).await.unwrap();
+            control
+                .add_mount(&path, uri, options, Default::default())
+                .await
+                .unwrap();
         }
         let config = ClientConfig {
             coordinators,
@@ -71,9 +74,13 @@ impl Cluster {
         let fs = FileSystem::connect(config, &shared_registry())
             .await
             .unwrap();
-        let gateway = GatewayServer::start(fs.clone(), options_of_gateway(servers.dir()))
-            .await
-            .unwrap();
+        let gateway = GatewayServer::start(
+            fs.clone(),
+            options_of_gateway(servers.dir()),
+            shared_registry(),
+        )
+        .await
+        .unwrap();
         Self {
             store,
             gateway,
@@ -117,6 +124,7 @@ pub(super) fn options_of_gateway(dir: &Path) -> GatewayOptions {
         certificate: None,
         insecure_plaintext: false,
         staging_dir: dir.join("staging"),
+        web: millpond_gateway::WebOptions::default(),
     }
 }
 

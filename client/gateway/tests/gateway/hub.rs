@@ -320,9 +320,13 @@ async fn a_file_with_a_wrong_hash_is_neither_completed_nor_kept() {
     // The first client still has the wrong beginning, whichever gateway it asks.
     assert_eq!(tier.send("GET", url, &resumed, "").await.status, 502);
     let options = options_of_gateway(&tier.cluster.servers.dir().join("second"));
-    let second = GatewayServer::start(tier.cluster.fs.clone(), options)
-        .await
-        .unwrap();
+    let second = GatewayServer::start(
+        tier.cluster.fs.clone(),
+        options,
+        millpond_process::shared_registry(),
+    )
+    .await
+    .unwrap();
     let first = std::mem::replace(&mut tier.cluster.gateway, second);
     first.shutdown().await;
     assert_eq!(tier.send("GET", url, &resumed, "").await.status, 502);

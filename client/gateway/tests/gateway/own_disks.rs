@@ -54,7 +54,9 @@ impl Server {
             keys: Some(AccessKeys::parse(KEYS).unwrap()),
             ..options_of_gateway(dir.path())
         };
-        let gateway = GatewayServer::start(fs.clone(), options).await.unwrap();
+        let gateway = GatewayServer::start(fs.clone(), options, shared_registry())
+            .await
+            .unwrap();
         let server = Self { gateway, fs, dir };
         for bucket in ["/lab", "/open", "/other"] {
             assert_eq!(server.ask("PUT", bucket, &[], b"").await.status, 200);

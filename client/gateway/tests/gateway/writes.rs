@@ -228,7 +228,8 @@ async fn a_gateway_passes_the_trials_of_a_store() {
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .into();
     let context = millpond_ufs::UfsContext::detached;
-    let findings = millpond_ufs::trial::try_out("s3://lake", &options, context()).await;
+    let opening = millpond_ufs::open("s3://lake", &options, context());
+    let findings = millpond_ufs::trial::try_out("s3://lake", opening).await;
     assert!(findings.iter().any(|it| it.what == "write"), "{findings:?}");
     assert!(
         findings.iter().all(|it| it.problem.is_none()),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_client::{Attr, DirEntry, FileKind, WalkStep};
+use millpond_client::{Attr, DirEntry, EntryKind, WalkStep};
 use millpond_proto::ErrorKind;
 
 use crate::error::{AtUrl as _, Failure};
@@ -36,7 +36,7 @@ pub(super) async fn visit(
     let mut note = |name: String, entry: &DirEntry| {
         // The listings of some stores do not tell the versions of files.
         let lacks_version = entry.attr.is_file() && entry.attr.version.is_none();
-        match lacks_version || entry.attr.kind == FileKind::Symlink {
+        match lacks_version || entry.attr.kind == EntryKind::Symlink {
             true => unclear.push(name),
             false => {
                 let target = root.link_target().map(|dir| url::join(dir, &name));

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use millpond_net::clock;
 use millpond_proto::{Lock, PathChange, Refusal, SpecialFile};
 use millpond_ufs::inodes::LockOutcome;
-use millpond_ufs::{AttributeChange, Attributes, Condition, RenameMode, UfsError};
+use millpond_ufs::{AttributeChange, Attributes, Condition, RemoveMode, RenameMode, UfsError};
 
 use super::{FileRef, Place};
 use crate::attr::Attr;
@@ -114,7 +114,7 @@ impl FileRef {
             let old = dir.child(name)?;
             let call = match is_dir {
                 true => old.target.ufs.remove_dir(&old.address),
-                false => old.target.ufs.remove(&old.address),
+                false => old.target.ufs.remove(&old.address, RemoveMode::Any),
             };
             self.service.trace_before_removal(&old.target).await;
             self.commit("removing", &[&old, &dir], &entry_changes(&old.target), call)
@@ -175,7 +175,7 @@ impl FileRef {
             }
             let seq = self.service.metadata.coherence.seq();
             let file = self.locate("change the attributes of").await?;
-            let call = file.target.ufs.set_attributes(&file.address, change);
+            let call = file.target.ufs.set_attributes(&file.address, None, change);
             let (action, changes) = ("changing the attributes of", [change_of(&file.target.path)]);
             let changed = self.commit(action, &[&file], &changes, call).await?;
             self.announce_if_moved(&file, seq).await;
@@ -255,10 +255,8 @@ impl FileRef {
     ) -> Result<T, ClientError> {
         let (metadata, target) = (&self.service.metadata, &changed[0].target);
         let (seq, begun) = (metadata.coherence.seq(), clock::now());
-        let done = self
-            .service
-            .make_timed_change(action, target, changes, call)
-            .await?;
+        let limited = self.service.within_deadline(action, target, call);
+        let done = self.service.make_long_change(changes, limited).await?;
         for place in changed.iter().filter(|place| place.is_confirmed) {
             if let Some(found) = place.volume()?.seen_since(&place.address, begun) {
                 metadata.cache_written(&place.target.path, place.attr(found), seq);

@@ -171,7 +171,7 @@ impl FileRef {
             let page = move |entries: Vec<UfsEntry>| {
                 let entry =
                     |it| DirEntry::from_listed(it, target.mount, &*target.ufs, &target.below);
-                ListingPage::lasting(entries.into_iter().map(entry).collect(), asked_at, valid)
+                ListingPage::new(entries.into_iter().map(entry).collect(), asked_at, valid)
             };
             let listed = listed.try_filter(|entries| std::future::ready(!entries.is_empty()));
             Ok(listed.map_ok(page).map_err(ClientError::from).boxed())
@@ -191,7 +191,8 @@ impl FileRef {
     pub fn attributes(&self) -> BoxFuture<'_, Result<Attributes, ClientError>> {
         Box::pin(async move {
             let place = self.place().await?;
-            self.ask(place.target.ufs.attributes(&place.address)).await
+            self.ask(place.target.ufs.attributes(&place.address, None))
+                .await
         })
     }
 

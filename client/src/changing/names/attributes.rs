@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use futures::future::BoxFuture;
 use millpond_proto::wire::manage::{Rename, RenamedFile};
-use millpond_proto::{FileVersion, PathChange, Refusal};
+use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo};
 use millpond_ufs::{AttributeChange, Attributes, EntryKind, Metadata, UfsError};
 
@@ -31,9 +32,11 @@ impl ChangeService {
             .await?;
         if !target.abilities.attributes {
             if !change.xattrs.is_empty() {
-                return Err(ClientError::NoAttributes {
-                    path: path.to_owned(),
-                });
+                let why = format!(
+                    "{path} cannot have extended attributes: its store does not keep them with \
+                     this mount's options (see posix_attributes)"
+                );
+                return Err(ClientError::Other(ErrorKind::Unsupported, why));
             }
             self.hints.note_ignored(path, change);
             return self.stat(path).await;
@@ -75,10 +78,18 @@ impl ChangeService {
         self.store_attributes(&target, call).await
     }
 
-    /// Checks that `path` may be changed, as far as the mounts and their options tell.
-    pub(crate) async fn check_writable(self: &Arc<Self>, path: &str) -> Result<(), ClientError> {
-        let path = namespace::normalize(path)?;
-        self.cluster.writable_target("change", path).await.map(drop)
+    /// Checks that `path` may be changed, as far as the mounts and their options tell. Asks no store.
+    ///
+    /// # Errors
+    /// Refused as `ReadOnly`; the error by which the store could not be opened.
+    pub fn check_writable<'a>(
+        self: &'a Arc<Self>,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let path = namespace::normalize(path)?;
+            self.cluster.writable_target("change", path).await.map(drop)
+        })
     }
 
     /// Returns the attributes of `path` that the store keeps, extended ones included.
@@ -98,7 +109,7 @@ impl ChangeService {
         }
         let ufs = self.cluster.open_store(&snapshot, mount).await?;
         let limit = self.cluster.config.deadline;
-        match tokio::time::timeout(limit, ufs.attributes(&below)).await {
+        match tokio::time::timeout(limit, ufs.attributes(&below, None)).await {
             Ok(attributes) => Ok(attributes?),
             Err(_) => Err(self
                 .cluster
@@ -164,11 +175,11 @@ impl ChangeService {
                 Some(_) => target.ufs.stat(&target.below).await?.version,
                 None => None,
             };
-            let changing = match seen.as_ref().and_then(SeenEntry::current) {
-                Some(seen) => target.ufs.set_attributes_seen(&target.below, seen, change),
-                None => target.ufs.set_attributes(&target.below, change),
-            };
-            let after = changing.await?;
+            let seen = seen.as_ref().and_then(SeenEntry::current);
+            let after = target
+                .ufs
+                .set_attributes(&target.below, seen, change)
+                .await?;
             if let (Some(draft), Some(old), Some(new)) = (&draft, &before, &after.version) {
                 draft.note_copy(old, Some(new)).await;
             }

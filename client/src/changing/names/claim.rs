@@ -7,8 +7,9 @@ use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
 use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal};
+use millpond_ufs::error::if_found;
 use millpond_ufs::move_file::remove_surely;
-use millpond_ufs::{Attributes, Condition, UfsError, read_to_bytes};
+use millpond_ufs::{Attributes, Condition, RemoveMode, UfsError, read_to_bytes};
 use tokio::time::{Instant, sleep};
 
 use super::move_tree::check_replaceable;
@@ -141,7 +142,7 @@ impl<'a> NameClaim<'a> {
 
     /// Removes the claim, which this rename must hold.
     pub(super) async fn remove(&self) -> Result<(), UfsError> {
-        remove_surely(|| self.target.ufs.remove_member(&self.below)).await
+        remove_surely(|| self.target.ufs.remove(&self.below, RemoveMode::Member)).await
     }
 
     /// Removes the claim if this rename holds it.
@@ -164,10 +165,8 @@ impl<'a> NameClaim<'a> {
 
     /// Returns the version of anybody's claim.
     async fn version(&self) -> Result<Option<FileVersion>, UfsError> {
-        match self.target.ufs.stat(&self.below).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            found => Ok(found?.version),
-        }
+        let found = if_found(self.target.ufs.stat(&self.below).await)?;
+        Ok(found.and_then(|found| found.version))
     }
 
     /// Returns the version of the claim, if it is that of this rename.
@@ -176,9 +175,7 @@ impl<'a> NameClaim<'a> {
             return Ok(None);
         };
         let range = 0..self.token.len() as u64;
-        match read_to_bytes(&*self.target.ufs, &self.below, &version, range).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            token => Ok((token? == self.token).then_some(version)),
-        }
+        let token = if_found(read_to_bytes(&*self.target.ufs, &self.below, &version, range).await)?;
+        Ok(token.is_some_and(|it| it == self.token).then_some(version))
     }
 }

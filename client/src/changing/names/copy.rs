@@ -31,7 +31,7 @@ impl ChangeService {
         let copy = async {
             Ok(source
                 .ufs
-                .copy(&source.below, &target.below, &Condition::Any)
+                .copy(&source.below, None, &target.below, &Condition::Any)
                 .await?)
         };
         let changes = entry_changes(&target);

@@ -54,10 +54,8 @@ impl EmptiedDirectories {
     pub(super) fn remove(&self, path: &str) -> bool {
         let mut emptied = self.by_path.lock();
         // `0` is the character after `/`.
-        let below = emptied.range(format!("{path}/")..format!("{path}0"));
-        for below in below.map(|(below, _)| below.clone()).collect::<Vec<_>>() {
-            emptied.remove(&below);
-        }
+        let below = format!("{path}/")..format!("{path}0");
+        emptied.extract_if(below, |_, _| true).for_each(drop);
         emptied.remove(path).is_some()
     }
 }

@@ -127,7 +127,7 @@ impl ChangeService {
                 }
             }
             let attributes = match source.abilities.attributes {
-                true => ufs.attributes(&source.below).await?,
+                true => ufs.attributes(&source.below, None).await?,
                 false => Default::default(),
             };
             let stored = ufs.put(&target.below, data.into(), &attributes, &Condition::Absent);

@@ -14,7 +14,7 @@ use millpond_ufs::error::if_found;
 use millpond_ufs::move_file::remove_surely;
 use millpond_ufs::name::UNFINISHED_RENAME;
 use millpond_ufs::object_call::ObjectCall;
-use millpond_ufs::{Attributes, Condition, Ufs, UfsError};
+use millpond_ufs::{Attributes, Condition, RemoveMode, Ufs, UfsError};
 
 use super::progress::Members;
 use super::tree_move::PARALLEL;
@@ -72,7 +72,7 @@ impl<'a> Marks<'a> {
 
     async fn remove_mark(&self, dir: String) -> Result<(), UfsError> {
         let mark = mark_of(&join(self.top, &dir));
-        remove_surely(|| self.ufs.remove_member(&mark)).await
+        remove_surely(|| self.ufs.remove(&mark, RemoveMode::Member)).await
     }
 
     /// Makes a `call` about the flag. A store, a policy or a node may allow no such key.

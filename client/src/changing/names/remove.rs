@@ -6,7 +6,7 @@ use millpond_names::UnlinkOutcome;
 use millpond_proto::{ErrorKind, PathChange, Refusal, change};
 use millpond_ufs::move_file::{ignore_missing, may_have_happened};
 use millpond_ufs::name::UNFINISHED;
-use millpond_ufs::{Attributes, Metadata, UfsError};
+use millpond_ufs::{Attributes, Metadata, RemoveMode, UfsError};
 
 use super::entry_changes;
 use crate::changing::ChangeService;
@@ -35,7 +35,7 @@ impl ChangeService {
         let removal = async {
             let entry = seen.as_ref().and_then(SeenEntry::current);
             if entry.is_none_or(Metadata::is_directory) {
-                return target.ufs.remove(&target.below).await;
+                return target.ufs.remove(&target.below, RemoveMode::Any).await;
             }
             if target.ufs.remove_seen(&target.below).await?
                 && let Some(parent) = change::parent(path)

@@ -9,7 +9,7 @@ use millpond_names::{UnlinkNote, UnlinkOutcome};
 use millpond_proto::{ErrorKind, PathChange, Refusal};
 use millpond_ufs::move_file::{ignore_missing, remove_surely};
 use millpond_ufs::object_call::ObjectCall;
-use millpond_ufs::{Ufs, UfsError};
+use millpond_ufs::{RemoveMode, Ufs, UfsError};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -165,7 +165,7 @@ impl<F: Fn(Removal) + Send + Sync> TreeRemoval<'_, F> {
     async fn remove_file(&self, path: String) {
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
-        let removed = remove_surely(|| self.ufs.remove_member(&path)).await;
+        let removed = remove_surely(|| self.ufs.remove(&path, RemoveMode::Member)).await;
         self.report(&path, false, removed);
     }
 
@@ -205,7 +205,7 @@ impl<F: Fn(Removal) + Send + Sync> TreeRemoval<'_, F> {
             Err(error)
                 if self.removes_hidden && error.refusal() == Some(Refusal::NotADirectory) =>
             {
-                self.ufs.remove_member(&dir).await
+                self.ufs.remove(&dir, RemoveMode::Member).await
             }
             removed => removed,
         };

@@ -4,11 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use millpond_names::{UnlinkNote, UnlinkOutcome};
 use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, change};
+use millpond_ufs::error::if_found;
 use millpond_ufs::move_file::{FileMove, may_have_happened};
-use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode, UfsError};
+use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode};
 
 use super::claim::claim_path;
 use super::validation::check_name;
@@ -45,16 +47,15 @@ impl ChangeService {
         }
         check_name(&target).await?;
         if change::is_below(to, from) {
-            return Err(ClientError::BelowItself {
-                path: from.to_owned(),
-            });
+            let why = format!("cannot rename {from} to a place below itself");
+            return Err(ClientError::invalid(why));
         }
         let _coming = self.emptied.keep_above(to);
         self.parent_of(to).await?;
         if mode == RenameMode::Exchange && !source.abilities.exchange {
-            return Err(ClientError::NoExchange {
-                path: from.to_owned(),
-            });
+            return Err(ClientError::invalid(format!(
+                "cannot exchange {from} with another path: its store cannot do that in one step"
+            )));
         }
         if from == to {
             self.metadata.look_up(from).await?;
@@ -92,28 +93,34 @@ impl ChangeService {
         Ok(())
     }
 
-    /// Does the rest of a rename that the store has made for an earlier process. `moved` is the draft of the renamed
-    /// file, which may have either path.
-    pub(crate) async fn complete_rename(
-        self: &Arc<Self>,
-        from: &str,
-        to: &str,
-        moved: Option<&Arc<Draft>>,
-    ) -> Result<(), ClientError> {
-        let source = self.existing_target(ACTION, from).await?;
-        let target = self.existing_target(ACTION, to).await?;
-        let changes = rename_changes(&source, &target, true);
-        self.metadata.announce(&changes).await;
-        let is_moved = |there: &Arc<Draft>| moved.is_some_and(|moved| Arc::ptr_eq(moved, there));
-        if !self.drafts.at_and_below(to).iter().any(is_moved) {
-            self.drafts.mark_removed(to);
-        }
-        self.drafts.move_paths(from, to);
-        // The entries at `to` stay: the earlier process may have moved them there.
-        (self.staging.lost).note_rename(from, to, RenameMode::Replace);
-        self.lock_drafts(to).await?.rebase_and_unlock().await;
-        self.keep_empty_parent(&source, None).await;
-        Ok(())
+    /// Does the rest of a [`rename`](crate::FileSystem::rename) that an earlier process has made in the store before it died: moves
+    /// the drafts, and tells other clients. `moved` is the draft of the renamed file, if it has one.
+    ///
+    /// # Errors
+    /// If a path is in no writable store.
+    pub fn complete_rename<'a>(
+        self: &'a Arc<Self>,
+        from: &'a str,
+        to: &'a str,
+        moved: Option<&'a Arc<Draft>>,
+    ) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let source = self.existing_target(ACTION, from).await?;
+            let target = self.existing_target(ACTION, to).await?;
+            let changes = rename_changes(&source, &target, true);
+            self.metadata.announce(&changes).await;
+            let is_moved =
+                |there: &Arc<Draft>| moved.is_some_and(|moved| Arc::ptr_eq(moved, there));
+            if !self.drafts.at_and_below(to).iter().any(is_moved) {
+                self.drafts.mark_removed(to);
+            }
+            self.drafts.move_paths(from, to);
+            // The entries at `to` stay: the earlier process may have moved them there.
+            (self.staging.lost).note_rename(from, to, RenameMode::Replace);
+            self.lock_drafts(to).await?.rebase_and_unlock().await;
+            self.keep_empty_parent(&source, None).await;
+            Ok(())
+        })
     }
 
     /// Renames on a write-back mount: in one commit, unless the directory is too large for that.
@@ -182,7 +189,7 @@ impl ChangeService {
             let result = ufs.rename(&source.below, &target.below, mode).await;
             match result {
                 Err(error) if may_have_happened(&error) && mode != RenameMode::Exchange => {
-                    let gone = is_gone(&ufs.stat(&source.below).await);
+                    let gone = matches!(if_found(ufs.stat(&source.below).await), Ok(None));
                     let there = ufs.stat(&target.below).await;
                     match gone && there.is_ok_and(|there| there.kind == before.kind) {
                         true => Ok(()),
@@ -357,7 +364,7 @@ impl ChangeService {
             to: &target.below,
             is_new_name,
         };
-        let moved = Box::pin(file_move.run_described(before, condition)).await?;
+        let moved = Box::pin(file_move.run(before, condition)).await?;
         let Some((old, new)) = moved.filter(|(old, _)| old.kind == EntryKind::File) else {
             return Ok(None);
         };
@@ -484,11 +491,6 @@ fn has_changed_nothing(error: &ClientError) -> bool {
             ErrorKind::NotFound | ErrorKind::Stale | ErrorKind::Unsupported
         ),
     }
-}
-
-/// Reports whether `stat` found nothing at its path.
-fn is_gone(stat: &Result<Metadata, UfsError>) -> bool {
-    matches!(stat, Err(error) if error.kind() == ErrorKind::NotFound)
 }
 
 /// Returns the changes to announce for a rename; `recursive` if everything below the paths moves too.

@@ -7,11 +7,12 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::path::join;
 use millpond_proto::wire::manage::{Rename, RenamedFile};
 use millpond_proto::{ErrorKind, FileVersion, MountId, Refusal};
+use millpond_ufs::error::if_found;
 use millpond_ufs::move_file::{ignore_missing, may_have_happened, remove_surely};
 use millpond_ufs::name::is_rename_mark;
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders};
 use millpond_ufs::ufs::ignore_replaced;
-use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
+use millpond_ufs::{Attributes, Condition, Metadata, RemoveMode, Ufs, UfsError};
 use parking_lot::Mutex;
 
 use super::journal::JournaledRename;
@@ -110,7 +111,7 @@ impl TreeMove {
             return Err(error);
         }
         match self.keeps_attributes {
-            true => self.ufs.attributes(&self.to).await.map(Some),
+            true => self.ufs.attributes(&self.to, None).await.map(Some),
             false => Ok(None),
         }
     }
@@ -176,10 +177,7 @@ impl TreeMove {
 
     /// Lists everything below `dir`; `None` if there is no such directory.
     async fn list_all(&self, dir: &str) -> Result<Option<Members>, UfsError> {
-        match list_tree(&*self.ufs, dir, u64::MAX).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            listed => listed,
-        }
+        Ok(if_found(list_tree(&*self.ufs, dir, u64::MAX).await)?.flatten())
     }
 
     /// Lists everything at the new path, without the marks.
@@ -277,10 +275,7 @@ impl TreeMove {
             // The other copies are awaited, so that `copied` is complete.
             failed = failed.or_else(|| noted.err());
         }
-        match failed {
-            Some(error) => Err(error),
-            None => Ok(()),
-        }
+        failed.map_or(Ok(()), Err)
     }
 
     /// Copies the keys that listings hide, and reports whether there are any.
@@ -318,12 +313,12 @@ impl TreeMove {
             tries += 1;
             let copy = match self
                 .ufs
-                .copy_seen(&from, metadata, &to, &Condition::Absent)
+                .copy(&from, Some(metadata), &to, &Condition::Absent)
                 .await
             {
                 // It was saved again since the listing, which the next one shows.
                 Err(error) if error.kind() == ErrorKind::Stale => {
-                    self.ufs.copy(&from, &to, &Condition::Absent).await
+                    self.ufs.copy(&from, None, &to, &Condition::Absent).await
                 }
                 copy => copy,
             };
@@ -359,7 +354,7 @@ impl TreeMove {
             return Ok(None);
         }
         let (old, seen) = (join(&self.from, path), Metadata::directory());
-        self.ufs.attributes_seen(&old, &seen).await.map(Some)
+        self.ufs.attributes(&old, Some(&seen)).await.map(Some)
     }
 
     /// Creates the new directory for `path`, with the attributes of the old one.
@@ -373,7 +368,7 @@ impl TreeMove {
     async fn put_marker(&self, path: &str) -> Result<(), UfsError> {
         let new = join(&self.to, path);
         match self.old_attributes(path).await? {
-            Some(old) => (self.ufs.set_attributes(&new, &old.to_change()).await).map(drop),
+            Some(old) => (self.ufs.set_attributes(&new, None, &old.to_change()).await).map(drop),
             None => {
                 let call = ObjectCall::PutMarker(ObjectHeaders::default());
                 self.ufs.object_call(&new, &call).await.map(drop)
@@ -412,7 +407,7 @@ impl TreeMove {
         stream::iter(split(copied).1)
             .map(|(path, _)| async move {
                 let at = join(&self.to, &path);
-                remove_surely(|| self.ufs.remove_member(&at)).await
+                remove_surely(|| self.ufs.remove(&at, RemoveMode::Member)).await
             })
             .buffer_unordered(PARALLEL)
             .try_collect()
@@ -476,7 +471,7 @@ impl TreeMove {
                     self.make_dir(path).await?;
                 } else {
                     let (from, to) = (join(&self.from, path), join(&self.to, path));
-                    let copy = self.ufs.copy(&from, &to, &Condition::Any).await?;
+                    let copy = self.ufs.copy(&from, None, &to, &Condition::Any).await?;
                     note_copy(note, path.clone(), copy.version).await?;
                 }
             }
@@ -517,10 +512,9 @@ impl TreeMove {
         stream::iter(files)
             .map(|(path, member)| async move {
                 let at = join(dir, &path);
-                let remove = || match &member.version {
-                    Some(version) => self.ufs.remove_beside_copy(&at, version),
-                    None => self.ufs.remove_member(&at),
-                };
+                let version = member.version.as_ref();
+                let mode = version.map_or(RemoveMode::Member, RemoveMode::BesideCopy);
+                let remove = || self.ufs.remove(&at, mode);
                 ignore_replaced(remove_surely(remove).await)
             })
             .buffer_unordered(PARALLEL)
@@ -533,10 +527,9 @@ impl TreeMove {
         // This removal leaves a marker, so that neither the directory nor its parent disappears before its turn.
         if let Some(path) = last_file(members) {
             let at = join(dir, path);
-            let remove = || match &members[path].version {
-                Some(version) => self.ufs.remove_copied(&at, version),
-                None => self.ufs.remove(&at),
-            };
+            let version = members[path].version.as_ref();
+            let mode = version.map_or(RemoveMode::Any, RemoveMode::Copied);
+            let remove = || self.ufs.remove(&at, mode);
             ignore_replaced(remove_surely(remove).await)?;
         }
         self.remove_dirs(dir, members).await

@@ -359,19 +359,14 @@ impl Drafts {
         let moved: Vec<(String, Arc<Draft>)> = {
             let mut by_path = self.by_path.lock();
             let first = below_key(from);
-            let paths: Vec<Box<str>> = by_path
-                .range::<str, _>((Bound::Included(from), Bound::Unbounded))
-                .map(|(path, _)| path)
-                .take_while(|path| path.starts_with(from))
-                // `/a-b` sorts between `/a` and `/a/b`.
-                .filter(|path| ***path == *from || path.starts_with(&*first))
-                .cloned()
-                .collect();
+            // `0` is the character after the slash.
+            let nearby = Box::<str>::from(from)..format!("{from}0").into_boxed_str();
+            let taken = by_path.extract_if(nearby, |path, _| {
+                **path == *from || path.starts_with(&*first)
+            });
+            let taken: Vec<_> = taken.collect();
             let mut moved = Vec::new();
-            for path in paths {
-                let Some(draft) = by_path.remove(&*path) else {
-                    continue;
-                };
+            for (path, draft) in taken {
                 let new = format!("{to}{}", &path[from.len()..]);
                 if let Some(live) = draft.upgrade() {
                     by_path.insert(new.as_str().into(), draft);

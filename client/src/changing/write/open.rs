@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::future::BoxFuture;
 use millpond_net::clock;
 use millpond_proto::{ErrorKind, Refusal};
-use millpond_ufs::Attributes;
+use millpond_ufs::{Attributes, EntryKind};
 
-use crate::attr::{Attr, FileKind};
+use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::changing::names::validation::{check_name, inherit};
 use crate::cluster::namespace;
@@ -90,24 +91,30 @@ impl ChangeService {
         Ok(Writer::of(joined))
     }
 
-    /// Opens the file with `attr` that this client has made at `path` by a call that `began` then.
+    /// Opens the file for which [`make_file`](crate::ChangeService::make_file) has just returned `attr`, in a call
+    /// that `began` then.
+    ///
+    /// # Errors
+    /// The errors of [`create`](crate::FileSystem::create).
     // Without a look-up: another host may have removed it already, and it must not be made again.
-    pub(crate) async fn open_made(
-        self: &Arc<Self>,
-        path: &str,
+    pub fn open_made<'a>(
+        self: &'a Arc<Self>,
+        path: &'a str,
         attr: Attr,
         began: Instant,
-    ) -> Result<Writer, ClientError> {
-        let path = namespace::normalize(path)?;
-        let target = self.cluster.writable_target("create", path).await?;
-        let start = OpenStart {
-            time: began,
-            ..self.begin_open(path).await?
-        };
-        let opening = self.open_existing(&target, Arc::new(attr), Purpose::Shared, start);
-        let writer = opening.await?;
-        writer.note_just_made();
-        Ok(writer)
+    ) -> BoxFuture<'a, Result<Writer, ClientError>> {
+        Box::pin(async move {
+            let path = namespace::normalize(path)?;
+            let target = self.cluster.writable_target("create", path).await?;
+            let start = OpenStart {
+                time: began,
+                ..self.begin_open(path).await?
+            };
+            let opening = self.open_existing(&target, Arc::new(attr), Purpose::Shared, start);
+            let writer = opening.await?;
+            writer.note_just_made();
+            Ok(writer)
+        })
     }
 
     /// Opens the file `path` for reading and writing. With `truncate` it is emptied.
@@ -156,23 +163,28 @@ impl ChangeService {
         Ok(Arc::clone(writer.draft()))
     }
 
-    /// Opens another handle on `draft`, whose base `path` has now, with `attr`.
-    pub(crate) async fn reopen(
-        &self,
-        path: &str,
-        draft: &Arc<Draft>,
-        attr: &Attr,
-    ) -> Result<Writer, ClientError> {
-        self.cluster.writable_target("write", path).await?;
-        self.begin_open(path).await?;
-        if draft.is_unlinked() {
-            return Err(ClientError::Stale {
-                path: path.to_owned(),
-            });
-        }
-        draft.show_attributes(attr);
-        self.drafts.list(path, draft);
-        Ok(Writer::reopen(draft))
+    /// Opens another handle on `draft`, whose base the normalized `path` has now, with `attr`.
+    ///
+    /// # Errors
+    /// Refused as `ReadOnly`. `Stale` if that is another file.
+    pub fn reopen<'a>(
+        &'a self,
+        path: &'a str,
+        draft: &'a Arc<Draft>,
+        attr: &'a Attr,
+    ) -> BoxFuture<'a, Result<Writer, ClientError>> {
+        Box::pin(async move {
+            self.cluster.writable_target("write", path).await?;
+            self.begin_open(path).await?;
+            if draft.is_unlinked() {
+                return Err(ClientError::Stale {
+                    path: path.to_owned(),
+                });
+            }
+            draft.show_attributes(attr);
+            self.drafts.list(path, draft);
+            Ok(Writer::reopen(draft))
+        })
     }
 
     /// Prepares the open of the normalized `path` for writing, before the file is looked up.
@@ -238,11 +250,11 @@ impl ChangeService {
         start: OpenStart,
     ) -> Result<Writer, ClientError> {
         match attr.kind {
-            FileKind::File => {}
-            FileKind::Directory => {
+            EntryKind::File => {}
+            EntryKind::Directory => {
                 return Err(target.refusal("write", Refusal::IsADirectory));
             }
-            FileKind::Symlink | FileKind::Special(_) => {
+            EntryKind::Symlink | EntryKind::Special(_) => {
                 return Err(ClientError::not_a_file(&target.path));
             }
         }

@@ -10,7 +10,7 @@ mod filled_parts;
 pub(super) mod part_buffers;
 pub(super) mod staged;
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,6 @@ use millpond_disk::DirectWrites;
 use millpond_disk::{RoomWaiter, is_full, make_private_dir};
 use millpond_proto::budget::ByteBudget;
 use parking_lot::Mutex;
-use rustix::fs::{Mode, OFlags};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::changing::notes::NoteDirectory;
@@ -76,7 +75,6 @@ pub(crate) struct Staging {
     /// The memory tier, which lends both.
     tier: Arc<LocalMemory>,
     pub(crate) direct: DirectWrites,
-    files: AtomicU64,
 }
 
 /// Least memory for staging files if no directory is writable. One file at a time can be sent through it.
@@ -125,7 +123,6 @@ impl Staging {
             buffers: PartBuffers::new(tier, memory.sending),
             tier: Arc::clone(tier),
             direct: DirectWrites::new(PAGE_CACHE_RATE, EXCUSED_PER_FAST_WRITE),
-            files: AtomicU64::new(0),
         })
     }
 
@@ -261,21 +258,7 @@ impl Staging {
             None => std::env::temp_dir(),
         };
         // No note tells of this file, so a name would stay if the process died before removing it.
-        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-        if let Ok(file) = rustix::fs::open(&dir, flags, Mode::RUSR | Mode::WUSR) {
-            return Ok(file.into());
-        }
-        // Some file systems, such as NFS, have no files without names.
-        let number = self.files.fetch_add(1, Ordering::Relaxed);
-        let name = format!(
-            "millpond-{}-{number}-{:08x}",
-            std::process::id(),
-            rand::random::<u32>()
-        );
-        let path = dir.join(name);
-        let file = create_private(&path)?;
-        fs::remove_file(&path)?;
-        Ok(file)
+        tempfile::tempfile_in(dir)
     }
 }
 
@@ -424,6 +407,8 @@ impl Drop for StagedBytes {
 
 #[cfg(test)]
 mod tests {
+    use rustix::fs::{Mode, OFlags};
+
     use super::*;
 
     #[test]

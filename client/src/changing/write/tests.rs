@@ -193,12 +193,14 @@ async fn check_recovery(model: Model, uri: &str, config: ClientConfig) {
     let stored = store.get("f");
     killed::die(fs, writers).await;
     let fs = standalone(uri, config).await;
-    fs.finish_writes(std::time::Duration::from_secs(20)).await;
+    fs.changing()
+        .finish_writes(std::time::Duration::from_secs(20))
+        .await;
     assert!(
         store.get("f") == stored,
         "a file that was not closed was sent"
     );
-    match &*fs.unsent() {
+    match &*fs.changing().unsent() {
         // The changes may have restored the stored content.
         [] => {
             let is_new = stored.is_none_or(|stored| stored != bytes);

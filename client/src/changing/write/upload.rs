@@ -61,6 +61,18 @@ pub trait UploadSource: Send + Sync {
     }
 }
 
+impl UploadSource for Bytes {
+    type Error = ClientError;
+
+    fn size(&self) -> u64 {
+        self.len() as u64
+    }
+
+    async fn read(&self, range: Range<u64>) -> Result<Self, ClientError> {
+        Ok(self.slice(range.start as usize..range.end as usize))
+    }
+}
+
 /// Returns the number of parts of the usual length in a window of `mib`.
 const fn parts_in(mib: u32) -> usize {
     (mib as u64 / (FIRST >> 20)) as usize

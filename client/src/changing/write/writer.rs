@@ -70,7 +70,7 @@ impl Writer {
 
     /// Sends the changes of a program that was killed, unless they are a [replacement](Draft::is_replacement) and no
     /// log. That stays in the draft if another program can finish it, and is otherwise moved to the
-    /// [unsent files](crate::FileSystem::unsent).
+    /// [unsent files](crate::ChangeService::unsent).
     ///
     /// # Errors
     /// The errors of [`flush`](Draft::flush).

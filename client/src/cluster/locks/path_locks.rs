@@ -1,6 +1,5 @@
 //! The locks that the programs of a client have on one file.
 
-use std::fmt;
 use std::sync::{Arc, Weak};
 
 use futures::future::{BoxFuture, join_all};
@@ -213,8 +212,4 @@ impl Drop for PathLocks {
     }
 }
 
-impl fmt::Debug for PathLocks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("PathLocks").field(&self.path).finish()
-    }
-}
+millpond_proto::debug_fields!(PathLocks { path });

@@ -72,21 +72,6 @@ pub(super) enum ReadError {
     Io(io::Error),
 }
 
-/// The reason why a file of an earlier process cannot be used.
-#[derive(Debug)]
-pub(super) enum LoadError {
-    /// Its map or its size is wrong.
-    Damaged(&'static str),
-    /// It cannot be read.
-    Io(io::Error),
-}
-
-impl From<io::Error> for LoadError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
 /// Returns the most disk space that the map of a file of `size` bytes takes.
 pub(super) const fn map_footprint(size: u64) -> u64 {
     footprint(map::offset(pages::count(size)))
@@ -114,28 +99,26 @@ impl CachedFile {
         Ok(Self::new(id, size, data, map, charge))
     }
 
-    /// Opens a file that an earlier process left, and marks it as used now.
+    /// Opens a file that an earlier process left, and marks it as used now. Fails with
+    /// `InvalidData` if its map or its size is wrong.
     pub(super) fn load(
         layout: &CacheDirLayout,
         id: FileId,
         charge: Arc<SpaceCharge>,
-    ) -> Result<Self, LoadError> {
+    ) -> io::Result<Self> {
+        let damaged = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
         let open = |path| OpenOptions::new().read(true).write(true).open(path);
         let map = open(layout.map(id))?;
         let mut header = [0; map::HEADER as usize];
-        match map.read_exact_at(&mut header, 0) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                return Err(LoadError::Damaged("the map is cut short"));
-            }
-            Err(error) => return Err(error.into()),
-        }
-        let size = map::size_in(&header, id).ok_or(LoadError::Damaged("the map is not its own"))?;
+        map.read_exact_at(&mut header, 0)
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::UnexpectedEof => damaged("the map is cut short"),
+                _ => error,
+            })?;
+        let size = map::size_in(&header, id).ok_or_else(|| damaged("the map is not its own"))?;
         let data = open(layout.data(id))?;
         if data.metadata()?.len() != size {
-            return Err(LoadError::Damaged(
-                "the file has another size than its map says",
-            ));
+            return Err(damaged("the file has another size than its map says"));
         }
         let cached = Self::new(id, size, data, map, charge);
         cached.load_entries()?;

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use millpond_proto::FileId;
 
 use super::Inner;
-use super::cached::{CachedFile, LoadError, map_footprint};
+use super::cached::{CachedFile, map_footprint};
 use super::index::RemovedFile;
 use super::space::SpaceCharge;
 use crate::metrics::disk::DiskFailure;
@@ -54,13 +54,10 @@ impl Inner {
             Ok(file) => Some(self.index.lock().enter(file)),
             Err(error) => {
                 self.metrics.count_failure(DiskFailure::Read);
-                match error {
-                    LoadError::Damaged(why) => {
-                        tracing::warn!(file = %id, why, "damaged cached file removed");
-                    }
-                    LoadError::Io(error) => {
-                        tracing::warn!(file = %id, %error, "unreadable cached file removed");
-                    }
+                if error.kind() == io::ErrorKind::InvalidData {
+                    tracing::warn!(file = %id, why = error.to_string(), "damaged cached file removed");
+                } else {
+                    tracing::warn!(file = %id, %error, "unreadable cached file removed");
                 }
                 let removed = self.remove_named(id);
                 self.unlink(removed);

@@ -135,7 +135,7 @@ impl LocalDisk {
         };
         if self.inner.queue.is_full() {
             self.inner.metrics.count_offer(WriteOutcome::Busy);
-        } else if let Some(permit) = service.budget.try_spill(data.len() as u32) {
+        } else if let Some(permit) = service.budget.spill.try_now(data.len() as u32) {
             let write = PageWrite::new(file, pages, start, data, Some(permit));
             self.add_job(DiskJob::Write(write));
         } else {
@@ -156,7 +156,7 @@ impl LocalDisk {
         data: &Bytes,
     ) {
         if let Some(pages) = self.pages_to_write(file, start, data) {
-            let permit = budget.take_spill(data.len() as u32).await;
+            let permit = budget.spill.wait(data.len() as u32).await;
             let write = PageWrite::new(file, pages, start, data, Some(permit));
             self.add_job(DiskJob::Write(write));
         }
@@ -224,15 +224,12 @@ impl LocalDisk {
             file,
             range,
         } = deferred;
-        let len = range.end - range.start;
-        for span in service.layout.plan(file.id, file.size, range.start, len) {
-            let piece = span.piece;
-            let wanted = span.from..span.from + span.len;
-            let Some(parts) = service.memory.peek(&piece.id, wanted) else {
+        for part in service.parts_of(file, range) {
+            let Some(parts) = service.memory.peek(&part.piece.id, part.range.clone()) else {
                 self.inner.metrics.count_offer(WriteOutcome::Busy);
                 continue;
             };
-            let (start, data) = (piece.start + u64::from(span.from), parts.unread());
+            let (start, data) = (part.in_file().start, parts.unread());
             if let Some(pages) = self.pages_to_write(file, start, &data) {
                 let outcome = self.write_pages(&PageWrite::new(file, pages, start, &data, None));
                 self.inner.metrics.count_offer(outcome);

@@ -10,12 +10,13 @@ use tokio::time::timeout;
 
 use super::combined::CombinedFetch;
 use super::in_flight::{FetchPurpose, FetchTicket};
-use super::{DISK_PAGE, FetchMode, OpenFile, PieceRange, fetch_ticket, hold_share};
+use super::{DISK_PAGE, FetchMode, OpenFile, fetch_ticket, hold_share};
 use crate::cluster::pace::LONGEST_REQUEST;
 use crate::data::DataService;
 use crate::data::disk::LocalDisk;
 use crate::data::memory::{StreamId, TierReservation};
 use crate::error::ClientError;
+use crate::pieces::PieceRange;
 
 /// Longest wait for memory. After it, the rest of a range is left to its reader.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,7 +85,7 @@ impl DataService {
         let mut reached = range.start;
         for span in self.layout.plan(file.id, file.size, range.start, len) {
             let piece = span.piece;
-            let wanted = span.from..span.from + span.len;
+            let wanted = span.range.clone();
             let on_disk = |disk: &LocalDisk| disk.holds(file.id, &piece.range());
             if self.disk.as_ref().is_some_and(on_disk) {
                 let begun = std::mem::take(&mut run);
@@ -94,7 +95,7 @@ impl DataService {
                 reached = piece.range().end.min(range.end);
                 continue;
             }
-            let look = || self.memory.find_gaps_to_complete(&piece.id, wanted.clone());
+            let look = || self.memory.find_gaps_to_complete(&piece.id, wanted);
             let plan = self.fetches.plan(piece.id, by, look);
             if let Some(holder) = mode.holder.filter(|_| !plan.here.is_empty()) {
                 self.memory.hold(&piece.id, holder);
@@ -127,7 +128,7 @@ impl DataService {
                 run.push((part, ticket));
             }
             if run.is_empty() {
-                reached = piece.start + u64::from(span.from + span.len);
+                reached = span.in_file().end;
             }
         }
         match self.start_combined(file, run, mode) {

@@ -11,11 +11,11 @@ use millpond_proto::wire::frame::Tier;
 use tokio::time::Instant;
 
 use super::in_flight::{FetchPurpose, FetchTicket};
-use super::{FetchMode, OpenFile, PieceRange, cache};
+use super::{FetchMode, OpenFile, cache};
 use crate::cluster::peers::Peers;
 use crate::data::DataService;
 use crate::data::memory::{FetchReason, TierReservation};
-use crate::pieces::Piece;
+use crate::pieces::{Piece, PieceRange};
 use crate::sources::Origin;
 
 /// The files of a batch are fetched whole, because those before them were opened.

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use millpond_proto::checksum::PAGE_SIZE;
 use tokio::time::{Instant, sleep};
 
-use super::{FetchMode, OpenFile, PieceRange, race};
+use super::{FetchMode, OpenFile, race};
 use crate::data::DataService;
+use crate::pieces::PieceRange;
 
 /// Time within which a node sends a range that it has cached. Only a later one is worth a second request.
 const CACHED_WITHIN: Duration = Duration::from_millis(8);
@@ -33,7 +34,7 @@ impl DataService {
         }
         sleep(CACHED_WITHIN).await;
         part.range.end = (part.range.start + 1).next_multiple_of(PAGE_SIZE);
-        let _memory = self.budget.try_hedge(part.len())?;
+        let _memory = self.budget.hedge.try_now(part.len())?;
         let deadline = Instant::now() + self.cluster.inner_deadline();
         let (data, _) = race::run(self, file, &part, None, mode, deadline)
             .await

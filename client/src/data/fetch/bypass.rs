@@ -5,11 +5,12 @@ use std::time::Duration;
 use millpond_proto::NodeId;
 use tokio::time::Instant;
 
-use super::{OpenFile, PieceRange};
+use super::OpenFile;
 use crate::cluster::bypass::{BypassChange, FirstSource, RequestSize};
 use crate::cluster::peers::Peers;
 use crate::data::DataService;
 use crate::metrics::Fallback;
+use crate::pieces::PieceRange;
 
 /// The decision whether one race bypasses the owner of its range.
 #[derive(Debug)]

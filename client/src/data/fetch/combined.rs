@@ -9,10 +9,11 @@ use millpond_ufs::ahead_gate::AheadRequest;
 use tokio::time::Instant;
 
 use super::in_flight::{FetchTicket, RangeFetch};
-use super::{FetchMode, OpenFile, PieceRange, cache, fetch_ticket, store_read};
+use super::{FetchMode, OpenFile, cache, fetch_ticket, store_read};
 use crate::data::DataService;
 use crate::data::memory::TierReservation;
 use crate::error::ClientError;
+use crate::pieces::PieceRange;
 use crate::sources::Origin;
 
 /// Consecutive parts of one file that are fetched with one request.

@@ -13,10 +13,11 @@ use millpond_proto::wire::frame::{NodeOp, NodeRequest, SPARSE_FILL_LEN, STREAM_F
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::OpenFile;
 use super::ahead_queue::{LinkShare, Turn};
 use super::in_flight::FetchTicket;
-use super::{OpenFile, PieceRange};
 use crate::data::DataService;
+use crate::pieces::PieceRange;
 
 /// The end of a request to fill blocks, from the best to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

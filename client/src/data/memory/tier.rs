@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use hashlink::LinkedHashMap;
+
 use super::extent::{Extent, PieceData, gaps};
 use crate::pieces::{PieceId, TRANSFER};
 
@@ -32,12 +34,9 @@ impl Default for StreamId {
 }
 
 /// The cached extents, by piece.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct PieceCache {
     capacity: u64,
-    places: HashMap<PieceId, u32>,
-    entries: Vec<CachedPiece>,
-    free: Vec<u32>,
     kept: UseOrder,
     held: UseOrder,
     /// Bytes reserved for data to come.
@@ -52,32 +51,37 @@ pub(super) struct PieceCache {
     swept: Option<Instant>,
 }
 
-/// A piece in the cache, and its place in a queue.
-#[derive(Debug)]
+/// A piece in the cache.
+#[derive(Debug, Default)]
 struct CachedPiece {
-    id: PieceId,
     /// Its extents. None of them contains another.
     extents: Vec<Arc<Extent>>,
     weight: u64,
+    /// Set if and only if the entry is in the queue of held ones.
     holder: Option<StreamId>,
-    /// True if the entry is in the queue of held ones. Its holder may have changed since it was put there.
-    in_held: bool,
     /// True until the read for which the latest extent was fetched.
     is_awaited: bool,
-    before: u32,
-    after: u32,
 }
 
-/// A queue of entries, in the order of their last use.
-#[derive(Debug, Clone, Copy)]
+/// A queue of entries, the least recently used first.
+#[derive(Debug, Default)]
 struct UseOrder {
-    oldest: u32,
-    newest: u32,
+    entries: LinkedHashMap<PieceId, CachedPiece>,
     bytes: u64,
 }
 
-/// Stands for no entry.
-const NONE: u32 = u32::MAX;
+impl UseOrder {
+    fn push(&mut self, id: PieceId, entry: CachedPiece) {
+        self.bytes += entry.weight;
+        self.entries.insert(id, entry);
+    }
+
+    fn remove(&mut self, id: &PieceId) -> Option<CachedPiece> {
+        let entry = self.entries.remove(id)?;
+        self.bytes -= entry.weight;
+        Some(entry)
+    }
+}
 
 /// Bytes that an entry takes besides its data: a table slot, links, and the reference counts of one extent.
 const ENTRY_OVERHEAD: u64 = 256;
@@ -101,23 +105,10 @@ const SWEEP: Duration = Duration::from_millis(500);
 impl PieceCache {
     /// Returns an empty cache.
     pub(super) fn new(capacity: u64) -> Self {
-        let empty = UseOrder {
-            oldest: NONE,
-            newest: NONE,
-            bytes: 0,
-        };
         Self {
             capacity,
-            places: HashMap::new(),
-            entries: Vec::new(),
-            free: Vec::new(),
-            kept: empty,
-            held: empty,
-            reserved: 0,
-            holders: HashMap::new(),
-            loads: HashSet::new(),
             is_trimmed: true,
-            swept: None,
+            ..Self::default()
         }
     }
 
@@ -133,23 +124,19 @@ impl PieceCache {
 
     /// Returns the extents that cover `range`, and marks the piece as used.
     pub(super) fn read(&mut self, id: &PieceId, range: Range<u32>) -> Option<PieceData> {
-        let place = *self.places.get(id)?;
-        let parts = PieceData::pick(range.clone(), &self.entries[place as usize].extents)?;
-        let entry = &mut self.entries[place as usize];
+        let entry = (self.kept.entries.get_mut(id)).or_else(|| self.held.entries.get_mut(id))?;
+        let parts = PieceData::pick(range.clone(), &entry.extents)?;
         entry.is_awaited = false;
         let last = entry.extents.iter().map(|e| e.range().end).max();
         let through = last.is_some_and(|end| range.end >= end);
-        if through {
-            entry.holder = None;
-        }
-        self.touch(place);
+        let holder = entry.holder.filter(|_| !through);
+        self.touch(id, holder);
         Some(parts)
     }
 
     /// Returns all extents of the piece, without marking it as used.
     pub(super) fn extents(&self, id: &PieceId) -> &[Arc<Extent>] {
-        let place = self.places.get(id);
-        place.map_or(&[], |place| &self.entries[*place as usize].extents)
+        self.entry(id).map_or(&[], |entry| &entry.extents)
     }
 
     /// Returns the parts of `range` that are not cached.
@@ -165,12 +152,7 @@ impl PieceCache {
         extent: Arc<Extent>,
         holder: Option<StreamId>,
     ) -> Vec<Arc<Extent>> {
-        let place = match self.places.get(&id) {
-            Some(place) => *place,
-            None => self.add(id),
-        };
-        self.unlink(place);
-        let entry = &mut self.entries[place as usize];
+        let mut entry = self.remove(&id).unwrap_or_default();
         let mut gone = Vec::new();
         let range = extent.range();
         entry.is_awaited = true;
@@ -189,7 +171,10 @@ impl PieceCache {
         let known = holder.filter(|holder| self.holders.contains_key(holder));
         entry.holder = known.or(entry.holder);
         self.is_trimmed &= known.is_none();
-        self.link(place);
+        match entry.holder {
+            Some(_) => self.held.push(id, entry),
+            None => self.kept.push(id, entry),
+        }
         self.make_room(0, &mut gone);
         gone
     }
@@ -203,12 +188,9 @@ impl PieceCache {
     /// Evicts entries until `bytes` more fit, and moves them to `gone`.
     pub(super) fn make_room(&mut self, bytes: u64, gone: &mut Vec<Arc<Extent>>) {
         while self.bytes() + self.reserved + bytes > self.capacity {
-            let oldest = match (self.kept.oldest, self.held.oldest) {
-                (NONE, NONE) => return,
-                (NONE, held) => held,
-                (kept, _) => kept,
-            };
-            gone.append(&mut self.remove(oldest));
+            let oldest = (self.kept.entries.front()).or_else(|| self.held.entries.front());
+            let Some((&id, _)) = oldest else { return };
+            gone.extend(self.remove(&id).into_iter().flat_map(|entry| entry.extents));
         }
     }
 
@@ -241,14 +223,9 @@ impl PieceCache {
 
     /// Holds a cached piece for `holder`, unless it takes more than `room` bytes or is held already.
     pub(super) fn hold(&mut self, id: &PieceId, holder: StreamId, room: u64) {
-        let Some(&place) = self.places.get(id) else {
-            return;
-        };
-        let entry = &mut self.entries[place as usize];
-        if entry.holder.is_none() && entry.weight <= room && self.holders.contains_key(&holder) {
-            entry.holder = Some(holder);
-            self.unlink(place);
-            self.link(place);
+        let fits = (self.kept.entries.get(id)).is_some_and(|entry| entry.weight <= room);
+        if fits && self.holders.contains_key(&holder) {
+            self.touch(id, Some(holder));
         }
     }
 
@@ -272,7 +249,7 @@ impl PieceCache {
     /// quarter of its share. A reader never asks for the end of a piece that the kernel has cached.
     fn release_passed_entries(&mut self) {
         let mut begun: HashMap<StreamId, u64> = HashMap::new();
-        for entry in self.held_entries().filter(|it| !it.is_awaited) {
+        for entry in self.held.entries.values().filter(|it| !it.is_awaited) {
             if let Some(holder) = entry.holder {
                 *begun.entry(holder).or_default() += entry.weight;
             }
@@ -284,12 +261,6 @@ impl PieceCache {
             *bytes -= entry.weight;
             *bytes >= (tier.share_of(holder) / 4).max(BEING_READ)
         });
-    }
-
-    /// Returns the held entries, the least recently used first.
-    fn held_entries(&self) -> impl Iterator<Item = &CachedPiece> {
-        let at = |place: u32| self.entries.get(place as usize);
-        std::iter::successors(at(self.held.oldest), move |entry| at(entry.after))
     }
 
     fn share_of(&self, holder: StreamId) -> u64 {
@@ -306,10 +277,7 @@ impl PieceCache {
 
     /// Moves a piece to the queue of kept ones.
     pub(super) fn release_piece(&mut self, id: &PieceId) {
-        if let Some(&place) = self.places.get(id) {
-            self.entries[place as usize].holder = None;
-            self.touch(place);
-        }
+        self.touch(id, None);
     }
 
     /// Removes a piece if its extents pass `test`, and returns them.
@@ -318,10 +286,9 @@ impl PieceCache {
         id: &PieceId,
         test: impl FnOnce(&[Arc<Extent>]) -> bool,
     ) -> Vec<Arc<Extent>> {
-        match self.places.get(id) {
-            Some(&place) if test(&self.entries[place as usize].extents) => self.remove(place),
-            _ => Vec::new(),
-        }
+        let passes = self.entry(id).is_some_and(|entry| test(&entry.extents));
+        let removed = passes.then(|| self.remove(id)).flatten();
+        removed.map(|entry| entry.extents).unwrap_or_default()
     }
 
     /// Returns the number of streams for which data is held.
@@ -342,113 +309,39 @@ impl PieceCache {
     /// Moves the held entries that pass `test` to the queue of kept ones. It gets each with its
     /// holder, the oldest first.
     fn release_entries(&mut self, mut test: impl FnMut(&Self, StreamId, &CachedPiece) -> bool) {
-        let mut place = self.held.oldest;
-        while place != NONE {
-            let entry = &self.entries[place as usize];
-            // This is read first, since the entry gets another successor when it moves to the other queue.
-            let next = entry.after;
-            if entry.holder.is_some_and(|it| test(self, it, entry)) {
-                self.entries[place as usize].holder = None;
-                self.unlink(place);
-                self.link(place);
-            }
-            place = next;
+        let passed = (self.held.entries.iter())
+            .filter(|(_, entry)| entry.holder.is_some_and(|holder| test(self, holder, entry)));
+        let passed: Vec<PieceId> = passed.map(|(id, _)| *id).collect();
+        for id in passed {
+            self.touch(&id, None);
         }
     }
 
     /// Evicts everything.
     pub(super) fn clear(&mut self) -> Vec<Arc<Extent>> {
-        let mut gone = Vec::new();
-        let places: Vec<u32> = self.places.values().copied().collect();
-        for place in places {
-            gone.append(&mut self.remove(place));
-        }
-        gone
+        let queues = [&mut self.kept, &mut self.held].map(std::mem::take);
+        let entries = queues.into_iter().flat_map(|queue| queue.entries);
+        entries.flat_map(|(_, entry)| entry.extents).collect()
     }
 
-    /// Adds an entry without extents, and returns its place.
-    fn add(&mut self, id: PieceId) -> u32 {
-        let entry = CachedPiece {
-            id,
-            extents: Vec::with_capacity(1),
-            weight: ENTRY_OVERHEAD,
-            holder: None,
-            in_held: false,
-            is_awaited: false,
-            before: NONE,
-            after: NONE,
+    fn entry(&self, id: &PieceId) -> Option<&CachedPiece> {
+        (self.kept.entries.get(id)).or_else(|| self.held.entries.get(id))
+    }
+
+    fn remove(&mut self, id: &PieceId) -> Option<CachedPiece> {
+        self.kept.remove(id).or_else(|| self.held.remove(id))
+    }
+
+    /// Gives an entry to `holder`, and moves it to the newest end of the queue that goes with that.
+    fn touch(&mut self, id: &PieceId, holder: Option<StreamId>) {
+        let (to, from) = match holder {
+            Some(_) => (&mut self.held, &mut self.kept),
+            None => (&mut self.kept, &mut self.held),
         };
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.entries[place as usize] = entry;
-                place
-            }
-            None => {
-                self.entries.push(entry);
-                (self.entries.len() - 1) as u32
-            }
-        };
-        self.places.insert(id, place);
-        self.link(place);
-        place
-    }
-
-    /// Removes an entry, and returns its extents.
-    fn remove(&mut self, place: u32) -> Vec<Arc<Extent>> {
-        self.unlink(place);
-        let entry = &mut self.entries[place as usize];
-        let extents = std::mem::take(&mut entry.extents);
-        self.places.remove(&entry.id);
-        self.free.push(place);
-        extents
-    }
-
-    /// Moves an entry to the newest end of its queue.
-    fn touch(&mut self, place: u32) {
-        if self.kept.newest != place {
-            self.unlink(place);
-            self.link(place);
-        }
-    }
-
-    /// Puts the entry at the newest end of its queue.
-    fn link(&mut self, place: u32) {
-        let entry = &mut self.entries[place as usize];
-        entry.in_held = entry.holder.is_some();
-        let queue = if entry.in_held {
-            &mut self.held
-        } else {
-            &mut self.kept
-        };
-        (entry.before, entry.after) = (queue.newest, NONE);
-        queue.bytes += entry.weight;
-        let before = entry.before;
-        queue.newest = place;
-        if before == NONE {
-            queue.oldest = place;
-        } else {
-            self.entries[before as usize].after = place;
-        }
-    }
-
-    /// Takes the entry out of its queue.
-    fn unlink(&mut self, place: u32) {
-        let entry = &self.entries[place as usize];
-        let (before, after, weight) = (entry.before, entry.after, entry.weight);
-        let held = entry.in_held;
-        if before != NONE {
-            self.entries[before as usize].after = after;
-        }
-        if after != NONE {
-            self.entries[after as usize].before = before;
-        }
-        let queue = if held { &mut self.held } else { &mut self.kept };
-        queue.bytes -= weight;
-        if queue.oldest == place {
-            queue.oldest = after;
-        }
-        if queue.newest == place {
-            queue.newest = before;
+        if let Some(entry) = to.entries.to_back(id) {
+            entry.holder = holder;
+        } else if let Some(entry) = from.remove(id) {
+            to.push(*id, CachedPiece { holder, ..entry });
         }
     }
 }

@@ -367,7 +367,7 @@ impl Announcements {
         deadline: Instant,
     ) -> Result<(C::Answer, Epoch), ClientError> {
         let Some(peers) = &self.cluster.peers else {
-            return Err(ClientError::NoSuchNode { node: peer.id });
+            return Err(ClientError::no_such_node(peer.id));
         };
         let call = CallRequest::new(call, self.cluster.snapshot().view().epoch);
         let (answer, head) = peers.client.send_call(peer, &call, deadline.into()).await?;

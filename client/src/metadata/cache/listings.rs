@@ -194,7 +194,7 @@ impl MetadataCache {
             let known = names.cache.answer(&join(dir, name));
             let known = known.and_then(|answer| answer.value.known.as_ref());
             if let Some(super::PathState::Present(old)) = known
-                && (old.kind, old.size, &old.version) == (new.kind.into(), new.size, &new.version)
+                && (old.kind, old.size, &old.version) == (new.kind, new.size, &new.version)
             {
                 new.mode = new.mode.or(old.mode);
                 new.uid = new.uid.or(old.uid);

@@ -97,12 +97,10 @@ fn entry(name: &str, version: &str) -> UfsEntry {
 }
 
 fn present(version: &str) -> PathState {
-    PathState::Present(Arc::new(Attr {
-        kind: crate::FileKind::File,
-        version: Some(FileVersion::ETag(version.into())),
+    PathState::Present(Arc::new(Attr::unmounted(Metadata {
         mode: Some(0o600),
-        ..Attr::virtual_directory()
-    }))
+        ..Metadata::file(0, Some(FileVersion::ETag(version.into())), None)
+    })))
 }
 
 fn change(path: &str, recursive: bool) -> PathChange {

@@ -168,7 +168,8 @@ impl SharedListing {
         let entries = page
             .entries()
             .map(|entry| DirEntry::from_listed(entry, *mount, &**ufs, below));
-        Some(ListingPage::new(entries.collect(), asked.at, asked.trust))
+        let lifetime = asked.trust.presence();
+        Some(ListingPage::new(entries.collect(), asked.at, lifetime))
     }
 
     /// Reads the next page from `source` into the cache. Returns it, with the number of pages so far.
@@ -198,7 +199,8 @@ impl SharedListing {
                     cache.append_pages(id, &raw.encoded, raw.asked_at);
                 }
                 state.pages += raw.encoded.len() as u32;
-                let page = ListingPage::new(raw.entries.into(), raw.asked_at, state.asked.trust);
+                let lifetime = state.asked.trust.presence();
+                let page = ListingPage::new(raw.entries.into(), raw.asked_at, lifetime);
                 return Some((page, state.pages));
             }
             Ok(None) => {

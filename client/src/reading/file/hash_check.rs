@@ -22,11 +22,11 @@ use parking_lot::Mutex;
 use rangemap::RangeSet;
 use tokio::time::Instant;
 
-use super::{FileHandle, PARALLEL_PIECES, part};
+use super::{FileHandle, PARALLEL_PIECES};
 use crate::data::DataService;
 use crate::data::fetch::{FetchMode, OpenFile};
 use crate::error::ClientError;
-use crate::pieces::{PieceSpan, TRANSFER};
+use crate::pieces::{PieceRange, TRANSFER};
 use crate::sources::OriginBytes;
 
 /// Most files whose checks are kept for later handles.
@@ -316,11 +316,11 @@ impl FileHandle {
     /// download, unless it `is_needed` now: the check then waits for a read that has these bytes.
     async fn read_again(
         &self,
-        span: PieceSpan,
+        span: PieceRange,
         is_needed: bool,
     ) -> Result<Option<Bytes>, ClientError> {
         let (data, mut uncounted) = (&self.service.data, OriginBytes::default());
-        if let Some(piece) = self.in_memory(span) {
+        if let Some(piece) = self.in_memory(&span) {
             return Ok(Some(piece.hand_out(&mut uncounted)));
         }
         if !is_needed && data.reads_directly() && data.disk.is_none() {
@@ -331,7 +331,7 @@ impl FileHandle {
             ..FetchMode::default()
         };
         let deadline = Instant::now() + self.service.cluster.config.deadline;
-        let piece = data.read_part(&self.file, part(span), mode, deadline);
+        let piece = data.read_part(&self.file, span, mode, deadline);
         Ok(Some(piece.await?.hand_out(&mut uncounted)))
     }
 }

@@ -95,13 +95,13 @@ impl FileHandle {
                 // Nothing below has to wait, so a long read would keep the thread from other tasks to its end.
                 tokio::task::yield_now().await;
             }
-            let mut out = &mut out[copied..][..span.len as usize];
+            let mut out = &mut out[copied..][..span.len() as usize];
             let (mut counted, mut is_worth_going_on) = (OriginBytes::default(), true);
-            if let Some(data) = self.in_memory(span) {
+            if let Some(data) = self.in_memory(&span) {
                 data.copy_out(&mut out, &mut counted);
             } else {
-                let start = span.piece.offset + span.from;
-                let part = self.block_part(span.piece.id.block, start..start + span.len);
+                let start = span.in_block();
+                let part = self.block_part(span.block(), start..start + span.len());
                 let (Some(peers), Some(part)) = (&cluster.peers, part) else {
                     break;
                 };
@@ -112,16 +112,16 @@ impl FileHandle {
                     Tier::Disk => Origin::NodeDisk,
                     _ => Origin::NodeMemory,
                 };
-                counted.add(origin, span.len.into());
+                counted.add(origin, span.len().into());
                 // Bytes from a socket come faster with several requests in flight.
                 is_worth_going_on = copy.from_file;
             }
             self.count_read(counted);
             // Otherwise the guess that has fetched these bytes would not hear that it was right.
             if counted.ahead > 0 {
-                self.read_ahead(offset + copied as u64, span.len, ReadState::Answered);
+                self.read_ahead(offset + copied as u64, span.len(), ReadState::Answered);
             }
-            copied += span.len as usize;
+            copied += span.len() as usize;
             if !is_worth_going_on {
                 break;
             }

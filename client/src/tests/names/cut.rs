@@ -9,7 +9,7 @@ use futures::stream;
 use millpond_proto::{FileVersion, MountId};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, answer_for_plain_files};
 use millpond_ufs::ufs::{ByteStream, EntryStream};
-use millpond_ufs::{Abilities, Condition, Metadata, Ufs, UfsContext, UfsError, UfsOp};
+use millpond_ufs::{Abilities, Condition, Metadata, RemoveMode, Ufs, UfsContext, UfsError, UfsOp};
 
 use super::super::node::{client_with, mounts};
 use super::*;
@@ -98,8 +98,8 @@ impl Ufs for Cut {
         self.pass(self.inner.read(path, version, range)).await
     }
 
-    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
-        self.pass(self.inner.attributes(path)).await
+    async fn attributes(&self, path: &str, _: Option<&Metadata>) -> Result<Attributes, UfsError> {
+        self.pass(self.inner.attributes(path, None)).await
     }
 
     async fn read_link(&self, path: &str) -> Result<String, UfsError> {
@@ -120,18 +120,21 @@ impl Ufs for Cut {
     async fn copy(
         &self,
         from: &str,
+        _: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
-        self.pass(self.inner.copy(from, to, condition)).await
+        self.pass(self.inner.copy(from, None, to, condition)).await
     }
 
     async fn set_attributes(
         &self,
         path: &str,
+        _: Option<&Metadata>,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
-        self.pass(self.inner.set_attributes(path, change)).await
+        self.pass(self.inner.set_attributes(path, None, change))
+            .await
     }
 
     async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
@@ -143,8 +146,9 @@ impl Ufs for Cut {
         }
     }
 
-    async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        self.pass(self.inner.remove(path)).await
+    async fn remove(&self, path: &str, mode: RemoveMode<'_>) -> Result<(), UfsError> {
+        let plain = Box::pin(self.pass(self.inner.remove(path, RemoveMode::Any)));
+        millpond_ufs::ufs::remove_if_unchanged(self, path, mode, plain).await
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -200,7 +204,7 @@ async fn mount_again(uri: &str, journal: &Path) -> usize {
         ..strict()
     };
     let fs = standalone(uri, config).await;
-    let finished = fs.finish_renames().await;
+    let finished = fs.changing().finish_renames().await;
     fs.shutdown().await;
     assert_eq!(std::fs::read_dir(journal).unwrap().count(), 0);
     finished
@@ -375,7 +379,7 @@ async fn interrupt_rename(options: BTreeMap<String, String>, before: Tree, after
                 .map(|note| std::fs::read_to_string(note.unwrap().path()).unwrap())
                 .filter(|note| !note.lines().last().unwrap().contains("Unbegun"))
                 .count();
-            let finished = fs.finish_renames().await;
+            let finished = fs.changing().finish_renames().await;
             assert_eq!(finished, begun, "cut at {cut}");
             assert_eq!(std::fs::read_dir(journal.path()).unwrap().count(), 0);
             let shown = shown(&fs).await.unwrap();

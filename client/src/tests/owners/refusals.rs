@@ -23,7 +23,7 @@ async fn a_name_that_is_refused_as_taken_can_be_read_and_is_listed() {
         cluster.store.put(name, "other");
         let refused = match name {
             "create" => fs.create(&path, none.clone(), true).await.err(),
-            "make" => fs.make_file(&path, &none).await.err(),
+            "make" => fs.changing().make_file(&path, &none).await.err(),
             "mkdir" => fs.mkdir(&path, &none).await.err(),
             _ => fs
                 .rename("/data/mine", &path, RenameMode::NoReplace)

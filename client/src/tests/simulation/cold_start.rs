@@ -59,7 +59,11 @@ fn start_reads(
             let version = versions[file as usize].clone();
             async move {
                 let path = format!("/data/{file}/f");
-                let opened = fs.open_listed(&path, version, SIZE).await.unwrap();
+                let opened = fs
+                    .reading()
+                    .open_listed(&path, version, SIZE)
+                    .await
+                    .unwrap();
                 assert!(opened.read(0, SIZE as u32).await.unwrap() == pattern(file, SIZE));
             }
         }));

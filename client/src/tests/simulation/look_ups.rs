@@ -63,7 +63,7 @@ fn a_new_key_costs_all_gateways_one_head_and_hides_no_directory_from_mounts() {
             for path in ["/data/set/both", "/data/other/plain"] {
                 fs.services.metadata.learn_key(path).await;
                 let file = fs.open_without_prefetch(path).await.unwrap();
-                fs.object_info(path, file.attr()).await.unwrap();
+                fs.metadata().object_info(path, file.attr()).await.unwrap();
             }
         });
     }

@@ -75,7 +75,7 @@ async fn read(fs: &FileSystem, way: Way, path: &str) -> Bytes {
     };
     let file = file.await.unwrap();
     if way == Way::Gateway {
-        fs.object_info(path, file.attr()).await.unwrap();
+        fs.metadata().object_info(path, file.attr()).await.unwrap();
     }
     file.read(0, 100).await.unwrap()
 }
@@ -217,7 +217,8 @@ async fn a_range_of_a_named_version_is_as_fresh_as_any_read() {
     let store = SimulatedStore::alone();
     store.put("f", "old");
     let fs = standalone(&store.uri, small()).await;
-    let Some(millpond_proto::FileVersion::ETag(etag)) = fs.stat("/f").await.unwrap().version else {
+    let version = fs.stat("/f").await.unwrap().metadata.version;
+    let Some(millpond_proto::FileVersion::ETag(etag)) = version else {
         panic!("the store has no ETags");
     };
     let usage = ObjectUse::Part {
@@ -312,7 +313,7 @@ async fn a_gateway_gets_the_headers_of_a_listed_key_from_its_get() {
     s3.reset_counters();
     let file = fs.open_object("/k", ObjectUse::Whole { is_certain: true });
     let file = file.await.unwrap();
-    let info = fs.object_info("/k", file.attr()).await.unwrap();
+    let info = fs.metadata().object_info("/k", file.attr()).await.unwrap();
     assert_eq!(info.headers.user["a"], "b");
     assert_eq!(file.read(0, 3).await.unwrap(), "one");
     assert_eq!((s3.counters().requests, s3.counters().gets), (1, 1));

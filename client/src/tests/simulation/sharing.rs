@@ -283,13 +283,16 @@ fn a_lock_file_that_is_removed_before_its_maker_has_opened_it_stays_removed() {
         let (made, began) = run_on(&mut cluster, 0, async |fs| {
             let began = millpond_net::clock::now();
             (
-                fs.make_file(PATH, &Attributes::default()).await.unwrap(),
+                fs.changing()
+                    .make_file(PATH, &Attributes::default())
+                    .await
+                    .unwrap(),
                 began,
             )
         });
         run_on(&mut cluster, 1, async |fs| fs.unlink(PATH).await.unwrap());
         let found = run_on(&mut cluster, 0, async move |fs| {
-            let writer = fs.open_made(PATH, made, began).await.unwrap();
+            let writer = fs.changing().open_made(PATH, made, began).await.unwrap();
             writer.draft().check_creation().await;
             if writes {
                 writer.write(0, Bytes::from("owner")).await.unwrap();

@@ -122,7 +122,11 @@ fn make(
         let path = format!("/data/{}", source.path);
         match call {
             Call::Read => {
-                let file = fs.open_listed(&path, source.version, 1).await.unwrap();
+                let file = fs
+                    .reading()
+                    .open_listed(&path, source.version, 1)
+                    .await
+                    .unwrap();
                 assert_eq!(file.read(0, 1).await.unwrap(), "x");
             }
             Call::LookUp => assert!(

@@ -17,6 +17,7 @@ use tokio::time::sleep;
 
 use super::history::{Answer, FileState, History};
 use super::network::Socket;
+use crate::metadata::flat_trees::WalkOrder;
 use crate::tests::pattern;
 use crate::{Attributes, ClientError, FileSystem};
 
@@ -144,7 +145,9 @@ impl Program {
     pub(super) async fn keep_listing_flat(self) {
         let metadata = &self.fs.services.metadata;
         loop {
-            metadata.begin_flat_listing("/data", clock::now()).await;
+            metadata
+                .begin_flat_listing("/data", clock::now(), WalkOrder::AsListed)
+                .await;
             sleep(Duration::from_millis(700)).await;
             let renewal = metadata.renew_flat_listing("/data").await;
             metadata

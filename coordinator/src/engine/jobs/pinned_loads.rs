@@ -8,9 +8,9 @@ use millpond_proto::pinned_load::{LoadToKeep, LoadsToKeep};
 use millpond_proto::{ErrorKind, MountPath, MountTable};
 use serde::{Deserialize, Serialize};
 
-use super::{JobTable, NewJob, refused};
-use crate::engine::outcome::CommandRefused;
+use super::{JobTable, NewJob};
 use crate::engine::tokens::is_team_id;
+use crate::failure::Failure;
 use crate::service::audit::token_of_author;
 
 /// First format with an [`OrderOp`].
@@ -268,10 +268,7 @@ impl JobTable {
     }
 
     /// Applies `op`. Returns the job that it is about, if any, and whether anything changed.
-    pub(crate) fn apply_order(
-        &mut self,
-        op: &OrderOp,
-    ) -> Result<(Option<JobId>, bool), CommandRefused> {
+    pub(crate) fn apply_order(&mut self, op: &OrderOp) -> Result<(Option<JobId>, bool), Failure> {
         match op {
             OrderOp::Submit {
                 job,
@@ -321,8 +318,8 @@ impl JobTable {
     }
 
     /// Queues the restore of the pinned load of `path`.
-    fn restore(&mut self, path: &MountPath, now_ms: u64) -> Result<JobId, CommandRefused> {
-        let unpinned = || refused(ErrorKind::Stale, format!("{path} is not a pinned load"));
+    fn restore(&mut self, path: &MountPath, now_ms: u64) -> Result<JobId, Failure> {
+        let unpinned = || Failure::new(ErrorKind::Stale, format!("{path} is not a pinned load"));
         let order = self.loads.by_path.get(path).ok_or_else(unpinned)?;
         let (id, _) = self.submit(&NewJob {
             spec: JobSpec {

@@ -6,7 +6,7 @@ pub(crate) fn spec(kind: JobKind, path: &str) -> JobSpec {
     JobSpec::new(kind, vec![MountPath::parse(path).unwrap()])
 }
 
-pub(crate) fn submit(table: &mut JobTable, spec: JobSpec) -> Result<JobId, CommandRefused> {
+pub(crate) fn submit(table: &mut JobTable, spec: JobSpec) -> Result<JobId, Failure> {
     let new = NewJob {
         spec,
         by: "test".to_owned(),

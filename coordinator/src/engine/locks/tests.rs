@@ -29,7 +29,7 @@ impl Scene {
         scene
     }
 
-    fn apply(&mut self, op: ClusterOp) -> Result<CommandAnswer, CommandRefused> {
+    fn apply(&mut self, op: ClusterOp) -> Result<CommandAnswer, Failure> {
         self.state.apply(&ClusterCommand::new(op)).result
     }
 
@@ -71,7 +71,7 @@ impl Scene {
     /// Reports whether the request with this ticket still waits.
     fn waits(&self, session: u64, ticket: u64) -> bool {
         self.state
-            .locks()
+            .locks
             .settled_tickets(session, &[ticket])
             .unwrap()
             .is_empty()
@@ -125,9 +125,9 @@ fn waiting_requests_get_the_lock_in_order_of_arrival() {
         "it was granted before"
     );
     scene.release(3, &wanted);
-    assert_eq!(scene.state.locks().list().count(), 0);
+    assert_eq!(scene.state.locks.list().count(), 0);
     assert!(
-        scene.state.locks().fcntl.is_empty(),
+        scene.state.locks.fcntl.is_empty(),
         "nothing is kept of files that nobody locks"
     );
 }
@@ -142,7 +142,7 @@ fn locks_of_different_families_or_of_one_owner_do_not_conflict() {
     assert!(is_done(&scene.take(1, &range, None)));
     let inner = lock(LockFamily::Fcntl, "/f", 1, LockKind::Shared, 3, 5);
     assert!(is_done(&scene.take(1, &inner, None)));
-    let list: Vec<_> = scene.state.locks().list().collect();
+    let list: Vec<_> = scene.state.locks.list().collect();
     assert_eq!(list.len(), 4, "{list:?}");
     let test = LockCall::Test {
         lock: lock(LockFamily::Fcntl, "/f", 1, LockKind::Shared, 3, 5),
@@ -214,8 +214,8 @@ fn a_repeated_request_gets_the_stored_answers_and_a_late_one_is_refused() {
     scene.numbers.insert(1, 1);
     scene.release(1, &wanted);
     let late = scene.apply(change(1, take(&wanted, None)));
-    assert_eq!(late, Err(CommandRefused::LocksEnded));
-    assert_eq!(scene.state.locks().list().count(), 0);
+    assert_eq!(late, Err(LOCKS_ENDED));
+    assert_eq!(scene.state.locks.list().count(), 0);
 }
 
 #[test]
@@ -231,19 +231,16 @@ fn the_locks_of_a_closed_session_pass_to_waiting_requests() {
     );
     scene.apply(ClusterOp::CloseLocks { session: 1 }).unwrap();
     assert!(!scene.waits(2, 1));
-    let list: Vec<_> = scene.state.locks().list().collect();
+    let list: Vec<_> = scene.state.locks.list().collect();
     assert_eq!(list.len(), 1);
     assert_eq!((list[0].client, list[0].waits), ("client-2", false));
-    assert_eq!(
-        scene.state.locks().settled_tickets(1, &[]),
-        Err(CommandRefused::LocksEnded)
-    );
+    assert_eq!(scene.state.locks.settled_tickets(1, &[]), Err(LOCKS_ENDED));
     let again = ClusterOp::ChangeLocks {
         session: 1,
         number: 3,
         calls: vec![],
     };
-    assert_eq!(scene.apply(again), Err(CommandRefused::LocksEnded));
+    assert_eq!(scene.apply(again), Err(LOCKS_ENDED));
 }
 
 #[test]
@@ -289,11 +286,11 @@ fn a_client_cannot_exceed_its_limit_of_locks() {
     for at in 0..MAX_LOCKS_PER_CLIENT as u64 {
         assert!(is_done(&scene.take(1, &byte(at), None)), "{at}");
     }
-    let before = scene.state.locks().list().count();
+    let before = scene.state.locks.list().count();
     assert_eq!(before, MAX_LOCKS_PER_CLIENT);
     let more = byte(MAX_LOCKS_PER_CLIENT as u64);
     assert_eq!(scene.take(1, &more, None), LockAnswer::Full);
-    assert_eq!(scene.state.locks().list().count(), before);
+    assert_eq!(scene.state.locks.list().count(), before);
     assert!(
         is_done(&scene.take(2, &more, None)),
         "another client has a limit of its own"
@@ -344,7 +341,7 @@ proptest! {
         let mut scene = Scene::new(&[1, 2, 3]);
         for (session, call) in calls {
             scene.call(session, call);
-            let locks = scene.state.locks();
+            let locks = &scene.state.locks;
             for tables in [&locks.flock, &locks.fcntl] {
                 for table in tables.values() {
                     prop_assert!(!table.locks().is_empty());
@@ -370,6 +367,6 @@ proptest! {
         for session in 1..4 {
             scene.apply(ClusterOp::CloseLocks { session }).unwrap();
         }
-        prop_assert_eq!(scene.state.locks().list().count(), 0);
+        prop_assert_eq!(scene.state.locks.list().count(), 0);
     }
 }

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_proto::ErrorKind;
-use millpond_proto::wire::pb::{ConsensusKind, GroupKnowledge};
+use millpond_proto::wire::pb::{ConsensusKind, GroupKnowledge, IntroduceResponse};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
-use crate::founding::{GroupSearch, Introduction};
-use crate::raft::{Consensus, GroupStanding, PeerError, RaftTransport};
+use crate::failure::Failure;
+use crate::founding::GroupSearch;
+use crate::raft::{Consensus, GroupStanding, RaftTransport};
 
 /// The network between the coordinators of a group. The coordinator at place `n` has the address `10.0.0.n:7000`.
 pub(super) struct SimulatedNetwork {
@@ -161,12 +162,8 @@ fn place(addr: &str) -> usize {
 }
 
 /// Returns the error of a simulated call to `addr`.
-fn call_error(addr: &str, kind: ErrorKind) -> PeerError {
-    PeerError::Failed {
-        addr: addr.to_owned(),
-        kind,
-        why: "simulated".to_owned(),
-    }
+fn call_error(addr: &str, kind: ErrorKind) -> Failure {
+    Failure::new(kind, format!("coordinator {addr}: simulated"))
 }
 
 /// The connection of one coordinator to the network.
@@ -182,7 +179,7 @@ impl NetworkEndpoint {
         addr: &str,
         limit: Duration,
         call: impl FnOnce(Arc<Consensus>) -> F + Send,
-    ) -> Result<T, PeerError>
+    ) -> Result<T, Failure>
     where
         T: Send,
         F: Future<Output = Result<T, ErrorKind>> + Send,
@@ -219,7 +216,7 @@ impl RaftTransport for NetworkEndpoint {
         kind: ConsensusKind,
         body: Vec<u8>,
         limit: Duration,
-    ) -> Result<Vec<u8>, PeerError> {
+    ) -> Result<Vec<u8>, Failure> {
         let answer = async |there: Arc<Consensus>| {
             if there.id() != target {
                 return Err(ErrorKind::Unavailable);
@@ -236,17 +233,18 @@ impl RaftTransport for NetworkEndpoint {
 }
 
 impl GroupSearch for NetworkEndpoint {
-    async fn introduce(&self, addr: &str) -> Result<Introduction, PeerError> {
+    async fn introduce(&self, addr: &str) -> Result<IntroduceResponse, Failure> {
         let peers = self.network.addrs();
         let answer = async |there: Arc<Consensus>| {
             let standing = there.standing().await;
-            Ok(Introduction {
+            let group = match standing.map_err(|_| ErrorKind::Unavailable)? {
+                GroupStanding::NoGroup => GroupKnowledge::None,
+                _ if there.has_leader() => GroupKnowledge::Led,
+                _ => GroupKnowledge::Leaderless,
+            };
+            Ok(IntroduceResponse {
                 id: there.id(),
-                group: match standing.map_err(|_| ErrorKind::Unavailable)? {
-                    GroupStanding::NoGroup => GroupKnowledge::None,
-                    _ if there.has_leader() => GroupKnowledge::Led,
-                    _ => GroupKnowledge::Leaderless,
-                },
+                group: group.into(),
                 peers,
                 release: String::new(),
             })
@@ -254,7 +252,7 @@ impl GroupSearch for NetworkEndpoint {
         self.call(addr, ANSWER_TIMEOUT, answer).await
     }
 
-    async fn request_entry(&self, addr: &str, id: u64, own: &str) -> Result<(), PeerError> {
+    async fn request_entry(&self, addr: &str, id: u64, own: &str) -> Result<(), Failure> {
         let answer = async |there: Arc<Consensus>| {
             let entered = there.add_member(id, own).await;
             entered.map_err(|error| error.kind())

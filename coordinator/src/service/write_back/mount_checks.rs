@@ -9,20 +9,20 @@ use millpond_proto::{Finding, Mount, MountTable};
 use millpond_write_log::Layout;
 
 use crate::engine::write_back::writes_back;
-use crate::service::{CallFailure, ControlService};
+use crate::failure::Failure;
+use crate::service::ControlService;
 
 impl ControlService {
     /// Checks that the store and the cluster can keep the promise of `mount`'s option, if it has it.
-    pub(in crate::service) fn check_write_back(&self, mount: &Mount) -> Result<(), CallFailure> {
-        let Some(layout) = Layout::from_options(&mount.options).map_err(CallFailure::invalid)?
-        else {
+    pub(in crate::service) fn check_write_back(&self, mount: &Mount) -> Result<(), Failure> {
+        let Some(layout) = Layout::from_options(&mount.options).map_err(Failure::invalid)? else {
             return Ok(());
         };
         let view = self.view()?;
-        check_store(mount, &view.mounts).map_err(CallFailure::invalid)?;
+        check_store(mount, &view.mounts).map_err(Failure::invalid)?;
         let (needed, serving) = (layout.shards(), view.serving().count());
         if serving < needed {
-            return Err(CallFailure::invalid(format!(
+            return Err(Failure::invalid(format!(
                 "write_back={layout} needs {needed} cache nodes in service, and the cluster has \
                  {serving}: start more nodes, or ask for fewer copies or shards"
             )));
@@ -36,7 +36,7 @@ impl ControlService {
         &self,
         mount: &Mount,
         findings: &[Finding],
-    ) -> Result<Vec<String>, CallFailure> {
+    ) -> Result<Vec<String>, Failure> {
         let Ok(Some(layout)) = Layout::from_options(&mount.options) else {
             return Ok(Vec::new());
         };

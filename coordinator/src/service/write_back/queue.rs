@@ -14,8 +14,9 @@ use tokio::sync::{Notify, oneshot};
 use super::closing::HeldCommits;
 use super::log_entry;
 use crate::engine::write_back::LogChange;
+use crate::failure::Failure;
+use crate::service::CoordinatorContext;
 use crate::service::rights::now_ms;
-use crate::service::{CallFailure, CoordinatorContext};
 
 /// Bytes of waiting changes from which further ones are refused as busy.
 const MAX_QUEUED_BYTES: usize = 32 << 20;
@@ -26,7 +27,7 @@ const ENTRY_BYTES: usize = 64 << 10;
 /// Interval at which the leader looks for records that can be released.
 const TIDY_INTERVAL: Duration = Duration::from_secs(1);
 
-type Reply = oneshot::Sender<Result<Option<LogRefusal>, CallFailure>>;
+type Reply = oneshot::Sender<Result<Option<LogRefusal>, Failure>>;
 
 /// The changes of write-back logs that wait for their Raft entry, and all else about these logs
 /// that only the leader knows.
@@ -46,11 +47,11 @@ struct Waiting {
 }
 
 impl LogQueue {
-    fn push(&self, change: LogChange, bytes: usize, reply: Reply) -> Result<(), CallFailure> {
+    fn push(&self, change: LogChange, bytes: usize, reply: Reply) -> Result<(), Failure> {
         let mut waiting = self.waiting.lock();
         if waiting.bytes >= MAX_QUEUED_BYTES {
             let message = "too many changes of write-back logs are waiting; try again";
-            return Err(CallFailure::new(ErrorKind::Busy, message));
+            return Err(Failure::new(ErrorKind::Busy, message));
         }
         waiting.bytes += bytes;
         waiting.changes.push_back((change, bytes, reply));
@@ -82,7 +83,7 @@ impl CoordinatorContext {
         &self,
         change: LogChange,
         bytes: usize,
-    ) -> Result<Option<LogRefusal>, CallFailure> {
+    ) -> Result<Option<LogRefusal>, Failure> {
         if matches!(change.op, Some(LogOp::Commit(_) | LogOp::Append(_))) {
             self.log_queue.held_commits.pass(change.mount).await;
         }
@@ -90,7 +91,7 @@ impl CoordinatorContext {
         self.log_queue.push(change, bytes, reply)?;
         match self.stop.run_until_cancelled(answer).await {
             Some(Ok(answer)) => answer,
-            _ => Err(CallFailure::new(
+            _ => Err(Failure::new(
                 ErrorKind::Unavailable,
                 "this coordinator is stopping; try again",
             )),

@@ -48,7 +48,7 @@ pub(super) async fn run<S: BlockService>(
         Ok(identity) => Arc::new(identity),
         Err(error) => {
             shared.metrics.count_rejected(RejectReason::Denied);
-            debug!(%error, "connection refused");
+            debug!(%error, addr = %connection.remote_address(), "connection refused");
             connection.close(VarInt::from_u32(1), b"no role");
             return;
         }

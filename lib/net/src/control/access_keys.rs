@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use millpond_proto::MountPath;
+use millpond_proto::clock::from_unix_ms;
 use millpond_proto::wire::pb;
 use serde::{Deserialize, Serialize};
 
@@ -68,7 +69,7 @@ impl From<pb::ListAccessKeysResponse> for AccessKeyList {
             let paths = token.mounts.iter().map(|path| MountPath::parse(path).ok());
             let key = ClusterAccessKey {
                 secret,
-                expires: SystemTime::UNIX_EPOCH + Duration::from_millis(token.expires_ms),
+                expires: from_unix_ms(token.expires_ms),
                 paths: paths.collect::<Option<_>>()?,
                 read_only: token.read_only,
             };

@@ -92,10 +92,7 @@ impl ControlAccess {
         addr: &str,
         config: &ControlConfig,
     ) -> Result<(Channel, TokenInterceptor), NetError> {
-        let wrong = |why: String| NetError::Address {
-            addr: addr.to_owned(),
-            why,
-        };
+        let wrong = |why: String| NetError::address(addr, &why);
         let (host, port) = addr
             .rsplit_once(':')
             .ok_or_else(|| wrong("the port is missing".into()))?;
@@ -120,7 +117,10 @@ impl ControlAccess {
                 return Ok((endpoint.connect_lazy(), TokenInterceptor(None)));
             }
             (None, None) => return Ok((plain_channel(&endpoint, addr), TokenInterceptor(None))),
-            (_, Some(identity)) => (tls::grpc_client_config(identity)?, TokenInterceptor(None)),
+            (_, Some(identity)) => (
+                tls::client_config_for(identity, b"h2")?,
+                TokenInterceptor(None),
+            ),
             (Some(token), None) => {
                 let bearer = token.bearer().parse();
                 let bearer = bearer.map_err(|_| wrong("the token is not plain text".into()))?;

@@ -152,15 +152,7 @@ impl ControlClient {
     /// # Errors
     /// `Invalid` if there is no address, or one is malformed.
     pub fn new(addrs: Vec<String>) -> Result<Self, NetError> {
-        Self::with_config(addrs, ControlConfig::default())
-    }
-
-    /// Returns a client of the coordinators at `addrs` with the timeouts in `config`.
-    ///
-    /// # Errors
-    /// Like [`new`](Self::new).
-    pub fn with_config(addrs: Vec<String>, config: ControlConfig) -> Result<Self, NetError> {
-        Self::with_access(addrs, config, ControlAccess::default())
+        Self::with_access(addrs, ControlConfig::default(), ControlAccess::default())
     }
 
     /// Returns a client of the coordinators at `addrs` that shows them the certificate or token in `access`.
@@ -173,10 +165,7 @@ impl ControlClient {
         access: ControlAccess,
     ) -> Result<Self, NetError> {
         if addrs.is_empty() {
-            return Err(NetError::Address {
-                addr: String::new(),
-                why: "at least one is needed".into(),
-            });
+            return Err(NetError::address("", "at least one is needed"));
         }
         Self::with_addresses(Arc::new(CoordinatorAddrs::new(addrs)), config, access)
     }

@@ -29,10 +29,8 @@ impl JoinToken {
     /// # Errors
     /// Fails when the file cannot be read, or does not contain a token (`Invalid`).
     pub fn read(path: &Path) -> Result<Self, NetError> {
-        let no_token = |why: String| NetError::NoToken {
-            path: path.to_owned(),
-            why,
-        };
+        let no_token =
+            |why: String| NetError::Invalid(format!("no token in {}: {why}", path.display()));
         let missing = || {
             let why = "there is no such file; write what `millpond token create` prints into it, or name \
                        the file that has the token";

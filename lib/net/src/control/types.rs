@@ -4,52 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use millpond_proto::wire::{BadMessage, pb};
-use millpond_proto::{ClusterId, ClusterView, Epoch, Finding, Lock, Mount, NodeId, NodeStats};
-
-/// A cache node's request to join the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JoinRequest {
-    /// The cluster that the node's data directory belongs to; `None` for a new directory.
-    pub cluster: Option<ClusterId>,
-    /// The number that the node had before; `None` at the first join.
-    pub node: Option<NodeId>,
-    /// `host:port` of the node's port for block requests.
-    pub addr: String,
-    /// `http://host:port` of the node's metrics and health endpoints; empty if it has none.
-    pub admin: String,
-    /// Failure domain of the node; empty if the operator names none.
-    pub zone: String,
-    /// Share of blocks relative to [`NORMAL_WEIGHT`](millpond_proto::ring::NORMAL_WEIGHT). `None` lets the cluster
-    /// derive it from the capacity.
-    pub weight: Option<u32>,
-    /// Bytes that the node can cache, in memory and on disk together.
-    pub capacity: u64,
-    /// Grows with each start of the node's process.
-    pub incarnation: u64,
-    /// The certificate request for the node's key, PEM.
-    pub csr_pem: String,
-    /// A random id of the data directory. A node whose first join was not answered gets the same number when it repeats
-    /// the call.
-    // A token counts processes, not calls, so a repeated join must be recognised.
-    pub data_dir_id: Vec<u8>,
-}
-
-impl From<&JoinRequest> for pb::JoinRequest {
-    fn from(request: &JoinRequest) -> Self {
-        Self {
-            cluster_id: request.cluster.map(|c| c.0.to_vec()).unwrap_or_default(),
-            node_id: request.node.map_or(0, |n| n.0),
-            addr: request.addr.clone(),
-            admin: request.admin.clone(),
-            zone: request.zone.clone(),
-            weight: request.weight.unwrap_or(0),
-            capacity: request.capacity,
-            incarnation: request.incarnation,
-            csr_pem: request.csr_pem.clone(),
-            data_dir_id: request.data_dir_id.clone(),
-        }
-    }
-}
+use millpond_proto::{ClusterId, ClusterView, Finding, Lock, Mount, NodeId, NodeStats};
 
 /// The answer to a node that joined.
 #[derive(Debug, Clone, PartialEq)]
@@ -149,37 +104,6 @@ impl TryFrom<pb::MountResponse> for MountResult {
     }
 }
 
-/// The properties of a join token that is to be created.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TokenRequest {
-    /// The role that the token gives to a process: `node`, `client`, `operator`, `viewer` or `s3`.
-    pub role: String,
-    /// Lifetime of the token.
-    pub ttl: Duration,
-    /// Number of processes that may use the token; `None` for any number.
-    pub uses: Option<u32>,
-    /// Paths of the mounts that clients with this token may use, with everything below them. Empty for all mounts.
-    pub mounts: Vec<String>,
-    /// True if clients with this token get no credentials of stores, and reach them through the cache nodes.
-    pub nodes_only: bool,
-    /// True if an access key cannot change anything.
-    pub read_only: bool,
-}
-
-impl TokenRequest {
-    /// Returns a request for a token that any number of processes may use, for all mounts.
-    pub fn new(role: &str, ttl: Duration) -> Self {
-        Self {
-            role: role.to_owned(),
-            ttl,
-            uses: None,
-            mounts: Vec::new(),
-            nodes_only: false,
-            read_only: false,
-        }
-    }
-}
-
 /// A client's new certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertifyReply {
@@ -218,39 +142,6 @@ pub struct ClusterStatus {
     pub clock_ms: u64,
 }
 
-/// A member of the group of coordinators.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CoordinatorInfo {
-    /// Number of the coordinator.
-    pub id: u64,
-    /// Address of the coordinator.
-    pub addr: String,
-    /// True for the leader.
-    pub leads: bool,
-    /// True if the coordinator votes. A new one does not vote until it has the whole log.
-    pub votes: bool,
-    /// Number of log entries that the coordinator lacks; `None` if that is not known.
-    pub behind: Option<u64>,
-    /// Release of the coordinator; empty if that is not known.
-    pub release: String,
-    /// True if the coordinator does not answer the others.
-    pub silent: bool,
-}
-
-impl From<pb::Coordinator> for CoordinatorInfo {
-    fn from(coordinator: pb::Coordinator) -> Self {
-        Self {
-            id: coordinator.id,
-            addr: coordinator.addr,
-            leads: coordinator.leads,
-            votes: coordinator.votes,
-            behind: coordinator.behind,
-            release: coordinator.release,
-            silent: coordinator.silent,
-        }
-    }
-}
-
 /// A change that an operator makes to a cache node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeUpdate {
@@ -271,63 +162,6 @@ impl From<NodeUpdate> for pb::change_node_request::Change {
             NodeUpdate::Weight(weight) => Self::Weight(weight.unwrap_or(0)),
             NodeUpdate::Removed => Self::Removed(true),
             NodeUpdate::Drained => Self::Drained(true),
-        }
-    }
-}
-
-/// A join token that is still valid, without its secret.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TokenInfo {
-    /// Public id of the token.
-    pub id: String,
-    /// The role that the token gives to a process: `node`, `client`, `operator`, `viewer` or `s3`.
-    pub role: String,
-    /// End of the token's lifetime.
-    pub expires: std::time::SystemTime,
-    /// Number of further processes that may use the token; `None` for any number.
-    pub uses_left: Option<u32>,
-    /// Paths of the mounts that clients with this token may use; empty for all.
-    pub mounts: Vec<String>,
-    /// True if clients with this token get no credentials of stores.
-    pub nodes_only: bool,
-    /// True if an access key cannot change anything.
-    pub read_only: bool,
-}
-
-impl From<pb::Token> for TokenInfo {
-    fn from(token: pb::Token) -> Self {
-        Self {
-            id: token.id,
-            role: token.role,
-            expires: std::time::UNIX_EPOCH + Duration::from_millis(token.expires_ms),
-            uses_left: token.uses_left,
-            mounts: token.mounts,
-            nodes_only: token.nodes_only,
-            read_only: token.read_only,
-        }
-    }
-}
-
-/// An entry of the audit log: one change of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AuditRecord {
-    /// Time of the change.
-    pub at: std::time::SystemTime,
-    /// The caller who requested the change, and the address of the call.
-    pub by: String,
-    /// Description of the change.
-    pub what: String,
-    /// Epoch of the cluster after the change.
-    pub epoch: Epoch,
-}
-
-impl From<pb::Change> for AuditRecord {
-    fn from(change: pb::Change) -> Self {
-        Self {
-            at: std::time::UNIX_EPOCH + Duration::from_millis(change.at_ms),
-            by: change.by,
-            what: change.what,
-            epoch: Epoch(change.epoch),
         }
     }
 }

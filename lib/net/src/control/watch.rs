@@ -63,7 +63,7 @@ impl ViewWatch {
     /// runtime.
     ///
     /// # Errors
-    /// [`NetError::OtherCluster`] if the view on disk belongs to another cluster than `config.cluster`. A damaged file
+    /// `Invalid` if the view on disk belongs to another cluster than `config.cluster`. A damaged file
     /// is logged and ignored, because the coordinators have the view too.
     pub fn start(
         client: ControlClient,
@@ -86,10 +86,11 @@ impl ViewWatch {
             if let (Some(expected), Some(view)) = (config.cluster, &initial)
                 && view.cluster != expected
             {
-                return Err(NetError::OtherCluster {
-                    expected,
-                    found: view.cluster,
-                });
+                return Err(NetError::Invalid(format!(
+                    "cluster {} answered instead of cluster {expected}; check the address of the \
+                     coordinator",
+                    view.cluster
+                )));
             }
             let first = initial.map(|view| Arc::new(Routing::first(view)));
             let (routing_tx, routing) = watch::channel(first);

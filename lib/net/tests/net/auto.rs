@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 use millpond_net::block_client::{BlockClientConfig, TransportChoice};
-use millpond_net::metrics::{DataTransport, TransportLabels};
+use millpond_net::metrics::DataTransport;
 use millpond_net::tcp::Encryption;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use tokio::net::{TcpListener, TcpStream};
@@ -16,7 +16,7 @@ use super::support::{
 
 /// Returns the number of bytes that `client` has received over `transport`.
 fn received(client: &TestClient, transport: DataTransport) -> u64 {
-    let labels = TransportLabels { transport };
+    let labels = [("transport", transport)];
     client.metrics.read_bytes.get_or_create(&labels).get()
 }
 

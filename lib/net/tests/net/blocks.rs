@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClient, BlockClientConfig, PeerAddr};
-use millpond_net::metrics::{BlockClientMetrics, CallOutcome, OutcomeLabels};
+use millpond_net::metrics::{BlockClientMetrics, CallOutcome};
 use millpond_net::quic;
 use millpond_net::tls::{KeyRequest, PeerIdentity, PeerRole};
 use millpond_proto::checksum::{crc32c, pieces};
@@ -104,9 +104,7 @@ async fn many_requests_share_one_connection() {
         assert_eq!(handle.await.unwrap(), 100_000);
     }
     assert_eq!(client.metrics.connections.get(), 1);
-    let ok = OutcomeLabels {
-        outcome: CallOutcome::Ok,
-    };
+    let ok = [("outcome", CallOutcome::Ok)];
     assert_eq!(client.metrics.connects.get_or_create(&ok).get(), 1);
     assert_eq!(client.metrics.received_bytes.get(), 50 * 100_000);
 }
@@ -157,9 +155,7 @@ async fn a_certificate_of_another_cluster_is_refused() {
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(node.service.callers.lock().is_empty(), "nothing was served");
     eventually("the server counts it", || {
-        let denied = millpond_net::metrics::RejectLabels {
-            reason: millpond_net::metrics::RejectReason::Denied,
-        };
+        let denied = [("reason", millpond_net::metrics::RejectReason::Denied)];
         node.metrics.rejected.get_or_create(&denied).get() >= 1
     })
     .await;

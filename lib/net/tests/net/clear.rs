@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClientConfig, PeerAddr, Transport};
 use millpond_net::ca::ClusterCa;
-use millpond_net::metrics::{DataTransport, TransportLabels};
+use millpond_net::metrics::DataTransport;
 use millpond_net::tcp::Encryption;
 use millpond_net::tls::{self, PeerRole, TlsIdentity};
 use millpond_proto::wire::frame::{
@@ -50,7 +50,7 @@ fn permitting(ca: &ClusterCa, behaviour: Behaviour) -> Node {
 
 /// Returns the number of block bytes that the client has received over `transport`.
 fn received(client: &TestClient, transport: DataTransport) -> u64 {
-    let labels = TransportLabels { transport };
+    let labels = [("transport", transport)];
     client.metrics.read_bytes.get_or_create(&labels).get()
 }
 

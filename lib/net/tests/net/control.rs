@@ -10,9 +10,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use millpond_net::NetError;
-use millpond_net::control::{
-    ControlClient, ControlConfig, JoinRequest, MountChecks, ViewWatch, WatchConfig,
-};
+use millpond_net::control::{ControlClient, ControlConfig, MountChecks, ViewWatch, WatchConfig};
 use millpond_net::tls::TlsIdentity;
 use millpond_proto::wire::pb;
 use millpond_proto::{
@@ -346,7 +344,7 @@ fn client(addrs: &[SocketAddr]) -> ControlClient {
         patience: Duration::from_millis(400),
     };
     let addrs = addrs.iter().map(ToString::to_string).collect();
-    ControlClient::with_config(addrs, config).unwrap()
+    ControlClient::with_access(addrs, config, Default::default()).unwrap()
 }
 
 /// Returns an address at which nothing listens.
@@ -365,14 +363,14 @@ async fn watch(client: ControlClient, file: Option<&Path>) -> ViewWatch {
 }
 
 /// Returns the request of a node that joins for the first time.
-fn join_request() -> JoinRequest {
-    JoinRequest {
-        cluster: None,
-        node: None,
+fn join_request() -> pb::JoinRequest {
+    pb::JoinRequest {
+        cluster_id: Vec::new(),
+        node_id: 0,
         addr: "127.0.0.1:7100".into(),
         admin: String::new(),
         zone: String::new(),
-        weight: Some(100),
+        weight: 100,
         capacity: 1,
         incarnation: 1,
         csr_pem: "csr".into(),
@@ -404,7 +402,7 @@ async fn arguments_and_results_of_calls_are_converted() {
     );
     let error = client.heartbeat(NodeId(4), 1, stats).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Stale);
-    client.leave(NodeId(3), 1).await.unwrap();
+    client.leave(NodeId(3), 1, false).await.unwrap();
     assert_eq!(client.certify("csr").await.unwrap().cluster, CLUSTER);
 
     let status = client.status().await.unwrap();
@@ -418,9 +416,10 @@ async fn arguments_and_results_of_calls_are_converted() {
     let path = MountPath::parse("/data").unwrap();
     let options = BTreeMap::from([("k".to_owned(), "v".to_owned())]);
     let mount = client
-        .add_mount(&path, "s3://b", options.clone())
+        .add_mount(&path, "s3://b", options.clone(), Default::default())
         .await
-        .unwrap();
+        .unwrap()
+        .mount;
     assert_eq!((mount.path, mount.options), (path.clone(), options));
     let error = client.remove_mount(&path).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotFound);
@@ -480,7 +479,7 @@ async fn a_refused_call_is_not_repeated() {
     let client = client(&[one.addr, two.addr]);
     let taken = MountPath::parse("/taken").unwrap();
     let error = client
-        .add_mount(&taken, "s3://b", BTreeMap::new())
+        .add_mount(&taken, "s3://b", BTreeMap::new(), Default::default())
         .await
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
@@ -709,7 +708,7 @@ async fn views_of_another_cluster_are_refused() {
     let error = ViewWatch::start(client(&[coordinator.addr]), config)
         .await
         .unwrap_err();
-    assert!(matches!(error, NetError::OtherCluster { .. }), "{error}");
+    assert!(error.to_string().contains("instead of cluster"), "{error}");
 }
 
 #[tokio::test]

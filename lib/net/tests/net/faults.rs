@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClientConfig, PeerAddr};
-use millpond_net::metrics::{BlockRequestLabels, CallOutcome, OpLabel, OutcomeLabels};
+use millpond_net::metrics::{BlockRequestLabels, CallOutcome};
 use millpond_proto::ErrorKind;
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ fn impatient() -> BlockClientConfig {
 /// Returns the number of reads with this outcome.
 fn count(client: &TestClient, outcome: CallOutcome) -> u64 {
     let labels = BlockRequestLabels {
-        op: OpLabel::Read,
+        op: "read",
         outcome,
     };
     client.metrics.requests.get_or_create(&labels).get()
@@ -186,9 +186,7 @@ async fn a_dead_node_costs_one_wait_and_is_paused_until_it_returns() {
         assert!(matches!(error, NetError::Connect { .. }), "{error}");
     }
     assert!(client.inner.is_down(NODE));
-    let failed = OutcomeLabels {
-        outcome: CallOutcome::Failed(ErrorKind::Unavailable),
-    };
+    let failed = [("outcome", CallOutcome::Failed(ErrorKind::Unavailable))];
     let dials = || client.metrics.connects.get_or_create(&failed).get();
     assert_eq!(dials(), 1);
     let error = client.read(&peer, 0, 10).await.unwrap_err();

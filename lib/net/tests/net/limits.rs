@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use millpond_net::block_server::ServerLimits;
-use millpond_net::metrics::{RejectLabels, RejectReason};
+use millpond_net::metrics::RejectReason;
 use millpond_net::quic;
 use millpond_net::tls::PeerRole;
 use millpond_proto::ErrorKind;
@@ -46,7 +46,7 @@ async fn head(recv: &mut RecvStream) -> ResponseHead {
 fn rejected(node: &Node, reason: RejectReason) -> u64 {
     node.metrics
         .rejected
-        .get_or_create(&RejectLabels { reason })
+        .get_or_create(&[("reason", reason)])
         .get()
 }
 

@@ -15,8 +15,7 @@ use millpond_net::block_server::{
 };
 use millpond_net::ca::ClusterCa;
 use millpond_net::metrics::{
-    BlockClientMetrics, BlockServerMetrics, DataTransport, LocalAnswer, LocalAnswerLabels,
-    LocalFailure, LocalFailureLabels, TransportLabels,
+    BlockClientMetrics, BlockServerMetrics, DataTransport, LocalAnswer, LocalFailure,
 };
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_net::{NetError, quic};
@@ -192,17 +191,17 @@ impl LocalNode {
     }
 
     fn bytes(&self, transport: DataTransport) -> u64 {
-        let labels = TransportLabels { transport };
+        let labels = [("transport", transport)];
         self.metrics.read_bytes.get_or_create(&labels).get()
     }
 
     fn failures(&self, reason: LocalFailure) -> u64 {
-        let labels = LocalFailureLabels { reason };
+        let labels = [("reason", reason)];
         self.metrics.local_failures.get_or_create(&labels).get()
     }
 
     fn answers(&self, answer: LocalAnswer) -> u64 {
-        let labels = LocalAnswerLabels { answer };
+        let labels = [("answer", answer)];
         self.served.local_answers.get_or_create(&labels).get()
     }
 
@@ -261,9 +260,7 @@ async fn a_node_without_a_socket_serves_over_quic() {
     assert!(
         node.metrics
             .local_failures
-            .get_or_create(&LocalFailureLabels {
-                reason: LocalFailure::Connect
-            })
+            .get_or_create(&[("reason", LocalFailure::Connect)])
             .get()
             == 0
     );

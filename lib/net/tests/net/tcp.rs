@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use millpond_net::NetError;
 use millpond_net::block_client::{BlockClientConfig, Transport};
-use millpond_net::metrics::{self, CallOutcome, OutcomeLabels, TransportLabels};
+use millpond_net::metrics::{self, CallOutcome};
 use millpond_net::tls::{self, PeerRole};
 use millpond_proto::wire::frame::{NodeOp, RESPONSE_HEADER_LEN, Tier};
 use millpond_proto::{ClusterId, ErrorKind};
@@ -31,9 +31,7 @@ pub(crate) fn over_tcp(ca: &millpond_net::ca::ClusterCa) -> TestClient {
 
 /// Returns the number of connections that the client has opened.
 pub(crate) fn connects(client: &TestClient) -> u64 {
-    let ok = OutcomeLabels {
-        outcome: CallOutcome::Ok,
-    };
+    let ok = [("outcome", CallOutcome::Ok)];
     client.metrics.connects.get_or_create(&ok).get()
 }
 
@@ -63,7 +61,7 @@ async fn consecutive_requests_share_one_connection() {
     );
     assert_eq!(connects(&client), 1);
     let transport = metrics::DataTransport::Tcp;
-    let labels = TransportLabels { transport };
+    let labels = [("transport", transport)];
     assert!(client.metrics.read_bytes.get_or_create(&labels).get() > 4 << 20);
 }
 

@@ -1,10 +1,6 @@
-//! Checks the keys of a configuration file against the known ones.
-
-use std::path::Path;
+//! Compares the keys of a configuration file with the known ones.
 
 use figment::value::{Dict, Value};
-
-use super::ConfigError;
 
 /// Least similarity (Jaro-Winkler, 0 to 1) at which a known key is suggested for an unknown one.
 const MIN_SIMILARITY: f64 = 0.7;
@@ -30,33 +26,6 @@ pub(super) fn with_known_case(given: Dict, known: &Dict) -> Dict {
     spelled
 }
 
-/// Returns an error for the first key of `given` that `known` lacks. An empty table in `known` stands for a free map,
-/// which may have any key.
-pub(super) fn check(given: &Dict, known: &Dict, file: &Path) -> Result<(), ConfigError> {
-    check_below(given, known, file, "")
-}
-
-/// Does the work of [`check`] for the table of one `section`, which is empty at the top.
-fn check_below(given: &Dict, known: &Dict, file: &Path, section: &str) -> Result<(), ConfigError> {
-    for (name, value) in given {
-        let key = join(section, name);
-        let Some(expected) = known.get(name) else {
-            let siblings = nearest(name, known.keys().map(String::as_str));
-            return Err(ConfigError::UnknownKey {
-                path: file.to_owned(),
-                key,
-                nearest: siblings.map(|sibling| join(section, &sibling)),
-            });
-        };
-        if let (Value::Dict(_, below), Value::Dict(_, expected)) = (value, expected)
-            && !expected.is_empty()
-        {
-            check_below(below, expected, file, &key)?;
-        }
-    }
-    Ok(())
-}
-
 /// Returns the member of `known` that is most similar to `name`; `None` if none is similar.
 pub(super) fn nearest<'k>(name: &str, known: impl Iterator<Item = &'k str>) -> Option<String> {
     known
@@ -75,13 +44,4 @@ pub(super) fn without_empty(dict: Dict) -> Dict {
             other => Some((key, other)),
         })
         .collect()
-}
-
-/// Returns the name of `key` with its section.
-fn join(section: &str, key: &str) -> String {
-    if section.is_empty() {
-        key.to_owned()
-    } else {
-        format!("{section}.{key}")
-    }
 }

@@ -65,10 +65,10 @@ fn file(text: &str) -> tempfile::NamedTempFile {
 }
 
 /// Loads [`Settings`] from a file with this text, environment variables and flags.
-fn load_test(toml: &str, env: &[(&str, &str)], flags: &Flags) -> Result<Settings, ConfigError> {
+fn load_test(toml: &str, env: &[(&str, &str)], flags: &Flags) -> Result<Settings, UsageError> {
     let file = file(toml);
     let env = env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
-    load_from(Some(file.path()), ENV_PREFIX, env, flags)
+    load_from(Some(file.path()), env, flags)
 }
 
 /// Returns the error that loading ends with.
@@ -102,7 +102,7 @@ fn later_layers_replace_only_the_keys_that_they_set() {
     assert_eq!(settings.memory.capacity, Size::gib(3));
     assert_eq!(settings.options["region"], "eu-1");
     let env = std::iter::empty();
-    let defaults: Settings = load_from(None, ENV_PREFIX, env, &Flags::default()).unwrap();
+    let defaults: Settings = load_from(None, env, &Flags::default()).unwrap();
     assert_eq!(defaults, Settings::default());
 }
 
@@ -134,8 +134,7 @@ fn a_file_may_have_any_encoding_and_keys_in_any_case() {
         let file = file("");
         std::fs::write(file.path(), bytes).unwrap();
         let env = std::iter::empty();
-        let settings: Settings =
-            load_from(Some(file.path()), ENV_PREFIX, env, &Flags::default()).unwrap();
+        let settings: Settings = load_from(Some(file.path()), env, &Flags::default()).unwrap();
         assert_eq!(
             (settings.listen.as_str(), settings.memory.shards),
             ("a:1", 7)
@@ -196,8 +195,7 @@ fn the_error_names_an_invalid_or_missing_file() {
         "{message}"
     );
     let missing = Path::new("/nonexistent/node.toml");
-    let error = load::<Settings>(Some(missing), ENV_PREFIX, &Flags::default()).unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::NotFound);
+    let error = load::<Settings>(Some(missing), &Flags::default()).unwrap_err();
     assert!(
         error.to_string().contains("/nonexistent/node.toml"),
         "{error}"
@@ -230,4 +228,13 @@ fn the_data_directory_ends_with_the_role() {
         "{}",
         dir.display()
     );
+}
+
+/// Does the work of `load` with these environment `variables`.
+fn load_from(
+    file: Option<&Path>,
+    variables: impl Iterator<Item = (String, String)>,
+    flags: &Flags,
+) -> Result<Settings, UsageError> {
+    extract(&merge_layers::<Settings>(file, variables, flags)?, file)
 }

@@ -1,7 +1,7 @@
 //! Settings and statistics of glibc's `malloc`.
 //!
 //! A process that moves pieces of up to 1 MiB between threads leaves holes in glibc's arenas, which
-//! the settings of [`tune`] avoid. Decision 63 compares the result with glibc's defaults and jemalloc.
+//! the settings of `tune` avoid. Decision 63 compares the result with glibc's defaults and jemalloc.
 #![allow(
     unsafe_code,
     reason = "glibc's allocator is set and asked through C functions"
@@ -17,16 +17,6 @@ use super::huge_pages::{self, HugePages};
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 use super::recycler::MAPPED;
 use super::short_buffers::{self, ShortBuffers};
-use crate::limits::usable_cpus;
-
-/// The allocator's memory in bytes.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Heap {
-    /// Physical memory that is allocated and not freed.
-    pub in_use: u64,
-    /// Memory that was freed but is still in the address space. The part that was trimmed takes no physical memory.
-    pub free: u64,
-}
 
 /// Physical memory of this process in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,14 +59,9 @@ pub(super) fn page_size() -> Option<usize> {
 ///
 /// - Allocations of 256 KiB or more become mappings of their own, which are unmapped when they are freed.
 /// - At most 32,768 such mappings exist, half of what Linux allows a process (`vm.max_map_count`).
-/// - There is an arena for every eight CPUs, and at least two, so that threads can reuse each other's
+/// - There is an arena for every eight `cpus`, and at least two, so that threads can reuse each other's
 ///   freed memory. Each has a lock.
-pub fn tune() {
-    tune_for(usable_cpus(None));
-}
-
-/// Does the same as [`tune`] for a process that uses `cpus` CPUs.
-pub(crate) fn tune_for(cpus: usize) {
+pub(crate) fn tune(cpus: usize) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     for (parameter, value) in [
         // By default glibc raises this threshold to the size of the first large buffer that is freed. All later buffers
@@ -110,8 +95,9 @@ pub fn trim() {
     super::trimming::note_trim();
 }
 
-/// Returns the allocator's statistics; `None` with glibc before 2.33, which has none.
-pub fn heap() -> Option<Heap> {
+/// Returns the bytes of physical memory that are allocated and not freed; `None` with glibc before
+/// 2.33, which does not tell.
+pub fn heap() -> Option<u64> {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
         type MallInfo2 = unsafe extern "C" fn() -> libc::mallinfo2;
@@ -125,18 +111,13 @@ pub fn heap() -> Option<Heap> {
         // allocator's own locks and has no preconditions.
         let info = unsafe { std::mem::transmute::<*mut libc::c_void, MallInfo2>(found)() };
         let kept = super::recycler::kept();
-        let (huge_used, huge_kept) =
-            huge_pages::reserved().map_or((0, 0), HugePages::used_and_kept);
-        let (short_used, short_free) =
-            short_buffers::reserved().map_or((0, 0), ShortBuffers::used_and_free);
+        let huge_used = huge_pages::reserved().map_or(0, HugePages::used);
+        let short_used = short_buffers::reserved().map_or(0, ShortBuffers::used);
         let unused = kept + super::sparse::untouched();
         let in_use =
             ((info.uordblks + info.hblkhd) as u64).saturating_sub(unused) + huge_used + short_used;
-        Some(Heap {
-            // Other buffers may be partly unwritten too.
-            in_use: in_use.min(resident().map_or(u64::MAX, Resident::own)),
-            free: info.fordblks as u64 + kept + huge_kept + short_free,
-        })
+        // Other buffers may be partly unwritten too.
+        Some(in_use.min(resident().map_or(u64::MAX, Resident::own)))
     }
     #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
     None
@@ -154,8 +135,8 @@ mod tests {
         let small: Vec<Vec<u8>> = (0..1024).map(|_| vec![1; 32 << 10]).collect();
         let after = heap().unwrap();
         // Tests beside this one allocate too.
-        assert!(after.in_use >= before.in_use + 48 * MIB as u64, "{after:?}");
+        assert!(after >= before + 48 * MIB as u64, "{after:?}");
         drop((large, small));
-        assert!(heap().unwrap().in_use < after.in_use);
+        assert!(heap().unwrap() < after);
     }
 }

@@ -190,10 +190,9 @@ impl HugePages {
         }
     }
 
-    /// Returns the bytes of the buffers in use, and of those that are kept for reuse.
-    pub(super) fn used_and_kept(&self) -> (u64, u64) {
-        let slots = self.slots();
-        ((slots.used() * SLOT) as u64, (slots.kept() * SLOT) as u64)
+    /// Returns the bytes of the buffers in use.
+    pub(super) fn used(&self) -> u64 {
+        (self.slots().used() * SLOT) as u64
     }
 
     /// Passes `advice` about the slots `run` to the kernel. A kernel that refuses it only makes buffers slower.
@@ -295,7 +294,8 @@ mod tests {
             }
             pages.release();
             assert_eq!(mappings_and_memory(&pages), (2, left_mib << 10));
-            assert_eq!(pages.used_and_kept(), ((left_mib << 20) as u64, 0));
+            assert_eq!(pages.used(), (left_mib << 20) as u64);
+            assert_eq!(pages.slots().kept(), 0);
         }
     }
 }

@@ -37,7 +37,7 @@ impl Collector for ProcessCollector {
             Some(heap) => gauge(
                 "millpond_process_allocated",
                 "Resident memory that is allocated and not freed",
-                heap.in_use,
+                heap,
             ),
             None => Ok(()),
         }

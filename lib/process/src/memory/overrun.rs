@@ -31,7 +31,6 @@ pub(crate) fn set_limit(bytes: u64) {
 }
 
 /// Lets the process use `bytes` more before its cache has to make up for them.
-#[doc(hidden)]
 pub fn allow_beyond_limit(bytes: u64) {
     BEYOND_LIMIT.fetch_add(bytes, Relaxed);
 }

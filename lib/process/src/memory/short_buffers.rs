@@ -168,12 +168,10 @@ impl ShortBuffers {
         }
     }
 
-    /// Returns the bytes of the buffers in use, and of the rest of their chunks.
-    pub(super) fn used_and_free(&self) -> (u64, u64) {
+    /// Returns the bytes of the buffers in use.
+    pub(super) fn used(&self) -> u64 {
         let shelves = self.shelves.iter().map(lock);
-        let used: usize = shelves.map(|shelf| shelf.used * shelf.size).sum();
-        let all = lock(&self.chunks).used() * CHUNK;
-        (used as u64, all.saturating_sub(used) as u64)
+        shelves.map(|shelf| (shelf.used * shelf.size) as u64).sum()
     }
 }
 
@@ -312,7 +310,7 @@ mod tests {
             buffers.release();
             assert!(resident_pages(&buffers) <= most_pages);
         }
-        assert_eq!(buffers.used_and_free(), (0, 0));
+        assert_eq!((buffers.used(), lock(&buffers.chunks).used()), (0, 0));
     }
 
     #[test]
@@ -339,6 +337,6 @@ mod tests {
                 scope.spawn(move || churn(seed << 20));
             }
         });
-        assert_eq!(buffers.used_and_free().0, 0);
+        assert_eq!(buffers.used(), 0);
     }
 }

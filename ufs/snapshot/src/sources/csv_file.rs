@@ -8,7 +8,6 @@ use std::time::SystemTime;
 use csv::{ByteRecord, ReaderBuilder};
 use millpond_ufs::name::find_fault;
 
-use super::quotes::QuoteCheck;
 use crate::row::{MAX_PATH_LEN, bare_etag, hidden_name, is_own_name};
 
 /// The separators that are tried.
@@ -17,17 +16,11 @@ const SEPARATORS: [u8; 4] = *b",;\t|";
 /// Bytes at the start of the file in which the header is searched for.
 const HEAD_LEN: u64 = 64 << 10;
 
-/// Most rows above the header.
-const MAX_TITLE_ROWS: usize = 20;
-
 /// Most bytes of a file in UTF-16, which is decoded in memory.
 const MAX_UTF16_LEN: u64 = 256 << 20;
 
 /// Most bytes of a row. A quote that is never closed would otherwise take the rest of the file.
 const MAX_ROW_LEN: u64 = 1 << 20;
-
-/// Most rows of several lines that a warning names.
-const MAX_NAMED_ROWS: u64 = 10;
 
 /// A row as the user wrote it.
 #[derive(Debug)]
@@ -44,8 +37,7 @@ pub(super) struct ListedFile {
 #[derive(Debug, Clone, Copy)]
 struct Layout {
     separator: u8,
-    /// Rows before the first file.
-    skipped: usize,
+    has_header: bool,
     width: usize,
     path: usize,
     size_and_etag: Option<(usize, usize)>,
@@ -59,8 +51,8 @@ pub(super) struct CsvFile {
     layout: Layout,
     /// The URI of the data set with a slash, with which a path may begin.
     prefix: String,
-    /// The number of rows that have several lines.
-    long_rows: u64,
+    /// True if rows end at a carriage return, so that the parser has not yet seen their line feed.
+    ends_at_return: bool,
 }
 
 impl CsvFile {
@@ -72,18 +64,16 @@ impl CsvFile {
         let read = text.by_ref().take(HEAD_LEN).read_to_end(&mut head);
         read.map_err(|error| error.to_string())?;
         let layout = Layout::find(&head)?;
-        let text: Box<dyn Read + Send> = Box::new(QuoteCheck::new(
-            Cursor::new(head).chain(text),
-            layout.separator,
-        ));
+        let ends_at_return = head.contains(&b'\r');
+        let text: Box<dyn Read + Send> = Box::new(Cursor::new(head).chain(text));
         let mut file = Self {
             reader: reader_of(text.take(0), layout.separator),
             record: ByteRecord::new(),
             layout,
             prefix: format!("{source}/"),
-            long_rows: 0,
+            ends_at_return,
         };
-        for _ in 0..layout.skipped {
+        if layout.has_header {
             file.read_record()?;
         }
         Ok(file)
@@ -97,9 +87,6 @@ impl CsvFile {
                 return file.map_err(|cause| format!("line {line}: {cause}"));
             }
         }
-        if self.long_rows > MAX_NAMED_ROWS {
-            tracing::warn!("{} rows in all have several lines", self.long_rows);
-        }
         Ok(None)
     }
 
@@ -108,25 +95,21 @@ impl CsvFile {
         self.reader.get_mut().set_limit(MAX_ROW_LEN);
         let has_record = self.reader.read_byte_record(&mut self.record);
         let has_record = has_record.map_err(|error| error.to_string())?;
-        // The reader's own count leaves out the empty lines just before a record.
-        let inner_ends = self.record.as_slice().iter().filter(|it| **it == b'\n');
-        let inner_ends = inner_ends.count() as u64;
+        let text = self.record.as_slice();
+        let inner_feeds = text.iter().filter(|byte| **byte == b'\n').count() as u64;
+        // The parser counts line feeds, and a record begins with the empty lines before it.
         let begun = self.record.position().map_or(1, csv::Position::line);
-        let ended = self.reader.position().line() - inner_ends;
-        let line = begun.max(ended - 1);
-        // Two stray quotes make a valid field of the rows between them.
-        self.long_rows += u64::from(inner_ends > 0);
-        if inner_ends > 0 && self.long_rows <= MAX_NAMED_ROWS {
-            let last = line + inner_ends;
-            tracing::warn!(
-                "quotes make one row of lines {line} to {last}; if they name several files, the \
-                 snapshot has only the first"
-            );
+        let end = self.reader.position();
+        let line = end.line() - inner_feeds - u64::from(!self.ends_at_return);
+        let line = line.max(begun).max(end.record());
+        // A stray quote would hide the files of the rows that it takes for its text.
+        if inner_feeds > 0 || text.contains(&b'\r') || self.reader.get_ref().limit() == 0 {
+            return Err(format!(
+                "line {line}: a row must be one line of at most 1 MiB; if a field begins with a \
+                 quote, put the field in quotes, and double those within it"
+            ));
         }
-        match self.reader.get_ref().limit() {
-            0 => Err(format!("line {line} has no end: is a quote not closed?")),
-            _ => Ok(has_record.then_some(line)),
-        }
+        Ok(has_record.then_some(line))
     }
 
     fn parse(&self, line: u64) -> Result<ListedFile, String> {
@@ -161,23 +144,23 @@ impl CsvFile {
 impl Layout {
     /// Finds the layout in the `head` of a file.
     fn find(head: &[u8]) -> Result<Self, String> {
-        let mut found: Vec<Result<Self, String>> = Vec::new();
-        for separator in SEPARATORS {
-            let records = reader_of(head, separator).into_byte_records();
-            let rows: Vec<_> = records.take(MAX_TITLE_ROWS + 1).flatten().collect();
-            let with_header = || Self::with_header(&rows, separator);
-            found.extend(
-                Self::without_header(&rows, separator)
-                    .map(Ok)
-                    .or_else(with_header),
-            );
-        }
-        found.into_iter().next().unwrap_or_else(|| {
+        let with_separator = |separator| {
+            let first = reader_of(head, separator)
+                .into_byte_records()
+                .next()?
+                .ok()?;
+            let plain = Self::without_header(&first, separator);
+            plain
+                .map(Ok)
+                .or_else(|| Self::with_header(&first, separator))
+        };
+        let found = SEPARATORS.into_iter().find_map(with_separator);
+        found.unwrap_or_else(|| {
             Err(match head.trim_ascii().is_empty() {
                 true => "it is empty",
                 false if head.contains(&0) => "it is no text in UTF-8; save it as CSV in UTF-8",
                 false => {
-                    "it has no column `path`; begin it with the header path,size,etag, or path"
+                    "its first line has no column `path`; begin it with the header path,size,etag, or path"
                 }
             }
             .to_owned())
@@ -185,15 +168,14 @@ impl Layout {
     }
 
     /// Recognises the list of Mountpoint for Amazon S3: `key,etag,size` without a header.
-    fn without_header(rows: &[ByteRecord], separator: u8) -> Option<Self> {
-        let first = rows.iter().find(|row| filled_fields(row) > 0)?;
+    fn without_header(first: &ByteRecord, separator: u8) -> Option<Self> {
         let text = |column| std::str::from_utf8(first.get(column)?).ok().map(str::trim);
         let is_file = first.len() == 3
             && parse_size(text(2)?).is_ok()
             && parse_etag(text(1)?).is_ok_and(|etag| etag.len() >= 16);
         is_file.then_some(Self {
             separator,
-            skipped: 0,
+            has_header: false,
             width: 3,
             path: 0,
             size_and_etag: Some((2, 1)),
@@ -201,30 +183,27 @@ impl Layout {
         })
     }
 
-    /// Returns the layout that a header among `rows` gives, if they have one.
-    fn with_header(rows: &[ByteRecord], separator: u8) -> Option<Result<Self, String>> {
-        let columns = |row: &ByteRecord, names: &[&str]| -> Vec<usize> {
+    /// Returns the layout that `header` gives, if it has a column of paths.
+    fn with_header(header: &ByteRecord, separator: u8) -> Option<Result<Self, String>> {
+        let columns = |names: &[&str]| -> Vec<usize> {
             let is_named = |field: &[u8]| {
                 let field = field.trim_ascii();
                 names
                     .iter()
                     .any(|it| field.eq_ignore_ascii_case(it.as_bytes()))
             };
-            (0..row.len()).filter(|at| is_named(&row[*at])).collect()
+            (0..header.len())
+                .filter(|at| is_named(&header[*at]))
+                .collect()
         };
         const PATH: &[&str] = &["path", "key"];
-        let at = rows.iter().position(|it| !columns(it, PATH).is_empty())?;
-        let header = &rows[at];
-        let column = |names: &[&str]| match columns(header, names)[..] {
+        columns(PATH).first()?;
+        let column = |names: &[&str]| match columns(names)[..] {
             [] => Ok(None),
             [one] => Ok(Some(one)),
             _ => Err(format!("it has several columns {}", names.join(" or "))),
         };
         let layout = || {
-            let is_like_a_file = |row: &ByteRecord| filled_fields(row) >= filled_fields(header);
-            if rows[..at].iter().any(is_like_a_file) {
-                return Err("it has rows above its header; move the header to the top".to_owned());
-            }
             let size_and_etag = match (column(&["size"])?, column(&["etag", "e_tag"])?) {
                 (Some(_), None) => return Err(lacks("etag", "size")),
                 (None, Some(_)) => return Err(lacks("size", "etag")),
@@ -232,7 +211,7 @@ impl Layout {
             };
             Ok(Self {
                 separator,
-                skipped: at + 1,
+                has_header: true,
                 width: header.len(),
                 path: column(PATH)?.unwrap_or_default(),
                 size_and_etag,

@@ -34,13 +34,13 @@ async fn a_list_works_as_people_save_it() {
     let texts = [
         format!("\u{feff}{}", plain.replace('\n', "\r\n")),
         plain.replace('\n', "\r"),
-        format!("sep=;\nMy list;;\n;;\n ETag ;Path;SIZE\n\n{B};d/b, c.txt;2\n;;\n{A};a.txt; 1.0 "),
+        format!(" ETag ;Path;SIZE\n\n{B};d/b, c.txt;2\n;;\n{A};a.txt; 1.0 "),
         format!(
             "label\tkey\tsize\tetag\nx\t./a.txt\t\t\ny\t{URI}/d/b, c.txt\t2\t\"\"\"{B}\"\"\"\t\n"
         ),
         format!("\"d/b, c.txt\",\"\"\"{B}\"\"\",2\na.txt,{A},1\n"),
         "path\na.txt\n\n\"d/b, c.txt\"".to_owned(),
-        "path;note\na.txt;\"two\n\"\"lines\"\"\"\nd/b, c.txt;\"Hi\" at 12\"".to_owned(),
+        "path;note\na.txt;\"one \"\"line\"\"\"\nd/b, c.txt;\"Hi\" at 12\"".to_owned(),
     ];
     let units = std::iter::once(0xfeff).chain(plain.encode_utf16());
     let encoded = [gzip(&plain), units.flat_map(u16::to_le_bytes).collect()];
@@ -71,17 +71,20 @@ async fn a_wrong_list_is_refused_with_its_cause() {
         ("path,path\na.txt,b".into(), "several columns"),
         (
             "path\tnote\na.txt\t\"Keep\nunlisted\tb\n".into(),
-            "line 2: a field begins with a quote",
+            "line 2: a row must be one line",
         ),
         (
             "path,note\r\na.txt,\"Keep\r\nunlisted,\"b\" c".into(),
-            "line 2: a field begins with a quote",
+            "line 2: a row must be one line",
         ),
         (
             "path,mtime\na.txt,2026-01-31T12:00:00.123+02:00".into(),
             "is not like",
         ),
-        ("a.txt\npath\nunlisted".into(), "above its header"),
+        (
+            "a.txt\npath\nunlisted".into(),
+            "its first line has no column `path`",
+        ),
         (
             rows("a.txt\n\nunlisted\n./a.txt"),
             "twice, in lines 2 and 5",
@@ -93,10 +96,7 @@ async fn a_wrong_list_is_refused_with_its_cause() {
             rows("a.txt\n\nnone").replace('\n', "\r\n"),
             "line 4: \"none\"",
         ),
-        (
-            rows("a.txt\n\nnone").replace('\n', "\r"),
-            "line 4: \"none\"",
-        ),
+        (rows("a.txt\nnone").replace('\n', "\r"), "line 3: \"none\""),
         (rows(&format!("d/b, c.txt,2,{B}")), "in quotes"),
         (rows("a.txt\na.txt/"), "both a file and a directory"),
         (rows("\n\nnone"), "line 4: \"none\" does not exist"),

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 // The crate `governor` counts cells of at least a nanosecond. At 3 GB/s a byte would take no time,
 // and a read of more than its burst would be an error in place of a debt.
 #[derive(Debug)]
-pub(super) struct TokenBucket {
+pub(in crate::layer) struct TokenBucket {
     rate: f64,
     burst: f64,
     /// Available amount. A negative one is a debt.
@@ -25,7 +25,7 @@ const BURST: Duration = Duration::from_millis(100);
 impl TokenBucket {
     /// Creates a full bucket that gets `rate` units per second, which is above 0. Its burst is at
     /// least `least` units.
-    pub(super) fn new(rate: f64, least: f64, now: Instant) -> Self {
+    pub(in crate::layer) fn new(rate: f64, least: f64, now: Instant) -> Self {
         let burst = (rate * BURST.as_secs_f64()).max(least);
         Self {
             rate,
@@ -37,7 +37,7 @@ impl TokenBucket {
 
     /// Returns when `need` is available, or the whole burst if that is less. Returns `None` if it
     /// is available now.
-    pub(super) fn ready_at(&mut self, now: Instant, need: f64) -> Option<Instant> {
+    pub(in crate::layer) fn ready_at(&mut self, now: Instant, need: f64) -> Option<Instant> {
         self.refill(now);
         let missing = need.min(self.burst) - self.level;
         // A missing amount below this is a rounding error.
@@ -45,7 +45,7 @@ impl TokenBucket {
     }
 
     /// Takes `amount`, even if less is available.
-    pub(super) fn take(&mut self, now: Instant, amount: f64) {
+    pub(in crate::layer) fn take(&mut self, now: Instant, amount: f64) {
         self.refill(now);
         self.level -= amount;
     }

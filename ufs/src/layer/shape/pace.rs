@@ -1,4 +1,4 @@
-//! Limits on bandwidth and request rate. The module is pure: time is an argument.
+//! A limit on bandwidth. The module is pure: time is an argument.
 
 use std::time::Duration;
 
@@ -35,39 +35,6 @@ impl Pacer {
         let end = earliest + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         self.free_at = Some(end);
         end
-    }
-}
-
-/// Limits requests per second, with a burst of a tenth of that (the leaky bucket as a meter, ITU-T
-/// I.371).
-#[derive(Debug)]
-pub(super) struct Meter {
-    /// Time between two requests at the full rate.
-    gap: Duration,
-    /// Time by which requests may be ahead of the rate.
-    burst: Duration,
-    next: Option<Instant>,
-}
-
-impl Meter {
-    /// Creates a meter for `rate` requests per second, above 0.
-    pub(super) fn new(rate: u32) -> Self {
-        let gap = Duration::from_secs(1) / rate;
-        Self {
-            gap,
-            burst: Duration::from_millis(100).saturating_sub(gap),
-            next: None,
-        }
-    }
-
-    /// Reports whether a request at `now` is within the rate. Only those that are count.
-    pub(super) fn admit(&mut self, now: Instant) -> bool {
-        let next = self.next.map_or(now, |next| next.max(now));
-        let within = next - now <= self.burst;
-        if within {
-            self.next = Some(next + self.gap);
-        }
-        within
     }
 }
 
@@ -131,41 +98,6 @@ mod tests {
                 now = end.max(now) + Duration::from_micros(late_us);
                 on_time &= now - end <= SLACK;
             }
-        }
-
-        /// In any period, at most the requests of the rate and the burst are admitted.
-        #[test]
-        fn a_meter_admits_its_rate(
-            rate in 1u32..10_000,
-            gaps in prop::collection::vec(0u64..3_000, 1..400),
-        ) {
-            let start = Instant::now();
-            let mut meter = Meter::new(rate);
-            let (mut now, mut admitted) = (start, 0u32);
-            for gap_us in gaps {
-                now += Duration::from_micros(gap_us);
-                admitted += u32::from(meter.admit(now));
-                let most = f64::from(rate) * (seconds(now - start) + 0.1) + 1.0;
-                prop_assert!(f64::from(admitted) <= most, "{admitted} of {most}");
-            }
-            // After a pause, requests are admitted again.
-            prop_assert!(meter.admit(now + Duration::from_secs(2)));
-        }
-    }
-
-    #[test]
-    fn requests_at_the_rate_are_admitted() {
-        let start = Instant::now();
-        for rate in [1, 7, 5_500] {
-            let mut meter = Meter::new(rate);
-            let gap = Duration::from_secs(1) / rate;
-            assert!((0..1000).all(|n| meter.admit(start + gap * n)));
-            let mut meter = Meter::new(rate);
-            let burst = (0..rate).take_while(|_| meter.admit(start)).count() as u32;
-            assert!(
-                burst >= 1 && burst <= (rate / 10).max(1) + 1,
-                "{burst} at {rate}"
-            );
         }
     }
 }

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 use super::chance::{self, RequestFate};
 use super::figures::StoreShape;
-use super::pace::{Meter, Pacer};
+use super::pace::Pacer;
+use crate::layer::limited::token_bucket::TokenBucket;
 
 /// A simulated store: its figures, and the use of its bandwidth and request rate.
 #[derive(Debug)]
@@ -17,7 +18,7 @@ pub(super) struct ShapedStore {
     shape: StoreShape,
     requests: AtomicU64,
     line: Option<Mutex<Pacer>>,
-    meter: Option<Mutex<Meter>>,
+    meter: Option<Mutex<TokenBucket>>,
 }
 
 /// The simulated course of a request.
@@ -54,7 +55,8 @@ impl ShapedStore {
 
     fn new(shape: StoreShape) -> Self {
         let line = shape.total_bandwidth.map(Pacer::new);
-        let meter = shape.request_rate.map(Meter::new);
+        let meter =
+            (shape.request_rate).map(|rate| TokenBucket::new(rate.into(), 1.0, Instant::now()));
         Self {
             shape,
             requests: AtomicU64::new(0),
@@ -72,10 +74,12 @@ impl ShapedStore {
         // The seed and this number alone decide on latency and fate, so measurements can be
         // repeated.
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
-        let within = self
-            .meter
-            .as_ref()
-            .is_none_or(|meter| meter.lock().admit(now));
+        let within = self.meter.as_ref().is_none_or(|meter| {
+            let mut meter = meter.lock();
+            let is_ready = meter.ready_at(now, 1.0).is_none();
+            meter.take(now, f64::from(is_ready));
+            is_ready
+        });
         let fate = match within {
             false => RequestFate::TooMany,
             true if chance::fails(&self.shape, number) => RequestFate::Failed,

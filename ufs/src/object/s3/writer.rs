@@ -87,16 +87,6 @@ impl S3Writer {
         }
     }
 
-    /// Replaces the set of missing features by one that the signer shares.
-    pub(super) fn with_missing(self, missing: Arc<MissingFeatures>) -> Self {
-        Self { missing, ..self }
-    }
-
-    /// Has new objects written with `encryption`.
-    pub(super) fn with_encryption(self, encryption: NewEncryption) -> Self {
-        Self { encryption, ..self }
-    }
-
     /// Returns the checksum that the store supports.
     pub(super) fn body_checksum(&self) -> BodyChecksum {
         match self.checksums {

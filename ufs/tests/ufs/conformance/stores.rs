@@ -367,7 +367,7 @@ impl CallCarrier for LoopbackCarrier {
         let call: RemoteCall = decode(&encode(call).unwrap()).unwrap();
         let (answer, data) = self
             .serving
-            .carry_out(Arc::clone(&self.ufs), call, data)
+            .carry_out(Arc::clone(&self.ufs), call, data, Vec::new())
             .await;
         let answer: RemoteAnswer = decode(&encode(&answer).unwrap()).unwrap();
         Ok(CarriedCall {

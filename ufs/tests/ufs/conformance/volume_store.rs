@@ -58,7 +58,7 @@ impl Store for VolumeStore {
     }
 
     fn delete(&self, key: &str) {
-        wait(self.writer.remove(key)).unwrap();
+        wait(self.writer.remove(key, millpond_ufs::RemoveMode::Any)).unwrap();
     }
 
     fn uri(&self) -> String {

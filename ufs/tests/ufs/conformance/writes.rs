@@ -7,8 +7,8 @@ use futures::TryStreamExt;
 use millpond_proto::{ErrorKind, FileVersion, Refusal, SpecialFile};
 use millpond_ufs::object_call::{ObjectCall, ObjectHeaders, ObjectInfo};
 use millpond_ufs::{
-    AttributeChange, Attributes, Condition, EntryKind, RenameMode, Ufs, UfsEntry, UfsError,
-    UnfinishedUpload, read_to_bytes,
+    AttributeChange, Attributes, Condition, EntryKind, RemoveMode, RenameMode, Ufs, UfsEntry,
+    UfsError, UnfinishedUpload, read_to_bytes,
 };
 
 use super::store::Store;
@@ -32,7 +32,7 @@ pub(crate) async fn a_written_file_is_read_back_and_replaces_the_old_one(store: 
             true => assert!(stale.unwrap() == vec![1; size]),
             false => assert_eq!(stale.unwrap_err().kind(), ErrorKind::Stale),
         }
-        ufs.remove("f").await.unwrap();
+        ufs.remove("f", RemoveMode::Any).await.unwrap();
     }
 }
 
@@ -68,7 +68,7 @@ pub(crate) async fn conditions_hold(store: &dyn Store) {
         (Condition::Absent, Some(Refusal::Exists)),
         (stale(&gone), None),
     ] {
-        let upload = ufs.upload("new", &none).await.unwrap();
+        let upload = ufs.upload("new", &none, false).await.unwrap();
         upload.part(0, 0, data()).await.unwrap();
         let error = upload.complete(4, &condition).await.unwrap_err();
         assert_eq!(error.refusal(), refused, "{error}");
@@ -77,15 +77,20 @@ pub(crate) async fn conditions_hold(store: &dyn Store) {
     assert!(read(&*ufs, "new").await == kept);
     ufs.put("new", data(), &none, &stale(&first)).await.unwrap();
     assert!(read(&*ufs, "new").await == b"data");
-    let upload = ufs.upload("uploaded", &none).await.unwrap();
+    let upload = ufs.upload("uploaded", &none, false).await.unwrap();
     upload.part(0, 0, data()).await.unwrap();
     upload.complete(4, &Condition::Absent).await.unwrap();
     assert!(read(&*ufs, "uploaded").await == b"data");
     assert!(unfinished(&*ufs).await.is_empty());
-    let refused = ufs.remove_copied("uploaded", &first).await.unwrap_err();
+    let refused = ufs
+        .remove("uploaded", RemoveMode::Copied(&first))
+        .await
+        .unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Stale);
     let copied = stat(&*ufs, "uploaded").await.1;
-    ufs.remove_copied("uploaded", &copied).await.unwrap();
+    ufs.remove("uploaded", RemoveMode::Copied(&copied))
+        .await
+        .unwrap();
     assert_eq!(kind(&*ufs, "uploaded").await, Err(ErrorKind::NotFound));
     let remove_if = ObjectCall::RemoveIf;
     let refused = ufs.object_call("new", &remove_if(first)).await.unwrap_err();
@@ -106,7 +111,7 @@ pub(crate) async fn uploads_become_visible_when_they_are_complete(store: &dyn St
     ufs.create_dir("d", &none).await.unwrap();
     put(&*ufs, "d/f", b"old").await;
     let base = put(&*ufs, "base", &pattern(part + 10)).await.1;
-    let upload = ufs.upload("d/f", &none).await.unwrap();
+    let upload = ufs.upload("d/f", &none, false).await.unwrap();
     if store.finds_uploads() {
         assert_eq!(unfinished(&*ufs).await, ["d/f"]);
     }
@@ -140,7 +145,7 @@ pub(crate) async fn uploads_become_visible_when_they_are_complete(store: &dyn St
     assert!(read(&*ufs, "d/f").await == expected, "wrong bytes");
     assert!(unfinished(&*ufs).await.is_empty());
 
-    let upload = ufs.upload("empty", &none).await.unwrap();
+    let upload = ufs.upload("empty", &none, false).await.unwrap();
     upload.complete(0, &Condition::Any).await.unwrap();
     assert!(read(&*ufs, "empty").await.is_empty());
 }
@@ -152,13 +157,13 @@ pub(crate) async fn unfinished_uploads_are_found_and_removed(store: &dyn Store) 
     ufs.create_dir("d", &none).await.unwrap();
     ufs.create_dir("d/e", &none).await.unwrap();
     put(&*ufs, "d/e/kept", b"x").await;
-    let upload = ufs.upload("d/e/f", &none).await.unwrap();
+    let upload = ufs.upload("d/e/f", &none, false).await.unwrap();
     upload.part(0, 0, Bytes::from_static(b"x")).await.unwrap();
     upload.abort().await.unwrap();
     assert_eq!(kind(&*ufs, "d/e/f").await, Err(ErrorKind::NotFound));
     assert_eq!(names(&*ufs, "d/e").await, ["kept"]);
 
-    let upload = ufs.upload("d/e/f", &none).await.unwrap();
+    let upload = ufs.upload("d/e/f", &none, false).await.unwrap();
     upload.part(0, 0, Bytes::from_static(b"x")).await.unwrap();
     drop(upload);
     assert_eq!(names(&*ufs, "d/e").await, ["kept"]);
@@ -191,18 +196,21 @@ pub(crate) async fn directories_are_created_and_stay_until_removed(store: &dyn S
         assert_eq!(refusal(refused), Some(Refusal::Exists), "{path:?}");
     }
     assert_eq!(refusal(ufs.remove_dir("d").await), Some(Refusal::NotEmpty));
-    assert_eq!(refusal(ufs.remove("d").await), Some(Refusal::IsADirectory));
+    assert_eq!(
+        refusal(ufs.remove("d", RemoveMode::Any).await),
+        Some(Refusal::IsADirectory)
+    );
     let file = ufs.remove_dir("d/f").await;
     assert_eq!(refusal(file), Some(Refusal::NotADirectory));
     ufs.create_dir("d/e", &none).await.unwrap();
-    ufs.remove("d/f").await.unwrap();
+    ufs.remove("d/f", RemoveMode::Any).await.unwrap();
     ufs.remove_dir("d/e").await.unwrap();
     assert_eq!(kind(&*ufs, "d").await, Ok(EntryKind::Directory));
     ufs.remove_dir("d").await.unwrap();
     assert_eq!(kind(&*ufs, "d").await, Err(ErrorKind::NotFound));
     for error in [
         ufs.remove_dir("d").await.unwrap_err(),
-        ufs.remove("d").await.unwrap_err(),
+        ufs.remove("d", RemoveMode::Any).await.unwrap_err(),
     ] {
         assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
     }
@@ -243,22 +251,24 @@ pub(crate) async fn files_are_copied(store: &dyn Store) {
     let ufs = store.ufs().await;
     let data = pattern(100_000);
     put(&*ufs, "f", &data).await;
-    let copy = ufs.copy("f", "d", &Condition::Any).await.unwrap();
+    let copy = ufs.copy("f", None, "d", &Condition::Any).await.unwrap();
     assert_eq!(copy.size, 100_000);
     assert!(read(&*ufs, "d").await == data);
     assert_eq!(stat(&*ufs, "d").await.1, copy.version.unwrap());
     put(&*ufs, "g", b"other").await;
-    let refused = ufs.copy("f", "g", &Condition::Absent).await;
+    let refused = ufs.copy("f", None, "g", &Condition::Absent).await;
     assert_eq!(refusal(refused), Some(Refusal::Exists));
     assert!(read(&*ufs, "g").await == b"other");
-    ufs.copy("f", "g", &Condition::Any).await.unwrap();
+    ufs.copy("f", None, "g", &Condition::Any).await.unwrap();
     assert!(read(&*ufs, "g").await == data);
-    ufs.copy("f", "h", &Condition::Absent).await.unwrap();
+    ufs.copy("f", None, "h", &Condition::Absent).await.unwrap();
     assert!(read(&*ufs, "h").await == data);
     put(&*ufs, "empty", b"").await;
-    ufs.copy("empty", "void", &Condition::Absent).await.unwrap();
+    ufs.copy("empty", None, "void", &Condition::Absent)
+        .await
+        .unwrap();
     assert!(read(&*ufs, "void").await.is_empty());
-    let missing = ufs.copy("none", "x", &Condition::Any).await;
+    let missing = ufs.copy("none", None, "x", &Condition::Any).await;
     assert_eq!(missing.unwrap_err().kind(), ErrorKind::NotFound);
 }
 
@@ -292,16 +302,16 @@ pub(crate) async fn a_read_only_mount_refuses_every_change(store: &dyn Store) {
     let none = Attributes::default();
     let refusals = [
         refusal(try_put(&*ufs, "f").await),
-        refusal(ufs.upload("f", &none).await),
-        refusal(ufs.copy("f", "g", &Condition::Any).await),
+        refusal(ufs.upload("f", &none, false).await),
+        refusal(ufs.copy("f", None, "g", &Condition::Any).await),
         refusal(ufs.rename("f", "g", RenameMode::Replace).await),
-        refusal(ufs.remove("f").await),
+        refusal(ufs.remove("f", RemoveMode::Any).await),
         refusal(ufs.create_dir("d", &none).await),
         refusal(ufs.remove_dir("d").await),
         refusal(ufs.symlink("l", "f", &none).await),
         refusal(ufs.hard_link("f", "g").await),
         refusal(ufs.make_special("p", SpecialFile::Pipe, &none).await),
-        refusal(ufs.set_attributes("f", &Default::default()).await),
+        refusal(ufs.set_attributes("f", None, &Default::default()).await),
     ];
     assert_eq!(refusals, [Some(Refusal::ReadOnly); 11]);
     assert!(read(&*ufs, "f").await == b"data");
@@ -397,7 +407,7 @@ pub(crate) async fn attributes_and_links_are_kept(store: &dyn Store) {
         atime: Some(time(5)),
         ..AttributeChange::default()
     };
-    let changed = ufs.set_attributes("f", &change).await.unwrap();
+    let changed = ufs.set_attributes("f", None, &change).await.unwrap();
     assert_eq!(changed.mode, Some(0o4711));
     assert_eq!((changed.mtime, changed.size), (given.mtime, 4));
     assert!(read(&*ufs, "f").await == b"data");
@@ -407,7 +417,7 @@ pub(crate) async fn attributes_and_links_are_kept(store: &dyn Store) {
         mtime: Some(time(7)),
         ..AttributeChange::default()
     };
-    ufs.set_attributes("d", &change).await.unwrap();
+    ufs.set_attributes("d", None, &change).await.unwrap();
     if !local {
         let owned = AttributeChange {
             uid: Some(1234),
@@ -415,16 +425,18 @@ pub(crate) async fn attributes_and_links_are_kept(store: &dyn Store) {
             xattrs: [("user.note".to_owned(), Some("ü, \"x\"".into()))].into(),
             ..AttributeChange::default()
         };
-        ufs.set_attributes("f", &owned).await.unwrap();
-        let attributes = ufs.attributes("f").await.unwrap();
+        ufs.set_attributes("f", None, &owned).await.unwrap();
+        let attributes = ufs.attributes("f", None).await.unwrap();
         assert_eq!((attributes.uid, attributes.gid), (Some(1234), Some(99)));
         assert_eq!(attributes.xattrs["user.note"], "ü, \"x\"");
-        let missing = ufs.set_attributes("none", &owned).await;
+        let missing = ufs.set_attributes("none", None, &owned).await;
         assert_eq!(missing.unwrap_err().kind(), ErrorKind::NotFound);
     }
     put(&*ufs, "d/inside", b"x").await;
 
-    ufs.copy("f", "copy", &Condition::Absent).await.unwrap();
+    ufs.copy("f", None, "copy", &Condition::Absent)
+        .await
+        .unwrap();
     ufs.rename("f", "renamed", RenameMode::Replace)
         .await
         .unwrap();
@@ -480,10 +492,12 @@ pub(crate) async fn headers_are_kept_by_puts_uploads_and_copies(store: &dyn Stor
     ufs.put("put", "data".into(), &given, &Condition::Any)
         .await
         .unwrap();
-    let upload = ufs.upload("uploaded", &given).await.unwrap();
+    let upload = ufs.upload("uploaded", &given, false).await.unwrap();
     upload.part(0, 0, "data".into()).await.unwrap();
     upload.complete(4, &Condition::Any).await.unwrap();
-    ufs.copy("put", "copied", &Condition::Any).await.unwrap();
+    ufs.copy("put", None, "copied", &Condition::Any)
+        .await
+        .unwrap();
     let describe = async |path| {
         ObjectInfo::try_from(
             ufs.object_call(path, &ObjectCall::Describe(None))

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use bytes::Bytes;
 use millpond_ufs::erasure::CheckMode;
-use millpond_ufs::{Attributes, Condition};
+use millpond_ufs::{Attributes, Condition, RemoveMode};
 use rand::prelude::*;
 
 use super::disks::{Damage, Disks, assert_has, content, files_below, get, put, root_names};
@@ -37,7 +37,10 @@ async fn child() {
     match change.to_str().unwrap() {
         "write" | "replace" => put(&*ufs, KEY, &new()).await.unwrap(),
         "upload" => {
-            let upload = ufs.upload(KEY, &Attributes::default()).await.unwrap();
+            let upload = ufs
+                .upload(KEY, &Attributes::default(), false)
+                .await
+                .unwrap();
             upload.part(1, 1000, new().slice(1000..)).await.unwrap();
             upload.part(0, 0, new().slice(..1000)).await.unwrap();
             upload
@@ -45,7 +48,7 @@ async fn child() {
                 .await
                 .unwrap();
         }
-        "delete" => ufs.remove_member(KEY).await.unwrap(),
+        "delete" => ufs.remove(KEY, RemoveMode::Member).await.unwrap(),
         _ => {
             disks.store().await.replace(&disks.paths).await.unwrap();
             disks.check(CheckMode::Repair).await;

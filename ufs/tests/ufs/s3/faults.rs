@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, FileVersion};
 use millpond_s3_fixture::{FailurePoint, ListRequest, S3Fixture};
 use millpond_ufs::{
-    AttributeChange, Attributes, Condition, RenameMode, Ufs, UfsContext, UfsError, open,
+    AttributeChange, Attributes, Condition, RemoveMode, RenameMode, Ufs, UfsContext, UfsError, open,
 };
 
 /// The objects of a directory by key, with their bytes and their mode. Keys of markers end with a
@@ -82,12 +82,14 @@ fn changes() -> Vec<Change> {
                     ..AttributeChange::default()
                 };
                 let path = format!("{dir}/f");
-                ufs.set_attributes(&path, &change).await.map(drop)
+                ufs.set_attributes(&path, None, &change).await.map(drop)
             })
         }),
         Change {
             name: "remove the last of a directory",
-            make: |ufs, dir| Box::pin(async move { ufs.remove(&format!("{dir}/d/g")).await }),
+            make: |ufs, dir| {
+                Box::pin(async move { ufs.remove(&format!("{dir}/d/g"), RemoveMode::Any).await })
+            },
             between: |tree| {
                 tree.insert("d/".into(), (Vec::new(), Some("16877".into())));
             },
@@ -163,7 +165,7 @@ async fn fail_at_every_request(change: Change) -> u64 {
 
 async fn copy(ufs: &dyn Ufs, dir: &str, to: &str, condition: Condition) -> Result<(), UfsError> {
     let (from, to) = (format!("{dir}/f"), format!("{dir}/{to}"));
-    ufs.copy(&from, &to, &condition).await.map(drop)
+    ufs.copy(&from, None, &to, &condition).await.map(drop)
 }
 
 async fn rename(ufs: &dyn Ufs, dir: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
@@ -187,7 +189,7 @@ async fn upload(
     condition: Condition,
 ) -> Result<(), UfsError> {
     let path = format!("{dir}/{name}");
-    let upload = ufs.upload(&path, &Attributes::default()).await?;
+    let upload = ufs.upload(&path, &Attributes::default(), false).await?;
     let big = format!("{dir}/big");
     let source = FileVersion::ETag(BIG.get().unwrap().as_str().into());
     let sent = async {

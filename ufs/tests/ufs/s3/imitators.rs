@@ -53,12 +53,12 @@ async fn a_replaced_object_keeps_its_headers() {
             .await
             .unwrap();
         assert_described(&s3, "f");
-        let upload = ufs.upload("f", &over()).await.unwrap();
+        let upload = ufs.upload("f", &over(), false).await.unwrap();
         upload.part(0, 0, data).await.unwrap();
         upload.complete(3, &Condition::Any).await.unwrap();
         assert_described(&s3, "f");
         ufs.rename("f", "g", RenameMode::Replace).await.unwrap();
-        ufs.copy("g", "h", &Condition::Absent).await.unwrap();
+        ufs.copy("g", None, "h", &Condition::Absent).await.unwrap();
         assert_described(&s3, "g");
         assert_described(&s3, "h");
         if mode == "full" {
@@ -66,7 +66,7 @@ async fn a_replaced_object_keeps_its_headers() {
                 mode: Some(0o600),
                 ..Default::default()
             };
-            ufs.set_attributes("g", &change).await.unwrap();
+            ufs.set_attributes("g", None, &change).await.unwrap();
             assert_described(&s3, "g");
         }
     }
@@ -100,11 +100,11 @@ async fn minio_copies_parts_into_uploads_without_checksums() {
     s3.put_generated("lake", "big", 2 * PART, 7);
     let version = version_of(&*ufs, "big").await;
     let none = Attributes::default();
-    let upload = ufs.upload("f", &none).await.unwrap();
+    let upload = ufs.upload("f", &none, false).await.unwrap();
     let refused = upload.copy_part(0, 0, "big", &version, 0..PART).await;
     assert_eq!(refused.unwrap_err().kind(), ErrorKind::Unsupported);
     upload.abort().await.unwrap();
-    let upload = ufs.upload("f", &none).await.unwrap();
+    let upload = ufs.upload("f", &none, false).await.unwrap();
     upload
         .copy_part(0, 0, "big", &version, 0..PART)
         .await
@@ -126,12 +126,12 @@ async fn missing_features_of_a_store_are_remembered() {
     let version = version_of(&*ufs, "big").await;
     let none = Attributes::default();
     for _ in 0..2 {
-        let upload = ufs.upload("f", &none).await.unwrap();
+        let upload = ufs.upload("f", &none, false).await.unwrap();
         let refused = upload.copy_part(0, 0, "big", &version, 0..PART).await;
         assert_eq!(refused.unwrap_err().kind(), ErrorKind::Unsupported);
         upload.abort().await.unwrap();
     }
-    let upload = ufs.upload("f", &none).await.unwrap();
+    let upload = ufs.upload("f", &none, false).await.unwrap();
     let data = Bytes::from(vec![0; PART as usize + 1]);
     upload
         .part(0, 0, data.slice(..PART as usize))
@@ -160,10 +160,10 @@ async fn a_store_without_checksums_and_conditions_is_written() {
     assert_eq!(twice.unwrap_err().refusal(), Some(Refusal::Exists));
     assert!(!ufs.abilities().if_absent);
     ufs.create_dir("d", &none).await.unwrap();
-    let upload = ufs.upload("g", &none).await.unwrap();
+    let upload = ufs.upload("g", &none, false).await.unwrap();
     upload.part(0, 0, data()).await.unwrap();
     upload.complete(4, &Condition::Absent).await.unwrap();
-    ufs.copy("f", "h", &Condition::Absent).await.unwrap();
+    ufs.copy("f", None, "h", &Condition::Absent).await.unwrap();
     assert_eq!(s3.object("lake", "h").unwrap().content.read(0, 9), "data");
     s3.reset_counters();
     ufs.put("i", data(), &none, &Condition::Any).await.unwrap();
@@ -185,14 +185,14 @@ async fn a_write_with_a_lost_response_is_recognized_without_its_md5() {
     let taken = ufs.put("lock", other, &none, &Condition::Absent).await;
     assert_eq!(taken.unwrap_err().refusal(), Some(Refusal::Exists));
 
-    let upload = ufs.upload("long", &none).await.unwrap();
+    let upload = ufs.upload("long", &none, false).await.unwrap();
     upload.part(0, 0, data()).await.unwrap();
     s3.faults().fail_at(0, 1, FailurePoint::After, CUT);
     upload.complete(4, &Condition::Absent).await.unwrap();
     s3.faults().fail_at(u64::MAX, 0, FailurePoint::Before, 500);
     assert_eq!(stat_size(&*ufs, "long").await, 4);
 
-    let copy = ufs.copy("lock", "copy", &Condition::Absent);
+    let copy = ufs.copy("lock", None, "copy", &Condition::Absent);
     copy.await.unwrap();
 }
 
@@ -202,7 +202,7 @@ async fn a_conflict_at_the_end_asks_for_a_new_upload() {
     s3.quirks().add(Quirk::ConflictOnce);
     let none = Attributes::default();
     for expected in [Some(Refusal::InUse), None] {
-        let upload = ufs.upload("f", &none).await.unwrap();
+        let upload = ufs.upload("f", &none, false).await.unwrap();
         upload.part(0, 0, Bytes::from_static(b"x")).await.unwrap();
         let ended = upload.complete(1, &Condition::Absent).await;
         assert_eq!(ended.err().and_then(|error| error.refusal()), expected);

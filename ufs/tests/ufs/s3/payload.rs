@@ -11,7 +11,7 @@ async fn put(ufs: &dyn Ufs) -> Result<(), UfsError> {
 
 /// Writes a file in one part.
 async fn upload(ufs: &dyn Ufs) -> Result<(), UfsError> {
-    let upload = ufs.upload("f", &Attributes::default()).await?;
+    let upload = ufs.upload("f", &Attributes::default(), false).await?;
     upload.part(0, 0, Bytes::from_static(b"data")).await?;
     upload.complete(4, &Condition::Any).await.map(drop)
 }

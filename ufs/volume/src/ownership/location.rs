@@ -10,6 +10,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::environment::host_name;
 use millpond_ufs::error::if_found;
 use millpond_ufs::{Scheme, Ufs, UfsUri};
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,6 @@ use crate::database::{blocking, pack_time};
 use crate::descriptor::local_directory;
 use crate::failure::{Failure, Result};
 use crate::format::put_new;
-use crate::session::host_name;
 
 const MARK: &str = "store-mark";
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use millpond_ufs::error::if_found;
-use millpond_ufs::{Ufs, UfsContext, UfsUri};
+use millpond_ufs::{RemoveMode, Ufs, UfsContext, UfsUri};
 use tokio::time::timeout;
 
 use super::known_stores;
@@ -56,6 +56,6 @@ async fn probe(here: &dyn Ufs, known: &dyn Ufs) -> Result<Relation> {
     let key = format!("probe-{}", new_id());
     put_new(here, &key, "Millpond deletes this at once.\n".to_owned()).await?;
     let found = known.stat(&key).await;
-    here.remove_member(&key).await?;
+    here.remove(&key, RemoveMode::Member).await?;
     Ok(if_found(found)?.map_or(Relation::Copy, |_| Relation::Same))
 }

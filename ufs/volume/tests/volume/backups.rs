@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use millpond_s3_fixture::PostgresFixture;
+use millpond_ufs::RemoveMode;
 use millpond_volume::{FormatOptions, RestoreOptions, StoreOptions, restore};
 
 use super::support::{LONG, Rig, Server, assert_fails, context, new_database, pattern, wait_for};
@@ -42,13 +43,13 @@ async fn a_backup_keeps_its_blocks_and_the_old_database_deletes_none_after_a_res
     rig.volume.compact().await.unwrap();
     rig.patch("short", None, 6, ", inline".into()).await;
     rig.put("early", pattern(2, 10 * LONG)).await;
-    rig.ufs.remove("early").await.unwrap();
+    rig.ufs.remove("early", RemoveMode::Any).await.unwrap();
     rig.volume.back_up().await.unwrap();
     rig.volume.collect_garbage().await.unwrap();
     assert!(rig.stored_bytes() < 2 * LONG);
     let backup = format!("backups/{}", rig.volume.back_up().await.unwrap().name);
 
-    rig.ufs.remove("long").await.unwrap();
+    rig.ufs.remove("long", RemoveMode::Any).await.unwrap();
     wait_for("the worker", async || rig.read(&long).await.is_err()).await;
     // Once the worker has deleted this older garbage, it has passed over that of the file.
     let stored = rig.volume.status().await.unwrap().stored_bytes;
@@ -132,13 +133,13 @@ async fn a_single_backup_keeps_garbage_only_for_a_day(server: Server) {
             .filter(|key| key.starts_with("backups/"))
     };
     rig.put("early", pattern(1, LONG)).await;
-    rig.ufs.remove("early").await.unwrap();
+    rig.ufs.remove("early", RemoveMode::Any).await.unwrap();
     wait_for("the deletion", async || rig.blocks().is_empty()).await;
     assert_eq!(backups().count(), 0);
 
     let late = rig.put("late", pattern(2, LONG)).await;
     rig.volume.back_up().await.unwrap();
-    rig.ufs.remove("late").await.unwrap();
+    rig.ufs.remove("late", RemoveMode::Any).await.unwrap();
     wait_for("the worker", async || rig.read(&late).await.is_err()).await;
     assert_eq!((backups().count(), rig.blocks().len()), (1, 1));
     rig.sql("UPDATE volume SET backed_up = 1; UPDATE garbage SET since = 2");

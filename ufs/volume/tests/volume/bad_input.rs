@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use millpond_ufs::Attributes;
+use millpond_ufs::RemoveMode;
 use millpond_ufs::keyset::Keyset;
 use millpond_ufs::memory::MemoryStore;
 use millpond_volume::{DatabaseAddress, FormatOptions, StoreOptions};
@@ -53,7 +54,7 @@ async fn a_prefix_or_database_in_use_is_not_formatted(server: Server) {
 async fn newer_formats_and_other_databases_are_refused_and_delete_nothing(server: Server) {
     let (rig, none) = (Rig::new(server).await, StoreOptions::new());
     rig.put("f", pattern(1, LONG)).await;
-    rig.ufs.remove("f").await.unwrap();
+    rig.ufs.remove("f", RemoveMode::Any).await.unwrap();
     let text = String::from_utf8(rig.store.get("volume.json").unwrap().into()).unwrap();
     for (changed, cause) in [
         (r#"{"format": 2}"#.to_owned(), "upgrade Millpond"),

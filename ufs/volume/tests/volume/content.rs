@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use millpond_proto::Refusal;
-use millpond_ufs::{Attributes, Condition, read_to_bytes};
+use millpond_ufs::{Attributes, Condition, RemoveMode, read_to_bytes};
 use millpond_volume::StoreOptions;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -86,10 +86,14 @@ async fn blocks_stay_for_holders_and_copies_and_then_the_worker_deletes_them(ser
     let rig = Rig::with(server, &StoreOptions::new(), Duration::ZERO).await;
     let data = pattern(1, 5 * MIB);
     let original = rig.put("f", data.clone()).await;
-    let copy = rig.ufs.copy("f", "copy", &Condition::Any).await.unwrap();
+    let copy = rig
+        .ufs
+        .copy("f", None, "copy", &Condition::Any)
+        .await
+        .unwrap();
     let hold = rig.hold(&copy);
     for path in ["f", "copy"] {
-        rig.ufs.remove(path).await.unwrap();
+        rig.ufs.remove(path, RemoveMode::Any).await.unwrap();
     }
     rig.volume.collect_garbage().await.unwrap();
     assert_fails(rig.read(&original).await, "no such file");
@@ -103,8 +107,15 @@ async fn blocks_stay_for_holders_and_copies_and_then_the_worker_deletes_them(ser
 async fn pending_blocks_end_with_their_session_and_a_late_commit_fails(server: Server) {
     let rig = Rig::new(server).await;
     let frozen = open(rig.volume.uri(), &StoreOptions::new()).await.unwrap();
-    let late = frozen.upload("late", &Attributes::default()).await.unwrap();
-    let living = rig.ufs.upload("f", &Attributes::default()).await.unwrap();
+    let late = frozen
+        .upload("late", &Attributes::default(), false)
+        .await
+        .unwrap();
+    let living = rig
+        .ufs
+        .upload("f", &Attributes::default(), false)
+        .await
+        .unwrap();
     late.part(0, 0, pattern(1, LONG + 1)).await.unwrap();
     living.part(0, 0, pattern(2, LONG)).await.unwrap();
     drop(frozen);
@@ -127,7 +138,10 @@ async fn short_files_need_no_object_and_share_packs_that_shrink_with_them(server
     rig.ufs.inodes().unwrap().close().await;
     for (gone, left) in [(0..10, 90), (10..80, 20), (80..100, 0)] {
         for n in gone {
-            rig.ufs.remove(&n.to_string()).await.unwrap();
+            rig.ufs
+                .remove(&n.to_string(), RemoveMode::Any)
+                .await
+                .unwrap();
         }
         rig.volume.collect_garbage().await.unwrap();
         rig.volume.compact().await.unwrap();

@@ -6,7 +6,7 @@ use futures::TryStreamExt as _;
 use futures::future::join_all;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::object_call::{KeyBatch, KeyQuery, ObjectCall};
-use millpond_ufs::{AttributeChange, Attributes, Condition, RenameMode};
+use millpond_ufs::{AttributeChange, Attributes, Condition, RemoveMode, RenameMode};
 use millpond_volume::StoreOptions;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -66,7 +66,7 @@ async fn a_change_applies_to_the_present_rows_and_not_to_those_that_were_seen(se
         .put("f", "new".into(), &none, &Condition::Absent)
         .await
         .unwrap();
-    rig.ufs.remove("f").await.unwrap();
+    rig.ufs.remove("f", RemoveMode::Any).await.unwrap();
     assert_eq!(rig.ufs.stat("kept").await.unwrap().nlink, Some(1));
 
     other.hard_link("kept", "f").await.unwrap();
@@ -75,14 +75,18 @@ async fn a_change_applies_to_the_present_rows_and_not_to_those_that_were_seen(se
         ..Default::default()
     };
     assert_eq!(
-        rig.ufs.set_attributes("kept", &change).await.unwrap().nlink,
+        rig.ufs
+            .set_attributes("kept", None, &change)
+            .await
+            .unwrap()
+            .nlink,
         Some(2)
     );
     assert_eq!(
         rig.ufs.create_dir("f", &none).await.unwrap_err().refusal(),
         Some(Refusal::Exists)
     );
-    other.remove("f").await.unwrap();
+    other.remove("f", RemoveMode::Any).await.unwrap();
     rig.ufs.create_dir("f", &none).await.unwrap();
     assert_eq!(rig.check(false).await, "");
 }
@@ -101,7 +105,7 @@ async fn many_writers_of_few_names_never_deadlock_and_share_four_connections(ser
                     .await
                     .map(drop),
                 1 => ufs.create_dir(to, none).await,
-                2 => ufs.remove(to).await,
+                2 => ufs.remove(to, RemoveMode::Any).await,
                 3 => ufs.remove_dir(to).await,
                 4 => ufs.hard_link(from, to).await,
                 5 => ufs.rename(from, to, RenameMode::Exchange).await,

@@ -51,7 +51,7 @@ async fn use_example(from_backup: bool) {
     let bytes = read_to_bytes(&*ufs, "link", file.version.as_ref().unwrap(), 0..file.size).await;
     assert_eq!(bytes.unwrap(), "one TWO three\0\0\0");
     assert_eq!(
-        ufs.attributes("link").await.unwrap().xattrs["user.note"],
+        ufs.attributes("link", None).await.unwrap().xattrs["user.note"],
         "kept"
     );
     assert_eq!(ufs.read_link("symlink").await.unwrap(), "dir/patched");

@@ -1,7 +1,7 @@
 //! Volumes on PostgreSQL: passwords, TLS, round trips and outages.
 
 use millpond_s3_fixture::{DATABASE_PASSWORD, PostgresFixture, Relay};
-use millpond_ufs::{Attributes, Condition, RenameMode, UfsContext};
+use millpond_ufs::{Attributes, Condition, RemoveMode, RenameMode, UfsContext};
 use millpond_volume::StoreOptions;
 
 use super::support::{LONG, Rig, assert_fails, open, pattern, wait_for};
@@ -87,7 +87,7 @@ async fn a_change_is_one_round_trip_and_counts_once_if_its_connection_breaks() {
             .await
             .unwrap();
         rig.ufs.hard_link("g", "d/f").await.unwrap();
-        rig.ufs.remove("g").await.unwrap();
+        rig.ufs.remove("g", RemoveMode::Any).await.unwrap();
         relay.round_trips() - before
     };
     // The first ones prepare their statements.
@@ -116,7 +116,11 @@ async fn calls_fail_while_the_server_is_down_and_work_again_when_it_is_back() {
     };
     let rig = Rig::quiet(&server.new_database().unwrap()).await;
     rig.put("kept", "x".into()).await;
-    let upload = rig.ufs.upload("f", &Attributes::default()).await.unwrap();
+    let upload = rig
+        .ufs
+        .upload("f", &Attributes::default(), false)
+        .await
+        .unwrap();
     upload.part(0, 0, pattern(1, LONG)).await.unwrap();
 
     server.control("stop").unwrap();

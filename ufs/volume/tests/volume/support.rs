@@ -114,7 +114,11 @@ impl Rig {
             modified: SystemTime::now(),
             attributes: Default::default(),
         };
-        let upload = self.ufs.upload(path, &Attributes::default()).await.unwrap();
+        let upload = self
+            .ufs
+            .upload(path, &Attributes::default(), false)
+            .await
+            .unwrap();
         upload.part(0, offset, data).await.unwrap();
         upload
             .as_patch()

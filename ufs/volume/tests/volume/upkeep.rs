@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_ufs::{Attributes, Condition, UfsContext, UfsMetrics};
+use millpond_ufs::{Attributes, Condition, RemoveMode, UfsContext, UfsMetrics};
 use millpond_volume::{FormatOptions, StoreOptions};
 use prometheus_client::registry::Registry;
 
@@ -30,7 +30,7 @@ async fn short_jobs_collect_pack_and_back_up_also_after_one_was_killed(server: S
     let rig = Rig::format(server, &StoreOptions::new(), settings).await;
     rig.put("short", "inline".into()).await;
     rig.put("long", pattern(1, LONG)).await;
-    rig.ufs.remove("long").await.unwrap();
+    rig.ufs.remove("long", RemoveMode::Any).await.unwrap();
     rig.sql(
         "UPDATE sessions SET heartbeat = 1; UPDATE inodes SET ctime = 2;
          UPDATE slices SET inlined_at = 2 WHERE inlined_at IS NOT NULL; UPDATE volume SET created = 0",
@@ -103,7 +103,7 @@ async fn a_worker_that_keeps_failing_steps_down_and_its_metrics_tell(server: Ser
         .put("f", data, &attributes, &Condition::Any)
         .await
         .unwrap();
-    unfit.remove("f").await.unwrap();
+    unfit.remove("f", RemoveMode::Any).await.unwrap();
     rig.sql("UPDATE volume SET created = 0");
     wait_for("the metrics", async || {
         metric("upkeep_failures_total") > Some(0)

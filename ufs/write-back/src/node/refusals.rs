@@ -339,7 +339,7 @@ impl Recent {
 /// Reports whether `store` accepts the beginning of an upload, which nobody sees.
 async fn takes_files(store: &dyn Ufs) -> bool {
     let name = format!(".millpond-trial-{:016x}", ambient::random::<u64>());
-    let Ok(upload) = store.upload(&name, &Attributes::default()).await else {
+    let Ok(upload) = store.upload(&name, &Attributes::default(), false).await else {
         return false;
     };
     let sent = upload.part(0, 0, Bytes::from_static(b"x")).await;

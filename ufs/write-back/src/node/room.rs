@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_proto::Refusal;
+use millpond_ufs::RemoveMode;
 use millpond_write_log::{Change, Expected, Record, RefusedFile, WriteLog};
 
 use super::shipment::{Shipment, is_expected};
@@ -77,8 +78,8 @@ impl Shipment<'_> {
             let path = &*record.path;
             tracing::info!(path, "a removal goes first, because the store is full");
             let removal = match record.change {
-                Change::Remove => self.store.remove(path),
-                _ => self.store.remove_member(path),
+                Change::Remove => self.store.remove(path, RemoveMode::Any),
+                _ => self.store.remove(path, RemoveMode::Member),
             };
             if_found(self.lease.within(removal).await)?;
         }

@@ -82,7 +82,7 @@ impl Shipment<'_> {
         is_conditional: bool,
     ) -> Result<Arc<dyn Upload>> {
         let attributes = self.attributes(path, content).await?;
-        let begin = || self.store.upload_with(path, &attributes, is_conditional);
+        let begin = || self.store.upload(path, &attributes, is_conditional);
         let upload: Arc<dyn Upload> = match begin().await {
             // Unlike an upload, changes of its directories are visible.
             Err(error) if self.store.abilities().local_files && is_of_parent(&error) => {

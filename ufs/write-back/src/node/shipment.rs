@@ -8,7 +8,8 @@ use futures::future::BoxFuture;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::{
-    AttributeChange, Attributes, Condition, EntryKind, Metadata, RenameMode, Ufs, UfsError, Upload,
+    AttributeChange, Attributes, Condition, EntryKind, Metadata, RemoveMode, RenameMode, Ufs,
+    UfsError, Upload,
 };
 use millpond_write_log::{
     Change, Content, Expected, LogOp, LogRefusal, Record, Source, WriteLog, ancestors,
@@ -157,7 +158,7 @@ impl Shipment<'_> {
         };
         let dir = split(&self.record.path).0;
         if change.mtime.is_some()
-            && let Err(error) = self.store.set_attributes(dir, &change).await
+            && let Err(error) = self.store.set_attributes(dir, None, &change).await
         {
             tracing::debug!(dir, %error, "a directory keeps the time of shipping");
         }
@@ -221,7 +222,7 @@ impl Shipment<'_> {
         } = Amendment::of(self.record)?;
         drop_foreign_owner(store, &mut change.uid, &mut change.gid);
         if change.xattrs.values().any(Option::is_none) {
-            let present = store.attributes(path).await?.xattrs;
+            let present = store.attributes(path, None).await?.xattrs;
             change
                 .xattrs
                 .retain(|name, value| value.is_some() || present.contains_key(name));
@@ -234,7 +235,7 @@ impl Shipment<'_> {
             true => store.stat(path).await?,
             false => {
                 self.lease
-                    .within(store.set_attributes(path, &change))
+                    .within(store.set_attributes(path, None, &change))
                     .await?
             }
         };
@@ -355,7 +356,11 @@ impl Shipment<'_> {
                 None => self.send_file(path, content, condition).await.map(Some),
                 Some(target) => {
                     if *condition != Condition::Absent {
-                        if_found(self.lease.within(self.store.remove_member(path)).await)?;
+                        if_found(
+                            self.lease
+                                .within(self.store.remove(path, RemoveMode::Member))
+                                .await,
+                        )?;
                     }
                     let link = || self.store.symlink(path, target, &attributes);
                     self.make(path, link).await?;
@@ -373,7 +378,7 @@ impl Shipment<'_> {
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
         if !source.is_moved || !self.store.abilities().atomic_rename {
-            return self.store.copy(&source.path, path, condition).await;
+            return self.store.copy(&source.path, None, path, condition).await;
         }
         // With a link, the old name stays until its own record removes it.
         if *condition != Condition::Absent
@@ -392,8 +397,10 @@ impl Shipment<'_> {
             None => return Ok(Some(Expected::Absent)),
             Some(there) if !is_expected(expected, &there) => return Ok(None),
             Some(there) if Box::pin(self.is_vouched_for(&there)).await? => return Ok(None),
-            Some(_) if self.record.change == Change::Remove => self.store.remove(path),
-            Some(_) => self.store.remove_member(path),
+            Some(_) if self.record.change == Change::Remove => {
+                self.store.remove(path, RemoveMode::Any)
+            }
+            Some(_) => self.store.remove(path, RemoveMode::Member),
         };
         if_found(self.lease.within(removal).await)?;
         Ok(Some(Expected::Absent))
@@ -418,7 +425,7 @@ impl Shipment<'_> {
             };
             match self
                 .lease
-                .within(self.store.set_attributes(path, &change))
+                .within(self.store.set_attributes(path, None, &change))
                 .await
             {
                 Err(error) if error.kind().is_transient() => return Err(error),
@@ -521,7 +528,7 @@ impl Shipment<'_> {
             mode: Some(mode),
             ..AttributeChange::default()
         };
-        self.store.set_attributes(path, &change).await?;
+        self.store.set_attributes(path, None, &change).await?;
         Ok(())
     }
 

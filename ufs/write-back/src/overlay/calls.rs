@@ -13,8 +13,8 @@ use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::ufs::{ByteStream, EntryStream, RangeChooser, choose_and_read};
 use millpond_ufs::write::UnfinishedStream;
 use millpond_ufs::{
-    Abilities, AttributeChange, Attributes, Condition, Metadata, NamePage, RenameMode, SortedKeys,
-    Space, Ufs, UfsError, UfsOp, Upload,
+    Abilities, AttributeChange, Attributes, Condition, Metadata, NamePage, RemoveMode, RenameMode,
+    SortedKeys, Space, Ufs, UfsError, UfsOp, Upload,
 };
 use millpond_write_log::{Change, LogRefusal, WriteId};
 
@@ -232,14 +232,6 @@ impl Ufs for WriteBackUfs {
         &self,
         path: &str,
         attributes: &Attributes,
-    ) -> Result<Box<dyn Upload>, UfsError> {
-        self.upload_with(path, attributes, false).await
-    }
-
-    async fn upload_with(
-        &self,
-        path: &str,
-        attributes: &Attributes,
         is_conditional: bool,
     ) -> Result<Box<dyn Upload>, UfsError> {
         self.begin_upload(path, attributes, is_conditional)
@@ -258,23 +250,14 @@ impl Ufs for WriteBackUfs {
     async fn copy(
         &self,
         from: &str,
+        _: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
         let logged = self.copy_file(from, to, condition);
-        self.unless_closed(to, logged, || self.store.copy(from, to, condition))
+        self.unless_closed(to, logged, || self.store.copy(from, None, to, condition))
             .await
             .map_err(self.error_of(UfsOp::Copy, from))
-    }
-
-    async fn copy_seen(
-        &self,
-        from: &str,
-        _: &Metadata,
-        to: &str,
-        condition: &Condition,
-    ) -> Result<Metadata, UfsError> {
-        self.copy(from, to, condition).await
     }
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
@@ -283,51 +266,40 @@ impl Ufs for WriteBackUfs {
             .map_err(self.error_of(UfsOp::Rename, from))
     }
 
-    async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        let logged = self.remove_file(path, Change::Remove, CommitKind::Plain);
-        self.unless_closed(path, logged, || self.store.remove(path))
-            .await
-            .map_err(self.error_of(UfsOp::Remove, path))
+    async fn remove(&self, path: &str, mode: RemoveMode<'_>) -> Result<(), UfsError> {
+        let directly = || self.store.remove(path, mode);
+        let removed = match mode {
+            RemoveMode::Any => {
+                let logged = self.remove_file(path, Change::Remove, CommitKind::Plain);
+                self.unless_closed(path, logged, directly).await
+            }
+            RemoveMode::Member => {
+                let logged = self.remove_file(path, Change::RemoveMember, CommitKind::Plain);
+                match logged.await {
+                    // The directory may hide an object of its name, which no record can describe.
+                    Err(
+                        Failure::Refused(Refusal::IsADirectory, _)
+                        | Failure::Log(LogRefusal::Closed),
+                    ) => self.write_through(&[], directly()).await,
+                    removed => removed,
+                }
+            }
+            RemoveMode::Copied(version) => match self.remove_file_in_version(path, version).await {
+                Err(Failure::Log(LogRefusal::Closed)) => {
+                    Box::pin(self.remove_copied_directly(path, version)).await
+                }
+                removed => removed,
+            },
+            RemoveMode::BesideCopy(_) => {
+                let plain = self.remove(path, RemoveMode::Member);
+                return millpond_ufs::ufs::remove_if_unchanged(self, path, mode, plain).await;
+            }
+        };
+        removed.map_err(self.error_of(UfsOp::Remove, path))
     }
 
     async fn remove_seen(&self, path: &str) -> Result<bool, UfsError> {
-        self.remove(path).await.map(|()| false)
-    }
-
-    async fn remove_copied(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        let removed = match self.remove_file_in_version(path, version).await {
-            Err(Failure::Log(LogRefusal::Closed)) => {
-                Box::pin(self.remove_copied_directly(path, version)).await
-            }
-            removed => removed,
-        };
-        removed.map_err(self.error_of(UfsOp::Remove, path))
-    }
-
-    async fn remove_beside_copy(&self, path: &str, version: &FileVersion) -> Result<(), UfsError> {
-        millpond_ufs::ufs::remove_if_unchanged(self, path, version, self.remove_member(path)).await
-    }
-
-    async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
-        let removed = match self
-            .remove_file(path, Change::RemoveMember, CommitKind::Plain)
-            .await
-        {
-            // The directory may hide an object of its name, which no record can describe.
-            Err(Failure::Refused(Refusal::IsADirectory, _) | Failure::Log(LogRefusal::Closed)) => {
-                self.write_through(&[], self.store.remove_member(path))
-                    .await
-            }
-            removed => removed,
-        };
-        removed.map_err(self.error_of(UfsOp::Remove, path))
-    }
-
-    async fn remove_old_name(&self, path: &str) -> Result<(), UfsError> {
-        let logged = self.remove_file(path, Change::Remove, CommitKind::Rename);
-        self.unless_closed(path, logged, || self.store.remove_old_name(path))
-            .await
-            .map_err(self.error_of(UfsOp::Remove, path))
+        self.remove(path, RemoveMode::Any).await.map(|()| false)
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -375,22 +347,9 @@ impl Ufs for WriteBackUfs {
             .map_err(self.error_of(UfsOp::MakeSpecial, path))
     }
 
-    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
+    async fn attributes(&self, path: &str, _: Option<&Metadata>) -> Result<Attributes, UfsError> {
         self.with_fresh_log(UfsOp::GetAttributes, path, self.attributes_of(path))
             .await
-    }
-
-    async fn attributes_seen(&self, path: &str, _: &Metadata) -> Result<Attributes, UfsError> {
-        self.attributes(path).await
-    }
-
-    async fn set_attributes_seen(
-        &self,
-        path: &str,
-        _: &Metadata,
-        change: &AttributeChange,
-    ) -> Result<Metadata, UfsError> {
-        self.set_attributes(path, change).await
     }
 
     async fn check_attributes(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -402,6 +361,7 @@ impl Ufs for WriteBackUfs {
     async fn set_attributes(
         &self,
         path: &str,
+        _: Option<&Metadata>,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
         self.with_fresh_log(

@@ -3,7 +3,7 @@
 
 use futures::future::{join_all, ready};
 use millpond_proto::FileVersion;
-use millpond_ufs::{Condition, UfsError};
+use millpond_ufs::{Condition, RemoveMode, UfsError};
 use millpond_write_log::{Change, LogRefusal, NewRecord};
 
 use super::WriteBackUfs;
@@ -62,8 +62,11 @@ impl WriteBackUfs {
             Condition::Version(stored) => stored,
             _ => copied.clone(),
         };
-        self.write_through(&[path], self.store.remove_copied(path, &stored))
-            .await
+        self.write_through(
+            &[path],
+            self.store.remove(path, RemoveMode::Copied(&stored)),
+        )
+        .await
     }
 
     /// Notes the state that `paths` have in the store now.

@@ -130,7 +130,7 @@ impl WriteBackUfs {
         let mut attributes = match origin {
             Origin::Log(details) => details.attributes,
             Origin::Store(path) => {
-                let stored = self.ask_if_up(self.store.attributes(&path)).await;
+                let stored = self.ask_if_up(self.store.attributes(&path, None)).await;
                 stored.transpose()?
             }
         };
@@ -167,7 +167,7 @@ impl WriteBackUfs {
     ) -> Result<Metadata> {
         // The first is refused. Programs that copy a tree do the second, and nobody relies on it.
         if !self.store.abilities().attributes || path.is_empty() && change.sets_only_times() {
-            return Ok(self.store.set_attributes(path, change).await?);
+            return Ok(self.store.set_attributes(path, None, change).await?);
         }
         if self
             .amend(path, Amendment::new(change.clone(), None))
@@ -175,7 +175,7 @@ impl WriteBackUfs {
         {
             return self.find(path).await?.existing().cloned();
         }
-        self.write_through(&[path], self.store.set_attributes(path, change))
+        self.write_through(&[path], self.store.set_attributes(path, None, change))
             .await
     }
 

@@ -311,7 +311,7 @@ impl WriteBackUpload {
             if ufs.store.abilities().local_files {
                 ufs.wait_for_earlier_changes(&[path]).await?;
             }
-            let begun = ufs.store.upload_with(path, attributes, self.is_conditional);
+            let begun = ufs.store.upload(path, attributes, self.is_conditional);
             Ok::<_, Failure>(begun.await?)
         };
         Ok(&**self.direct.get_or_try_init(begin).await?)

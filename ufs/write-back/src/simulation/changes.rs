@@ -10,7 +10,7 @@ use futures::TryStreamExt as _;
 use futures::future::join_all;
 use millpond_proto::path::join;
 use millpond_proto::{ErrorKind, NodeId};
-use millpond_ufs::{AttributeChange, Attributes, Condition, RenameMode, Ufs, UfsError};
+use millpond_ufs::{AttributeChange, Attributes, Condition, RemoveMode, RenameMode, Ufs, UfsError};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
@@ -96,14 +96,14 @@ impl Step {
             Self::Link(path) => host.symlink(path, &text, &none).await,
             Self::MakeDir(path) => host.create_dir(path, &none).await,
             Self::Remove(path) if tree[path] == Entry::Directory => host.remove_dir(path).await,
-            Self::Remove(path) => host.remove(path).await,
+            Self::Remove(path) => host.remove(path, RemoveMode::Any).await,
             Self::Rename(from, to) => host.rename(from, to, RenameMode::Replace).await,
             Self::ChangeMode(path) => {
                 let change = AttributeChange {
                     mode: Some(0o700 + number as u32 % 0o100),
                     ..AttributeChange::default()
                 };
-                host.set_attributes(path, &change).await.map(drop)
+                host.set_attributes(path, None, &change).await.map(drop)
             }
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_proto::{ErrorKind, NodeId, Refusal};
-use millpond_ufs::{Attributes, Condition, RenameMode, Ufs, UfsError};
+use millpond_ufs::{Attributes, Condition, RemoveMode, RenameMode, Ufs, UfsError};
 use millpond_write_log::{LogOp, WriteLog};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -68,7 +68,9 @@ impl Job {
             .await
             .unwrap();
         for (name, _) in FILES.iter().rev() {
-            host.remove(&format!("{dir}/{name}")).await.unwrap();
+            host.remove(&format!("{dir}/{name}"), RemoveMode::Any)
+                .await
+                .unwrap();
         }
         host.remove_dir(&dir).await.unwrap();
     }
@@ -166,7 +168,7 @@ fn saves_beside_a_refused_file_fail_until_it_is_removed_and_others_go_on() {
         let stored = world.stored().await;
         assert!(stored.contains_key("other/logged") && stored.contains_key("other/direct"));
 
-        host.remove("run/large").await.unwrap();
+        host.remove("run/large", RemoveMode::Any).await.unwrap();
         write(host, "run/large", 1).await.unwrap();
         sleep(SETTLE).await;
         assert_eq!(world.stored().await["run/large"], Entry::file("x", 1).0);
@@ -341,7 +343,7 @@ fn a_user_makes_room_in_a_store_that_is_over_its_quota() {
         sleep(Duration::from_secs(5)).await;
         let error = write(&*job.host, "run/more", 1).await.unwrap_err();
         assert_eq!(error.refusal(), Some(Refusal::Quota), "{error}");
-        job.host.remove("run/dump").await.unwrap();
+        job.host.remove("run/dump", RemoveMode::Any).await.unwrap();
         sleep(Duration::from_secs(30)).await;
         assert_eq!(whole(&world.stored().await).len(), 3);
         write(&*job.host, "run/more", 1).await.unwrap();
@@ -361,7 +363,7 @@ fn the_last_checkpoint_returns_when_the_next_one_is_discarded() {
         job.save(3).await.unwrap();
         job.remove(2).await;
         write(&*job.host, "other/new", 1).await.unwrap();
-        job.host.remove("other/old").await.unwrap();
+        job.host.remove("other/old", RemoveMode::Any).await.unwrap();
         let log = world.log.borrow().clone();
         let lost = log.pending().filter(|it| it.path.starts_with("run/step-3"));
         world.apply(&LogOp::Discard(lost.map(|it| it.number).collect()));

@@ -102,7 +102,7 @@ fn the_last_close_wins_also_after_the_release_of_an_earlier_save() {
         // The copy has the write id, but was not saved under its name.
         let store = &world.store.inner;
         store
-            .copy("run/ours", "run/copy", &Condition::Any)
+            .copy("run/ours", None, "run/copy", &Condition::Any)
             .await
             .unwrap();
         for path in ["run/ours", "run/copy"] {

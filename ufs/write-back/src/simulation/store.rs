@@ -13,8 +13,8 @@ use millpond_proto::{ErrorKind, FileVersion, Refusal};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::ufs::{ByteStream, EntryStream, entries_if_any};
 use millpond_ufs::{
-    Abilities, AttributeChange, Attributes, Condition, EntryKind, Metadata, RenameMode, Ufs,
-    UfsError, UfsOp, Upload, read_to_bytes,
+    Abilities, AttributeChange, Attributes, Condition, EntryKind, Metadata, RemoveMode, RenameMode,
+    Ufs, UfsError, UfsOp, Upload, read_to_bytes,
 };
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -285,8 +285,8 @@ impl Ufs for FaultyStore {
         self.ask(self.inner.read_link(path)).await
     }
 
-    async fn attributes(&self, path: &str) -> Result<Attributes, UfsError> {
-        self.ask(self.inner.attributes(path)).await
+    async fn attributes(&self, path: &str, _: Option<&Metadata>) -> Result<Attributes, UfsError> {
+        self.ask(self.inner.attributes(path, None)).await
     }
 
     async fn object_call(&self, path: &str, call: &ObjectCall) -> Result<ObjectAnswer, UfsError> {
@@ -315,13 +315,16 @@ impl Ufs for FaultyStore {
         &self,
         path: &str,
         attributes: &Attributes,
+        _: bool,
     ) -> Result<Box<dyn Upload>, UfsError> {
-        self.change(1, self.inner.upload(path, attributes)).await
+        self.change(1, self.inner.upload(path, attributes, false))
+            .await
     }
 
     async fn copy(
         &self,
         from: &str,
+        _: Option<&Metadata>,
         to: &str,
         condition: &Condition,
     ) -> Result<Metadata, UfsError> {
@@ -333,19 +336,23 @@ impl Ufs for FaultyStore {
             .unwrap()
             .get(from)
             .map_or(0, Entry::len);
-        self.with_time(self.change(len, self.inner.copy(from, to, condition)).await)
+        self.with_time(
+            self.change(len, self.inner.copy(from, None, to, condition))
+                .await,
+        )
     }
 
     async fn rename(&self, from: &str, to: &str, mode: RenameMode) -> Result<(), UfsError> {
         self.change(0, self.inner.rename(from, to, mode)).await
     }
 
-    async fn remove(&self, path: &str) -> Result<(), UfsError> {
-        self.change(0, self.inner.remove(path)).await
-    }
-
-    async fn remove_member(&self, path: &str) -> Result<(), UfsError> {
-        self.change(0, self.inner.remove_member(path)).await
+    async fn remove(&self, path: &str, mode: RemoveMode<'_>) -> Result<(), UfsError> {
+        let unconditional = match mode {
+            RemoveMode::Any | RemoveMode::Copied(_) => RemoveMode::Any,
+            RemoveMode::Member | RemoveMode::BesideCopy(_) => RemoveMode::Member,
+        };
+        let plain = Box::pin(self.change(0, self.inner.remove(path, unconditional)));
+        millpond_ufs::ufs::remove_if_unchanged(self, path, mode, plain).await
     }
 
     async fn create_dir(&self, path: &str, attributes: &Attributes) -> Result<(), UfsError> {
@@ -374,9 +381,10 @@ impl Ufs for FaultyStore {
     async fn set_attributes(
         &self,
         path: &str,
+        _: Option<&Metadata>,
         change: &AttributeChange,
     ) -> Result<Metadata, UfsError> {
-        self.change(0, self.inner.set_attributes(path, change))
+        self.change(0, self.inner.set_attributes(path, None, change))
             .await
     }
 }

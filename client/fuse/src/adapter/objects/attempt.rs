@@ -1,6 +1,6 @@
 //! Finds out by path what the first attempt at a repeated request has done.
 
-use millpond_client::{Attr, ClientError, FileKind, NewEntry};
+use millpond_client::{Attr, ClientError, EntryKind, NewEntry};
 use millpond_proto::Refusal;
 
 use crate::adapter::MountState;
@@ -31,10 +31,10 @@ impl Attempt {
                     None => true,
                     Some(NewEntry::Directory) => found.is_dir(),
                     Some(NewEntry::Symlink(target)) => {
-                        found.kind == FileKind::Symlink
+                        found.kind == EntryKind::Symlink
                             && mount.fs.read_link(path).await? == *target
                     }
-                    Some(NewEntry::Special(kind)) => found.kind == FileKind::Special(*kind),
+                    Some(NewEntry::Special(kind)) => found.kind == EntryKind::Special(*kind),
                     Some(_) => found.is_file() && found.size == 0,
                 };
                 is_wanted.then_some(found).ok_or(error)
@@ -73,6 +73,7 @@ impl Attempt {
         let moved = draft.as_ref();
         mount
             .fs
+            .changing()
             .complete_rename(&from.path, &to.path, moved)
             .await?;
         let mut inodes = mount.inodes.lock();

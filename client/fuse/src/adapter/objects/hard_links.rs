@@ -25,8 +25,8 @@ pub(super) async fn look_up_link(
         let Some(first) = first.filter(|first| first != path) else {
             return Ok(None);
         };
-        let held = mount.fs.local_inode(path).await?;
-        let is_same = held == mount.fs.local_inode(&first).await?;
+        let held = mount.fs.changing().local_inode(path).await?;
+        let is_same = held == mount.fs.changing().local_inode(&first).await?;
         let draft = mount.inodes.lock().draft(ino);
         if is_same
             || draft

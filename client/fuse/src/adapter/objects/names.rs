@@ -30,7 +30,7 @@ pub(in crate::adapter) async fn make(
         Wanted::New(NewEntry::Special(kind), attributes) => {
             fs.make_special(path, *kind, attributes).await
         }
-        Wanted::New(_, attributes) => fs.make_file(path, attributes).await,
+        Wanted::New(_, attributes) => fs.changing().make_file(path, attributes).await,
         Wanted::Link(ino) => link(mount, *ino, target, attempt).await,
     };
     let new_entry = match &wanted {

@@ -199,7 +199,7 @@ pub(super) async fn open_writer(mount: &Arc<MountState>, ino: INodeNo) -> Result
             && version_switch::switch_or_detach(mount, ino.0, version).await
             && mount.inodes.lock().current_path(ino.0) == draft.path()
         {
-            return (mount.fs.reopen_for_writing(&path, &draft, &attr).await).map_err(failed);
+            return (mount.fs.changing().reopen(&path, &draft, &attr).await).map_err(failed);
         }
     }
     let opened = open_latest(mount, &path, || mount.fs.open_for_writing(&path, false)).await;
@@ -217,9 +217,13 @@ async fn open_latest<T, F>(
 where
     F: Future<Output = Result<T, ClientError>>,
 {
-    let mark = mount.fs.change_mark();
+    let mark = mount.fs.metadata().change_mark();
     let opened = open().await?;
-    if !mount.fs.has_changed_since(mark, || Some(path.to_owned())) {
+    if !mount
+        .fs
+        .metadata()
+        .has_changed_since(mark, || Some(path.to_owned()))
+    {
         return Ok(opened);
     }
     drop(opened);
@@ -247,7 +251,7 @@ pub(in crate::adapter) async fn create(
     let mut own_file = None;
     if exclusive {
         // Programs that share lock files between hosts must know at once who has made one.
-        let made = mount.fs.make_file(&path, &attributes).await;
+        let made = mount.fs.changing().make_file(&path, &attributes).await;
         let made = attempt
             .made(mount, &path, Some(&NewEntry::File), made)
             .await;
@@ -255,7 +259,7 @@ pub(in crate::adapter) async fn create(
     } else if sqlite_wal::is_index_or_log(&path) && mount.lock_policy.is_cluster_wide(&path, true) {
         // Two hosts may make it at once. The one that is then refused must not replace it with an
         // empty file at its `close`.
-        match mount.fs.make_file(&path, &attributes).await {
+        match mount.fs.changing().make_file(&path, &attributes).await {
             Err(error) if error.refusal() != Some(Refusal::Exists) => {
                 return Err(log_failure("create", &error));
             }
@@ -264,7 +268,7 @@ pub(in crate::adapter) async fn create(
     }
     let (user, is_stored) = (attributes.uid, own_file.is_some());
     let created = match own_file {
-        Some(attr) => mount.fs.open_made(&path, attr, began).await,
+        Some(attr) => mount.fs.changing().open_made(&path, attr, began).await,
         None => (mount.fs.create_looked_up(&path, attributes)).await,
     };
     let writer = created.map_err(|error| log_failure("create", &error))?;
@@ -279,7 +283,9 @@ pub(in crate::adapter) async fn create(
             ended.map_err(|error| log_failure("create", &error))?;
         }
     }
-    let valid = mount.kernel.ttl(mount.fs.trust(&path).presence());
+    let valid = mount
+        .kernel
+        .ttl(mount.fs.metadata().trust_of(&path).presence());
     let valid = valid.min(CHECK_TIME);
     let draft = writer.draft();
     // The name may have an inode on which another version is open, or which is passed through. Then

@@ -24,7 +24,7 @@ pub(in crate::adapter) fn opendir(mount: &Arc<MountState>, dir: ObjectIno, reply
         Ok(path) => path,
         Err(errno) => return timer.fail(reply, errno),
     };
-    if !mount.fs.is_presumed(&path) {
+    if !mount.fs.metadata().is_presumed(&path) {
         let (fh, flags) = open_known(mount, ino, path);
         timer.finish(FuseOutcome::Hit);
         return reply.succeed().opened(fh, flags);
@@ -72,7 +72,7 @@ async fn confirm(mount: &MountState, path: &str) -> Result<(), Errno> {
 /// Returns a handle of the directory `ino` at `path`. If its whole listing is in memory, the handle
 /// reads that and the kernel may cache it. Otherwise the listing streams from the store.
 fn open_known(mount: &MountState, ino: INodeNo, path: String) -> (FileHandle, FopenFlags) {
-    let mark = mount.fs.change_mark();
+    let mark = mount.fs.metadata().change_mark();
     let Some(listing) = mount.fs.list_cached(&path) else {
         return (mount.dirs.add_stream(path), FopenFlags::empty());
     };

@@ -266,7 +266,7 @@ async fn open_nameless(
     mount.kernel.report(ino, Event::NameLost);
     let read = mount.inodes.lock().read_bytes(ino);
     if let Some(stored) = read.and_then(|read| read.stored)
-        && let Ok(file) = mount.fs.open_listed(path, stored, size).await
+        && let Ok(file) = mount.fs.reading().open_listed(path, stored, size).await
         && !mount.inodes.lock().has_other_version(ino, file.file_id())
     {
         return Ok(Arc::new(file));

@@ -25,7 +25,8 @@ pub(in crate::adapter) async fn location_report(
     let path = mount.path(INodeNo(object.get()))?;
     mount
         .fs
-        .location_report(&path, blocks)
+        .reading()
+        .locate(&path, blocks)
         .await
         .map_err(failure)
 }
@@ -54,7 +55,12 @@ pub(in crate::adapter) async fn check_writable(
     object: ObjectIno,
 ) -> Result<(), Errno> {
     let path = current_path(mount, object)?;
-    mount.fs.check_writable(&path).await.map_err(failure)
+    mount
+        .fs
+        .changing()
+        .check_writable(&path)
+        .await
+        .map_err(failure)
 }
 
 /// Makes `change` in the store.

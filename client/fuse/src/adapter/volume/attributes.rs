@@ -82,7 +82,7 @@ pub(in crate::adapter) async fn location_report(
     file: &FileRef,
     blocks: Range<u64>,
 ) -> Result<LocationReport, Errno> {
-    let report = mount.fs.location_report(file.path(), blocks).await;
+    let report = mount.fs.reading().locate(file.path(), blocks).await;
     let report = report.map_err(xattr::failure)?;
     let named = mount.fs.stat(file.path()).await.map_err(xattr::failure)?;
     match named.inode_id() {
@@ -135,7 +135,7 @@ pub(in crate::adapter) async fn set_attributes(
     }
     let is_new = size.is_some() || !change.is_empty();
     let valid = match is_new && !is_in_cluster(mount) {
-        true => mount.fs.trust(file.path()).presence(),
+        true => mount.fs.metadata().trust_of(file.path()).presence(),
         false => Duration::ZERO,
     };
     Ok(current_attributes(mount, ino, &attr, valid).await)

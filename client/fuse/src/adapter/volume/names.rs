@@ -80,7 +80,7 @@ pub(super) async fn new_entry(
         true => (mount.fs.look_up_cached(path))
             .filter(|cached| cached.attr.as_ref() == Some(attr))
             .map_or(Duration::ZERO, |cached| cached.valid),
-        false => mount.fs.trust(path).presence(),
+        false => mount.fs.metadata().trust_of(path).presence(),
     };
     kernel_entry(mount, ino, attr, valid).await
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{Errno, INodeNo, OpenFlags};
-use millpond_client::{Attr, Attributes, FileKind, FileRef, NewEntry, Writer};
+use millpond_client::{Attr, Attributes, EntryKind, FileRef, NewEntry, Writer};
 use millpond_proto::Refusal;
 
 use super::lookup::register_newest;
@@ -89,7 +89,7 @@ pub(in crate::adapter) async fn create(
     attempt: Attempt,
 ) -> Result<(KernelEntry, Duration, FuseFile), Errno> {
     let failed = |error| log_failure("create", &error);
-    let mark = mount.fs.change_mark();
+    let mark = mount.fs.metadata().change_mark();
     let is_exclusive = flags.0 & libc::O_EXCL != 0 && !attempt.is_repeated();
     let attributes = names::inherit(mount, (parent, dir), attributes, false)
         .await
@@ -148,6 +148,7 @@ pub(in crate::adapter) async fn create(
     let (entry, mut valid) = names::new_entry(mount, ino, &child_path(dir, name), &attr).await;
     if mount
         .fs
+        .metadata()
         .has_changed_since(mark, || mount.inodes.lock().path(ino))
     {
         valid = Duration::ZERO;
@@ -160,8 +161,8 @@ pub(in crate::adapter) async fn create(
 fn check_existing(attr: &Attr, user: Option<u32>) -> Result<(), Errno> {
     let is_own = attr.uid == user && attr.mode.is_some_and(|mode| mode & 0o600 == 0o600);
     match attr.kind {
-        FileKind::Directory => Err(Errno::EISDIR),
-        FileKind::File if is_own || user == Some(0) => Ok(()),
+        EntryKind::Directory => Err(Errno::EISDIR),
+        EntryKind::File if is_own || user == Some(0) => Ok(()),
         _ => Err(Errno::ESTALE),
     }
 }

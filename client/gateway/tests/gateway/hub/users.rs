@@ -87,7 +87,10 @@ async fn a_public_mount_does_not_find_what_another_has_cached_with_a_token() {
     let control = ControlClient::new(tier.cluster.servers.coordinators.addrs()).unwrap();
     let options = tier.hub.options(&[("anonymous_read", "true")]);
     let path = MountPath::parse("/public").unwrap();
-    control.add_mount(&path, "hf://", options).await.unwrap();
+    control
+        .add_mount(&path, "hf://", options, Default::default())
+        .await
+        .unwrap();
     let url = format!("org/gated/resolve/{:040x}/weights", 1);
     assert!(tier.get(&url, KEY).await.body == tier.weights);
     while tier.cluster.fs.view().mounts.at(&path).is_none() {
@@ -152,7 +155,12 @@ async fn a_new_gateway_serves_only_public_commits_while_the_hub_is_down() {
     }
     tier.hub.state().failure = Some(503);
     let options = options_of_gateway(&tier.cluster.servers.dir().join("second"));
-    let second = GatewayServer::start(tier.cluster.fs.clone(), options).await;
+    let second = GatewayServer::start(
+        tier.cluster.fs.clone(),
+        options,
+        millpond_process::shared_registry(),
+    )
+    .await;
     let first = std::mem::replace(&mut tier.cluster.gateway, second.unwrap());
     first.shutdown().await;
     for (commit, name) in names {

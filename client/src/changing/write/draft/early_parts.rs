@@ -82,7 +82,7 @@ async fn start_upload(draft: &Draft) -> Result<Early, ClientError> {
         .await?;
     let attributes = draft.attributes_to_send(&target, None).await?;
     let is_conditional = draft.state().condition(Maturity::Finished) != Condition::Any;
-    let begun = (target.ufs).upload_with(&target.below, &attributes, is_conditional);
+    let begun = (target.ufs).upload(&target.below, &attributes, is_conditional);
     let upload = begun.await?;
     draft
         .io()

@@ -417,7 +417,10 @@ async fn set_late_attributes(
             .map(|(name, value)| (name.clone(), Some(value.clone())))
             .collect(),
     };
-    *metadata = target.ufs.set_attributes(&target.below, &change).await?;
+    *metadata = target
+        .ufs
+        .set_attributes(&target.below, None, &change)
+        .await?;
     Ok(())
 }
 

@@ -8,10 +8,10 @@ use millpond_names::Sighting;
 use millpond_net::clock;
 use millpond_proto::{ErrorKind, Refusal};
 use millpond_ufs::parts::PartLayout;
-use millpond_ufs::{Abilities, Condition};
+use millpond_ufs::{Abilities, Condition, Metadata};
 use tokio_util::sync::DropGuard;
 
-use crate::attr::{Attr, FileKind};
+use crate::attr::Attr;
 use crate::changing::ChangeService;
 use crate::changing::write::content_map::ContentMap;
 use crate::changing::write::recovery::lost::{LostFile, Place};
@@ -81,7 +81,7 @@ impl DraftState {
             None => {
                 others.on_write(Placement::End, true);
                 Attr {
-                    kind: FileKind::File,
+                    metadata: Metadata::file(0, None, None),
                     ..Attr::mount_root(target.mount, &target.ufs.object_uri(&target.below))
                 }
             }

@@ -26,7 +26,7 @@ fn staging_in(dir: &Path) -> ClientConfig {
 /// Starts the next client with the same staging directory, and lets it finish the files of the last one.
 async fn next_client(uri: &str, dir: &Path) -> FileSystem {
     let fs = standalone(uri, staging_in(dir)).await;
-    fs.finish_writes(PATIENCE).await;
+    fs.changing().finish_writes(PATIENCE).await;
     fs
 }
 
@@ -72,7 +72,7 @@ async fn a_file_that_was_not_closed_is_kept_and_not_sent() {
     closed.flush().await.unwrap();
     die(fs, [open, removed, closed]).await;
     let fs = next_client(&uri, dir.path()).await;
-    let (unsent, kept) = the_only(fs.unsent());
+    let (unsent, kept) = the_only(fs.changing().unsent());
     assert!(kept == bytes);
     assert_eq!((&*unsent.path, unsent.missing.len()), ("/open", 0));
     assert_eq!(store.keys(), ["closed"]);
@@ -80,7 +80,7 @@ async fn a_file_that_was_not_closed_is_kept_and_not_sent() {
     // The kept file counts as staged until it is removed.
     assert!(fs.services.changing.staging.unsent_bytes() >= 3 * MIB);
     std::fs::remove_file(&unsent.kept).unwrap();
-    assert!(fs.unsent().is_empty());
+    assert!(fs.changing().unsent().is_empty());
     fs.services.changing.staging.count_unsent();
     assert!(fs.services.changing.staging.unsent_bytes() < MIB);
     fs.shutdown().await;
@@ -102,7 +102,7 @@ async fn changes_of_a_long_file_are_kept_with_the_available_bytes_of_its_base_ve
             store.put("f", "another");
         }
         let fs = next_client(&uri, dir.path()).await;
-        let (unsent, kept) = the_only(fs.unsent());
+        let (unsent, kept) = the_only(fs.changing().unsent());
         let (from, to) = (5 * MIB as usize + 7, 7 * MIB as usize + 7);
         assert_eq!(kept.len(), old.len());
         assert!(kept[from..to] == new);
@@ -150,8 +150,8 @@ async fn shutdown_sends_closed_files_and_leaves_open_ones_in_the_staging_directo
 
     let fs = next_client(&uri, dir.path()).await;
     // A thread that reads a part of "/long" may keep the file in use a moment longer than its client.
-    wait_for("the file in use", || fs.unsent().len() >= 4).await;
-    let mut kept = fs.unsent();
+    wait_for("the file in use", || fs.changing().unsent().len() >= 4).await;
+    let mut kept = fs.changing().unsent();
     kept.sort_unstable_by(|a, b| a.path.cmp(&b.path));
     let kept: Vec<_> = kept
         .into_iter()
@@ -165,7 +165,7 @@ async fn shutdown_sends_closed_files_and_leaves_open_ones_in_the_staging_directo
             ("/synced".to_owned(), b"SYNced".to_vec(), 0),
         ],
         "{:?}",
-        fs.unsent()
+        fs.changing().unsent()
     );
     assert_eq!(store.keys(), ["closed", "old", "synced"]);
     fs.shutdown().await;
@@ -179,9 +179,9 @@ async fn files_of_a_client_that_ends_late_are_recovered_too() {
     let open = create(&fs, "/open", b"half").await;
     fs.shutdown().await;
     let next = next_client(&uri, dir.path()).await;
-    assert!(next.unsent().is_empty());
+    assert!(next.changing().unsent().is_empty());
     end_process(fs, vec![open]);
-    wait_for("the file", || next.unsent().len() == 1).await;
+    wait_for("the file", || next.changing().unsent().len() == 1).await;
     next.shutdown().await;
 }
 
@@ -226,15 +226,19 @@ async fn check_death_during_close(len: u64, meanwhile: Meanwhile) {
         Meanwhile::Arrived => drop(s3.put("lake", "f", bytes.clone())),
     }
     let fs = s3_client(&s3, dir.path()).await;
-    fs.finish_writes(PATIENCE).await;
+    fs.changing().finish_writes(PATIENCE).await;
     let stored = s3.object("lake", "f").unwrap();
     let stored = stored.content.read(0, stored.content.len() as usize);
     if meanwhile == Meanwhile::Replaced {
-        let (unsent, kept) = the_only(fs.unsent());
+        let (unsent, kept) = the_only(fs.changing().unsent());
         assert!(kept == bytes && stored == "another");
         assert!(unsent.why.contains("another version"), "{}", unsent.why);
     } else {
-        assert!(fs.unsent().is_empty(), "{:?}", fs.unsent());
+        assert!(
+            fs.changing().unsent().is_empty(),
+            "{:?}",
+            fs.changing().unsent()
+        );
         assert!(stored == bytes);
         let seen = fs.open("/f").await.unwrap().read(0, 100).await.unwrap();
         assert!(seen == bytes[..100]);
@@ -304,7 +308,7 @@ async fn a_recovered_file_gives_back_its_staging_space() {
     writer.flush().await.unwrap();
     die(fs, [writer]).await;
     let fs = next_client(&uri, dir.path()).await;
-    assert!(staged(dir.path()).is_empty() && fs.unsent().is_empty());
+    assert!(staged(dir.path()).is_empty() && fs.changing().unsent().is_empty());
     let all = fs.services.changing.staging.limit();
     let held = crate::changing::write::staging::StagedBytes::on_disk(&Arc::clone(
         &fs.services.changing.staging,

@@ -50,8 +50,9 @@ impl fmt::Display for Unsent {
 pub(crate) struct UnsentDir(PathBuf);
 
 impl ChangeService {
-    /// Lists the files that never reached their stores, in the order of their local paths. Reads a directory.
-    pub(crate) fn unsent(&self) -> Vec<Unsent> {
+    /// Lists the files that were written through mounts with this staging directory and never reached their stores, in
+    /// the order of their local paths. Reads a directory.
+    pub fn unsent(&self) -> Vec<Unsent> {
         let dir = self.staging.unsent();
         dir.map_or_else(Vec::new, |dir| dir.list())
     }

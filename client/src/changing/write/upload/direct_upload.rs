@@ -127,7 +127,7 @@ impl ChangeService {
         source: &S,
     ) -> Result<Metadata, S::Error> {
         let is_conditional = *condition != Condition::Any;
-        let begun = (target.ufs).upload_with(&target.below, attributes, is_conditional);
+        let begun = (target.ufs).upload(&target.below, attributes, is_conditional);
         let upload = begun.await.map_err(store_error::<S>)?;
         let size = source.size();
         let cut = PartLayout::with_parts_of(part_len, &target.abilities.parts, size);

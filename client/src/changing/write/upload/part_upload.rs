@@ -16,7 +16,7 @@ use millpond_ufs::object_call::ObjectHeaders;
 use millpond_ufs::parts::{abort_on_error, send_parts};
 use millpond_ufs::shared_upload::{SharedUpload, StoredPart, UPLOADS_DIR, UploadPlan};
 use millpond_ufs::uri::is_on_own_disks;
-use millpond_ufs::{Attributes, Condition, Metadata, Ufs, UfsError};
+use millpond_ufs::{Attributes, Condition, Metadata, RemoveMode, Ufs, UfsError};
 
 use crate::attr::Attr;
 use crate::changing::ChangeService;
@@ -37,98 +37,113 @@ pub struct PartUpload {
 }
 
 impl ChangeService {
-    /// Begins an upload of the file `path`.
-    pub(crate) async fn begin_upload(
-        self: &Arc<Self>,
-        path: &str,
+    /// Begins an upload in parts of the file `path`, which will have `headers`. `note` is kept with the upload.
+    ///
+    /// # Errors
+    /// The errors of [`send`](crate::FileSystem::send).
+    pub fn begin_upload<'a>(
+        self: &'a Arc<Self>,
+        path: &'a str,
         headers: ObjectHeaders,
         note: String,
-    ) -> Result<PartUpload, ClientError> {
-        let target = self.target_to_send(path, &Condition::Any).await?;
-        // A name or header that the store refuses must not cost the whole upload.
-        target.ufs.check_name(&target.below).await?;
-        let attributes = Attributes {
-            headers: Some(Box::new(headers.clone())),
-            ..Attributes::default()
-        };
-        target
-            .ufs
-            .check_attributes(UPLOADS_DIR, &attributes)
-            .await?;
-        let plan = UploadPlan {
-            path: target.below.clone(),
-            headers,
-            note,
-        };
-        let shared = SharedUpload::begin(Arc::clone(&target.ufs), &plan).await?;
-        Ok(PartUpload {
-            service: Arc::clone(self),
-            target,
-            shared,
-            plan,
-            max_new_dirs: None,
+    ) -> BoxFuture<'a, Result<PartUpload, ClientError>> {
+        Box::pin(async move {
+            let target = self.target_to_send(path, &Condition::Any).await?;
+            // A name or header that the store refuses must not cost the whole upload.
+            target.ufs.check_name(&target.below).await?;
+            let attributes = Attributes {
+                headers: Some(Box::new(headers.clone())),
+                ..Attributes::default()
+            };
+            target
+                .ufs
+                .check_attributes(UPLOADS_DIR, &attributes)
+                .await?;
+            let plan = UploadPlan {
+                path: target.below.clone(),
+                headers,
+                note,
+            };
+            let shared = SharedUpload::begin(Arc::clone(&target.ufs), &plan).await?;
+            Ok(PartUpload {
+                service: Arc::clone(self),
+                target,
+                shared,
+                plan,
+                max_new_dirs: None,
+            })
         })
     }
 
-    /// Returns the upload `id` of the file `path`, if there is one.
-    pub(crate) async fn find_upload(
-        self: &Arc<Self>,
-        path: &str,
-        id: &str,
-    ) -> Result<Option<PartUpload>, ClientError> {
-        let target = self.target_to_send(path, &Condition::Any).await?;
-        let Some(shared) = SharedUpload::with_id(Arc::clone(&target.ufs), id) else {
-            return Ok(None);
-        };
-        let plan = shared
-            .plan()
-            .await?
-            .filter(|plan| plan.path == target.below);
-        Ok(plan.map(|plan| PartUpload {
-            service: Arc::clone(self),
-            target,
-            shared,
-            plan,
-            max_new_dirs: None,
-        }))
+    /// Returns the upload `id` of the file `path`, whichever client began it; `None` if there is none.
+    ///
+    /// # Errors
+    /// Refused as `ReadOnly`; an error of the store.
+    pub fn find_upload<'a>(
+        self: &'a Arc<Self>,
+        path: &'a str,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<Option<PartUpload>, ClientError>> {
+        Box::pin(async move {
+            let target = self.target_to_send(path, &Condition::Any).await?;
+            let Some(shared) = SharedUpload::with_id(Arc::clone(&target.ufs), id) else {
+                return Ok(None);
+            };
+            let plan = shared
+                .plan()
+                .await?
+                .filter(|plan| plan.path == target.below);
+            Ok(plan.map(|plan| PartUpload {
+                service: Arc::clone(self),
+                target,
+                shared,
+                plan,
+                max_new_dirs: None,
+            }))
+        })
     }
 
-    /// Lists the uploads of files below the directory `dir`, in all mounts that can be written.
-    pub(crate) async fn uploads(
-        self: &Arc<Self>,
-        dir: &str,
-    ) -> Result<Vec<PartUpload>, ClientError> {
-        let view = Arc::clone(self.cluster.snapshot().view());
-        let holder = view.mounts.resolve(dir).map(|(mount, _)| mount.id);
-        let mut uploads = Vec::new();
-        for mount in view.mounts.iter() {
-            if Some(mount.id) != holder && !is_below(mount.path.as_str(), dir) {
-                continue;
-            }
-            let root = self.cluster.find_target(mount.path.as_str()).await?;
-            let Some(root) =
-                root.filter(|root| root.abilities.write && !self.cluster.config.read_only)
-            else {
-                continue;
-            };
-            for (shared, plan) in SharedUpload::all(&root.ufs).await? {
-                let Some(plan) = plan else {
-                    shared.remove_if_ended().await?;
+    /// Lists the unfinished uploads in parts of files below the directory `dir`, in no particular order.
+    ///
+    /// # Errors
+    /// An error of a store.
+    pub fn uploads<'a>(
+        self: &'a Arc<Self>,
+        dir: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<PartUpload>, ClientError>> {
+        Box::pin(async move {
+            let view = Arc::clone(self.cluster.snapshot().view());
+            let holder = view.mounts.resolve(dir).map(|(mount, _)| mount.id);
+            let mut uploads = Vec::new();
+            for mount in view.mounts.iter() {
+                if Some(mount.id) != holder && !is_below(mount.path.as_str(), dir) {
+                    continue;
+                }
+                let root = self.cluster.find_target(mount.path.as_str()).await?;
+                let Some(root) =
+                    root.filter(|root| root.abilities.write && !self.cluster.config.read_only)
+                else {
                     continue;
                 };
-                let target = sibling(&root, &plan.path);
-                if is_below(&target.path, dir) {
-                    uploads.push(PartUpload {
-                        service: Arc::clone(self),
-                        target,
-                        shared,
-                        plan,
-                        max_new_dirs: None,
-                    });
+                for (shared, plan) in SharedUpload::all(&root.ufs).await? {
+                    let Some(plan) = plan else {
+                        shared.remove_if_ended().await?;
+                        continue;
+                    };
+                    let target = sibling(&root, &plan.path);
+                    if is_below(&target.path, dir) {
+                        uploads.push(PartUpload {
+                            service: Arc::clone(self),
+                            target,
+                            shared,
+                            plan,
+                            max_new_dirs: None,
+                        });
+                    }
                 }
             }
-        }
-        Ok(uploads)
+            Ok(uploads)
+        })
     }
 }
 
@@ -181,7 +196,7 @@ impl PartUpload {
             .await?;
         // Room is limited there. What stays goes with the upload.
         for path in replaced.iter().filter(|_| is_on_own_disks(part.ufs.uri())) {
-            let _ = part.ufs.remove_member(path).await;
+            let _ = part.ufs.remove(path, RemoveMode::Member).await;
         }
         if self
             .shared
@@ -331,7 +346,7 @@ impl<'a> JoinedParts<'a> {
         condition: &Condition,
     ) -> Result<Option<Metadata>, UfsError> {
         let is_conditional = *condition != Condition::Any;
-        let begun = (self.ufs).upload_with(&target.below, attributes, is_conditional);
+        let begun = (self.ufs).upload(&target.below, attributes, is_conditional);
         let upload = begun.await?;
         // On own disks, no copy may still take room when another has failed for the lack of it.
         let parallel = if is_on_own_disks(self.ufs.uri()) {

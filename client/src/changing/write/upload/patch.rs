@@ -30,7 +30,12 @@ pub(super) async fn send(
     let volume = target.ufs.inodes().ok_or_else(refusal)?;
     let upload = match &plan.upload {
         Some(upload) => Arc::clone(upload),
-        None => Arc::from((target.ufs.upload(&target.below, &Attributes::default())).await?),
+        None => Arc::from(
+            (target
+                .ufs
+                .upload(&target.below, &Attributes::default(), false))
+            .await?,
+        ),
     };
     let upload = upload.as_patch().ok_or_else(refusal)?;
     let _buffers = staging.buffers.begin_upload();

@@ -56,7 +56,7 @@ pub(crate) async fn run(
         Requests::Parts(parts) => {
             let _buffers = staging.buffers.begin_upload();
             let is_conditional = *condition != Condition::Any;
-            let begun = (target.ufs).upload_with(&target.below, attributes, is_conditional);
+            let begun = (target.ufs).upload(&target.below, attributes, is_conditional);
             let upload = begun.await?;
             source.upload_begun(upload.id()).await;
             let sent = complete(staging, target, plan, &*upload, parts, source).await;

@@ -12,9 +12,10 @@ use tokio::time::{Instant, sleep_until};
 use super::{OwnerState, Race, RaceSource};
 use crate::cluster::peers::Peers;
 use crate::data::DataService;
+use crate::data::fetch::OpenFile;
 use crate::data::fetch::in_flight::FetchTicket;
-use crate::data::fetch::{OpenFile, PieceRange};
 use crate::metrics::Fallback;
+use crate::pieces::PieceRange;
 
 /// That which a race waits for beside its transfers.
 pub(super) enum Alarm<'a> {
@@ -110,7 +111,7 @@ impl<'a> Race<'a> {
                 self.alarm = Alarm::LateNode(self.watch(peers, &peer))
             }
             Alarm::LateStore(_, pause) if !self.sources.is_empty() => {
-                match self.service.budget.try_hedge(self.part.len()) {
+                match self.service.budget.hedge.try_now(self.part.len()) {
                     Some(permit) => {
                         self.permits.push(permit);
                         self.service.cluster.metrics.hedges.inc();
@@ -135,7 +136,7 @@ impl<'a> Race<'a> {
         if self.sources.is_empty() {
             return;
         }
-        match self.service.budget.try_hedge(self.part.len()) {
+        match self.service.budget.hedge.try_now(self.part.len()) {
             Some(permit) => self.permits.push(permit),
             // The store reports its own failures, so it is awaited.
             None if self.ufs_runs => return,

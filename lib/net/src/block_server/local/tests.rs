@@ -19,7 +19,7 @@ use tokio_util::task::TaskTracker;
 use super::super::{Capacity, Reply, ServerLimits};
 use super::*;
 use crate::local::{SocketEnd, receive_all, send};
-use crate::metrics::{BlockServerMetrics, LocalAnswer, LocalAnswerLabels, RejectLabels};
+use crate::metrics::{BlockServerMetrics, LocalAnswer};
 
 /// Returns the guard of a node of user 500 that also admits `users`.
 fn guard(users: Vec<u32>) -> SocketGuard {
@@ -175,12 +175,12 @@ impl Node {
     }
 
     fn rejected(&self, reason: RejectReason) -> u64 {
-        let labels = RejectLabels { reason };
+        let labels = [("reason", reason)];
         self.metrics.rejected.get_or_create(&labels).get()
     }
 
     fn answered(&self, answer: LocalAnswer) -> u64 {
-        let labels = LocalAnswerLabels { answer };
+        let labels = [("answer", answer)];
         self.metrics.local_answers.get_or_create(&labels).get()
     }
 }

@@ -8,7 +8,7 @@ use millpond_proto::wire::pb;
 use super::{ControlClient, Stub};
 use crate::NetError;
 use crate::control::AccessKeyList;
-use crate::control::types::{CertifyReply, TokenInfo, TokenRequest};
+use crate::control::types::CertifyReply;
 
 impl ControlClient {
     /// Requests a client certificate for the key in a certificate request.
@@ -31,31 +31,20 @@ impl ControlClient {
     /// `Unavailable`.
     pub fn create_token(
         &self,
-        token: TokenRequest,
-    ) -> BoxFuture<'_, Result<(String, TokenInfo), NetError>> {
-        let request = pb::CreateTokenRequest {
-            role: token.role,
-            ttl_ms: token.ttl.as_millis() as u64,
-            uses: token.uses.unwrap_or(0),
-            mounts: token.mounts,
-            nodes_only: token.nodes_only,
-            read_only: token.read_only,
-        };
+        request: pb::CreateTokenRequest,
+    ) -> BoxFuture<'_, Result<(String, pb::Token), NetError>> {
         let call = self.call("create a token", Stub::create_token, request);
-        Box::pin(async move {
-            let response = call.await?;
-            Ok((response.token, response.info.unwrap_or_default().into()))
-        })
+        Box::pin(call.map_ok(|response| (response.token, response.info.unwrap_or_default())))
     }
 
     /// Returns the tokens that are still valid.
     ///
     /// # Errors
     /// `Denied`; `Unavailable`.
-    pub fn tokens(&self) -> BoxFuture<'_, Result<Vec<TokenInfo>, NetError>> {
+    pub fn tokens(&self) -> BoxFuture<'_, Result<Vec<pb::Token>, NetError>> {
         let request = pb::ListTokensRequest {};
         let call = self.call("list tokens", Stub::list_tokens, request);
-        Box::pin(call.map_ok(|response| response.tokens.into_iter().map(Into::into).collect()))
+        Box::pin(call.map_ok(|response| response.tokens))
     }
 
     /// Returns the access keys that a gateway with this client's certificate accepts.

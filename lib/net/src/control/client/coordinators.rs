@@ -6,17 +6,16 @@ use millpond_proto::wire::pb;
 
 use super::{ControlClient, Stub};
 use crate::NetError;
-use crate::control::types::CoordinatorInfo;
 
 impl ControlClient {
     /// Returns the members of the group of coordinators.
     ///
     /// # Errors
     /// `Unavailable` if no coordinator answers.
-    pub fn coordinators(&self) -> BoxFuture<'_, Result<Vec<CoordinatorInfo>, NetError>> {
+    pub fn coordinators(&self) -> BoxFuture<'_, Result<Vec<pb::Coordinator>, NetError>> {
         let request = pb::CoordinatorsRequest {};
         let call = self.call("list the coordinators", Stub::coordinators, request);
-        Box::pin(call.map_ok(coordinator_infos))
+        Box::pin(call.map_ok(|response| response.coordinators))
     }
 
     /// Adds the waiting coordinator at `addr` to the group. Returns the members.
@@ -26,12 +25,12 @@ impl ControlClient {
     pub fn add_coordinator(
         &self,
         addr: &str,
-    ) -> BoxFuture<'_, Result<Vec<CoordinatorInfo>, NetError>> {
+    ) -> BoxFuture<'_, Result<Vec<pb::Coordinator>, NetError>> {
         let request = pb::AddCoordinatorRequest {
             addr: addr.to_owned(),
         };
         let call = self.call("add the coordinator", Stub::add_coordinator, request);
-        Box::pin(call.map_ok(coordinator_infos))
+        Box::pin(call.map_ok(|response| response.coordinators))
     }
 
     /// Removes the coordinator `id` from the group. Returns the remaining members.
@@ -41,24 +40,19 @@ impl ControlClient {
     pub fn remove_coordinator(
         &self,
         id: u64,
-    ) -> BoxFuture<'_, Result<Vec<CoordinatorInfo>, NetError>> {
+    ) -> BoxFuture<'_, Result<Vec<pb::Coordinator>, NetError>> {
         let request = pb::RemoveCoordinatorRequest { id };
         let call = self.call("remove the coordinator", Stub::remove_coordinator, request);
-        Box::pin(call.map_ok(coordinator_infos))
+        Box::pin(call.map_ok(|response| response.coordinators))
     }
 
     /// Makes the coordinator `id` the leader. Returns the members.
     ///
     /// # Errors
     /// `NotFound` if there is no such coordinator; `Unavailable` or `Timeout` if it does not become the leader.
-    pub fn transfer_lead(&self, id: u64) -> BoxFuture<'_, Result<Vec<CoordinatorInfo>, NetError>> {
+    pub fn transfer_lead(&self, id: u64) -> BoxFuture<'_, Result<Vec<pb::Coordinator>, NetError>> {
         let request = pb::TransferLeadRequest { id };
         let call = self.call("transfer the lead", Stub::transfer_lead, request);
-        Box::pin(call.map_ok(coordinator_infos))
+        Box::pin(call.map_ok(|response| response.coordinators))
     }
-}
-
-/// Converts the members of the group.
-fn coordinator_infos(response: pb::CoordinatorsResponse) -> Vec<CoordinatorInfo> {
-    response.coordinators.into_iter().map(Into::into).collect()
 }

@@ -9,9 +9,7 @@ use std::time::SystemTime;
 
 use super::{ControlClient, Stub};
 use crate::NetError;
-use crate::control::types::{
-    AuditRecord, ClusterStatus, HeartbeatReply, JoinReply, JoinRequest, NodeUpdate,
-};
+use crate::control::types::{ClusterStatus, HeartbeatReply, JoinReply, NodeUpdate};
 
 impl ControlClient {
     /// Joins the cluster, or rejoins it after a restart.
@@ -19,9 +17,8 @@ impl ControlClient {
     /// # Errors
     /// `Unavailable` if no coordinator answers. Another kind if the coordinator refuses: `Stale` or `Invalid` for a
     /// data directory of another cluster.
-    pub fn join(&self, request: &JoinRequest) -> BoxFuture<'_, Result<JoinReply, NetError>> {
-        let request = pb::JoinRequest::from(request);
-        let call = self.call("join", Stub::join, request);
+    pub fn join(&self, request: &pb::JoinRequest) -> BoxFuture<'_, Result<JoinReply, NetError>> {
+        let call = self.call("join", Stub::join, request.clone());
         Box::pin(async move { Ok(call.await?.try_into()?) })
     }
 
@@ -75,29 +72,12 @@ impl ControlClient {
         Box::pin(call.map_ok(drop))
     }
 
-    /// Leaves the cluster.
+    /// Leaves the cluster. With `later` the node only starts to drain: it owns no blocks any more,
+    /// and transfers those that it has cached to their new owners before it leaves.
     ///
     /// # Errors
     /// `Stale` if another process has joined as this node since; `Unavailable` if no coordinator answers.
-    pub fn leave(&self, node: NodeId, incarnation: u64) -> BoxFuture<'_, Result<(), NetError>> {
-        self.send_leave(node, incarnation, false)
-    }
-
-    /// Starts to drain the node: it owns no blocks any more, and transfers those that it has cached to their new owners
-    /// before it leaves.
-    ///
-    /// # Errors
-    /// Like [`leave`](Self::leave).
-    pub fn announce_leave(
-        &self,
-        node: NodeId,
-        incarnation: u64,
-    ) -> BoxFuture<'_, Result<(), NetError>> {
-        self.send_leave(node, incarnation, true)
-    }
-
-    /// Sends the call behind [`leave`](Self::leave) and, with `later`, [`announce_leave`](Self::announce_leave).
-    fn send_leave(
+    pub fn leave(
         &self,
         node: NodeId,
         incarnation: u64,
@@ -143,9 +123,9 @@ impl ControlClient {
     ///
     /// # Errors
     /// `Denied` for callers that may not change the cluster; `Unavailable`.
-    pub fn audit(&self, last: u32) -> BoxFuture<'_, Result<Vec<AuditRecord>, NetError>> {
+    pub fn audit(&self, last: u32) -> BoxFuture<'_, Result<Vec<pb::Change>, NetError>> {
         let request = pb::AuditRequest { last };
         let call = self.call("read the audit", Stub::audit, request);
-        Box::pin(call.map_ok(|response| response.changes.into_iter().map(Into::into).collect()))
+        Box::pin(call.map_ok(|response| response.changes))
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use millpond_proto::wire::pb;
 use millpond_proto::{Mount, MountPath};
@@ -12,25 +11,12 @@ use crate::NetError;
 use crate::control::types::{MountChecks, MountResult};
 
 impl ControlClient {
-    /// Mounts the store `ufs` at `path`.
-    ///
-    /// # Errors
-    /// `Invalid` if the path is taken, or the URI of the store is wrong; `Unavailable` if no coordinator answers.
-    pub fn add_mount(
-        &self,
-        path: &MountPath,
-        ufs: &str,
-        options: BTreeMap<String, String>,
-    ) -> BoxFuture<'_, Result<Mount, NetError>> {
-        let call = self.add_mount_with(path, ufs, options, MountChecks::default());
-        Box::pin(call.map_ok(|added| added.mount))
-    }
-
     /// Mounts the store `ufs` at `path` after the given checks.
     ///
     /// # Errors
-    /// Like [`add_mount`](Self::add_mount). `Invalid` also if a cache node cannot use the store.
-    pub fn add_mount_with(
+    /// `Invalid` if the path is taken, the URI of the store is wrong, or a cache node cannot use
+    /// the store; `Unavailable` if no coordinator answers.
+    pub fn add_mount(
         &self,
         path: &MountPath,
         ufs: &str,

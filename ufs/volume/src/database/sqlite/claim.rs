@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
 use millpond_proto::{ErrorKind, Refusal};
+use millpond_ufs::environment::host_name;
 
 use super::beside;
 use crate::database::{nanos, pack_time};
 use crate::failure::{Failure, Result};
-use crate::session::host_name;
 
 const SUFFIX: &str = "-host";
 

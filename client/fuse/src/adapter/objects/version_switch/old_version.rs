@@ -86,7 +86,7 @@ impl OldVersion {
         };
         let since_epoch = self.attr.ctime.duration_since(std::time::UNIX_EPOCH).ok()?;
         *ctime_ns = since_epoch.as_nanos().try_into().ok()?;
-        mount.fs.identity_at(path, &former)
+        mount.fs.reading().identity_at(path, &former)
     }
 
     /// Compares this version with `new` at `path`. Returns `None` unless `new` continues it, and
