@@ -154,21 +154,21 @@ mod tests {
             note: String::new(),
         };
         let mut rows = [
-            row("ring.moved", Some(1.0), true),
-            row("fuse.cold.seq", Some(0.6), false),
+            row("herd.gets", Some(1.0), true),
+            row("gateway.warm.1m", Some(0.6), false),
             row("write.small", None, false),
             row("herd.bytes", Some(1.0), true),
-            row("fuse.kernel_warm.mmap", Some(0.3), false),
+            row("gateway.warm.4k", Some(0.3), false),
         ];
         sort_worst_first(&mut rows);
         assert_eq!(
             rows.each_ref().map(|row| row.id.as_str()),
             [
                 "herd.bytes",
-                "fuse.kernel_warm.mmap",
-                "fuse.cold.seq",
+                "gateway.warm.4k",
+                "gateway.warm.1m",
                 "write.small",
-                "ring.moved"
+                "herd.gets"
             ]
         );
     }

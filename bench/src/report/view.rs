@@ -229,16 +229,9 @@ mod tests {
         RunRecorder::start().record(label, BTreeMap::new(), rows)
     }
 
-    fn balance(value: f64) -> Row {
+    fn herd_bytes(value: f64) -> Row {
         let value = Spread::once(value);
-        Row::computed(
-            "ring",
-            "balance/10",
-            "max-over-mean",
-            "ratio",
-            Better::Lower,
-            value,
-        )
+        Row::computed("herd", "16-clients", "bytes", "ratio", Better::Lower, value)
     }
 
     #[test]
@@ -254,8 +247,8 @@ mod tests {
     #[test]
     fn the_figures_of_a_single_scenario_decide_its_goals() {
         let records = [
-            record("a", vec![balance(1.05)]),
-            record("b", vec![balance(1.5)]),
+            record("a", vec![herd_bytes(1.0)]),
+            record("b", vec![herd_bytes(1.5)]),
         ];
         let view = ReportView::of(&records).unwrap();
         assert_eq!((view.runs[0].met(), view.runs[0].missed()), (1, 0));
@@ -268,8 +261,8 @@ mod tests {
     fn figures_of_several_runs_are_grouped_by_id() {
         let other = Row::computed("s", "c", "f", "GB/s", Better::Higher, Spread::once(1.0));
         let records = [
-            record("a", vec![balance(1.0)]),
-            record("b", vec![other, balance(1.0)]),
+            record("a", vec![herd_bytes(1.0)]),
+            record("b", vec![other, herd_bytes(1.0)]),
         ];
         let view = ReportView::of(&records).unwrap();
         let by_id = view.by_id();
@@ -280,7 +273,7 @@ mod tests {
         assert_eq!(
             shape,
             [
-                ("ring/balance/10/max-over-mean", true, true),
+                ("herd/16-clients/bytes", true, true),
                 ("s/c/f", false, true)
             ]
         );
@@ -288,7 +281,7 @@ mod tests {
 
     #[test]
     fn wrong_bytes_miss_every_goal() {
-        let mut row = balance(1.0);
+        let mut row = herd_bytes(1.0);
         row.proof.mismatches = Some(1);
         let records = [record("a", vec![row])];
         assert_eq!(

@@ -148,7 +148,7 @@ fn every_line_of_a_markdown_table_has_as_many_cells() {
         last = is_table.then(|| cells(line));
     }
     assert!(
-        markdown.contains("| `ring.balance_10` | 1.050 | ≤ 1.10 | met |"),
+        markdown.contains("| `herd.bytes` ★ | 1.000 | ≤ 1.00 | met |"),
         "{markdown}"
     );
     assert!(markdown.contains("not built"));

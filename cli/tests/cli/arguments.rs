@@ -264,11 +264,6 @@ fn completion_scripts_and_man_pages_are_written() {
 }
 
 #[test]
-fn old_names_of_commands_work() {
-    fails(&["node", "remove", "x"], 2, &["<NODE>"]);
-}
-
-#[test]
 fn help_lists_commands_but_not_the_hidden_ones() {
     let output = millpond(&["--help"]);
     assert!(output.status.success());

@@ -140,7 +140,7 @@ async fn what_a_cordoned_node_holds_moves_to_the_new_owners_without_the_store() 
     assert_eq!(s3.counters().get_bytes, once, "the store was asked again");
 
     // The first node is no longer needed: the other has all of its blocks.
-    let stays = cluster.command_output(&["node", "remove", "node-1"]);
+    let stays = cluster.command_output(&["node", "rm", "node-1"]);
     assert!(format!("{:#}", stays.unwrap_err()).contains("stop it first"));
     let held = cluster
         .command_output(&["node", "ls", "-o", "json"])
@@ -153,7 +153,7 @@ async fn what_a_cordoned_node_holds_moves_to_the_new_owners_without_the_store() 
     leaving.stop_if_running(Duration::from_secs(20)).unwrap();
     cluster.command_output(&PREFETCH).unwrap();
     assert_eq!(s3.counters().get_bytes, once, "not all was at the other");
-    let left = cluster.command_output(&["node", "remove", "1"]).unwrap();
+    let left = cluster.command_output(&["node", "rm", "1"]).unwrap();
     assert!(!left.contains("node-1"), "{left}");
     cluster.shutdown().unwrap();
     s3.shutdown().await;
