@@ -13,6 +13,8 @@ use crate::row::{MAX_PATH_LEN, bare_etag, hidden_name, is_own_name};
 /// The separators that are tried.
 const SEPARATORS: [u8; 4] = *b",;\t|";
 
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
 /// Bytes at the start of the file in which the header is searched for.
 const HEAD_LEN: u64 = 64 << 10;
 
@@ -63,9 +65,16 @@ impl CsvFile {
         let mut head = Vec::new();
         let read = text.by_ref().take(HEAD_LEN).read_to_end(&mut head);
         read.map_err(|error| error.to_string())?;
+        // A line for Excel, which names the separator. Its end stays, so that lines keep their numbers.
+        let start = head.len() - head.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&head).len();
+        if let [b's', b'e', b'p', b'=', _, b'\r' | b'\n', ..] = head[start..] {
+            head.drain(..start + "sep=;".len());
+        }
         let layout = Layout::find(&head)?;
         let ends_at_return = head.contains(&b'\r');
-        let text: Box<dyn Read + Send> = Box::new(Cursor::new(head).chain(text));
+        // The parser would close an open quote at the end of the text. With a line end, the row is refused.
+        let line_end: &[u8] = if ends_at_return { b"\r" } else { b"\n" };
+        let text: Box<dyn Read + Send> = Box::new(Cursor::new(head).chain(text).chain(line_end));
         let mut file = Self {
             reader: reader_of(text.take(0), layout.separator),
             record: ByteRecord::new(),
@@ -74,7 +83,7 @@ impl CsvFile {
             ends_at_return,
         };
         if layout.has_header {
-            file.read_record()?;
+            while file.read_record()?.is_some() && is_blank(&file.record) {}
         }
         Ok(file)
     }
@@ -82,7 +91,7 @@ impl CsvFile {
     /// Returns the next file or directory; `None` at the end.
     pub(super) fn next_file(&mut self) -> Result<Option<ListedFile>, String> {
         while let Some(line) = self.read_record()? {
-            if filled_fields(&self.record) > 0 {
+            if !is_blank(&self.record) {
                 let file = self.parse(line).map(Some);
                 return file.map_err(|cause| format!("line {line}: {cause}"));
             }
@@ -145,10 +154,8 @@ impl Layout {
     /// Finds the layout in the `head` of a file.
     fn find(head: &[u8]) -> Result<Self, String> {
         let with_separator = |separator| {
-            let first = reader_of(head, separator)
-                .into_byte_records()
-                .next()?
-                .ok()?;
+            let records = reader_of(head, separator).into_byte_records();
+            let first = records.flatten().find(|record| !is_blank(record))?;
             let plain = Self::without_header(&first, separator);
             plain
                 .map(Ok)
@@ -235,9 +242,8 @@ fn reader_of<R: Read>(text: R, separator: u8) -> csv::Reader<R> {
     builder.delimiter(separator).from_reader(text)
 }
 
-fn filled_fields(record: &ByteRecord) -> usize {
-    let is_filled = |field: &&[u8]| !field.trim_ascii().is_empty();
-    record.iter().filter(is_filled).count()
+fn is_blank(record: &ByteRecord) -> bool {
+    record.as_slice().trim_ascii().is_empty()
 }
 
 /// Returns the text in `file`, which may be compressed by gzip or zstd, or be in UTF-16.

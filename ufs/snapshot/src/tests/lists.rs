@@ -34,6 +34,7 @@ async fn a_list_works_as_people_save_it() {
     let texts = [
         format!("\u{feff}{}", plain.replace('\n', "\r\n")),
         plain.replace('\n', "\r"),
+        format!("\u{feff}sep=,\r\n,,\r\n{}", plain.replace('\n', "\r\n")),
         format!(" ETag ;Path;SIZE\n\n{B};d/b, c.txt;2\n;;\n{A};a.txt; 1.0 "),
         format!(
             "label\tkey\tsize\tetag\nx\t./a.txt\t\t\ny\t{URI}/d/b, c.txt\t2\t\"\"\"{B}\"\"\"\t\n"
@@ -77,6 +78,11 @@ async fn a_wrong_list_is_refused_with_its_cause() {
             "path,note\r\na.txt,\"Keep\r\nunlisted,\"b\" c".into(),
             "line 2: a row must be one line",
         ),
+        (
+            "\"path\"\n\"unlisted\"\n\"a.txt".into(),
+            "line 3: a row must be one line",
+        ),
+        ("sep=;\r\npath\r\nnone".into(), "line 3: \"none\""),
         (
             "path,mtime\na.txt,2026-01-31T12:00:00.123+02:00".into(),
             "is not like",
