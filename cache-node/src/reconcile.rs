@@ -23,7 +23,7 @@ use futures::future::BoxFuture;
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::clock::unix_ms;
 use millpond_proto::wire::manage::BlockChange;
-use millpond_proto::{FileId, MountId};
+use millpond_proto::{FileId, MountId, compiled_once};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -61,26 +61,25 @@ pub(crate) struct Reconciler {
 
 impl Reconciler {
     /// Works until `stop` is cancelled.
-    pub(crate) fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let tasks: [BoxFuture<'_, ()>; 6] = [
-                Box::pin(self.check_after_start()),
-                Box::pin(self.follow_changes()),
-                Box::pin(self.announce_listings()),
-                Box::pin(self.follow_listings()),
-                Box::pin(self.follow_loads()),
-                Box::pin(self.remove_when_unread()),
-            ];
-            let work = async {
-                self.blocks.warmed_up().await;
-                // First, or their files would look deleted.
-                self.renames.follow_early(&self.blocks.quotas.catalog);
-                futures::future::join_all(tasks).await
-            };
-            stop.run_until_cancelled(work).await;
-            // The next process would take them for ordinary files.
-            self.remove_released(Duration::ZERO).await;
-        })
+    #[compiled_once]
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let tasks: [BoxFuture<'_, ()>; 6] = [
+            Box::pin(self.check_after_start()),
+            Box::pin(self.follow_changes()),
+            Box::pin(self.announce_listings()),
+            Box::pin(self.follow_listings()),
+            Box::pin(self.follow_loads()),
+            Box::pin(self.remove_when_unread()),
+        ];
+        let work = async {
+            self.blocks.warmed_up().await;
+            // First, or their files would look deleted.
+            self.renames.follow_early(&self.blocks.quotas.catalog);
+            futures::future::join_all(tasks).await
+        };
+        stop.run_until_cancelled(work).await;
+        // The next process would take them for ordinary files.
+        self.remove_released(Duration::ZERO).await;
     }
 
     /// Checks suspect paths when their changes have ended. Never returns.

@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures::future::BoxFuture;
 use millpond_proto::clock::unix_ms;
 use millpond_proto::profile::cache_idle;
 use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
 use millpond_proto::wire::manage::BlockChange;
-use millpond_proto::{BlockId, Epoch, MountId, MountTable, NodeId};
+use millpond_proto::{BlockId, Epoch, MountId, MountTable, NodeId, compiled_once};
 use millpond_store::Policy;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -54,12 +53,11 @@ pub(crate) struct RetentionKeeper {
 
 impl RetentionKeeper {
     /// Works until `stop` is cancelled, and then saves the catalog.
-    pub(crate) fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            stop.run_until_cancelled(futures::future::join(self.keep(), self.keep_saved()))
-                .await;
-            self.save(FileCatalog::save).await;
-        })
+    #[compiled_once]
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        stop.run_until_cancelled(futures::future::join(self.keep(), self.keep_saved()))
+            .await;
+        self.save(FileCatalog::save).await;
     }
 
     /// Applies each change of pins and mounts at once, and does the periodic work. Never returns.

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tracing::{info, warn};
 
-use millpond_proto::{MetadataOptions, Mount, MountId, MountTable};
+use millpond_proto::{MetadataOptions, Mount, MountId, MountTable, compiled_once};
 use millpond_ufs::{StoreAccounts, Ufs, UfsContext, UfsError};
 
 /// URI and options of a UFS. Mounts that have both in common share one. If the options of a mount change, it gets
@@ -54,6 +54,7 @@ impl UfsTable {
     ///
     /// # Errors
     /// As [`millpond_stack::open()`].
+    #[compiled_once]
     pub async fn get(&self, mount: &Mount) -> Result<Arc<dyn Ufs>, UfsError> {
         let key = key_of(mount);
         let (uri, options, _) = key.clone();

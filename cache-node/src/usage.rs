@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use millpond_net::block_client::{BlockClient, PeerAddr};
 use millpond_net::control::{ControlClient, UsageReporter, UsageTotals};
 use millpond_proto::usage::{Reporter, Usage, UsageKey};
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::{MountId, NodeId};
+use millpond_proto::{MountId, NodeId, compiled_once};
 use millpond_store::BlockStore;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -76,29 +75,28 @@ pub(crate) struct NodeReporter {
 
 impl NodeReporter {
     /// Reports until `stop` is cancelled, and once more after that.
-    pub(crate) fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let mut reporter = UsageReporter::new(Reporter::Node(self.me));
-            let reporting = async {
-                loop {
-                    reporter.set_unreachable(self.peers.unreachable());
-                    reporter.set_scanning(self.store.disks_scanning() > 0);
-                    let stores = &self.ufs.accounts;
-                    reporter.set_store_health(stores.complaints(), stores.errors());
-                    let totals = totals(&self.usage.0, &self.ufs);
-                    reporter.set_silent_stores(stores.silent());
-                    sleep(reporter.report(&self.control, totals).await).await;
-                }
-            };
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = reporting => {}
-                () = self.peers.keep_rechecking() => {}
-                () = self.check_neighbour() => {}
+    #[compiled_once]
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let mut reporter = UsageReporter::new(Reporter::Node(self.me));
+        let reporting = async {
+            loop {
+                reporter.set_unreachable(self.peers.unreachable());
+                reporter.set_scanning(self.store.disks_scanning() > 0);
+                let stores = &self.ufs.accounts;
+                reporter.set_store_health(stores.complaints(), stores.errors());
+                let totals = totals(&self.usage.0, &self.ufs);
+                reporter.set_silent_stores(stores.silent());
+                sleep(reporter.report(&self.control, totals).await).await;
             }
-            let totals = totals(&self.usage.0, &self.ufs);
-            let _ = timeout(LAST_REPORT, reporter.report(&self.control, totals)).await;
-        })
+        };
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = reporting => {}
+            () = self.peers.keep_rechecking() => {}
+            () = self.check_neighbour() => {}
+        }
+        let totals = totals(&self.usage.0, &self.ufs);
+        let _ = timeout(LAST_REPORT, reporter.report(&self.control, totals)).await;
     }
 
     /// Keeps checking the node with the next number, so that every node is tried in an idle cluster.

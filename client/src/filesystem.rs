@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use millpond_net::block_client::BlockClient;
-use millpond_proto::ClusterView;
+use millpond_proto::{ClusterView, compiled_once};
 use millpond_ufs::{Abilities, Space};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -65,11 +65,12 @@ impl FileSystem {
     /// # Errors
     /// `Invalid` for wrong settings; `Unavailable` when no coordinator answers and no view is on disk; `Denied` when
     /// the coordinator gives this host no certificate.
-    pub fn connect(
+    #[compiled_once]
+    pub async fn connect(
         config: ClientConfig,
         registry: &Mutex<Registry>,
-    ) -> BoxFuture<'_, Result<Self, ClientError>> {
-        Box::pin(async move { Self::start(connect::connect(config, registry).await?).await })
+    ) -> Result<Self, ClientError> {
+        Self::start(connect::connect(config, registry).await?).await
     }
 
     /// Mounts one UFS at `/`, without any node. Must be called in a tokio runtime.
@@ -90,16 +91,15 @@ impl FileSystem {
     ///
     /// # Errors
     /// The errors of [`standalone`](Self::standalone), but `Denied` only if `path` is refused too.
-    pub fn standalone_for<'a>(
-        uri: &'a str,
-        path: Option<&'a str>,
+    #[compiled_once]
+    pub async fn standalone_for(
+        uri: &str,
+        path: Option<&str>,
         options: BTreeMap<String, String>,
         config: ClientConfig,
-        registry: &'a Mutex<Registry>,
-    ) -> BoxFuture<'a, Result<Self, ClientError>> {
-        Box::pin(async move {
-            Self::start(connect::standalone(uri, path, options, config, registry).await?).await
-        })
+        registry: &Mutex<Registry>,
+    ) -> Result<Self, ClientError> {
+        Self::start(connect::standalone(uri, path, options, config, registry).await?).await
     }
 
     /// Starts the other services of a client that has joined `cluster`.
@@ -127,8 +127,9 @@ impl FileSystem {
 
     /// Does the same as [`shutdown`](Self::shutdown), but the 20 s begin only when `hurry` is
     /// cancelled.
-    pub fn shutdown_after_uploads(&self, hurry: CancellationToken) -> BoxFuture<'_, ()> {
-        Box::pin(async move { self.services.shutdown(&hurry).await })
+    #[compiled_once]
+    pub async fn shutdown_after_uploads(&self, hurry: CancellationToken) {
+        self.services.shutdown(&hurry).await
     }
 
     /// Returns the service for the view, the stores and the locks.

@@ -19,11 +19,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use anyhow::anyhow;
-use futures::future::BoxFuture;
 use millpond_net::address::{check_advertised, listen_tcp};
 use millpond_process::{AdminServer, Readiness, UsageError, shared_registry};
-use millpond_proto::ClusterId;
 use millpond_proto::clock::unix_ms;
+use millpond_proto::{ClusterId, compiled_once};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -71,121 +70,120 @@ impl Coordinator {
     ///
     /// # Errors
     /// The cause, with its remedy. It is a [`UsageError`] if a flag does not fit the cluster.
-    pub fn start(config: CoordinatorConfig) -> BoxFuture<'static, anyhow::Result<Self>> {
-        Box::pin(async move {
-            // Before everything else, so that a second process with this directory changes nothing.
-            let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
-            let secrets = read_secrets(&config, &data_dir)?;
-            // Opening the log syncs the directory, so the file cannot return after a crash.
-            if let Err(source) = std::fs::remove_file(data_dir.path().join(NO_BACKLOG_FILE))
-                && source.kind() != std::io::ErrorKind::NotFound
-            {
-                return Err(data_dir::unusable(&config.data_dir, &source));
-            }
-            let failed = |error: std::io::Error| {
-                anyhow!(
-                    "cannot listen on {}: {error}; stop the process that uses the port, or choose \
+    #[compiled_once]
+    pub async fn start(config: CoordinatorConfig) -> anyhow::Result<Self> {
+        // Before everything else, so that a second process with this directory changes nothing.
+        let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
+        let secrets = read_secrets(&config, &data_dir)?;
+        // Opening the log syncs the directory, so the file cannot return after a crash.
+        if let Err(source) = std::fs::remove_file(data_dir.path().join(NO_BACKLOG_FILE))
+            && source.kind() != std::io::ErrorKind::NotFound
+        {
+            return Err(data_dir::unusable(&config.data_dir, &source));
+        }
+        let failed = |error: std::io::Error| {
+            anyhow!(
+                "cannot listen on {}: {error}; stop the process that uses the port, or choose \
                      another address with --listen IP:PORT",
-                    config.listen
-                )
-            };
-            let listener = listen_tcp(config.listen).map_err(failed)?;
-            let addr = listener.local_addr().map_err(failed)?;
-            if config.open_join && !addr.ip().is_loopback() {
-                tracing::warn!(
-                    %addr,
-                    "--open-join: every process that reaches this port gets a certificate of this cluster and the \
-                     options of its mounts, including secrets; protect the port by other means"
-                );
-            }
-
-            let registry = shared_registry();
-            millpond_process::telemetry::export_metrics(&registry);
-            let metrics = CoordinatorMetrics::new(&mut registry.lock());
-            let usage = Arc::new(Mutex::new(UsageLedger::new(unix_ms(SystemTime::now()))));
-            registry
-                .lock()
-                .register_collector(Box::new(UsageCollector(Arc::clone(&usage))));
-            let website = Website::default();
-            let readiness = Readiness::new("recovering the cluster's state");
-            // Started early: health checks show what the rest of the start waits for.
-            let admin = match config.admin {
-                Some(at) => Some(
-                    AdminServer::start(
-                        at,
-                        Arc::clone(&registry),
-                        readiness.clone(),
-                        website.routes(),
-                    )
-                    .await?,
-                ),
-                None => None,
-            };
-            // After the admin endpoint: `--admin` may name the loopback address with the port of `--listen`.
-            let loopback = listen_on_loopback(addr).await;
-            if let Some(advertise) = &config.advertise {
-                let checked = check_advertised(advertise, addr).await;
-                checked.map_err(|error| UsageError::new(error.to_string()))?;
-            }
-
-            let context =
-                open_context(&config, data_dir.path(), secrets, addr, (metrics, usage)).await?;
-            let context = Arc::new(context);
-            let backlogs = BacklogCollector(Arc::downgrade(&context));
-            registry.lock().register_collector(Box::new(backlogs));
-            let tasks = TaskTracker::new();
-            // If the start fails, or is cancelled, dropping this guard stops the tasks below.
-            let stopping = context.stop.clone().drop_guard();
-            // Messages of other coordinators are answered before there is a majority: otherwise there would never be
-            // one.
-            let stop = context.stop.clone();
-            let incoming = IncomingConnections::new(
-                listener,
-                loopback,
-                config.only_own_user,
-                &context.peers,
-                &tasks,
-                stop,
+                config.listen
+            )
+        };
+        let listener = listen_tcp(config.listen).map_err(failed)?;
+        let addr = listener.local_addr().map_err(failed)?;
+        if config.open_join && !addr.ip().is_loopback() {
+            tracing::warn!(
+                %addr,
+                "--open-join: every process that reaches this port gets a certificate of this cluster and the \
+                 options of its mounts, including secrets; protect the port by other means"
             );
-            tasks.spawn(tasks::serve_calls(Arc::clone(&context), incoming));
-            // Already during the start, which may be waiting for the lost majority. The operator then compares the gauges of
-            // all coordinators, to continue with the one that knows most.
-            tasks.spawn(tasks::report_lost_majority(Arc::clone(&context)));
-            tasks.spawn(tasks::update_gauges(Arc::clone(&context)));
-            match startup::enter_cluster(&context, data_dir.path(), &readiness).await {
-                Ok(cluster) => {
-                    startup::warn_of_short_leases(&context);
-                    tasks::start_cluster_tasks(&context, &tasks);
-                    website.open(&context);
-                    readiness.set_ready();
-                    tasks.spawn(tasks::report_fitness(
-                        Arc::clone(&context),
-                        readiness.clone(),
-                    ));
-                    if let Some(time) = config.forget_nodes_after {
-                        context.job_board.lock().restores.wait_for_nodes = Some(time);
-                        tasks.spawn(gone_nodes::forget_after(Arc::clone(&context), time));
-                    }
-                    tasks.close();
-                    let id = context.consensus.id();
-                    tracing::info!(%cluster, id, %addr, data_dir = %data_dir.path().display(), "serving");
-                    stopping.disarm();
-                    Ok(Self {
-                        context,
-                        cluster,
-                        admin,
-                        readiness,
-                        tasks,
-                        data_dir,
-                    })
+        }
+
+        let registry = shared_registry();
+        millpond_process::telemetry::export_metrics(&registry);
+        let metrics = CoordinatorMetrics::new(&mut registry.lock());
+        let usage = Arc::new(Mutex::new(UsageLedger::new(unix_ms(SystemTime::now()))));
+        registry
+            .lock()
+            .register_collector(Box::new(UsageCollector(Arc::clone(&usage))));
+        let website = Website::default();
+        let readiness = Readiness::new("recovering the cluster's state");
+        // Started early: health checks show what the rest of the start waits for.
+        let admin = match config.admin {
+            Some(at) => Some(
+                AdminServer::start(
+                    at,
+                    Arc::clone(&registry),
+                    readiness.clone(),
+                    website.routes(),
+                )
+                .await?,
+            ),
+            None => None,
+        };
+        // After the admin endpoint: `--admin` may name the loopback address with the port of `--listen`.
+        let loopback = listen_on_loopback(addr).await;
+        if let Some(advertise) = &config.advertise {
+            let checked = check_advertised(advertise, addr).await;
+            checked.map_err(|error| UsageError::new(error.to_string()))?;
+        }
+
+        let context =
+            open_context(&config, data_dir.path(), secrets, addr, (metrics, usage)).await?;
+        let context = Arc::new(context);
+        let backlogs = BacklogCollector(Arc::downgrade(&context));
+        registry.lock().register_collector(Box::new(backlogs));
+        let tasks = TaskTracker::new();
+        // If the start fails, or is cancelled, dropping this guard stops the tasks below.
+        let stopping = context.stop.clone().drop_guard();
+        // Messages of other coordinators are answered before there is a majority: otherwise there would never be
+        // one.
+        let stop = context.stop.clone();
+        let incoming = IncomingConnections::new(
+            listener,
+            loopback,
+            config.only_own_user,
+            &context.peers,
+            &tasks,
+            stop,
+        );
+        tasks.spawn(tasks::serve_calls(Arc::clone(&context), incoming));
+        // Already during the start, which may be waiting for the lost majority. The operator then compares the gauges of
+        // all coordinators, to continue with the one that knows most.
+        tasks.spawn(tasks::report_lost_majority(Arc::clone(&context)));
+        tasks.spawn(tasks::update_gauges(Arc::clone(&context)));
+        match startup::enter_cluster(&context, data_dir.path(), &readiness).await {
+            Ok(cluster) => {
+                startup::warn_of_short_leases(&context);
+                tasks::start_cluster_tasks(&context, &tasks);
+                website.open(&context);
+                readiness.set_ready();
+                tasks.spawn(tasks::report_fitness(
+                    Arc::clone(&context),
+                    readiness.clone(),
+                ));
+                if let Some(time) = config.forget_nodes_after {
+                    context.job_board.lock().restores.wait_for_nodes = Some(time);
+                    tasks.spawn(gone_nodes::forget_after(Arc::clone(&context), time));
                 }
-                Err(error) => {
-                    // Releases the file lock of the database, so that this process can try again.
-                    context.consensus.shutdown().await;
-                    Err(error)
-                }
+                tasks.close();
+                let id = context.consensus.id();
+                tracing::info!(%cluster, id, %addr, data_dir = %data_dir.path().display(), "serving");
+                stopping.disarm();
+                Ok(Self {
+                    context,
+                    cluster,
+                    admin,
+                    readiness,
+                    tasks,
+                    data_dir,
+                })
             }
-        })
+            Err(error) => {
+                // Releases the file lock of the database, so that this process can try again.
+                context.consensus.shutdown().await;
+                Err(error)
+            }
+        }
     }
 
     /// Makes the coordinator of `config`, which must not be running, the only one of its group. Used when the disks of
@@ -193,15 +191,14 @@ impl Coordinator {
     ///
     /// # Errors
     /// Another process has the data directory, or the log in it is empty or unreadable.
-    pub fn recover(config: &CoordinatorConfig) -> BoxFuture<'_, anyhow::Result<u64>> {
-        Box::pin(async move {
-            let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
-            let (secret, old) = read_secrets(config, &data_dir)?;
-            let sealers = (secret.sealer(), old.as_ref().map(GroupSecret::sealer));
-            let addr = config.advertise.clone();
-            let addr = addr.unwrap_or_else(|| config.listen.to_string());
-            Ok(raft::recover(data_dir.path(), sealers, &addr).await?)
-        })
+    #[compiled_once]
+    pub async fn recover(config: &CoordinatorConfig) -> anyhow::Result<u64> {
+        let data_dir = CoordinatorDataDir::open(&config.data_dir)?;
+        let (secret, old) = read_secrets(config, &data_dir)?;
+        let sealers = (secret.sealer(), old.as_ref().map(GroupSecret::sealer));
+        let addr = config.advertise.clone();
+        let addr = addr.unwrap_or_else(|| config.listen.to_string());
+        Ok(raft::recover(data_dir.path(), sealers, &addr).await?)
     }
 
     /// Returns the address for nodes, clients and the CLI, with the real port where port 0 was asked for.
@@ -230,38 +227,36 @@ impl Coordinator {
     }
 
     /// Waits until the coordinator fails for good, and returns the reason.
-    pub fn failed(&self) -> BoxFuture<'_, String> {
-        Box::pin(async move {
-            tokio::select! {
-                reason = self.context.consensus.failed() => reason,
-                () = self.context.stop.cancelled() => "the listener failed".to_owned(),
-            }
-        })
+    #[compiled_once]
+    pub async fn failed(&self) -> String {
+        tokio::select! {
+            reason = self.context.consensus.failed() => reason,
+            () = self.context.stop.cancelled() => "the listener failed".to_owned(),
+        }
     }
 
     /// Stops accepting calls, lets those in flight finish within three seconds, and closes the log.
-    pub fn shutdown(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            self.context.stop.cancel();
-            self.readiness.set_not_ready("shutting down");
-            tracing::info!("shutting down");
-            if timeout(SHUTDOWN_DRAIN, self.tasks.wait()).await.is_err() {
-                tracing::warn!("calls in flight were cut off");
-            }
-            // Calls in flight need the consensus, so it stops after them.
-            self.context.consensus.shutdown().await;
-            let logs = self.context.consensus.write_logs();
-            if logs.borrow().values().all(|log| log.backlog() == 0) {
-                // A failure only keeps the directory from being purged.
-                let _ = std::fs::write(self.data_dir.path().join(NO_BACKLOG_FILE), "");
-            }
-            // Last, so that health checks see the state "shutting down" until the end.
-            if let Some(admin) = self.admin {
-                admin.shutdown().await;
-            }
-            drop(self.data_dir);
-            tracing::info!("log closed");
-        })
+    #[compiled_once]
+    pub async fn shutdown(self) {
+        self.context.stop.cancel();
+        self.readiness.set_not_ready("shutting down");
+        tracing::info!("shutting down");
+        if timeout(SHUTDOWN_DRAIN, self.tasks.wait()).await.is_err() {
+            tracing::warn!("calls in flight were cut off");
+        }
+        // Calls in flight need the consensus, so it stops after them.
+        self.context.consensus.shutdown().await;
+        let logs = self.context.consensus.write_logs();
+        if logs.borrow().values().all(|log| log.backlog() == 0) {
+            // A failure only keeps the directory from being purged.
+            let _ = std::fs::write(self.data_dir.path().join(NO_BACKLOG_FILE), "");
+        }
+        // Last, so that health checks see the state "shutting down" until the end.
+        if let Some(admin) = self.admin {
+            admin.shutdown().await;
+        }
+        drop(self.data_dir);
+        tracing::info!("log closed");
     }
 }
 

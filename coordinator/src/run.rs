@@ -1,10 +1,10 @@
 //! The body of the `coordinator` process, for its own binary and for programs that start it under another name.
 
 use anyhow::Context;
-use futures::future::BoxFuture;
 use millpond_process::config::to_toml;
 use millpond_process::ready::address_or_none;
 use millpond_process::{UsageError, announce_ready, shutdown, telemetry};
+use millpond_proto::compiled_once;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{CoordinatorArgs, CoordinatorConfig};
@@ -16,30 +16,29 @@ use crate::coordinator::Coordinator;
 ///
 /// # Errors
 /// [`UsageError`] for wrong input (exit code 2); any other error is passed on as it is.
-pub fn run_command(args: CoordinatorArgs) -> BoxFuture<'static, anyhow::Result<()>> {
-    Box::pin(async move {
-        let settings = args.settings()?;
-        let config = settings.validate()?;
-        if args.print_config {
-            return print(&to_toml(&settings)?);
-        }
-        telemetry::init(
-            &settings.log,
-            "millpond-coordinator",
-            settings.otlp_endpoint.as_deref(),
-        )?;
-        if args.recover {
-            let id = Coordinator::recover(&config).await?;
-            return print(&format!(
-                "coordinator {id} is the only member of its group: start it again, without --recover\n"
-            ));
-        }
-        if args.only_own_user == Some(true) && config.open_join {
-            let message = "--open-join serves everybody: leave it or --only-own-user out";
-            return Err(UsageError::new(message).into());
-        }
-        serve(config, shutdown::token()).await
-    })
+#[compiled_once]
+pub async fn run_command(args: CoordinatorArgs) -> anyhow::Result<()> {
+    let settings = args.settings()?;
+    let config = settings.validate()?;
+    if args.print_config {
+        return print(&to_toml(&settings)?);
+    }
+    telemetry::init(
+        &settings.log,
+        "millpond-coordinator",
+        settings.otlp_endpoint.as_deref(),
+    )?;
+    if args.recover {
+        let id = Coordinator::recover(&config).await?;
+        return print(&format!(
+            "coordinator {id} is the only member of its group: start it again, without --recover\n"
+        ));
+    }
+    if args.only_own_user == Some(true) && config.open_join {
+        let message = "--open-join serves everybody: leave it or --only-own-user out";
+        return Err(UsageError::new(message).into());
+    }
+    serve(config, shutdown::token()).await
 }
 
 /// Writes `text` to standard output. Returns an error where `print!` would panic, as on a closed pipe.

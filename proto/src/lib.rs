@@ -41,6 +41,7 @@
 //! | [`reachability`] | the nodes that a process cannot reach |
 //! | [`metrics!`], [`label_enum!`], [`named_enum!`] | declare Prometheus metrics, and enums with names |
 //! | [`debug_fields!`] | debug output without secrets and bulky data |
+//! | [`macro@compiled_once`] | keeps the compiler from copying the body of an `async fn` |
 //! | [`clock`] | times in Unix milliseconds and nanoseconds |
 //! | [`error`] | [`ErrorKind`]: what the caller should do about a failure |
 //! | [`refusal`] | [`Refusal`]: why a change of the namespace is refused, one errno each |
@@ -98,6 +99,7 @@ pub use error::ErrorKind;
 pub use id::{BlockId, ClusterId, Epoch, FileId, MountId, NodeId};
 pub use lock::{Lock, LockAnswer, LockCall, LockFamily, LockKind, LockRange};
 pub use metadata::{MetadataMode, MetadataOptions, MetadataTrust};
+pub use millpond_compiled_once::compiled_once;
 pub use mount::{Mount, MountPath, MountTable};
 pub use profile::Profile;
 pub use refusal::Refusal;

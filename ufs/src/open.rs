@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use millpond_proto::compiled_once;
 
 use crate::context::UfsContext;
 use crate::encoded::EncodedUfs;
@@ -30,16 +30,15 @@ use crate::uri::{Scheme, UfsUri};
 /// `Invalid` for a malformed URI, an unknown option or a wrong value; `NotFound` for a local
 /// directory, profile or credentials file that does not exist; `Denied` for one that cannot be
 /// read.
-pub fn open<'a>(
-    uri: &'a str,
-    options: &'a BTreeMap<String, String>,
+#[compiled_once]
+pub async fn open(
+    uri: &str,
+    options: &BTreeMap<String, String>,
     context: UfsContext,
-) -> BoxFuture<'a, Result<Arc<dyn Ufs>, UfsError>> {
-    Box::pin(async move {
-        let limited = open_limited(uri, options, &context).await?;
-        limited.refuse_write_back()?;
-        limited.encode().await
-    })
+) -> Result<Arc<dyn Ufs>, UfsError> {
+    let limited = open_limited(uri, options, &context).await?;
+    limited.refuse_write_back()?;
+    limited.encode().await
 }
 
 /// A driver within its limits, before the layers for write-back and encoding.
@@ -88,78 +87,76 @@ impl LimitedStore<'_> {
 ///
 /// # Errors
 /// The errors of [`open()`].
-pub fn open_limited<'a>(
-    uri: &'a str,
-    options: &'a BTreeMap<String, String>,
-    context: &'a UfsContext,
-) -> BoxFuture<'a, Result<LimitedStore<'a>, UfsError>> {
-    Box::pin(async move {
-        let parsed = UfsUri::parse(uri).map_err(|error| {
-            // The text may have credentials in a place where they do not belong, so it is shown
-            // only up to that place.
-            let shown = match uri.contains('@') || uri.contains('?') {
-                true => uri.split("://").next().unwrap_or_default(),
-                false => uri,
-            };
-            invalid(shown, error)
-        })?;
-        let options = OptionSet::new(parsed.to_string(), parsed.scheme(), options)?;
-        let policy = RetryPolicy::from_options(&options)?;
-        let concurrency = options.number("concurrency", context.concurrency, 1, MAX_CONCURRENCY)?;
-        let rates = Rates {
-            bytes: options.bandwidth("ufs_bandwidth", None)?,
-            requests: options.request_rate("ufs_requests", None)?,
+#[compiled_once]
+pub async fn open_limited(
+    uri: &str,
+    options: &BTreeMap<String, String>,
+    context: &UfsContext,
+) -> Result<LimitedStore<'_>, UfsError> {
+    let parsed = UfsUri::parse(uri).map_err(|error| {
+        // The text may have credentials in a place where they do not belong, so it is shown
+        // only up to that place.
+        let shown = match uri.contains('@') || uri.contains('?') {
+            true => uri.split("://").next().unwrap_or_default(),
+            false => uri,
         };
-        let shape = StoreShape::from_options(&options)?;
-        let metrics = Arc::clone(&context.metrics);
-        let has_rates = rates.bytes.is_some() || rates.requests.is_some();
-        metrics
-            .store
-            .set_limited(has_rates || concurrency < context.concurrency);
-        let limiter =
-            RequestLimiter::new(concurrency as u32, &context.in_flight, Arc::clone(&metrics));
-        // A disk or a single web server gains nothing from hundreds of requests at once.
-        let is_one_host = matches!(
-            parsed.scheme(),
-            Scheme::File | Scheme::Erasure | Scheme::Http
-        );
-        if !has_rates && (!is_one_host || shape.is_some()) {
-            limiter.start_at(context.in_flight.head_start);
-        }
+        invalid(shown, error)
+    })?;
+    let options = OptionSet::new(parsed.to_string(), parsed.scheme(), options)?;
+    let policy = RetryPolicy::from_options(&options)?;
+    let concurrency = options.number("concurrency", context.concurrency, 1, MAX_CONCURRENCY)?;
+    let rates = Rates {
+        bytes: options.bandwidth("ufs_bandwidth", None)?,
+        requests: options.request_rate("ufs_requests", None)?,
+    };
+    let shape = StoreShape::from_options(&options)?;
+    let metrics = Arc::clone(&context.metrics);
+    let has_rates = rates.bytes.is_some() || rates.requests.is_some();
+    metrics
+        .store
+        .set_limited(has_rates || concurrency < context.concurrency);
+    let limiter = RequestLimiter::new(concurrency as u32, &context.in_flight, Arc::clone(&metrics));
+    // A disk or a single web server gains nothing from hundreds of requests at once.
+    let is_one_host = matches!(
+        parsed.scheme(),
+        Scheme::File | Scheme::Erasure | Scheme::Http
+    );
+    if !has_rates && (!is_one_host || shape.is_some()) {
+        limiter.start_at(context.in_flight.head_start);
+    }
 
-        let is_directory_bucket =
-            parsed.scheme() == Scheme::S3 && s3::is_directory_bucket(parsed.authority());
-        let read_only = options.flag("read_only", false)? || is_directory_bucket;
+    let is_directory_bucket =
+        parsed.scheme() == Scheme::S3 && s3::is_directory_bucket(parsed.authority());
+    let read_only = options.flag("read_only", false)? || is_directory_bucket;
 
-        let (driver, hub) = open_driver(&parsed, &options, policy, context, &limiter).await?;
-        let driver = match read_only {
-            true => Arc::new(ReadOnly(driver)),
-            false => driver,
-        };
-        // All further layers treat the simulated store as the real one.
-        let driver = match shape {
-            Some(shape) => Arc::new(Shaped::new(driver, shape)),
-            None => driver,
-        };
-        // The deadline of a call begins when it has a slot, so this layer is within the limits.
-        let driver = Arc::new(Deadline::new(driver, policy.timeout));
-        let counted = Arc::clone(&metrics);
-        let driver = Arc::new(Limited::new(
-            driver,
-            limiter,
-            rates,
-            policy.timeout,
-            counted,
-        ));
-        let has_implied_root = !matches!(parsed.scheme(), Scheme::File | Scheme::Hub);
-        // Outside of the limits, so that durations include the wait for a slot.
-        let store = Arc::new(Metered::new(driver, metrics, has_implied_root));
-        Ok(LimitedStore {
-            store,
-            options,
-            hub,
-            timeout: policy.timeout,
-        })
+    let (driver, hub) = open_driver(&parsed, &options, policy, context, &limiter).await?;
+    let driver = match read_only {
+        true => Arc::new(ReadOnly(driver)),
+        false => driver,
+    };
+    // All further layers treat the simulated store as the real one.
+    let driver = match shape {
+        Some(shape) => Arc::new(Shaped::new(driver, shape)),
+        None => driver,
+    };
+    // The deadline of a call begins when it has a slot, so this layer is within the limits.
+    let driver = Arc::new(Deadline::new(driver, policy.timeout));
+    let counted = Arc::clone(&metrics);
+    let driver = Arc::new(Limited::new(
+        driver,
+        limiter,
+        rates,
+        policy.timeout,
+        counted,
+    ));
+    let has_implied_root = !matches!(parsed.scheme(), Scheme::File | Scheme::Hub);
+    // Outside of the limits, so that durations include the wait for a slot.
+    let store = Arc::new(Metered::new(driver, metrics, has_implied_root));
+    Ok(LimitedStore {
+        store,
+        options,
+        hub,
+        timeout: policy.timeout,
     })
 }
 

@@ -21,7 +21,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use millpond_proto::{ErrorKind, FileVersion, Refusal};
+use millpond_proto::{ErrorKind, FileVersion, Refusal, compiled_once};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -112,38 +112,37 @@ impl SharedUpload {
     ///
     /// # Errors
     /// The errors of [`Ufs::put`].
-    pub fn begin(ufs: Arc<dyn Ufs>, plan: &UploadPlan) -> BoxFuture<'_, Result<Self, UfsError>> {
-        Box::pin(async move {
-            let id = format!(
-                "{:012x}{:032x}",
-                since_1970().as_millis(),
-                rand::random::<u128>()
-            );
-            let upload = Self { ufs, id };
-            let json = Bytes::from(serde_json::to_vec(plan).expect("texts are valid JSON"));
-            let (path, plain) = (upload.file(PLAN), Attributes::default());
-            let mut attempt = 1;
-            loop {
-                match upload
-                    .ufs
-                    .put(
-                        &path,
-                        json.clone(),
-                        &plan.part_attributes(),
-                        &Condition::Any,
-                    )
-                    .await
-                {
-                    // Only stores with real directories need them.
-                    Err(error) if error.kind() == ErrorKind::NotFound && attempt < ATTEMPTS => {
-                        ignore_races(upload.ufs.create_dir(UPLOADS_DIR, &plain).await)?;
-                        ignore_races(upload.ufs.create_dir(&upload.dir(), &plain).await)?;
-                    }
-                    put => return put.map(|_| upload),
+    #[compiled_once]
+    pub async fn begin(ufs: Arc<dyn Ufs>, plan: &UploadPlan) -> Result<Self, UfsError> {
+        let id = format!(
+            "{:012x}{:032x}",
+            since_1970().as_millis(),
+            rand::random::<u128>()
+        );
+        let upload = Self { ufs, id };
+        let json = Bytes::from(serde_json::to_vec(plan).expect("texts are valid JSON"));
+        let (path, plain) = (upload.file(PLAN), Attributes::default());
+        let mut attempt = 1;
+        loop {
+            match upload
+                .ufs
+                .put(
+                    &path,
+                    json.clone(),
+                    &plan.part_attributes(),
+                    &Condition::Any,
+                )
+                .await
+            {
+                // Only stores with real directories need them.
+                Err(error) if error.kind() == ErrorKind::NotFound && attempt < ATTEMPTS => {
+                    ignore_races(upload.ufs.create_dir(UPLOADS_DIR, &plain).await)?;
+                    ignore_races(upload.ufs.create_dir(&upload.dir(), &plain).await)?;
                 }
-                attempt += 1;
+                put => return put.map(|_| upload),
             }
-        })
+            attempt += 1;
+        }
     }
 
     /// Returns the upload `id` in `ufs`, which may not exist. `None` if no upload can have this id.
@@ -299,73 +298,71 @@ impl SharedUpload {
     ///
     /// # Errors
     /// The errors of [`Ufs::list`].
-    pub fn parts(&self) -> BoxFuture<'_, Result<BTreeMap<u32, StoredPart>, UfsError>> {
-        Box::pin(async move {
-            let mut parts = BTreeMap::<u32, StoredPart>::new();
-            for UfsEntry { name, metadata } in entries_if_any(&*self.ufs, &self.dir()).await? {
-                // Parts that were moved have no files any more.
-                if joining::id_of(&name).is_some() {
-                    let listed: Option<Vec<StoredPart>> = self.read_json(&name).await?;
-                    for part in listed.unwrap_or_default() {
-                        if parts.get(&part.number).is_none_or(|it| it.sent < part.sent) {
-                            parts.insert(part.number, part);
-                        }
+    #[compiled_once]
+    pub async fn parts(&self) -> Result<BTreeMap<u32, StoredPart>, UfsError> {
+        let mut parts = BTreeMap::<u32, StoredPart>::new();
+        for UfsEntry { name, metadata } in entries_if_any(&*self.ufs, &self.dir()).await? {
+            // Parts that were moved have no files any more.
+            if joining::id_of(&name).is_some() {
+                let listed: Option<Vec<StoredPart>> = self.read_json(&name).await?;
+                for part in listed.unwrap_or_default() {
+                    if parts.get(&part.number).is_none_or(|it| it.sent < part.sent) {
+                        parts.insert(part.number, part);
                     }
                 }
-                let Some((number, sent, label)) = parse_part_name(&name) else {
-                    continue;
-                };
-                if parts.get(&number).is_some_and(|other| other.sent > sent) {
-                    continue;
-                }
-                let path = self.file(&name);
-                let version = match metadata.version {
-                    None => self.ufs.stat(&path).await?.version,
-                    listed => listed,
-                };
-                let version = version.ok_or_else(|| self.damaged(&path))?;
-                let size = metadata.size;
-                parts.insert(
-                    number,
-                    StoredPart {
-                        number,
-                        label,
-                        sent,
-                        path,
-                        size,
-                        version,
-                    },
-                );
             }
-            Ok(parts)
-        })
+            let Some((number, sent, label)) = parse_part_name(&name) else {
+                continue;
+            };
+            if parts.get(&number).is_some_and(|other| other.sent > sent) {
+                continue;
+            }
+            let path = self.file(&name);
+            let version = match metadata.version {
+                None => self.ufs.stat(&path).await?.version,
+                listed => listed,
+            };
+            let version = version.ok_or_else(|| self.damaged(&path))?;
+            let size = metadata.size;
+            parts.insert(
+                number,
+                StoredPart {
+                    number,
+                    label,
+                    sent,
+                    path,
+                    size,
+                    version,
+                },
+            );
+        }
+        Ok(parts)
     }
 
     /// Ends the upload and removes its files. It is no error if there are none.
     ///
     /// # Errors
     /// The errors of [`Ufs::remove`].
-    pub fn remove(&self) -> BoxFuture<'_, Result<(), UfsError>> {
-        Box::pin(async move {
-            // The plan goes first. A process that writes a part later finds it gone, and removes that part.
-            ignore_races(self.ufs.remove(&self.file(PLAN), RemoveMode::Member).await)?;
-            let parts = stream::iter(entries_if_any(&*self.ufs, &self.dir()).await?).map(Ok);
-            let remove = |part: UfsEntry| async move {
-                let path = self.file(&part.name);
-                if let Some(id) = joining::id_of(&part.name) {
-                    ignore_races(self.ufs.abort_upload(&path, id).await)?;
-                }
-                ignore_races(self.ufs.remove(&path, RemoveMode::Member).await)
-            };
-            parts
-                .try_for_each_concurrent(PARALLEL_REQUESTS, remove)
-                .await?;
-            if let Err(error) = self.remove_old_versions().await {
-                tracing::debug!(%error, "the store may keep old versions of an upload's parts");
+    #[compiled_once]
+    pub async fn remove(&self) -> Result<(), UfsError> {
+        // The plan goes first. A process that writes a part later finds it gone, and removes that part.
+        ignore_races(self.ufs.remove(&self.file(PLAN), RemoveMode::Member).await)?;
+        let parts = stream::iter(entries_if_any(&*self.ufs, &self.dir()).await?).map(Ok);
+        let remove = |part: UfsEntry| async move {
+            let path = self.file(&part.name);
+            if let Some(id) = joining::id_of(&part.name) {
+                ignore_races(self.ufs.abort_upload(&path, id).await)?;
             }
-            ignore_races(self.ufs.remove_dir(&self.dir()).await)?;
-            ignore_races(self.ufs.remove_dir(UPLOADS_DIR).await)
-        })
+            ignore_races(self.ufs.remove(&path, RemoveMode::Member).await)
+        };
+        parts
+            .try_for_each_concurrent(PARALLEL_REQUESTS, remove)
+            .await?;
+        if let Err(error) = self.remove_old_versions().await {
+            tracing::debug!(%error, "the store may keep old versions of an upload's parts");
+        }
+        ignore_races(self.ufs.remove_dir(&self.dir()).await)?;
+        ignore_races(self.ufs.remove_dir(UPLOADS_DIR).await)
     }
 
     /// Removes the parts from a bucket with versions, which would keep them and charge for them.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use millpond_proto::{ErrorKind, FileVersion, Finding, Refusal};
+use millpond_proto::{ErrorKind, FileVersion, Finding, Refusal, compiled_once};
 
 use crate::error::UfsError;
 use crate::hub::try_login;
@@ -38,61 +38,60 @@ pub(crate) const UNCHECKED_COPIES: &str = "the store does not check conditions o
 
 /// Waits for `opening` of the store at `uri`, and tests what its mounts will need. It aborts or
 /// removes what it writes. A bucket with versioning may keep an empty object as an old version.
-pub fn try_out<'a>(
-    uri: &'a str,
-    opening: BoxFuture<'a, Result<Arc<dyn Ufs>, UfsError>>,
-) -> BoxFuture<'a, Vec<Finding>> {
-    Box::pin(async move {
-        let ufs = match opening.await {
-            Ok(ufs) => ufs,
-            Err(error) => return vec![fatal_finding("open", &error)],
-        };
-        match try_login(&*ufs).await {
-            Ok(None) => {}
-            Ok(Some(false)) => return vec![Finding::success("reach")],
-            Ok(Some(true)) => return ["reach", "log in to"].map(Finding::success).into(),
-            Err(error) if error.kind() == ErrorKind::Denied => {
-                return vec![fatal_finding("log in to", &error)];
-            }
-            Err(error) => return vec![fatal_finding("reach", &error)],
+#[compiled_once]
+pub async fn try_out(
+    uri: &str,
+    opening: BoxFuture<'_, Result<Arc<dyn Ufs>, UfsError>>,
+) -> Vec<Finding> {
+    let ufs = match opening.await {
+        Ok(ufs) => ufs,
+        Err(error) => return vec![fatal_finding("open", &error)],
+    };
+    match try_login(&*ufs).await {
+        Ok(None) => {}
+        Ok(Some(false)) => return vec![Finding::success("reach")],
+        Ok(Some(true)) => return ["reach", "log in to"].map(Finding::success).into(),
+        Err(error) if error.kind() == ErrorKind::Denied => {
+            return vec![fatal_finding("log in to", &error)];
         }
-        let mut findings = Vec::new();
-        let mut is_down = false;
-        match first_entries(&*ufs, "").await {
-            Ok(entries) => {
-                findings.push(Finding::success("list"));
-                if entries.as_ref().is_some_and(Vec::is_empty) {
-                    findings.extend(misspelt_prefix(uri));
-                }
-                findings.extend(try_read(&*ufs, &entries.unwrap_or_default()).await);
+        Err(error) => return vec![fatal_finding("reach", &error)],
+    }
+    let mut findings = Vec::new();
+    let mut is_down = false;
+    match first_entries(&*ufs, "").await {
+        Ok(entries) => {
+            findings.push(Finding::success("list"));
+            if entries.as_ref().is_some_and(Vec::is_empty) {
+                findings.extend(misspelt_prefix(uri));
             }
-            Err(error) => {
-                is_down = error.kind().is_transient();
-                findings.push(fatal_finding("list", &error));
+            findings.extend(try_read(&*ufs, &entries.unwrap_or_default()).await);
+        }
+        Err(error) => {
+            is_down = error.kind().is_transient();
+            findings.push(fatal_finding("list", &error));
+        }
+    }
+    // A write would fail as slowly, and the caller might give up before it learns the cause.
+    if !is_down && let Some(written) = try_write(&*ufs).await {
+        let is_written = written.problem.is_none();
+        findings.push(written);
+        if is_written && UfsUri::parse(uri).is_ok_and(|uri| uri.scheme() == Scheme::S3) {
+            findings.extend(try_tags(&*ufs).await);
+            // First, because the driver checks conditions itself once it knows a store's faults.
+            findings.extend(try_conditional_removal(&*ufs).await);
+        }
+        if is_written {
+            findings.extend(try_conditions(&*ufs).await);
+            // AWS is known to check copies. The URIs of its imitators name their endpoints.
+            if ufs.object_uri(NAME_PREFIX).contains("s3+http") && ufs.abilities().if_absent {
+                findings.extend(try_conditional_copy(&*ufs).await);
             }
         }
-        // A write would fail as slowly, and the caller might give up before it learns the cause.
-        if !is_down && let Some(written) = try_write(&*ufs).await {
-            let is_written = written.problem.is_none();
-            findings.push(written);
-            if is_written && UfsUri::parse(uri).is_ok_and(|uri| uri.scheme() == Scheme::S3) {
-                findings.extend(try_tags(&*ufs).await);
-                // First, because the driver checks conditions itself once it knows a store's faults.
-                findings.extend(try_conditional_removal(&*ufs).await);
-            }
-            if is_written {
-                findings.extend(try_conditions(&*ufs).await);
-                // AWS is known to check copies. The URIs of its imitators name their endpoints.
-                if ufs.object_uri(NAME_PREFIX).contains("s3+http") && ufs.abilities().if_absent {
-                    findings.extend(try_conditional_copy(&*ufs).await);
-                }
-            }
-        }
-        if let Some(volume) = ufs.inodes() {
-            volume.close().await;
-        }
-        findings
-    })
+    }
+    if let Some(volume) = ufs.inodes() {
+        volume.close().await;
+    }
+    findings
 }
 
 /// Returns the finding that the prefix of `uri` may be misspelt, for a prefix without objects. An

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal, SpecialFile};
+use millpond_proto::{ErrorKind, FileId, FileVersion, Refusal, SpecialFile, compiled_once};
 
 use crate::error::{UfsError, UfsOp, if_found};
 use crate::held::HeldVersion;
@@ -629,12 +629,11 @@ pub(crate) fn wrong_length(uri: String, got: u64, len: u64) -> UfsError {
 ///
 /// # Errors
 /// The errors of [`Ufs::list`].
-pub fn probe(ufs: &dyn Ufs) -> BoxFuture<'_, Result<bool, UfsError>> {
-    Box::pin(async move {
-        Ok(first_entries(ufs, "")
-            .await?
-            .is_none_or(|entries| !entries.is_empty()))
-    })
+#[compiled_once]
+pub async fn probe(ufs: &dyn Ufs) -> Result<bool, UfsError> {
+    Ok(first_entries(ufs, "")
+        .await?
+        .is_none_or(|entries| !entries.is_empty()))
 }
 
 /// Returns all entries of the directory `dir`; none if it does not exist.

@@ -16,7 +16,7 @@ use millpond_proto::error::error_chain;
 use millpond_proto::job::{Job, JobId, ListId};
 use millpond_proto::pinned_load::Census;
 use millpond_proto::work::{JobReport, Measured, NodePlan, WorkOrder, WorkReport, WorkResponse};
-use millpond_proto::{ErrorKind, MountPath};
+use millpond_proto::{ErrorKind, MountPath, compiled_once};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
@@ -117,12 +117,11 @@ impl JobWorker {
     }
 
     /// Works until `stop` is cancelled. The coordinators then give unfinished jobs to other nodes.
-    pub(crate) fn run(mut self, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            stop.run_until_cancelled(self.work()).await;
-            self.tasks.shutdown().await;
-            self.client.close().await;
-        })
+    #[compiled_once]
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.work()).await;
+        self.tasks.shutdown().await;
+        self.client.close().await;
     }
 
     /// Exchanges reports and work. Never returns.

@@ -4,7 +4,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use millpond_net::block_client::BlockClient;
 use millpond_net::block_server::{BlockServer, ExtraListeners, ServerLimits};
 use millpond_net::clock;
@@ -12,7 +11,7 @@ use millpond_net::control::{Routing, ViewWatch};
 use millpond_net::metrics::BlockServerMetrics;
 use millpond_net::quic::QuicEndpoint;
 use millpond_net::roster::was_restarted;
-use millpond_proto::{NodeId, PathChange};
+use millpond_proto::{NodeId, PathChange, compiled_once};
 use millpond_store::BlockStore;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -160,18 +159,17 @@ impl ServingNode {
     }
 
     /// Ends all requests, fills and tasks. The block store and the client for other nodes stay open.
-    pub fn shutdown(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            info!("shutting down: ending requests in flight");
-            self.stop.cancel();
-            // Clients that watch for changes would otherwise delay the server's shutdown until their requests time out.
-            self.service.metadata.close();
-            self.server.shutdown().await;
-            info!("shutting down: ending fills");
-            self.service.fills.shutdown().await;
-            self.tasks.close();
-            self.tasks.wait().await;
-        })
+    #[compiled_once]
+    pub async fn shutdown(self) {
+        info!("shutting down: ending requests in flight");
+        self.stop.cancel();
+        // Clients that watch for changes would otherwise delay the server's shutdown until their requests time out.
+        self.service.metadata.close();
+        self.server.shutdown().await;
+        info!("shutting down: ending fills");
+        self.service.fills.shutdown().await;
+        self.tasks.close();
+        self.tasks.wait().await;
     }
 }
 
@@ -214,23 +212,18 @@ struct ViewApplier {
 
 impl ViewApplier {
     /// Applies the current view and each later one until `stop` is cancelled.
-    fn run(
-        self,
-        mut views: watch::Receiver<Option<Arc<Routing>>>,
-        stop: CancellationToken,
-    ) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            loop {
-                let routing = views.borrow_and_update().as_ref().map(Arc::clone);
-                if let Some(routing) = routing {
-                    self.apply(&routing);
-                }
-                match stop.run_until_cancelled(views.changed()).await {
-                    Some(Ok(())) => {}
-                    Some(Err(_)) | None => return,
-                }
+    #[compiled_once]
+    async fn run(self, mut views: watch::Receiver<Option<Arc<Routing>>>, stop: CancellationToken) {
+        loop {
+            let routing = views.borrow_and_update().as_ref().map(Arc::clone);
+            if let Some(routing) = routing {
+                self.apply(&routing);
             }
-        })
+            match stop.run_until_cancelled(views.changed()).await {
+                Some(Ok(())) => {}
+                Some(Err(_)) | None => return,
+            }
+        }
     }
 
     /// Makes `routing` the view in use. Closes the stores and connections that it no longer needs, and forgets the

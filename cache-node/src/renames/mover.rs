@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use millpond_net::block_client::BlockClient;
 use millpond_proto::lease::WRITER_PATIENCE;
 use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::wire::manage::{BlockChange, Rename};
-use millpond_proto::{BlockId, FileId};
+use millpond_proto::{BlockId, FileId, compiled_once};
 use millpond_store::Policy;
 use millpond_ufs::Ufs;
 use tokio::time::sleep;
@@ -41,10 +40,9 @@ pub(crate) struct BlockMover {
 
 impl BlockMover {
     /// Works until `stop` is cancelled.
-    pub(crate) fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            stop.run_until_cancelled(self.move_all()).await;
-        })
+    #[compiled_once]
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.move_all()).await;
     }
 
     async fn move_all(&self) {

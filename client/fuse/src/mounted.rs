@@ -19,6 +19,7 @@ use fuser::Session;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use millpond_client::FileSystem;
+use millpond_proto::compiled_once;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -200,37 +201,36 @@ impl MountedFs {
     ///
     /// # Errors
     /// [`UnmountError::Denied`] and [`UnmountError::Failed`]; the mount then still exists.
-    pub fn unmount(mut self) -> BoxFuture<'static, Result<Unmounted, UnmountError>> {
-        Box::pin(async move {
-            // Both come before the mount is detached. A program that is killed now must have its
-            // files kept, not uploaded, and an open pipe would keep the file system alive.
-            self.mount.tasks.ending().cancel();
-            self.mount.control.close_pipes();
-            let how = self.detach().await?;
-            self.own = None;
-            let drain = if how == Unmounted::Lazy {
-                LAZY_END_TIMEOUT
-            } else {
-                END_TIMEOUT
+    #[compiled_once]
+    pub async fn unmount(mut self) -> Result<Unmounted, UnmountError> {
+        // Both come before the mount is detached. A program that is killed now must have its
+        // files kept, not uploaded, and an open pipe would keep the file system alive.
+        self.mount.tasks.ending().cancel();
+        self.mount.control.close_pipes();
+        let how = self.detach().await?;
+        self.own = None;
+        let drain = if how == Unmounted::Lazy {
+            LAZY_END_TIMEOUT
+        } else {
+            END_TIMEOUT
+        };
+        let ended = tokio::time::timeout(drain, self.ended()).await.is_ok();
+        self.mount.tasks.finish(LAZY_END_TIMEOUT).await;
+        if let Some(cluster) = self.mount.lock_policy.scope().cluster() {
+            // If the store is too slow for this, the locks end only with the client.
+            let release = async {
+                adapter::send_all_locked_appends(&self.mount).await;
+                cluster.close().await;
             };
-            let ended = tokio::time::timeout(drain, self.ended()).await.is_ok();
-            self.mount.tasks.finish(LAZY_END_TIMEOUT).await;
-            if let Some(cluster) = self.mount.lock_policy.scope().cluster() {
-                // If the store is too slow for this, the locks end only with the client.
-                let release = async {
-                    adapter::send_all_locked_appends(&self.mount).await;
-                    cluster.close().await;
-                };
-                let _ = tokio::time::timeout(END_TIMEOUT, release).await;
-            }
-            // The session's thread lives as long as the mount has users, so joining it could block
-            // forever.
-            if ended && let Some(session) = self.session.take() {
-                let _ = session.join();
-            }
-            tracing::info!(mount = %self.dir.display(), ?how, "unmounted");
-            Ok(how)
-        })
+            let _ = tokio::time::timeout(END_TIMEOUT, release).await;
+        }
+        // The session's thread lives as long as the mount has users, so joining it could block
+        // forever.
+        if ended && let Some(session) = self.session.take() {
+            let _ = session.join();
+        }
+        tracing::info!(mount = %self.dir.display(), ?how, "unmounted");
+        Ok(how)
     }
 
     /// Detaches the mount from its directory, and waits up to 0.6 s for its users.

@@ -28,7 +28,7 @@ use millpond_net::control::ControlConfig;
 use millpond_proto::profile::{Profile, is_read_only};
 use millpond_proto::store_kind::is_snapshot;
 use millpond_proto::timeouts::Timeouts;
-use millpond_proto::{Lock, LockAnswer, LockCall, Mount, StoreKind};
+use millpond_proto::{Lock, LockAnswer, LockCall, Mount, StoreKind, compiled_once};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -244,11 +244,10 @@ impl ClusterLocks {
     }
 
     /// Releases all locks, and takes no new ones. Returns when the coordinators know, or after a moment.
-    pub fn close(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            self.closing.cancel();
-            self.calls.closed().await;
-        })
+    #[compiled_once]
+    pub async fn close(&self) {
+        self.closing.cancel();
+        self.calls.closed().await;
     }
 
     /// Has `call` sent to the coordinators, behind all earlier ones, also if nobody awaits the answer.

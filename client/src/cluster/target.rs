@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
-use millpond_proto::{MountId, Refusal, StoreKind};
+use millpond_proto::{MountId, Refusal, StoreKind, compiled_once};
 use millpond_ufs::error::if_found;
 use millpond_ufs::inodes::inode_path;
 use millpond_ufs::window::TransferWindow;
@@ -124,6 +123,7 @@ impl ClusterService {
     ///
     /// # Errors
     /// The error by which the store could not be opened.
+    #[compiled_once]
     pub(crate) async fn find_target(&self, path: &str) -> Result<Option<Target>, ClientError> {
         let snapshot = self.snapshot();
         let place = MountedPath::of(&snapshot.view().mounts, path);
@@ -169,23 +169,22 @@ impl ClusterService {
 
     /// Reports whether anything in the namespace can be written, as far as is known: `false` if this client or all
     /// mounts are read-only. Opens the stores.
-    pub fn can_be_written(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            // A store that cannot be opened now counts as writable, and so does a namespace without mounts: both may
-            // change.
-            if self.config.read_only {
-                return false;
+    #[compiled_once]
+    pub async fn can_be_written(&self) -> bool {
+        // A store that cannot be opened now counts as writable, and so does a namespace without mounts: both may
+        // change.
+        if self.config.read_only {
+            return false;
+        }
+        let snapshot = self.snapshot();
+        let mut is_empty = true;
+        for mount in snapshot.view().mounts.iter() {
+            is_empty = false;
+            match self.open_store(&snapshot, mount.id).await {
+                Ok(ufs) if !ufs.abilities().write => {}
+                Ok(_) | Err(_) => return true,
             }
-            let snapshot = self.snapshot();
-            let mut is_empty = true;
-            for mount in snapshot.view().mounts.iter() {
-                is_empty = false;
-                match self.open_store(&snapshot, mount.id).await {
-                    Ok(ufs) if !ufs.abilities().write => {}
-                    Ok(_) | Err(_) => return true,
-                }
-            }
-            is_empty
-        })
+        }
+        is_empty
     }
 }

@@ -37,7 +37,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use millpond_proto::wire::frame::BlockSource;
-use millpond_proto::{ErrorKind, FileId, FileVersion, MountId};
+use millpond_proto::{ErrorKind, FileId, FileVersion, MountId, compiled_once};
 use millpond_ufs::Ufs;
 use millpond_ufs::ahead_gate::AheadGate;
 use parking_lot::Mutex;
@@ -143,6 +143,7 @@ impl DataService {
     ///
     /// # Cancel safety
     /// The fetch goes on for others, and for the memory tier.
+    #[compiled_once]
     pub(crate) async fn read_part(
         self: &Arc<Self>,
         file: &Arc<OpenFile>,

@@ -3,11 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use millpond_net::block_client::PeerAddr;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
-use millpond_proto::{BlockId, ErrorKind, NodeId, NodeStats};
+use millpond_proto::{BlockId, ErrorKind, NodeId, NodeStats, compiled_once};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -161,15 +160,14 @@ impl DataService {
     ///
     /// # Errors
     /// `NotFound` if the view has no such node; `Unavailable` or `Timeout` if it does not answer.
-    pub fn node_stats(&self, node: NodeId) -> BoxFuture<'_, Result<NodeStats, ClientError>> {
-        Box::pin(async move {
-            let peer = self.cluster.snapshot().peer(node);
-            let (Some(peers), Some(peer)) = (&self.cluster.peers, peer) else {
-                return Err(ClientError::no_such_node(node));
-            };
-            let deadline = Instant::now() + peers.client.timeouts().inventory();
-            Ok(peers.client.stats(&peer, deadline).await?)
-        })
+    #[compiled_once]
+    pub async fn node_stats(&self, node: NodeId) -> Result<NodeStats, ClientError> {
+        let peer = self.cluster.snapshot().peer(node);
+        let (Some(peers), Some(peer)) = (&self.cluster.peers, peer) else {
+            return Err(ClientError::no_such_node(node));
+        };
+        let deadline = Instant::now() + peers.client.timeouts().inventory();
+        Ok(peers.client.stats(&peer, deadline).await?)
     }
 }
 

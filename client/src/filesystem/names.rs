@@ -1,7 +1,7 @@
 //! Changes of names and attributes.
 
 use futures::future::BoxFuture;
-use millpond_proto::{Refusal, SpecialFile};
+use millpond_proto::{Refusal, SpecialFile, compiled_once};
 use millpond_ufs::{AttributeChange, Attributes, RenameMode};
 
 use super::FileSystem;
@@ -139,24 +139,18 @@ impl FileSystem {
     /// # Errors
     /// `NotFound`; `Invalid` if both paths lead to one file, since a move would then remove its only copy; else
     /// refused as `OtherMount` between mounts or clients, and like [`rename`](Self::rename); an error of the store.
-    pub fn copy<'a>(
-        &'a self,
-        from: &'a str,
-        to_client: &'a Self,
-        to: &'a str,
-    ) -> BoxFuture<'a, Result<Attr, ClientError>> {
-        Box::pin(async move {
-            let source = self.writable_uri(from).await?;
-            if source.is_some() && source == to_client.writable_uri(to).await? {
-                let why = format!("cannot copy {from} onto itself");
-                return Err(ClientError::invalid(why));
-            }
-            if !self.is_same(to_client) {
-                return Err(ClientError::refused("copy", to, Refusal::OtherMount));
-            }
-            self.services.changing.check_one_name(to).await?;
-            self.services.changing.copy(from, to).await
-        })
+    #[compiled_once]
+    pub async fn copy(&self, from: &str, to_client: &Self, to: &str) -> Result<Attr, ClientError> {
+        let source = self.writable_uri(from).await?;
+        if source.is_some() && source == to_client.writable_uri(to).await? {
+            let why = format!("cannot copy {from} onto itself");
+            return Err(ClientError::invalid(why));
+        }
+        if !self.is_same(to_client) {
+            return Err(ClientError::refused("copy", to, Refusal::OtherMount));
+        }
+        self.services.changing.check_one_name(to).await?;
+        self.services.changing.copy(from, to).await
     }
 
     /// Returns the URI of the object that a change of `path` would affect, whether or not it exists. That is the
@@ -165,16 +159,12 @@ impl FileSystem {
     ///
     /// # Errors
     /// The error by which the store could not be opened.
-    pub fn writable_uri<'a>(
-        &'a self,
-        path: &'a str,
-    ) -> BoxFuture<'a, Result<Option<String>, ClientError>> {
-        Box::pin(async move {
-            let path = namespace::normalize(path)?;
-            let target = self.services.cluster.find_target(path).await?;
-            let target = target.filter(|target| target.abilities.write);
-            Ok(target.map(|target| target.ufs.object_uri(&target.below)))
-        })
+    #[compiled_once]
+    pub async fn writable_uri(&self, path: &str) -> Result<Option<String>, ClientError> {
+        let path = namespace::normalize(path)?;
+        let target = self.services.cluster.find_target(path).await?;
+        let target = target.filter(|target| target.abilities.write);
+        Ok(target.map(|target| target.ufs.object_uri(&target.below)))
     }
 
     /// Changes attributes of `path`, and returns all that it has then. Of a link, its own are changed. Where the store

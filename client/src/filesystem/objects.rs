@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use millpond_net::control::AccessKeyList;
-use millpond_proto::PathChange;
+use millpond_proto::{PathChange, compiled_once};
 use millpond_ufs::object_call::{KeyBatch, KeyQuery};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo};
 
@@ -22,104 +21,88 @@ impl FileSystem {
     ///
     /// # Errors
     /// The errors of [`open`](Self::open).
-    pub fn open_object<'a>(
-        &'a self,
-        path: &'a str,
-        usage: ObjectUse<'a>,
-    ) -> BoxFuture<'a, Result<Arc<FileHandle>, ClientError>> {
-        Box::pin(async move {
-            let path = namespace::normalize(path)?;
-            self.services.reading.open_object(path, usage).await
-        })
+    #[compiled_once]
+    pub async fn open_object(
+        &self,
+        path: &str,
+        usage: ObjectUse<'_>,
+    ) -> Result<Arc<FileHandle>, ClientError> {
+        let path = namespace::normalize(path)?;
+        self.services.reading.open_object(path, usage).await
     }
 
     /// Returns the attributes that the file with `attr` had at `path` until write-back shipped it,
     /// as far as they tell its version. Returns `None` if it had no others, or the store fails.
-    pub fn former_attr<'a>(&'a self, path: &'a str, attr: &'a Attr) -> BoxFuture<'a, Option<Attr>> {
-        Box::pin(async move {
-            let cluster = &self.services.cluster;
-            attr.mount.filter(|mount| cluster.writes_back(*mount))?;
-            let path = namespace::normalize(path).ok()?;
-            let target = cluster.find_target(path).await.ok()??;
-            let call = ObjectCall::FormerVersion(attr.version.clone()?);
-            let Ok(ObjectAnswer::FormerVersion(version)) =
-                target.ufs.object_call(&target.below, &call).await
-            else {
-                return None;
-            };
-            let mut former = attr.metadata.clone();
-            former.version = Some(version);
-            Some(target.attr(former))
-        })
+    #[compiled_once]
+    pub async fn former_attr(&self, path: &str, attr: &Attr) -> Option<Attr> {
+        let cluster = &self.services.cluster;
+        attr.mount.filter(|mount| cluster.writes_back(*mount))?;
+        let path = namespace::normalize(path).ok()?;
+        let target = cluster.find_target(path).await.ok()??;
+        let call = ObjectCall::FormerVersion(attr.version.clone()?);
+        let Ok(ObjectAnswer::FormerVersion(version)) =
+            target.ufs.object_call(&target.below, &call).await
+        else {
+            return None;
+        };
+        let mut former = attr.metadata.clone();
+        former.version = Some(version);
+        Some(target.attr(former))
     }
 
     /// Does the same as [`open`](Self::open) for a caller that may not read the file. The files after it are not fetched ahead.
     ///
     /// # Errors
     /// The errors of [`open`](Self::open).
-    pub fn open_without_prefetch<'a>(
-        &'a self,
-        path: &'a str,
-    ) -> BoxFuture<'a, Result<Arc<FileHandle>, ClientError>> {
-        Box::pin(async move {
-            let reading = &self.services.reading;
-            let (file, attr) = reading.open_file(namespace::normalize(path)?).await?;
-            Ok(Arc::new(reading.handle(file, attr)))
-        })
+    #[compiled_once]
+    pub async fn open_without_prefetch(&self, path: &str) -> Result<Arc<FileHandle>, ClientError> {
+        let reading = &self.services.reading;
+        let (file, attr) = reading.open_file(namespace::normalize(path)?).await?;
+        Ok(Arc::new(reading.handle(file, attr)))
     }
 
     /// Lists a page of the keys below the directory `dir`, as its store has them: without other mounts.
     ///
     /// # Errors
     /// `NotFound`; `Unsupported` if the store lists only directories; an error of the store.
-    pub fn list_keys<'a>(
-        &'a self,
-        dir: &'a str,
-        query: KeyQuery,
-    ) -> BoxFuture<'a, Result<KeyBatch, ClientError>> {
-        Box::pin(async {
-            self.services
-                .metadata
-                .list_keys(namespace::normalize(dir)?, query)
-                .await
-        })
+    #[compiled_once]
+    pub async fn list_keys(&self, dir: &str, query: KeyQuery) -> Result<KeyBatch, ClientError> {
+        self.services
+            .metadata
+            .list_keys(namespace::normalize(dir)?, query)
+            .await
     }
 
     /// Describes the object at `path` without a look-up, and so also one that a directory hides.
     ///
     /// # Errors
     /// `NotFound`; an error of the store.
-    pub fn describe_object<'a>(
-        &'a self,
-        path: &'a str,
-    ) -> BoxFuture<'a, Result<(Attr, ObjectInfo), ClientError>> {
-        Box::pin(async {
-            self.services
-                .metadata
-                .describe_object(namespace::normalize(path)?)
-                .await
-        })
+    #[compiled_once]
+    pub async fn describe_object(&self, path: &str) -> Result<(Attr, ObjectInfo), ClientError> {
+        self.services
+            .metadata
+            .describe_object(namespace::normalize(path)?)
+            .await
     }
 
     /// Opens the object at `path` with the attributes from [`describe_object`](Self::describe_object).
     ///
     /// # Errors
     /// `Invalid` if it is no file.
-    pub fn open_described<'a>(
-        &'a self,
-        path: &'a str,
+    #[compiled_once]
+    pub async fn open_described(
+        &self,
+        path: &str,
         attr: Attr,
-    ) -> BoxFuture<'a, Result<Arc<FileHandle>, ClientError>> {
-        Box::pin(async move {
-            let target = self
-                .services
-                .cluster
-                .find_target(namespace::normalize(path)?)
-                .await?;
-            let target = target.ok_or_else(|| ClientError::not_a_file(path))?;
-            let reading = &self.services.reading;
-            reading.open_target(&target, Arc::new(attr)).map(Arc::new)
-        })
+    ) -> Result<Arc<FileHandle>, ClientError> {
+        let target = self
+            .services
+            .cluster
+            .find_target(namespace::normalize(path)?)
+            .await?;
+        let target = target.ok_or_else(|| ClientError::not_a_file(path))?;
+        let reading = &self.services.reading;
+        reading.open_target(&target, Arc::new(attr)).map(Arc::new)
     }
 
     /// Returns the number of the last change that this client has made or heard of.
@@ -145,12 +128,11 @@ impl FileSystem {
     ///
     /// # Errors
     /// `Unavailable` if no coordinator leads.
-    pub fn access_keys(&self) -> BoxFuture<'_, Result<AccessKeyList, ClientError>> {
-        Box::pin(async {
-            match &self.services.cluster.peers {
-                Some(peers) => Ok(peers.watch.control().access_keys().await?),
-                None => Ok(AccessKeyList::default()),
-            }
-        })
+    #[compiled_once]
+    pub async fn access_keys(&self) -> Result<AccessKeyList, ClientError> {
+        match &self.services.cluster.peers {
+            Some(peers) => Ok(peers.watch.control().access_keys().await?),
+            None => Ok(AccessKeyList::default()),
+        }
     }
 }

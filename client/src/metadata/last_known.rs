@@ -14,7 +14,7 @@ use millpond_names::calls::paths::LastKnown;
 use millpond_names::{LookUpAnswer, NameState, instant_before, lacks_version};
 use millpond_net::clock::{self, Age as _};
 use millpond_proto::wire::query::PathInMount;
-use millpond_proto::{MetadataMode, MetadataTrust, MountId, change};
+use millpond_proto::{MetadataMode, MetadataTrust, MountId, change, compiled_once};
 use tokio::time::{timeout, timeout_at};
 
 use crate::attr::DirEntry;
@@ -183,6 +183,7 @@ impl MetadataService {
     }
 
     /// Returns the state of `path` if it has expired at most `grace` ago.
+    #[compiled_once]
     async fn last_known_state(&self, path: &str, grace: Duration) -> Option<CachedAnswer> {
         let began = clock::now();
         let (state, at) = self.last_heard(path).await??;
@@ -291,6 +292,7 @@ impl MetadataService {
 
     /// Returns the latest state of `path` that this client or the owners of its directory know, if
     /// any. `None` if one of them does not answer.
+    #[compiled_once]
     async fn last_heard(&self, path: &str) -> Option<Option<(NameState, Instant)>> {
         let snapshot = self.cluster.snapshot();
         let (mount, below) = snapshot.view().mounts.resolve(path)?;

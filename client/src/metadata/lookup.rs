@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use millpond_names::NameState;
 use millpond_net::clock;
-use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId, change};
+use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId, change, compiled_once};
 use millpond_ufs::EntryKind;
 use tokio::time::{sleep, timeout, timeout_at};
 
@@ -154,6 +154,7 @@ impl MetadataService {
 
     /// Does the same as [`find`](Self::find) for a caller that has asked the cache in vain. All
     /// threads share its lock, so a lookup asks it as rarely as it can.
+    #[compiled_once]
     pub(super) async fn find_uncached(
         self: &Arc<Self>,
         path: &str,
@@ -276,6 +277,7 @@ impl MetadataService {
 
     /// Asks the store for `path`, once for all concurrent callers, and caches the answer. Unless `fresh`, an answer that
     /// was cached meanwhile is enough.
+    #[compiled_once]
     async fn ask_and_cache(self: &Arc<Self>, path: &str, fresh: bool) -> LookupOutcome {
         // In mode `strict`, and while the path is being changed, every call asks for itself.
         let snapshot = self.cluster.snapshot();
@@ -355,6 +357,7 @@ impl MetadataService {
     }
 
     /// Asks for `path` once: the node that owns its directory, or the store if there is no such node, or it fails or is slow.
+    #[compiled_once]
     async fn ask_store(self: &Arc<Self>, snapshot: &Snapshot, path: &str) -> LookupOutcome {
         let place = MountedPath::of(&snapshot.view().mounts, path);
         // A mount's root is watched by itself, or writers in the mounts beside it would wait for this client.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use millpond_net::block_client::VerifiedData;
 use millpond_proto::change::parent;
+use millpond_proto::compiled_once;
 use millpond_proto::wire::query::{PathQuery, encode};
 use millpond_ufs::UfsError;
 use millpond_ufs::info_cache::ObjectStamp;
@@ -31,47 +31,45 @@ impl MetadataService {
     ///
     /// # Errors
     /// `NotFound`; `Invalid` if `path` is no file; an error of the store.
-    pub fn object_info<'a>(
-        &'a self,
-        path: &'a str,
-        attr: &'a Attr,
-    ) -> BoxFuture<'a, Result<Arc<ObjectInfo>, ClientError>> {
-        Box::pin(async move {
-            let (Some(stamp), Some(target)) =
-                (stamp_of(attr), self.cluster.find_target(path).await?)
-            else {
-                return Err(ClientError::not_a_file(path));
+    #[compiled_once]
+    pub async fn object_info(
+        &self,
+        path: &str,
+        attr: &Attr,
+    ) -> Result<Arc<ObjectInfo>, ClientError> {
+        let (Some(stamp), Some(target)) = (stamp_of(attr), self.cluster.find_target(path).await?)
+        else {
+            return Err(ClientError::not_a_file(path));
+        };
+        let fetch = async {
+            let direct = async {
+                Ok::<_, UfsError>(
+                    target
+                        .ufs
+                        .object_call(&target.below, &ObjectCall::Describe(None))
+                        .await,
+                )
             };
-            let fetch = async {
-                let direct = async {
-                    Ok::<_, UfsError>(
-                        target
-                            .ufs
-                            .object_call(&target.below, &ObjectCall::Describe(None))
-                            .await,
-                    )
-                };
-                let snapshot = self.cluster.snapshot();
-                let answer = match self.owner_query(&snapshot, target.mount, &target.below) {
-                    Some(question) => {
-                        let by_owner = self.describe_by_owner(&question, stamp);
-                        self.hedged(&question, by_owner, direct).await
-                    }
-                    None => direct.await,
-                };
-                ObjectInfo::try_from(answer??)
+            let snapshot = self.cluster.snapshot();
+            let answer = match self.owner_query(&snapshot, target.mount, &target.below) {
+                Some(question) => {
+                    let by_owner = self.describe_by_owner(&question, stamp);
+                    self.hedged(&question, by_owner, direct).await
+                }
+                None => direct.await,
             };
-            let fetch = Box::pin(fetch);
-            // Headers can change while the stamp stays.
-            let dir = parent(path).unwrap_or(path);
-            let ticket = self.coherence.ticket(Scope::Entries(dir));
-            Ok(
-                match self.coherence.may_cache(ticket, |it| it.concerns(path)) {
-                    true => self.cache.infos.get_or_fetch(path, stamp, fetch).await?,
-                    false => Arc::new(fetch.await?),
-                },
-            )
-        })
+            ObjectInfo::try_from(answer??)
+        };
+        let fetch = Box::pin(fetch);
+        // Headers can change while the stamp stays.
+        let dir = parent(path).unwrap_or(path);
+        let ticket = self.coherence.ticket(Scope::Entries(dir));
+        Ok(
+            match self.coherence.may_cache(ticket, |it| it.concerns(path)) {
+                true => self.cache.infos.get_or_fetch(path, stamp, fetch).await?,
+                false => Arc::new(fetch.await?),
+            },
+        )
     }
 
     /// Asks the node that owns the path, and returns the store's answer; `None` if the node fails.

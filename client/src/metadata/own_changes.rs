@@ -14,7 +14,7 @@ use millpond_net::clock::Age as _;
 use millpond_proto::change::{is_below, parent};
 use millpond_proto::lease::LEASE;
 use millpond_proto::timeouts::Timeouts;
-use millpond_proto::{MetadataMode, MountId, PathChange};
+use millpond_proto::{MetadataMode, MountId, PathChange, compiled_once};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -125,6 +125,7 @@ impl MetadataService {
     }
 
     /// Announces `changes` that the store has already. When this returns, no client of the cluster has their old state.
+    #[compiled_once]
     pub(crate) async fn announce(self: &Arc<Self>, changes: &[PathChange]) {
         self.change(changes, Turn::Needless, std::future::ready(()))
             .await;

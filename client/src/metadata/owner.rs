@@ -15,7 +15,7 @@ use millpond_proto::store_kind::is_snapshot;
 use millpond_proto::wire::call::{CallRequest, NodeCall};
 use millpond_proto::wire::frame::NodeOp;
 use millpond_proto::wire::query::{MaxAge, PathInMount};
-use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId, change};
+use millpond_proto::{ErrorKind, MetadataMode, MetadataTrust, MountId, change, compiled_once};
 use millpond_ufs::{Metadata, UfsEntry};
 
 use crate::cluster::snapshot::{OWNERS, Snapshot};
@@ -109,6 +109,7 @@ impl MetadataService {
 
     /// Looks up `path` at the first owner of its directory, and caches the page that comes with the answer. Returns
     /// the answer, and when the store was asked for it; `None` if the owner fails.
+    #[compiled_once]
     pub(super) async fn look_up_at_owner(
         &self,
         question: &OwnerQuery,

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
-use futures::future::BoxFuture;
-use millpond_proto::PathChange;
 use millpond_proto::change::parent;
 use millpond_proto::path::join;
+use millpond_proto::{PathChange, compiled_once};
 use millpond_ufs::name::{UNFINISHED_RENAME, is_rename_mark};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -129,18 +128,14 @@ impl MetadataService {
         }
     }
 
-    fn check_suspect<'a>(
-        self: &'a Arc<Self>,
-        dir: &'a str,
-    ) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            // A flag can outlast its mark, or come before it.
-            if self.shows_mark(dir).await? {
-                return self.await_rename(dir).await;
-            }
-            self.suspects.remove(dir);
-            Ok(())
-        })
+    #[compiled_once]
+    async fn check_suspect(self: &Arc<Self>, dir: &str) -> Result<(), ClientError> {
+        // A flag can outlast its mark, or come before it.
+        if self.shows_mark(dir).await? {
+            return self.await_rename(dir).await;
+        }
+        self.suspects.remove(dir);
+        Ok(())
     }
 
     /// Reports whether `dir` has a mark, as far as the caches tell.

@@ -9,9 +9,9 @@ use millpond_names::calls::changes::AskFate;
 use millpond_names::{NameFate, Sighting, UnlinkId, UnlinkLog, UnlinkNote, UnlinkOutcome};
 use millpond_net::block_client::PeerAddr;
 use millpond_net::clock::{self, Age as _};
-use millpond_proto::PathChange;
 use millpond_proto::change::parent;
 use millpond_proto::wire::query::LeaseAnswer;
+use millpond_proto::{PathChange, compiled_once};
 use parking_lot::Mutex;
 
 use crate::cluster::target::Target;
@@ -144,6 +144,7 @@ impl MetadataService {
     }
 
     /// Asks `node` for the fate of the file that was `seen` at `path`; `None` if it does not answer.
+    #[compiled_once]
     async fn ask_fate(&self, node: &PeerAddr, path: &str, seen: Sighting) -> Option<NameFate> {
         let began = clock::now();
         let deadline = began + self.cluster.timeouts().hint();

@@ -3,6 +3,7 @@
 
 use millpond_names::calls::paths::WatchPaths;
 use millpond_net::clock;
+use millpond_proto::compiled_once;
 use tokio::time::timeout;
 
 use crate::coherence::reader::{Action, Event, Scope, WatchRequest};
@@ -38,6 +39,7 @@ impl MetadataService {
     }
 
     /// Sends `request` to its node, and waits for the changes to its paths that were not awaited.
+    #[compiled_once]
     pub(super) async fn send_watch_request(&self, request: WatchRequest) {
         let call = WatchPaths {
             origin: self.announcements.origin(),

@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_names::{NameFate, Sighting};
-use millpond_proto::{FileId, FileVersion};
+use millpond_proto::{FileId, FileVersion, compiled_once};
 use millpond_ufs::held::HeldVersion;
 use millpond_ufs::inodes::VersionHold;
 use parking_lot::Mutex;
@@ -148,12 +148,11 @@ impl FileHandle {
     ///
     /// # Errors
     /// `Stale` or `NotFound` if the version is gone already.
-    pub fn hold(&self) -> BoxFuture<'_, Result<Option<HeldVersion>, ClientError>> {
-        Box::pin(async {
-            Ok((self.file.ufs)
-                .hold(&self.file.below, &self.file.version)
-                .await?)
-        })
+    #[compiled_once]
+    pub async fn hold(&self) -> Result<Option<HeldVersion>, ClientError> {
+        Ok((self.file.ufs)
+            .hold(&self.file.below, &self.file.version)
+            .await?)
     }
 
     /// Asks the cluster whether only attributes have changed since the file had the version `earlier`.
@@ -236,6 +235,7 @@ impl FileHandle {
     ///
     /// # Cancel safety
     /// Safe; what is in flight still reaches the local memory tier.
+    #[compiled_once]
     pub async fn read(&self, offset: u64, len: u32) -> Result<Bytes, ClientError> {
         if len == 0 || offset >= self.file.size {
             return Ok(Bytes::new());
@@ -253,23 +253,22 @@ impl FileHandle {
     ///
     /// # Errors
     /// The errors of [`read`](Self::read).
-    pub fn read_some(&self, offset: u64, len: u32) -> BoxFuture<'_, Result<Bytes, ClientError>> {
-        Box::pin(async move {
-            let Some(first) = self.plan(offset, len).next() else {
-                return Ok(Bytes::new());
-            };
-            self.refuse_if_wrong()?;
-            self.service.note_read(&self.file, offset);
-            let mode = self.read_ahead(offset, len, ReadState::Urgent);
-            let beginning = self.service.data.beginning(&self.file, first, mode);
-            let data = tokio::select! {
-                biased;
-                all = self.read_in_mode(offset, len, mode) => all?,
-                Some(beginning) = beginning => beginning,
-            };
-            self.check_bytes(offset, &data).await?;
-            Ok(data)
-        })
+    #[compiled_once]
+    pub async fn read_some(&self, offset: u64, len: u32) -> Result<Bytes, ClientError> {
+        let Some(first) = self.plan(offset, len).next() else {
+            return Ok(Bytes::new());
+        };
+        self.refuse_if_wrong()?;
+        self.service.note_read(&self.file, offset);
+        let mode = self.read_ahead(offset, len, ReadState::Urgent);
+        let beginning = self.service.data.beginning(&self.file, first, mode);
+        let data = tokio::select! {
+            biased;
+            all = self.read_in_mode(offset, len, mode) => all?,
+            Some(beginning) = beginning => beginning,
+        };
+        self.check_bytes(offset, &data).await?;
+        Ok(data)
     }
 
     /// Returns the bytes of a read that is not empty, and was recorded in its stream.

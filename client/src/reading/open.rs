@@ -4,9 +4,8 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use millpond_net::clock;
-use millpond_proto::{FileId, FileVersion, MetadataMode, MountId};
+use millpond_proto::{FileId, FileVersion, MetadataMode, MountId, compiled_once};
 use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
 use millpond_ufs::{EntryKind, Metadata, Ufs};
 use tokio::time::timeout;
@@ -82,24 +81,23 @@ impl ReadService {
     ///
     /// # Errors
     /// The errors of [`object_call`](crate::ChangeService::object_call).
-    pub fn open_version<'a>(
-        self: &'a Arc<Self>,
-        path: &'a str,
-        id: &'a str,
-    ) -> BoxFuture<'a, Result<(Arc<FileHandle>, ObjectInfo), ClientError>> {
-        Box::pin(async move {
-            let target = self
-                .cluster
-                .find_target(namespace::normalize(path)?)
-                .await?;
-            let target = target.ok_or_else(|| ClientError::not_a_file(path))?;
-            let call = ObjectCall::Describe(Some(id.to_owned()));
-            let info = ObjectInfo::try_from(target.ufs.object_call(&target.below, &call).await?)?;
-            let mut metadata = info.metadata.clone();
-            metadata.version = Some(FileVersion::of_id(id, metadata.version.as_ref()));
-            let attr = target.attr(metadata);
-            Ok((Arc::new(self.open_target(&target, Arc::new(attr))?), info))
-        })
+    #[compiled_once]
+    pub async fn open_version(
+        self: &Arc<Self>,
+        path: &str,
+        id: &str,
+    ) -> Result<(Arc<FileHandle>, ObjectInfo), ClientError> {
+        let target = self
+            .cluster
+            .find_target(namespace::normalize(path)?)
+            .await?;
+        let target = target.ok_or_else(|| ClientError::not_a_file(path))?;
+        let call = ObjectCall::Describe(Some(id.to_owned()));
+        let info = ObjectInfo::try_from(target.ufs.object_call(&target.below, &call).await?)?;
+        let mut metadata = info.metadata.clone();
+        metadata.version = Some(FileVersion::of_id(id, metadata.version.as_ref()));
+        let attr = target.attr(metadata);
+        Ok((Arc::new(self.open_target(&target, Arc::new(attr))?), info))
     }
 
     /// Opens the file `path` in the `version` and `size` that a listing or [`stat`](crate::FileSystem::stat) has returned, however
@@ -108,25 +106,24 @@ impl ReadService {
     ///
     /// # Errors
     /// `NotFound` if no mount holds `path`; the error by which its store could not be opened.
-    pub fn open_listed<'a>(
-        self: &'a Arc<Self>,
-        path: &'a str,
+    #[compiled_once]
+    pub async fn open_listed(
+        self: &Arc<Self>,
+        path: &str,
         version: FileVersion,
         size: u64,
-    ) -> BoxFuture<'a, Result<FileHandle, ClientError>> {
-        Box::pin(async move {
-            let path = namespace::normalize(path)?;
-            let Some(target) = self.cluster.find_target(path).await? else {
-                return Err(ClientError::not_found(path));
-            };
-            let uri = target.ufs.object_uri(&target.below);
-            let attr = Attr {
-                file_id: Some(target.ufs.file_id(&uri, &version, size)),
-                metadata: Metadata::file(size, Some(version), None),
-                ..Attr::mount_root(target.mount, &uri)
-            };
-            self.open_target(&target, Arc::new(attr))
-        })
+    ) -> Result<FileHandle, ClientError> {
+        let path = namespace::normalize(path)?;
+        let Some(target) = self.cluster.find_target(path).await? else {
+            return Err(ClientError::not_found(path));
+        };
+        let uri = target.ufs.object_uri(&target.below);
+        let attr = Attr {
+            file_id: Some(target.ufs.file_id(&uri, &version, size)),
+            metadata: Metadata::file(size, Some(version), None),
+            ..Attr::mount_root(target.mount, &uri)
+        };
+        self.open_target(&target, Arc::new(attr))
     }
 
     /// Returns a handle on `file`, whose attributes are `attr`.
@@ -169,15 +166,14 @@ impl ReadService {
     /// # Errors
     /// The errors of [`FileSystem::open`]. A node that does not answer is no error, but listed in
     /// [`BlockReport::silent`](crate::BlockReport::silent).
-    pub fn locate<'a>(
-        self: &'a Arc<Self>,
-        path: &'a str,
+    #[compiled_once]
+    pub async fn locate(
+        self: &Arc<Self>,
+        path: &str,
         blocks: Range<u64>,
-    ) -> BoxFuture<'a, Result<LocationReport, ClientError>> {
-        Box::pin(async move {
-            let (file, attr) = self.open_file(namespace::normalize(path)?).await?;
-            Ok(self.data.locate(path, &file, &attr, blocks).await)
-        })
+    ) -> Result<LocationReport, ClientError> {
+        let (file, attr) = self.open_file(namespace::normalize(path)?).await?;
+        Ok(self.data.locate(path, &file, &attr, blocks).await)
     }
 
     /// Returns everything needed to read the normalized `path` in its present version.

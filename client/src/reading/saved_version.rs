@@ -4,10 +4,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
 use millpond_net::clock::{self, Age as _, BootTime};
 use millpond_proto::wire::query::PathAttr;
-use millpond_proto::{FileId, FileVersion};
+use millpond_proto::{FileId, FileVersion, compiled_once};
 use millpond_ufs::{EntryKind, Metadata};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -95,35 +94,33 @@ impl ReadService {
     ///
     /// # Errors
     /// The error by which the store could not be opened.
-    pub fn reopen<'a>(
-        self: &'a Arc<Self>,
-        saved: &'a SavedVersion<'a>,
-    ) -> BoxFuture<'a, Result<Option<FileHandle>, ClientError>> {
-        Box::pin(async move {
-            let Some(target) = self.cluster.find_target(&saved.path).await? else {
-                return Ok(None);
-            };
-            let [mtime, atime, ctime] =
-                saved.times.map(|time| time.and_then(PathAttr::unpack_time));
-            let metadata = Metadata {
-                kind: EntryKind::File,
-                size: saved.size,
-                mtime,
-                atime,
-                ctime,
-                mode: saved.mode,
-                uid: saved.uid,
-                gid: saved.gid,
-                nlink: saved.nlink,
-                version: Some(FileVersion::clone(&saved.version)),
-            };
-            let attr = Attr {
-                metadata,
-                file_id: Some(saved.id),
-                mount: Some(target.mount),
-                ufs_uri: target.ufs.object_uri(&target.below).into(),
-            };
-            self.open_target(&target, Arc::new(attr)).map(Some)
-        })
+    #[compiled_once]
+    pub async fn reopen(
+        self: &Arc<Self>,
+        saved: &SavedVersion<'_>,
+    ) -> Result<Option<FileHandle>, ClientError> {
+        let Some(target) = self.cluster.find_target(&saved.path).await? else {
+            return Ok(None);
+        };
+        let [mtime, atime, ctime] = saved.times.map(|time| time.and_then(PathAttr::unpack_time));
+        let metadata = Metadata {
+            kind: EntryKind::File,
+            size: saved.size,
+            mtime,
+            atime,
+            ctime,
+            mode: saved.mode,
+            uid: saved.uid,
+            gid: saved.gid,
+            nlink: saved.nlink,
+            version: Some(FileVersion::clone(&saved.version)),
+        };
+        let attr = Attr {
+            metadata,
+            file_id: Some(saved.id),
+            mount: Some(target.mount),
+            ufs_uri: target.ufs.object_uri(&target.below).into(),
+        };
+        self.open_target(&target, Arc::new(attr)).map(Some)
     }
 }

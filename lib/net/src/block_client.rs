@@ -27,11 +27,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use futures::future::BoxFuture;
 use millpond_proto::timeouts::Timeouts;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_proto::wire::pb;
-use millpond_proto::{BlockId, Epoch, ErrorKind, FileId, Member, NodeId, NodeStats};
+use millpond_proto::{BlockId, Epoch, ErrorKind, FileId, Member, NodeId, NodeStats, compiled_once};
 use parking_lot::Mutex;
 use prost::Message;
 use quinn::{ClientConfig, Connection, VarInt};
@@ -207,6 +206,7 @@ impl BlockClient {
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the request; a connection being made for it is still made.
+    #[compiled_once]
     pub async fn request(
         &self,
         peer: &PeerAddr,
@@ -230,6 +230,7 @@ impl BlockClient {
     ///
     /// # Cancel safety
     /// Like [`request`](Self::request).
+    #[compiled_once]
     pub async fn fetch(
         &self,
         peer: &PeerAddr,
@@ -286,23 +287,21 @@ impl BlockClient {
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the block.
-    // Boxed, as most public async functions here: an unboxed one is compiled again in every crate that awaits it.
     // `request` is not, because every read of a cached block passes through it.
-    pub fn put<'a>(
-        &'a self,
-        peer: &'a PeerAddr,
-        request: &'a NodeRequest,
-        block: &'a VerifiedData,
+    #[compiled_once]
+    pub async fn put(
+        &self,
+        peer: &PeerAddr,
+        request: &NodeRequest,
+        block: &VerifiedData,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<Tier, NetError>> {
-        Box::pin(async move {
-            let shared = &self.shared;
-            let state = shared.peer(peer);
-            let result = state.put(shared, request, block, deadline).await;
-            let outcome = CallOutcome::of(&result);
-            shared.metrics.request_ended(NodeOp::Put, outcome);
-            result
-        })
+    ) -> Result<Tier, NetError> {
+        let shared = &self.shared;
+        let state = shared.peer(peer);
+        let result = state.put(shared, request, block, deadline).await;
+        let outcome = CallOutcome::of(&result);
+        shared.metrics.request_ended(NodeOp::Put, outcome);
+        result
     }
 
     /// Sends `request` together with `data`, whose length the request must give. Returns the response as
@@ -336,26 +335,20 @@ impl BlockClient {
     ///
     /// # Errors
     /// Like [`request`](Self::request).
-    pub fn stats<'a>(
-        &'a self,
-        peer: &'a PeerAddr,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<NodeStats, NetError>> {
-        Box::pin(async move {
-            let request =
-                NodeRequest::new(NodeOp::Stats, Epoch(0), BlockId::new(FileId([0; 16]), 0));
-            let response = self.request(peer, &request, deadline).await?;
-            let data = response.read_data().await?;
-            match pb::NodeStats::decode(data.bytes) {
-                Ok(stats) => Ok(stats.into()),
-                Err(error) => Err(NetError::Refused {
-                    node: peer.id,
-                    kind: ErrorKind::Invalid,
-                    message: format!("malformed counters: {error}"),
-                    epoch: Epoch(0),
-                }),
-            }
-        })
+    #[compiled_once]
+    pub async fn stats(&self, peer: &PeerAddr, deadline: Instant) -> Result<NodeStats, NetError> {
+        let request = NodeRequest::new(NodeOp::Stats, Epoch(0), BlockId::new(FileId([0; 16]), 0));
+        let response = self.request(peer, &request, deadline).await?;
+        let data = response.read_data().await?;
+        match pb::NodeStats::decode(data.bytes) {
+            Ok(stats) => Ok(stats.into()),
+            Err(error) => Err(NetError::Refused {
+                node: peer.id,
+                kind: ErrorKind::Invalid,
+                message: format!("malformed counters: {error}"),
+                epoch: Epoch(0),
+            }),
+        }
     }
 
     /// Sends `node` a packet that it ignores. If its process has ended, its host refuses the packet, and all requests to
@@ -424,18 +417,17 @@ impl BlockClient {
 
     /// Closes all connections of this client. The endpoint stays usable.
     // A node uses the same endpoint to serve others, so it must not be closed here.
-    pub fn shutdown(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            self.retain(|_| false);
-            if let Some(local) = &self.shared.local {
-                local.shutdown();
-            }
-            self.shared.tasks.close();
-            // Connection attempts in progress end by themselves within the connect timeout.
-            let _ = timeout(self.shared.config.connect_timeout, self.shared.tasks.wait()).await;
-            // Attempts that ended during the wait may have left connections.
-            self.retain(|_| false);
-        })
+    #[compiled_once]
+    pub async fn shutdown(self) {
+        self.retain(|_| false);
+        if let Some(local) = &self.shared.local {
+            local.shutdown();
+        }
+        self.shared.tasks.close();
+        // Connection attempts in progress end by themselves within the connect timeout.
+        let _ = timeout(self.shared.config.connect_timeout, self.shared.tasks.wait()).await;
+        // Attempts that ended during the wait may have left connections.
+        self.retain(|_| false);
     }
 }
 
@@ -445,6 +437,7 @@ impl ClientState {
     /// Sends `request` over the network, and waits for the head of the response. `local_wait` was spent in vain on
     /// this host before. `flow` is a connection to take in place of the first one.
     // Whatever the socket cannot answer goes over the network, so that callers see no difference.
+    #[compiled_once]
     async fn ask_network(
         self: &Arc<Self>,
         peer: &Arc<PeerState>,

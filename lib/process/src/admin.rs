@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::serve::IncomingStream;
-use futures::future::BoxFuture;
+use millpond_proto::compiled_once;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
@@ -84,37 +84,36 @@ impl AdminServer {
     ///
     /// # Errors
     /// [`ProcessError::Listen`] if the address cannot be used.
-    pub fn start(
+    #[compiled_once]
+    pub async fn start(
         addr: SocketAddr,
         registry: Arc<Mutex<Registry>>,
         ready: Readiness,
         routes: Router,
-    ) -> BoxFuture<'static, Result<Self, ProcessError>> {
-        Box::pin(async move {
-            let failed = |source| ProcessError::Listen {
-                addr: addr.to_string(),
-                source,
-            };
-            let listener = TcpListener::bind(addr).await.map_err(failed)?;
-            let addr = listener.local_addr().map_err(failed)?;
-            if !addr.ip().is_loopback() {
-                tracing::warn!(%addr, "metrics and health are served without encryption to everybody who reaches this port");
+    ) -> Result<Self, ProcessError> {
+        let failed = |source| ProcessError::Listen {
+            addr: addr.to_string(),
+            source,
+        };
+        let listener = TcpListener::bind(addr).await.map_err(failed)?;
+        let addr = listener.local_addr().map_err(failed)?;
+        if !addr.ip().is_loopback() {
+            tracing::warn!(%addr, "metrics and health are served without encryption to everybody who reaches this port");
+        }
+        let stop = CancellationToken::new();
+        let stopped = stop.clone().cancelled_owned();
+        let task = TaskTracker::new().spawn(async move {
+            let serve = axum::serve(
+                listener,
+                router(registry, ready)
+                    .merge(routes)
+                    .into_make_service_with_connect_info::<ConnectionEnds>(),
+            );
+            if let Err(error) = serve.with_graceful_shutdown(stopped).await {
+                tracing::error!(%error, "admin endpoint failed");
             }
-            let stop = CancellationToken::new();
-            let stopped = stop.clone().cancelled_owned();
-            let task = TaskTracker::new().spawn(async move {
-                let serve = axum::serve(
-                    listener,
-                    router(registry, ready)
-                        .merge(routes)
-                        .into_make_service_with_connect_info::<ConnectionEnds>(),
-                );
-                if let Err(error) = serve.with_graceful_shutdown(stopped).await {
-                    tracing::error!(%error, "admin endpoint failed");
-                }
-            });
-            Ok(Self { addr, stop, task })
-        })
+        });
+        Ok(Self { addr, stop, task })
     }
 
     /// Returns the server's address, with the real port.
@@ -123,11 +122,10 @@ impl AdminServer {
     }
 
     /// Stops listening, and waits up to a second for requests in flight.
-    pub fn shutdown(mut self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            self.stop.cancel();
-            let _ = tokio::time::timeout(DRAIN_TIMEOUT, &mut self.task).await;
-        })
+    #[compiled_once]
+    pub async fn shutdown(mut self) {
+        self.stop.cancel();
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, &mut self.task).await;
     }
 }
 

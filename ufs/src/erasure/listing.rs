@@ -1,7 +1,7 @@
 //! Pages of the keys that have an object.
 
-use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::compiled_once;
 use tokio::time::Instant;
 
 use super::ErasureStore;
@@ -49,49 +49,47 @@ impl ErasureStore {
 
     /// Returns any `most` entries of the directory `dir`, or all if it has fewer. Reads only as
     /// much of the directory as that takes.
-    pub(super) fn sample(&self, dir: String, most: usize) -> BoxFuture<'_, Result<RawPage, Fault>> {
-        Box::pin(async move {
-            let mut limit = most + 1;
-            loop {
-                let (mut page, mut names) =
-                    (RawPage::default(), self.some_names(&dir, limit).await?);
-                let is_complete = names.len() < limit;
-                // Keys are cheaper to examine than directories.
-                names.sort_by_key(|name| name.ends_with('/'));
-                let keys = names.partition_point(|name| !name.ends_with('/'));
-                let (keys, dirs) = names.split_at(keys);
-                for chunk in keys.chunks(limit.min(KEYS_PER_CALL)).chain(dirs.chunks(1)) {
-                    let entries = chunk.iter().map(|name| Entry::new(&dir, name)).collect();
-                    self.add_existing(&mut page, entries).await?;
-                    if page.names() >= most as u64 {
-                        // The next question need not go through the tombstones again.
-                        let found = page
-                            .objects
-                            .first()
-                            .map(|it| &it.key)
-                            .or_else(|| page.prefixes.first());
-                        if let Some(found) = found.filter(|_| limit > most + 1) {
-                            self.live_names
-                                .insert(dir.clone(), found[dir.len()..].to_owned());
-                        }
-                        return Ok(page);
+    #[compiled_once]
+    pub(super) async fn sample(&self, dir: String, most: usize) -> Result<RawPage, Fault> {
+        let mut limit = most + 1;
+        loop {
+            let (mut page, mut names) = (RawPage::default(), self.some_names(&dir, limit).await?);
+            let is_complete = names.len() < limit;
+            // Keys are cheaper to examine than directories.
+            names.sort_by_key(|name| name.ends_with('/'));
+            let keys = names.partition_point(|name| !name.ends_with('/'));
+            let (keys, dirs) = names.split_at(keys);
+            for chunk in keys.chunks(limit.min(KEYS_PER_CALL)).chain(dirs.chunks(1)) {
+                let entries = chunk.iter().map(|name| Entry::new(&dir, name)).collect();
+                self.add_existing(&mut page, entries).await?;
+                if page.names() >= most as u64 {
+                    // The next question need not go through the tombstones again.
+                    let found = page
+                        .objects
+                        .first()
+                        .map(|it| &it.key)
+                        .or_else(|| page.prefixes.first());
+                    if let Some(found) = found.filter(|_| limit > most + 1) {
+                        self.live_names
+                            .insert(dir.clone(), found[dir.len()..].to_owned());
                     }
-                }
-                if is_complete {
                     return Ok(page);
                 }
-                if (most, limit) == (1, 2) {
-                    // These are tombstones. The marker, or the entry that was found last, may save reading all.
-                    let likely = std::iter::once(String::new()).chain(self.live_names.get(&dir));
-                    let likely = likely.map(|name| Entry::new(&dir, &name)).collect();
-                    self.add_existing(&mut page, likely).await?;
-                    if page.has_keys() {
-                        return Ok(page);
-                    }
-                }
-                limit *= 8;
             }
-        })
+            if is_complete {
+                return Ok(page);
+            }
+            if (most, limit) == (1, 2) {
+                // These are tombstones. The marker, or the entry that was found last, may save reading all.
+                let likely = std::iter::once(String::new()).chain(self.live_names.get(&dir));
+                let likely = likely.map(|name| Entry::new(&dir, &name)).collect();
+                self.add_existing(&mut page, likely).await?;
+                if page.has_keys() {
+                    return Ok(page);
+                }
+            }
+            limit *= 8;
+        }
     }
 
     /// Adds the keys of `entries` that have an object, and the prefixes that have such a key.

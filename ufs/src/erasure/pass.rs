@@ -8,6 +8,7 @@ use std::{fs, io};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
+use millpond_proto::compiled_once;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -177,6 +178,7 @@ impl ErasureStore {
     }
 
     /// Examines the keys after `progress.at`. Returns the places that may still lack shards.
+    #[compiled_once]
     pub(super) async fn pass(
         self: &Arc<Self>,
         plan: Plan,

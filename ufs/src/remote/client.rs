@@ -9,9 +9,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
-use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use millpond_proto::{ErrorKind, FileId, FileVersion, Lock, SpecialFile, StoreKind};
+use millpond_proto::{ErrorKind, FileId, FileVersion, Lock, SpecialFile, StoreKind, compiled_once};
 
 use super::call::{RemoteAnswer, RemoteCall, StoreInfo};
 use super::{CONDITIONAL_UPLOAD, CallCarrier, CarriedCall, MAX_DATA};
@@ -97,23 +96,22 @@ impl RemoteUfs {
     ///
     /// # Errors
     /// No process answers, or none can open the store.
-    pub fn open(carrier: Arc<dyn CallCarrier>, uri: &str) -> BoxFuture<'_, Result<Self, UfsError>> {
-        Box::pin(async move {
-            let link = CarrierLink(carrier);
-            let asked = link.ask(None, UfsOp::Open, uri, RemoteCall::Open, Bytes::new());
-            let mut opened: StoreInfo = asked.await?;
-            let abilities = &mut opened.abilities;
-            if abilities.write {
-                // The files are on another machine, and each part has to fit into one call.
-                abilities.local_files = false;
-                abilities.parts.max = abilities.parts.max.min(MAX_DATA.into());
-            }
-            let encodes = StoreKind::of(&opened.uri) == StoreKind::Web;
-            Ok(Self {
-                link,
-                opened,
-                encodes,
-            })
+    #[compiled_once]
+    pub async fn open(carrier: Arc<dyn CallCarrier>, uri: &str) -> Result<Self, UfsError> {
+        let link = CarrierLink(carrier);
+        let asked = link.ask(None, UfsOp::Open, uri, RemoteCall::Open, Bytes::new());
+        let mut opened: StoreInfo = asked.await?;
+        let abilities = &mut opened.abilities;
+        if abilities.write {
+            // The files are on another machine, and each part has to fit into one call.
+            abilities.local_files = false;
+            abilities.parts.max = abilities.parts.max.min(MAX_DATA.into());
+        }
+        let encodes = StoreKind::of(&opened.uri) == StoreKind::Web;
+        Ok(Self {
+            link,
+            opened,
+            encodes,
         })
     }
 

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, compiled_once};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout};
@@ -69,48 +68,47 @@ enum PendingKind {
 impl CallServer {
     /// Runs `call` with `data` on `ufs`. A change runs to its end even if the future is dropped.
     /// The permits for the `memory` of `data` are held until then.
-    pub fn carry_out(
+    #[compiled_once]
+    pub async fn carry_out(
         &self,
         ufs: Arc<dyn Ufs>,
         call: RemoteCall,
         data: Bytes,
         memory: Vec<OwnedSemaphorePermit>,
-    ) -> BoxFuture<'_, (RemoteAnswer, Bytes)> {
-        Box::pin(async move {
-            let mut ended = match call {
-                RemoteCall::Await { call } => match self.pending.take(&*ufs, call) {
-                    Ok(PendingKind::Call(ended)) => ended,
-                    Ok(_) | Err(_) => return (no_pending_answer(&*ufs), Bytes::new()),
-                },
-                call => {
-                    let (end, ended) = oneshot::channel();
-                    let work = RunningCall {
-                        pending: Arc::clone(&self.pending),
-                        ufs: Arc::clone(&ufs),
-                    };
-                    // In a task of its own, because the future of the request is dropped when its
-                    // caller gives up. A change must not stop halfway then.
-                    self.tasks.spawn(async move {
-                        let done = work.run(call, data).await;
-                        drop(memory);
-                        let failed =
-                            |error: UfsError| (RemoteAnswer::Failed((&error).into()), Bytes::new());
-                        // The client may have stopped waiting.
-                        let _ = end.send(done.unwrap_or_else(failed));
-                    });
-                    ended
-                }
-            };
-            match timeout(PATIENCE, &mut ended).await {
-                Ok(Ok(done)) => done,
-                // The channel closes without a result only if the task has panicked.
-                Ok(Err(_)) => (no_pending_answer(&*ufs), Bytes::new()),
-                Err(_) => match self.pending.add(&*ufs, PendingKind::Call(ended)) {
-                    Ok(call) => (RemoteAnswer::UnderWay { call }, Bytes::new()),
-                    Err(error) => (RemoteAnswer::Failed((&error).into()), Bytes::new()),
-                },
+    ) -> (RemoteAnswer, Bytes) {
+        let mut ended = match call {
+            RemoteCall::Await { call } => match self.pending.take(&*ufs, call) {
+                Ok(PendingKind::Call(ended)) => ended,
+                Ok(_) | Err(_) => return (no_pending_answer(&*ufs), Bytes::new()),
+            },
+            call => {
+                let (end, ended) = oneshot::channel();
+                let work = RunningCall {
+                    pending: Arc::clone(&self.pending),
+                    ufs: Arc::clone(&ufs),
+                };
+                // In a task of its own, because the future of the request is dropped when its
+                // caller gives up. A change must not stop halfway then.
+                self.tasks.spawn(async move {
+                    let done = work.run(call, data).await;
+                    drop(memory);
+                    let failed =
+                        |error: UfsError| (RemoteAnswer::Failed((&error).into()), Bytes::new());
+                    // The client may have stopped waiting.
+                    let _ = end.send(done.unwrap_or_else(failed));
+                });
+                ended
             }
-        })
+        };
+        match timeout(PATIENCE, &mut ended).await {
+            Ok(Ok(done)) => done,
+            // The channel closes without a result only if the task has panicked.
+            Ok(Err(_)) => (no_pending_answer(&*ufs), Bytes::new()),
+            Err(_) => match self.pending.add(&*ufs, PendingKind::Call(ended)) {
+                Ok(call) => (RemoteAnswer::UnderWay { call }, Bytes::new()),
+                Err(error) => (RemoteAnswer::Failed((&error).into()), Bytes::new()),
+            },
+        }
     }
 }
 

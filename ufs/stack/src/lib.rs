@@ -10,9 +10,8 @@ mod cluster_files;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use millpond_proto::store_kind::is_snapshot;
-use millpond_proto::{Mount, StoreKind};
+use millpond_proto::{Mount, StoreKind, compiled_once};
 use millpond_snapshot::RangeCache;
 use millpond_ufs::{Ufs, UfsContext, UfsError};
 use millpond_write_back::Cluster;
@@ -39,39 +38,38 @@ pub enum Role<'a> {
 ///
 /// # Errors
 /// The errors of [`millpond_ufs::open()`] and [`millpond_volume::Volume::open`].
-pub fn open<'a>(
-    uri: &'a str,
-    options: &'a BTreeMap<String, String>,
+#[compiled_once]
+pub async fn open(
+    uri: &str,
+    options: &BTreeMap<String, String>,
     context: UfsContext,
-    role: Role<'a>,
-    cache: Option<&'a ClusterFiles>,
-) -> BoxFuture<'a, Result<Arc<dyn Ufs>, UfsError>> {
-    Box::pin(async move {
-        if StoreKind::of(uri) == StoreKind::Volume {
-            return millpond_volume::open(uri, &volume_options(options, role), context).await;
+    role: Role<'_>,
+    cache: Option<&ClusterFiles>,
+) -> Result<Arc<dyn Ufs>, UfsError> {
+    if StoreKind::of(uri) == StoreKind::Volume {
+        return millpond_volume::open(uri, &volume_options(options, role), context).await;
+    }
+    let files = match role {
+        Role::Serve { mount, .. } => mount.zip(cache).map(|((it, _), cache)| cache.of(it.id)),
+        Role::Trial => None,
+    };
+    if is_snapshot(uri) {
+        let new_cache = || RangeCache::for_memory(context.memory());
+        let ranges = cache.map_or_else(new_cache, |it| it.snapshot_ranges(new_cache));
+        let nodes = files.map(|files| files as _);
+        return millpond_snapshot::open(uri, options, context, ranges, nodes).await;
+    }
+    let mut limited = millpond_ufs::open_limited(uri, options, &context).await?;
+    if let Role::Serve { mount, .. } = role {
+        if let Some(files) = files {
+            limited.share_through(files);
         }
-        let files = match role {
-            Role::Serve { mount, .. } => mount.zip(cache).map(|((it, _), cache)| cache.of(it.id)),
-            Role::Trial => None,
-        };
-        if is_snapshot(uri) {
-            let new_cache = || RangeCache::for_memory(context.memory());
-            let ranges = cache.map_or_else(new_cache, |it| it.snapshot_ranges(new_cache));
-            let nodes = files.map(|files| files as _);
-            return millpond_snapshot::open(uri, options, context, ranges, nodes).await;
+        match mount.and_then(|(mount, cluster)| cluster.lay_over(mount, &limited.store)) {
+            Some(overlay) => limited.store = overlay,
+            None => limited.refuse_write_back()?,
         }
-        let mut limited = millpond_ufs::open_limited(uri, options, &context).await?;
-        if let Role::Serve { mount, .. } = role {
-            if let Some(files) = files {
-                limited.share_through(files);
-            }
-            match mount.and_then(|(mount, cluster)| cluster.lay_over(mount, &limited.store)) {
-                Some(overlay) => limited.store = overlay,
-                None => limited.refuse_write_back()?,
-            }
-        }
-        limited.encode().await
-    })
+    }
+    limited.encode().await
 }
 
 fn volume_options(options: &BTreeMap<String, String>, role: Role<'_>) -> BTreeMap<String, String> {

@@ -7,6 +7,7 @@ use std::ops::{AddAssign, Range};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use millpond_proto::compiled_once;
 use millpond_ufs::inodes::Patch;
 use millpond_ufs::{UfsError, UfsOp};
 use rangemap::RangeSet;
@@ -128,42 +129,41 @@ async fn compact_patched(volume: &Arc<Volume>, in_background: bool) -> Result<Co
 }
 
 /// Compacts `chunk` of the inode `number`, as far as that is worth it.
-pub(crate) fn compact_chunk(
+#[compiled_once]
+pub(crate) async fn compact_chunk(
     volume: &Arc<Volume>,
     number: u64,
     chunk: u64,
-) -> BoxFuture<'_, Result<Compacted>> {
-    Box::pin(async move {
-        let _turn = volume.compacting.lock().await;
-        let range = chunk * CHUNK..(chunk + 1) * CHUNK;
-        let windows = split(range.clone(), BLOCK);
-        let found = volume.database.transact(Access::Snapshot, move |tx| {
-            let extents = match Inode::find(tx, number)?.filter(|inode| inode.links > 0) {
-                Some(inode) => extents::load(tx, &inode, inode.generation, &range)?,
-                None => ExtentMap::new(),
-            };
-            let patches = tx.value::<u64>(
-                "SELECT patches FROM patched_chunks WHERE inode = ?1 AND chunk = ?2",
-                (number, chunk),
-            )?;
-            Ok((mostly_unused(tx, &extents)?, extents, patches))
-        });
-        let (mostly_unused, extents, patches) = found.await?;
-        let mut done = Compacted::default();
-        for window in windows {
-            let chosen = choose(within(&extents, window.clone()).collect(), &mostly_unused);
-            if !chosen.is_empty() {
-                done += rewrite(volume, number, window, chosen).await?;
-            }
+) -> Result<Compacted> {
+    let _turn = volume.compacting.lock().await;
+    let range = chunk * CHUNK..(chunk + 1) * CHUNK;
+    let windows = split(range.clone(), BLOCK);
+    let found = volume.database.transact(Access::Snapshot, move |tx| {
+        let extents = match Inode::find(tx, number)?.filter(|inode| inode.links > 0) {
+            Some(inode) => extents::load(tx, &inode, inode.generation, &range)?,
+            None => ExtentMap::new(),
+        };
+        let patches = tx.value::<u64>(
+            "SELECT patches FROM patched_chunks WHERE inode = ?1 AND chunk = ?2",
+            (number, chunk),
+        )?;
+        Ok((mostly_unused(tx, &extents)?, extents, patches))
+    });
+    let (mostly_unused, extents, patches) = found.await?;
+    let mut done = Compacted::default();
+    for window in windows {
+        let chosen = choose(within(&extents, window.clone()).collect(), &mostly_unused);
+        if !chosen.is_empty() {
+            done += rewrite(volume, number, window, chosen).await?;
         }
-        let marked = volume.database.transact(Access::Change, move |tx| {
-            tx.run(
-                "DELETE FROM patched_chunks WHERE inode = ?1 AND chunk = ?2 AND patches = ?3",
-                (number, chunk, patches),
-            )
-        });
-        marked.await.map(|_| done)
-    })
+    }
+    let marked = volume.database.transact(Access::Change, move |tx| {
+        tx.run(
+            "DELETE FROM patched_chunks WHERE inode = ?1 AND chunk = ?2 AND patches = ?3",
+            (number, chunk, patches),
+        )
+    });
+    marked.await.map(|_| done)
 }
 
 fn bytes_by_slice(extents: &ExtentMap) -> HashMap<SliceId, u64> {

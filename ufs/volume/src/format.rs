@@ -4,8 +4,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use millpond_proto::Refusal;
+use millpond_proto::{Refusal, compiled_once};
 use millpond_ufs::{Attributes, Condition, EntryKind, Ufs, UfsContext, UfsError, UfsOp};
 
 use crate::database::{Database, DatabaseAddress, blocking, nanos};
@@ -48,31 +47,30 @@ impl Default for FormatOptions {
 /// # Errors
 /// Refused as `Exists` or `NotEmpty` if the database or the store is in use; both stay as they are.
 /// The errors of the store.
-pub fn format<'a>(
-    uri: &'a str,
-    options: &'a StoreOptions,
+#[compiled_once]
+pub async fn format(
+    uri: &str,
+    options: &StoreOptions,
     settings: FormatOptions,
     context: UfsContext,
-) -> BoxFuture<'a, Result<Arc<Volume>, UfsError>> {
-    Box::pin(async move {
-        let uri = store_uri(uri);
-        if let Some(dir) = local_directory(uri) {
-            let made = blocking(move || {
-                fs::create_dir_all(dir).map_err(|error| Failure::invalid(error.to_string()))
-            });
-            made.await
-                .map_err(|failure| failure.at(UfsOp::CreateDir, uri))?;
-        }
-        let plain = millpond_ufs::open(uri, &plain_options(options), context.clone()).await?;
-        let encoded = millpond_ufs::open(uri, &store_options(options), context.clone()).await?;
-        let (shown, database) = (plain.uri().to_owned(), settings.database.clone());
-        let stores = make(plain, encoded, options, settings, &context).await;
-        let stores = stores.map_err(|failure| failure.at(UfsOp::Put, &shown))?;
-        stores
-            .connect(database, options, &context)
-            .await
-            .map(Arc::new)
-    })
+) -> Result<Arc<Volume>, UfsError> {
+    let uri = store_uri(uri);
+    if let Some(dir) = local_directory(uri) {
+        let made = blocking(move || {
+            fs::create_dir_all(dir).map_err(|error| Failure::invalid(error.to_string()))
+        });
+        made.await
+            .map_err(|failure| failure.at(UfsOp::CreateDir, uri))?;
+    }
+    let plain = millpond_ufs::open(uri, &plain_options(options), context.clone()).await?;
+    let encoded = millpond_ufs::open(uri, &store_options(options), context.clone()).await?;
+    let (shown, database) = (plain.uri().to_owned(), settings.database.clone());
+    let stores = make(plain, encoded, options, settings, &context).await;
+    let stores = stores.map_err(|failure| failure.at(UfsOp::Put, &shown))?;
+    stores
+        .connect(database, options, &context)
+        .await
+        .map(Arc::new)
 }
 
 async fn make(

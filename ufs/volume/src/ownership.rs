@@ -8,8 +8,7 @@ mod probe;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
-use millpond_proto::Refusal;
+use millpond_proto::{Refusal, compiled_once};
 use millpond_ufs::{UfsContext, UfsError, UfsOp};
 
 use crate::database::{Access, Binding, Transaction, blocking};
@@ -175,39 +174,38 @@ pub struct AdoptOptions {
 /// # Errors
 /// Refused as `InUse` while the former store is mounted; `Invalid` if the new one lacks blocks,
 /// or is no alias; the errors of [`Volume::open`].
-pub fn adopt<'a>(
-    uri: &'a str,
-    options: &'a StoreOptions,
+#[compiled_once]
+pub async fn adopt(
+    uri: &str,
+    options: &StoreOptions,
     settings: AdoptOptions,
     context: UfsContext,
-) -> BoxFuture<'a, Result<Arc<Volume>, UfsError>> {
-    Box::pin(async move {
-        let stores = Stores::open(store_uri(uri), options, &context).await?;
-        let adopted = async {
-            let address = stores.address(None, options, &context)?;
-            let volume = Arc::new(stores.attach(address, &context).await?);
-            let found = examine(&volume).await?;
-            if !settings.force {
-                history::check(&volume).await?;
-            }
-            if let Ownership::Foreign { has_known_mark, .. } = found
-                && settings.alias
-            {
-                let relation = Box::pin(relation(&volume, options, &context)).await?;
-                check_alias(relation, has_known_mark || settings.force)?;
-            }
-            if !matches!(found, Ownership::Own { .. }) {
-                enter_store(&volume, settings).await?;
-            }
-            if settings.force {
-                history::overtake(&volume).await?;
-            }
-            bind(&volume).await.map(|()| volume)
-        };
-        adopted
-            .await
-            .map_err(|failure| failure.at(UfsOp::Open, &stores.uri()))
-    })
+) -> Result<Arc<Volume>, UfsError> {
+    let stores = Stores::open(store_uri(uri), options, &context).await?;
+    let adopted = async {
+        let address = stores.address(None, options, &context)?;
+        let volume = Arc::new(stores.attach(address, &context).await?);
+        let found = examine(&volume).await?;
+        if !settings.force {
+            history::check(&volume).await?;
+        }
+        if let Ownership::Foreign { has_known_mark, .. } = found
+            && settings.alias
+        {
+            let relation = Box::pin(relation(&volume, options, &context)).await?;
+            check_alias(relation, has_known_mark || settings.force)?;
+        }
+        if !matches!(found, Ownership::Own { .. }) {
+            enter_store(&volume, settings).await?;
+        }
+        if settings.force {
+            history::overtake(&volume).await?;
+        }
+        bind(&volume).await.map(|()| volume)
+    };
+    adopted
+        .await
+        .map_err(|failure| failure.at(UfsOp::Open, &stores.uri()))
 }
 
 /// Refuses a copy as an alias, and also a doubtful one unless it `is_trusted`.

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, compiled_once};
 use millpond_ufs::inodes::VOLUME_PREFIX;
 use millpond_ufs::{Ufs, UfsContext, UfsError, UfsOp, UfsUri};
 
@@ -52,15 +51,14 @@ impl Volume {
     /// `NotFound` if there is no volume; `Unsupported` for a newer format; `Invalid` for wrong
     /// options, the database of another volume, or a copy of the store; `Denied` for wrong keys;
     /// errors of the store and the database.
-    pub fn open<'a>(
-        uri: &'a str,
-        options: &'a StoreOptions,
+    #[compiled_once]
+    pub async fn open(
+        uri: &str,
+        options: &StoreOptions,
         context: UfsContext,
-    ) -> BoxFuture<'a, Result<Arc<Self>, UfsError>> {
-        Box::pin(async move {
-            let stores = Stores::open(store_uri(uri), options, &context).await?;
-            stores.connect(None, options, &context).await.map(Arc::new)
-        })
+    ) -> Result<Arc<Self>, UfsError> {
+        let stores = Stores::open(store_uri(uri), options, &context).await?;
+        stores.connect(None, options, &context).await.map(Arc::new)
     }
 
     /// Opens the volume at or above `uri`, with the directory that `uri` names as its root.

@@ -5,12 +5,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use millpond_net::block_client::{BlockClient, VerifiedData};
 use millpond_net::control::{Routing, ViewWatch};
 use millpond_proto::wire::call::Reserved;
 use millpond_proto::wire::manage::{Rename, RenamedFile};
-use millpond_proto::{ErrorKind, Member, MemberState, Mount, MountId, NodeId};
+use millpond_proto::{ErrorKind, Member, MemberState, Mount, MountId, NodeId, compiled_once};
 use millpond_write_log::Expected;
 use millpond_write_log::Layout;
 use parking_lot::Mutex;
@@ -199,27 +198,26 @@ impl Cluster {
     }
 
     /// Sends `call` to `node`, with `data` if there is any, and returns the answer.
-    pub(crate) fn call<'a>(
-        &'a self,
+    #[compiled_once]
+    pub(crate) async fn call(
+        &self,
         node: NodeId,
         mount: MountId,
         call: NodeCall,
-        data: Option<&'a VerifiedData>,
-    ) -> BoxFuture<'a, Result<Bytes>> {
-        Box::pin(async move {
-            if let Some((me, own)) = self.own_node.get()
-                && *me == node
-                && let Some(own) = own.upgrade()
-            {
-                return own.carry_out(mount, call, data.cloned()).await;
-            }
-            let routing = self.routing().filter(|_| self.is_running(node));
-            let peer = routing.and_then(|routing| Some((routing.peer(node)?, routing.view.epoch)));
-            let (peer, epoch) = peer.ok_or_else(|| {
-                Failure::new(ErrorKind::Unavailable, format!("{node} is not running"))
-            })?;
-            self.nodes.call(&peer, epoch, mount, call, data).await
-        })
+        data: Option<&VerifiedData>,
+    ) -> Result<Bytes> {
+        if let Some((me, own)) = self.own_node.get()
+            && *me == node
+            && let Some(own) = own.upgrade()
+        {
+            return own.carry_out(mount, call, data.cloned()).await;
+        }
+        let routing = self.routing().filter(|_| self.is_running(node));
+        let peer = routing.and_then(|routing| Some((routing.peer(node)?, routing.view.epoch)));
+        let (peer, epoch) = peer.ok_or_else(|| {
+            Failure::new(ErrorKind::Unavailable, format!("{node} is not running"))
+        })?;
+        self.nodes.call(&peer, epoch, mount, call, data).await
     }
 }
 

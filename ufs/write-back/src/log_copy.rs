@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use millpond_net::control::ControlClient;
-use millpond_proto::{ErrorKind, FileVersion, MountId};
+use millpond_proto::{ErrorKind, FileVersion, MountId, compiled_once};
 use millpond_write_log::{
     Expected, LogAnswer, LogCall, LogOp, LogRefusal, RecordState, RefusedFile, WriteId, WriteLog,
 };
@@ -231,6 +231,7 @@ impl LogCopy {
     ///
     /// # Errors
     /// The log refuses `op`; or no coordinator leads, and it may have taken place.
+    #[compiled_once]
     pub async fn change(&self, op: LogOp) -> Result<()> {
         let asked = Instant::now();
         if is_frequent(&op)
@@ -338,6 +339,7 @@ impl LogCopy {
         Ok(())
     }
 
+    #[compiled_once]
     async fn sync(&self, op: Option<LogOp>, wait_ms: u64, asked: Instant) -> Result<()> {
         let known = self.read(|log| log.header().position);
         let call = LogCall::Sync {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use millpond_proto::compiled_once;
 use tokio::time::Instant;
 
 use super::MountedFs;
@@ -47,24 +47,23 @@ impl MountedFs {
     ///
     /// # Errors
     /// If programs would lose anything. The mount goes on then.
-    pub fn stop_for_handover(&self) -> BoxFuture<'_, Result<(), HandoverRefused>> {
-        Box::pin(async move {
-            let mount = &*self.mount;
-            let resend = check(mount)?;
-            let closed = ClosedGate::new(&mount.gate);
-            let limit = if resend {
-                WAIT_WITH_RESEND
-            } else {
-                WAIT_WITHOUT_RESEND
-            };
-            let is_idle = wait_until_idle(mount, limit).await;
-            // The requests in flight may have taken a lock.
-            if !check(mount)? && !is_idle {
-                return Err(HandoverRefused::Busy);
-            }
-            std::mem::forget(closed);
-            Ok(())
-        })
+    #[compiled_once]
+    pub async fn stop_for_handover(&self) -> Result<(), HandoverRefused> {
+        let mount = &*self.mount;
+        let resend = check(mount)?;
+        let closed = ClosedGate::new(&mount.gate);
+        let limit = if resend {
+            WAIT_WITH_RESEND
+        } else {
+            WAIT_WITHOUT_RESEND
+        };
+        let is_idle = wait_until_idle(mount, limit).await;
+        // The requests in flight may have taken a lock.
+        if !check(mount)? && !is_idle {
+            return Err(HandoverRefused::Busy);
+        }
+        std::mem::forget(closed);
+        Ok(())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_client::{ClientError, FileSystem};
+use millpond_proto::compiled_once;
 use millpond_proto::path::join;
 
 use super::key_filter::{DirectoryStep, KeyFilter};
@@ -102,6 +103,7 @@ impl KeyWalk {
     }
 
     /// Returns the next key or common prefix; `None` at the end. The caller can use `wanted` keys.
+    #[compiled_once]
     pub(super) async fn next(&mut self, wanted: usize) -> Result<Option<WalkedKey>, ClientError> {
         if let Some(found) = self.next.take() {
             return Ok(Some(found));

@@ -1,7 +1,7 @@
 //! Writes and removals of objects.
 
 use millpond_client::{Attr, Attributes, ClientError, FileSystem, UploadSource as _};
-use millpond_proto::{ErrorKind, FileVersion, Refusal};
+use millpond_proto::{ErrorKind, FileVersion, Refusal, compiled_once};
 use millpond_ufs::UfsError;
 use millpond_ufs::digest::ContentDigest;
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectHeaders};
@@ -43,6 +43,7 @@ pub(crate) struct StoredObject {
 
 impl NewObject {
     /// Replaces the object at `place` by this one.
+    #[compiled_once]
     pub(crate) async fn store(
         mut self,
         served: &ServedFiles,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderName, HeaderValue};
 use hyper::{HeaderMap, StatusCode};
 use millpond_client::{CachedObject, ClientError, FileHandle, FileSystem, ObjectUse};
-use millpond_proto::{ErrorKind, FileVersion};
+use millpond_proto::{ErrorKind, FileVersion, compiled_once};
 use millpond_ufs::digest::ContentDigest;
 use millpond_ufs::object_call::ObjectInfo;
 use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result, dto};
@@ -77,6 +77,7 @@ impl ObjectRead {
     }
 
     /// Finds the object, checks the conditions, and reads the first bytes.
+    #[compiled_once]
     pub(crate) async fn run(&self, served: &ServedFiles) -> S3Result<FoundObject> {
         let (fs, path) = (&served.fs, self.place.path());
         for attempt in 1..=ATTEMPTS {

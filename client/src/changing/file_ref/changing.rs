@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use millpond_net::clock;
-use millpond_proto::{Lock, PathChange, Refusal, SpecialFile};
+use millpond_proto::{Lock, PathChange, Refusal, SpecialFile, compiled_once};
 use millpond_ufs::inodes::LockOutcome;
 use millpond_ufs::{AttributeChange, Attributes, Condition, RemoveMode, RenameMode, UfsError};
 
@@ -33,162 +32,145 @@ pub enum NewEntry {
 
 impl FileRef {
     /// Makes `entry` under the free `name` in this directory, and returns its attributes.
-    pub fn make<'a>(
-        &'a self,
-        name: &'a str,
-        entry: &'a NewEntry,
-        attributes: &'a Attributes,
-    ) -> BoxFuture<'a, Result<Arc<Attr>, ClientError>> {
-        Box::pin(async move {
-            let metadata = &self.service.metadata;
-            let (seq, begun) = (metadata.coherence.seq(), clock::now());
-            let dir = self.locate("make a file in").await?;
-            let new = dir.child(name)?;
-            let (ufs, at) = (&new.target.ufs, &new.address);
-            let call = async {
-                let made = match entry {
-                    NewEntry::File => {
-                        let put = ufs.put(at, Bytes::new(), attributes, &Condition::Absent);
-                        return put.await.map(Some);
-                    }
-                    NewEntry::Directory => ufs.create_dir(at, attributes),
-                    NewEntry::Symlink(target) => ufs.symlink(at, target, attributes),
-                    NewEntry::Special(special) => ufs.make_special(at, *special, attributes),
-                };
-                made.await.map(|()| None)
+    #[compiled_once]
+    pub async fn make(
+        &self,
+        name: &str,
+        entry: &NewEntry,
+        attributes: &Attributes,
+    ) -> Result<Arc<Attr>, ClientError> {
+        let metadata = &self.service.metadata;
+        let (seq, begun) = (metadata.coherence.seq(), clock::now());
+        let dir = self.locate("make a file in").await?;
+        let new = dir.child(name)?;
+        let (ufs, at) = (&new.target.ufs, &new.address);
+        let call = async {
+            let made = match entry {
+                NewEntry::File => {
+                    let put = ufs.put(at, Bytes::new(), attributes, &Condition::Absent);
+                    return put.await.map(Some);
+                }
+                NewEntry::Directory => ufs.create_dir(at, attributes),
+                NewEntry::Symlink(target) => ufs.symlink(at, target, attributes),
+                NewEntry::Special(special) => ufs.make_special(at, *special, attributes),
             };
-            let changes = entry_changes(&new.target);
-            // Programs look for each file before they make it, which an empty listing answers.
-            let is_listed = matches!(entry, NewEntry::Directory) && new.is_confirmed;
-            if is_listed {
-                metadata.watch(Scope::Entries(&new.target.path)).await;
-            }
-            let made = self.commit("making", &[&new, &dir], &changes, call).await?;
-            if is_listed {
-                metadata.cache_empty_directory(&new.target, begun, seq);
-            }
-            self.announce_if_moved(&dir, seq).await;
-            match made {
-                Some(made) => Ok(new.attr(made)),
-                None => self.stat_since(&new, begun).await,
-            }
-        })
+            made.await.map(|()| None)
+        };
+        let changes = entry_changes(&new.target);
+        // Programs look for each file before they make it, which an empty listing answers.
+        let is_listed = matches!(entry, NewEntry::Directory) && new.is_confirmed;
+        if is_listed {
+            metadata.watch(Scope::Entries(&new.target.path)).await;
+        }
+        let made = self.commit("making", &[&new, &dir], &changes, call).await?;
+        if is_listed {
+            metadata.cache_empty_directory(&new.target, begun, seq);
+        }
+        self.announce_if_moved(&dir, seq).await;
+        match made {
+            Some(made) => Ok(new.attr(made)),
+            None => self.stat_since(&new, begun).await,
+        }
     }
 
     /// Gives `file` the free `name` in this directory, and returns its new attributes. Its draft is
     /// flushed first.
-    pub fn link<'a>(
-        &'a self,
-        name: &'a str,
-        file: &'a Self,
-    ) -> BoxFuture<'a, Result<Arc<Attr>, ClientError>> {
-        Box::pin(async move {
-            if let Some(draft) = file.draft() {
-                draft.flush().await?;
-            }
-            let (seq, begun) = (self.service.metadata.coherence.seq(), clock::now());
-            let (dir, old) = (self.locate("link").await?, file.locate("link").await?);
-            let new = dir.child(name)?;
-            check_same_mount("link", &old, &new)?;
-            let mut changes = entry_changes(&new.target);
-            changes.push(change_of(&old.target.path));
-            let call = new.target.ufs.hard_link(&old.address, &new.address);
-            self.commit("linking", &[&new, &dir], &changes, call)
-                .await?;
-            self.announce_if_moved(&dir, seq).await;
-            file.announce_if_moved(&old, seq).await;
-            self.stat_since(&old, begun).await
-        })
+    #[compiled_once]
+    pub async fn link(&self, name: &str, file: &Self) -> Result<Arc<Attr>, ClientError> {
+        if let Some(draft) = file.draft() {
+            draft.flush().await?;
+        }
+        let (seq, begun) = (self.service.metadata.coherence.seq(), clock::now());
+        let (dir, old) = (self.locate("link").await?, file.locate("link").await?);
+        let new = dir.child(name)?;
+        check_same_mount("link", &old, &new)?;
+        let mut changes = entry_changes(&new.target);
+        changes.push(change_of(&old.target.path));
+        let call = new.target.ufs.hard_link(&old.address, &new.address);
+        self.commit("linking", &[&new, &dir], &changes, call)
+            .await?;
+        self.announce_if_moved(&dir, seq).await;
+        file.announce_if_moved(&old, seq).await;
+        self.stat_since(&old, begun).await
     }
 
     /// Removes `name` from this directory. It must be that of an empty directory if `is_dir`, and
     /// otherwise of none.
-    pub fn remove<'a>(
-        &'a self,
-        name: &'a str,
-        is_dir: bool,
-    ) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            let seq = self.service.metadata.coherence.seq();
-            let dir = self.locate("remove a file in").await?;
-            let old = dir.child(name)?;
-            let call = match is_dir {
-                true => old.target.ufs.remove_dir(&old.address),
-                false => old.target.ufs.remove(&old.address, RemoveMode::Any),
-            };
-            self.service.trace_before_removal(&old.target).await;
-            self.commit("removing", &[&old, &dir], &entry_changes(&old.target), call)
-                .await?;
-            self.service.staging.lost.note_removal(&old.target.path);
-            self.announce_if_moved(&dir, seq).await;
-            Ok(())
-        })
+    #[compiled_once]
+    pub async fn remove(&self, name: &str, is_dir: bool) -> Result<(), ClientError> {
+        let seq = self.service.metadata.coherence.seq();
+        let dir = self.locate("remove a file in").await?;
+        let old = dir.child(name)?;
+        let call = match is_dir {
+            true => old.target.ufs.remove_dir(&old.address),
+            false => old.target.ufs.remove(&old.address, RemoveMode::Any),
+        };
+        self.service.trace_before_removal(&old.target).await;
+        self.commit("removing", &[&old, &dir], &entry_changes(&old.target), call)
+            .await?;
+        self.service.staging.lost.note_removal(&old.target.path);
+        self.announce_if_moved(&dir, seq).await;
+        Ok(())
     }
 
     /// Moves `name` in this directory to `new_name` in `to`. `is_dir` says that it is a directory.
-    pub fn rename<'a>(
-        &'a self,
-        name: &'a str,
-        (to, new_name): (&'a Self, &'a str),
+    #[compiled_once]
+    pub async fn rename(
+        &self,
+        name: &str,
+        (to, new_name): (&Self, &str),
         mode: RenameMode,
         is_dir: bool,
-    ) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            let seq = self.service.metadata.coherence.seq();
-            let (dir, new_dir) = (self.locate("rename").await?, to.locate("rename").await?);
-            let (old, new) = (dir.child(name)?, new_dir.child(new_name)?);
-            check_same_mount("rename", &old, &new)?;
-            let recursive = is_dir || mode == RenameMode::Exchange;
-            let changes = rename_changes(&old.target, &new.target, recursive);
-            let call = old.target.ufs.rename(&old.address, &new.address, mode);
-            (self.service)
-                .trace_before_rename(&old.target, &new.target, mode)
-                .await;
-            self.commit("renaming", &[&new, &dir, &new_dir], &changes, call)
-                .await?;
-            self.service
-                .drafts
-                .move_last_paths(&old.target.path, &new.target.path, mode);
-            let lost = &self.service.staging.lost;
-            if mode != RenameMode::Exchange {
-                lost.note_removal(&new.target.path);
-            }
-            lost.note_rename(&old.target.path, &new.target.path, mode);
-            self.announce_if_moved(&dir, seq).await;
-            to.announce_if_moved(&new_dir, seq).await;
-            Ok(())
-        })
+    ) -> Result<(), ClientError> {
+        let seq = self.service.metadata.coherence.seq();
+        let (dir, new_dir) = (self.locate("rename").await?, to.locate("rename").await?);
+        let (old, new) = (dir.child(name)?, new_dir.child(new_name)?);
+        check_same_mount("rename", &old, &new)?;
+        let recursive = is_dir || mode == RenameMode::Exchange;
+        let changes = rename_changes(&old.target, &new.target, recursive);
+        let call = old.target.ufs.rename(&old.address, &new.address, mode);
+        (self.service)
+            .trace_before_rename(&old.target, &new.target, mode)
+            .await;
+        self.commit("renaming", &[&new, &dir, &new_dir], &changes, call)
+            .await?;
+        self.service
+            .drafts
+            .move_last_paths(&old.target.path, &new.target.path, mode);
+        let lost = &self.service.staging.lost;
+        if mode != RenameMode::Exchange {
+            lost.note_removal(&new.target.path);
+        }
+        lost.note_rename(&old.target.path, &new.target.path, mode);
+        self.announce_if_moved(&dir, seq).await;
+        to.announce_if_moved(&new_dir, seq).await;
+        Ok(())
     }
 
     /// Commits `change`, and returns the new attributes. Bytes that were written before are
     /// committed with it, so that their flush does not set the time again.
-    pub fn set_attributes<'a>(
-        &'a self,
-        change: &'a AttributeChange,
-    ) -> BoxFuture<'a, Result<Arc<Attr>, ClientError>> {
-        Box::pin(async move {
-            // An extended attribute that is refused must not keep the bytes from being stored.
-            if let Some(draft) = self.draft().filter(|_| change.xattrs.is_empty())
-                && draft.flush_with(change).await?
-            {
-                return Ok(Arc::new(draft.stored_attr()));
-            }
-            let seq = self.service.metadata.coherence.seq();
-            let file = self.locate("change the attributes of").await?;
-            let call = file.target.ufs.set_attributes(&file.address, None, change);
-            let (action, changes) = ("changing the attributes of", [change_of(&file.target.path)]);
-            let changed = self.commit(action, &[&file], &changes, call).await?;
-            self.announce_if_moved(&file, seq).await;
-            Ok(file.attr(changed))
-        })
+    #[compiled_once]
+    pub async fn set_attributes(&self, change: &AttributeChange) -> Result<Arc<Attr>, ClientError> {
+        // An extended attribute that is refused must not keep the bytes from being stored.
+        if let Some(draft) = self.draft().filter(|_| change.xattrs.is_empty())
+            && draft.flush_with(change).await?
+        {
+            return Ok(Arc::new(draft.stored_attr()));
+        }
+        let seq = self.service.metadata.coherence.seq();
+        let file = self.locate("change the attributes of").await?;
+        let call = file.target.ufs.set_attributes(&file.address, None, change);
+        let (action, changes) = ("changing the attributes of", [change_of(&file.target.path)]);
+        let changed = self.commit(action, &[&file], &changes, call).await?;
+        self.announce_if_moved(&file, seq).await;
+        Ok(file.attr(changed))
     }
 
     /// Makes the stored bytes or names survive a power failure. Does not flush the draft.
-    pub fn sync(&self) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move {
-            let place = self.place().await?;
-            self.ask(place.target.ufs.sync(&place.address)).await
-        })
+    #[compiled_once]
+    pub async fn sync(&self) -> Result<(), ClientError> {
+        let place = self.place().await?;
+        self.ask(place.target.ufs.sync(&place.address)).await
     }
 
     /// Replaces all locks of `client` on this file by `locks`, unless one conflicts with those of
@@ -196,31 +178,25 @@ impl FileRef {
     ///
     /// # Cancel safety
     /// None: the locks may still be set, also after those of a later call.
-    pub fn set_locks<'a>(
-        &'a self,
-        client: u64,
-        locks: &'a [Lock],
-    ) -> BoxFuture<'a, Result<LockOutcome, ClientError>> {
-        Box::pin(async move {
-            let place = self.place().await?;
-            Ok(place
-                .volume()?
-                .set_locks(self.number()?, client, locks)
-                .await?)
-        })
+    #[compiled_once]
+    pub async fn set_locks(&self, client: u64, locks: &[Lock]) -> Result<LockOutcome, ClientError> {
+        let place = self.place().await?;
+        Ok(place
+            .volume()?
+            .set_locks(self.number()?, client, locks)
+            .await?)
     }
 
     /// Returns the lock for which [`set_locks`](Self::set_locks) would refuse `locks`.
-    pub fn test_locks<'a>(
-        &'a self,
+    #[compiled_once]
+    pub async fn test_locks(
+        &self,
         client: u64,
-        locks: &'a [Lock],
-    ) -> BoxFuture<'a, Result<Option<Lock>, ClientError>> {
-        Box::pin(async move {
-            let place = self.place().await?;
-            self.ask(place.volume()?.test_locks(self.number()?, client, locks))
-                .await
-        })
+        locks: &[Lock],
+    ) -> Result<Option<Lock>, ClientError> {
+        let place = self.place().await?;
+        self.ask(place.volume()?.test_locks(self.number()?, client, locks))
+            .await
     }
 
     /// Returns the place of the file for a change. In a cluster it has the present path, under which

@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use millpond_net::clock;
 use millpond_proto::path::join;
-use millpond_proto::{ErrorKind, MetadataMode};
+use millpond_proto::{ErrorKind, MetadataMode, compiled_once};
 use millpond_ufs::inodes::split_inode_path;
 use millpond_ufs::{Attributes, UfsEntry};
 
@@ -33,39 +32,36 @@ const MAX_ROW_AGE: Duration = Duration::from_millis(100);
 impl FileRef {
     /// Returns the stored attributes, as old as the metadata mode allows, and how long they may be
     /// believed.
-    pub fn stat(&self) -> BoxFuture<'_, Result<(Arc<Attr>, Duration), ClientError>> {
-        Box::pin(async move {
-            if let Some(cached) = self.cached().await? {
-                return Ok(cached);
-            }
-            let (place, valid) = (self.place().await?, self.validity());
-            let (volume, age) = (place.volume()?, (valid / 10).min(MAX_ROW_AGE));
-            let since = clock::now().checked_sub(age).filter(|_| !age.is_zero());
-            let found = match since.and_then(|since| volume.seen_since(&place.address, since)) {
-                Some(recent) => recent,
-                None => self.ask(place.target.ufs.stat(&place.address)).await?,
-            };
-            Ok((place.attr(found), valid - age))
-        })
+    #[compiled_once]
+    pub async fn stat(&self) -> Result<(Arc<Attr>, Duration), ClientError> {
+        if let Some(cached) = self.cached().await? {
+            return Ok(cached);
+        }
+        let (place, valid) = (self.place().await?, self.validity());
+        let (volume, age) = (place.volume()?, (valid / 10).min(MAX_ROW_AGE));
+        let since = clock::now().checked_sub(age).filter(|_| !age.is_zero());
+        let found = match since.and_then(|since| volume.seen_since(&place.address, since)) {
+            Some(recent) => recent,
+            None => self.ask(place.target.ufs.stat(&place.address)).await?,
+        };
+        Ok((place.attr(found), valid - age))
     }
 
     /// Returns the stored attributes with all changes that other clients have completed. Only those
     /// of hosts outside this client's cluster may be missing.
-    pub fn stat_current(&self) -> BoxFuture<'_, Result<Arc<Attr>, ClientError>> {
-        Box::pin(async move {
-            match self.cached().await? {
-                Some((attr, _)) => Ok(attr),
-                None => self.stat_fresh().await,
-            }
-        })
+    #[compiled_once]
+    pub async fn stat_current(&self) -> Result<Arc<Attr>, ClientError> {
+        match self.cached().await? {
+            Some((attr, _)) => Ok(attr),
+            None => self.stat_fresh().await,
+        }
     }
 
     /// Returns the attributes that the database has now.
-    pub fn stat_fresh(&self) -> BoxFuture<'_, Result<Arc<Attr>, ClientError>> {
-        Box::pin(async move {
-            let place = self.place().await?;
-            Ok(place.attr(self.ask(place.target.ufs.stat(&place.address)).await?))
-        })
+    #[compiled_once]
+    pub async fn stat_fresh(&self) -> Result<Arc<Attr>, ClientError> {
+        let place = self.place().await?;
+        Ok(place.attr(self.ask(place.target.ufs.stat(&place.address)).await?))
     }
 
     /// Does the same for all `files`, with one question to each of their volumes. A file that is
@@ -99,16 +95,12 @@ impl FileRef {
     }
 
     /// Looks up `name` in this directory.
-    pub fn look_up<'a>(
-        &'a self,
-        name: &'a str,
-    ) -> BoxFuture<'a, Result<LookupAnswer, ClientError>> {
-        Box::pin(async move {
-            let began = clock::now();
-            let found = self.find_entry(name).await;
-            self.service.cluster.accounts.count_look_up(began, &found);
-            found
-        })
+    #[compiled_once]
+    pub async fn look_up(&self, name: &str) -> Result<LookupAnswer, ClientError> {
+        let began = clock::now();
+        let found = self.find_entry(name).await;
+        self.service.cluster.accounts.count_look_up(began, &found);
+        found
     }
 
     async fn find_entry(&self, name: &str) -> Result<LookupAnswer, ClientError> {
@@ -138,21 +130,17 @@ impl FileRef {
 
     /// Looks up the relative path `names` below this directory in the database. Also returns the
     /// number of each name's inode, as far as they exist. A cache node does not pass this call on.
-    pub fn walk<'a>(
-        &'a self,
-        names: &'a str,
-    ) -> BoxFuture<'a, Result<(Vec<u64>, LookupAnswer), ClientError>> {
-        Box::pin(async move {
-            let count = |path: &str| split_inode_path(path).1.split_terminator('/').count();
-            let start = self.place().await?;
-            let end = start.child(names)?;
-            let mut found = self.ask(end.volume()?.walk(&end.address)).await?;
-            let steps = found.iter().skip(count(&start.address));
-            let numbers = steps.filter_map(|step| Some(step.version.as_ref()?.inode()?.0));
-            let numbers: Vec<_> = numbers.collect();
-            let last = found.pop().filter(|_| numbers.len() == count(names));
-            Ok((numbers, self.answer(last.map(|last| end.attr(last)))))
-        })
+    #[compiled_once]
+    pub async fn walk(&self, names: &str) -> Result<(Vec<u64>, LookupAnswer), ClientError> {
+        let count = |path: &str| split_inode_path(path).1.split_terminator('/').count();
+        let start = self.place().await?;
+        let end = start.child(names)?;
+        let mut found = self.ask(end.volume()?.walk(&end.address)).await?;
+        let steps = found.iter().skip(count(&start.address));
+        let numbers = steps.filter_map(|step| Some(step.version.as_ref()?.inode()?.0));
+        let numbers: Vec<_> = numbers.collect();
+        let last = found.pop().filter(|_| numbers.len() == count(names));
+        Ok((numbers, self.answer(last.map(|last| end.attr(last)))))
     }
 
     /// Lists this directory, as [`FileSystem::pages`](crate::FileSystem::pages) does.
@@ -180,78 +168,68 @@ impl FileRef {
     }
 
     /// Returns the target of this symbolic link.
-    pub fn read_link(&self) -> BoxFuture<'_, Result<String, ClientError>> {
-        Box::pin(async move {
-            let place = self.place().await?;
-            self.ask(place.target.ufs.read_link(&place.address)).await
-        })
+    #[compiled_once]
+    pub async fn read_link(&self) -> Result<String, ClientError> {
+        let place = self.place().await?;
+        self.ask(place.target.ufs.read_link(&place.address)).await
     }
 
     /// Returns all stored attributes, extended ones included.
-    pub fn attributes(&self) -> BoxFuture<'_, Result<Attributes, ClientError>> {
-        Box::pin(async move {
-            let place = self.place().await?;
-            self.ask(place.target.ufs.attributes(&place.address, None))
-                .await
-        })
+    #[compiled_once]
+    pub async fn attributes(&self) -> Result<Attributes, ClientError> {
+        let place = self.place().await?;
+        self.ask(place.target.ufs.attributes(&place.address, None))
+            .await
     }
 
     /// Returns the first position at or after `offset` that has stored bytes, or with `to_hole` has
     /// none; `None` if the file has no such position. Its end counts as a hole.
-    pub fn seek(
-        &self,
-        offset: u64,
-        to_hole: bool,
-    ) -> BoxFuture<'_, Result<Option<u64>, ClientError>> {
-        Box::pin(async move {
-            let place = self.place().await?;
-            self.ask(place.volume()?.seek(self.number()?, offset, to_hole))
-                .await
-        })
+    #[compiled_once]
+    pub async fn seek(&self, offset: u64, to_hole: bool) -> Result<Option<u64>, ClientError> {
+        let place = self.place().await?;
+        self.ask(place.volume()?.seek(self.number()?, offset, to_hole))
+            .await
     }
 
     /// Opens the version `attr` of this file for a program that reads it.
-    pub fn open(&self, attr: Arc<Attr>) -> BoxFuture<'_, Result<Arc<FileHandle>, ClientError>> {
-        Box::pin(async move {
-            let file = self.open_version(attr).await?;
-            let OpenFile { size, record, .. } = &**file.source();
-            self.service.reading.note_open(&self.path, *size, record);
-            Ok(Arc::new(file))
-        })
+    #[compiled_once]
+    pub async fn open(&self, attr: Arc<Attr>) -> Result<Arc<FileHandle>, ClientError> {
+        let file = self.open_version(attr).await?;
+        let OpenFile { size, record, .. } = &**file.source();
+        self.service.reading.note_open(&self.path, *size, record);
+        Ok(Arc::new(file))
     }
 
     /// Opens the one draft of this file for writing, over the version `attr` or a later one.
-    pub fn open_for_writing(&self, attr: Arc<Attr>) -> BoxFuture<'_, Result<Writer, ClientError>> {
-        Box::pin(async move {
-            let target = self
-                .service
-                .cluster
-                .writable_target("write", &self.path)
-                .await?;
-            let place = self.place_in(Some(target))?;
-            self.service
-                .open_existing(
-                    &place.target,
-                    attr,
-                    Purpose::Shared,
-                    self.service.open_start(),
-                )
-                .await
-        })
-    }
-
-    /// Does the same for a reader, also on a read-only mount.
-    pub fn follow(&self, attr: Arc<Attr>) -> BoxFuture<'_, Result<Arc<Draft>, ClientError>> {
-        Box::pin(async move {
-            let place = self.place().await?;
-            let writer = self.service.open_existing(
+    #[compiled_once]
+    pub async fn open_for_writing(&self, attr: Arc<Attr>) -> Result<Writer, ClientError> {
+        let target = self
+            .service
+            .cluster
+            .writable_target("write", &self.path)
+            .await?;
+        let place = self.place_in(Some(target))?;
+        self.service
+            .open_existing(
                 &place.target,
                 attr,
                 Purpose::Shared,
                 self.service.open_start(),
-            );
-            Ok(Arc::clone(writer.await?.draft()))
-        })
+            )
+            .await
+    }
+
+    /// Does the same for a reader, also on a read-only mount.
+    #[compiled_once]
+    pub async fn follow(&self, attr: Arc<Attr>) -> Result<Arc<Draft>, ClientError> {
+        let place = self.place().await?;
+        let writer = self.service.open_existing(
+            &place.target,
+            attr,
+            Purpose::Shared,
+            self.service.open_start(),
+        );
+        Ok(Arc::clone(writer.await?.draft()))
     }
 
     /// Returns the draft of this file, if it has changes that the volume does not have.

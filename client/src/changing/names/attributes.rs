@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use futures::future::BoxFuture;
 use millpond_proto::wire::manage::{Rename, RenamedFile};
-use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal};
+use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, compiled_once};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall, ObjectInfo};
 use millpond_ufs::{AttributeChange, Attributes, EntryKind, Metadata, UfsError};
 
@@ -82,14 +81,10 @@ impl ChangeService {
     ///
     /// # Errors
     /// Refused as `ReadOnly`; the error by which the store could not be opened.
-    pub fn check_writable<'a>(
-        self: &'a Arc<Self>,
-        path: &'a str,
-    ) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            let path = namespace::normalize(path)?;
-            self.cluster.writable_target("change", path).await.map(drop)
-        })
+    #[compiled_once]
+    pub async fn check_writable(self: &Arc<Self>, path: &str) -> Result<(), ClientError> {
+        let path = namespace::normalize(path)?;
+        self.cluster.writable_target("change", path).await.map(drop)
     }
 
     /// Returns the attributes of `path` that the store keeps, extended ones included.

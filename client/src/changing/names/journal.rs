@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use millpond_proto::compiled_once;
 use serde::{Deserialize, Serialize};
 
 use super::claim::{NameClaim, claim_path};
@@ -17,7 +18,6 @@ use crate::error::ClientError;
 use crate::metadata::change_of;
 use crate::metadata::turns::Turn;
 use crate::metadata::unlinks::outcome_note;
-use futures::future::BoxFuture;
 use millpond_names::{UnlinkNote, UnlinkOutcome};
 
 /// A line of a note.
@@ -204,65 +204,64 @@ enum Resumed {
 impl ChangeService {
     /// Finishes the directory renames in which an earlier client was interrupted, as far as they concern this
     /// namespace. Returns how many were finished. Failures are logged, and tried again by the next client.
-    pub fn finish_renames<'a>(self: &'a Arc<Self>) -> BoxFuture<'a, usize> {
-        Box::pin(async move {
-            let Some(notes) = self.journal.0.clone() else {
+    #[compiled_once]
+    pub async fn finish_renames(self: &Arc<Self>) -> usize {
+        let Some(notes) = self.journal.0.clone() else {
+            return 0;
+        };
+        let dir = notes.dir().to_owned();
+        let read = tokio::task::spawn_blocking(move || notes.abandoned::<Line>()).await;
+        let left = match read.map_err(io::Error::other).flatten() {
+            Ok(left) => left,
+            Err(error) => {
+                tracing::warn!(
+                    dir = %dir.display(),
+                    %error,
+                    "cannot look for directory renames that were interrupted"
+                );
                 return 0;
+            }
+        };
+        let mut finished = 0;
+        for AbandonedNote { note, lines } in left {
+            let path = note.path().display().to_string();
+            let note = Arc::new(note);
+            let Some(mut rename) = JournaledRename::of_note(&note, lines) else {
+                // The note was incomplete, and no file is copied before it is complete.
+                end_note(note).await;
+                continue;
             };
-            let dir = notes.dir().to_owned();
-            let read = tokio::task::spawn_blocking(move || notes.abandoned::<Line>()).await;
-            let left = match read.map_err(io::Error::other).flatten() {
-                Ok(left) => left,
-                Err(error) => {
-                    tracing::warn!(
-                        dir = %dir.display(),
-                        %error,
-                        "cannot look for directory renames that were interrupted"
-                    );
-                    return 0;
+            let resumed = Box::pin(self.finish_rename(&mut rename)).await;
+            let RenameEntry { from, to, .. } = rename.entry;
+            match resumed {
+                Ok(Resumed::Finished) => {
+                    tracing::info!(from, to, "finished a directory rename");
+                    finished += 1;
                 }
-            };
-            let mut finished = 0;
-            for AbandonedNote { note, lines } in left {
-                let path = note.path().display().to_string();
-                let note = Arc::new(note);
-                let Some(mut rename) = JournaledRename::of_note(&note, lines) else {
-                    // The note was incomplete, and no file is copied before it is complete.
-                    end_note(note).await;
+                Ok(Resumed::Unbegun) => {}
+                Ok(Resumed::Dropped(obstacle)) => tracing::warn!(
+                    from,
+                    to,
+                    "an interrupted directory rename is not finished: {obstacle}"
+                ),
+                Ok(Resumed::Elsewhere) => {
+                    tracing::debug!(note = path, "of another namespace");
                     continue;
-                };
-                let resumed = Box::pin(self.finish_rename(&mut rename)).await;
-                let RenameEntry { from, to, .. } = rename.entry;
-                match resumed {
-                    Ok(Resumed::Finished) => {
-                        tracing::info!(from, to, "finished a directory rename");
-                        finished += 1;
-                    }
-                    Ok(Resumed::Unbegun) => {}
-                    Ok(Resumed::Dropped(obstacle)) => tracing::warn!(
+                }
+                Err(error) => {
+                    tracing::error!(
                         from,
                         to,
-                        "an interrupted directory rename is not finished: {obstacle}"
-                    ),
-                    Ok(Resumed::Elsewhere) => {
-                        tracing::debug!(note = path, "of another namespace");
-                        continue;
-                    }
-                    Err(error) => {
-                        tracing::error!(
-                            from,
-                            to,
-                            note = path,
-                            error = &error as &dyn std::error::Error,
-                            "an interrupted directory rename cannot be finished: its files are divided between both paths"
-                        );
-                        continue;
-                    }
+                        note = path,
+                        error = &error as &dyn std::error::Error,
+                        "an interrupted directory rename cannot be finished: its files are divided between both paths"
+                    );
+                    continue;
                 }
-                end_note(note).await;
             }
-            finished
-        })
+            end_note(note).await;
+        }
+        finished
     }
 
     /// Finishes `rename`, unless others have changed its paths.

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use millpond_net::clock;
-use millpond_proto::{Refusal, SpecialFile};
+use millpond_proto::{Refusal, SpecialFile, compiled_once};
 use millpond_ufs::error::if_found;
 use millpond_ufs::{Attributes, Condition, Metadata, RenameMode, UfsError};
 
@@ -56,36 +55,35 @@ impl ChangeService {
     ///
     /// # Errors
     /// The errors of [`mkdir`](crate::FileSystem::mkdir).
-    pub fn make_file<'a>(
-        self: &'a Arc<Self>,
-        path: &'a str,
-        attributes: &'a Attributes,
-    ) -> BoxFuture<'a, Result<Attr, ClientError>> {
-        Box::pin(async move {
-            let path = namespace::normalize(path)?;
-            let (target, parent) = self.new_target("make", path).await?;
-            self.check_no_draft("make", path)?;
-            let attributes = inherit(&parent, attributes, false);
-            self.cluster.test_conditions(&target).await;
-            let begun = self.metadata.coherence.seq();
-            let none = bytes::Bytes::new();
-            let call = target
-                .ufs
-                .put(&target.below, none, &attributes, &Condition::Absent);
-            let metadata = self
-                .make_entry(Turn::Exclusive, "making", &target, call)
-                .await?;
-            let is_object = !target.is_file_system() && !self.cluster.writes_back(target.mount);
-            // Another host's `chmod` must not go unnoticed.
-            let hears_of_changes = !target.abilities.attributes || self.metadata.hears_others();
-            if is_object && attributes.headers.is_none() && hears_of_changes {
-                self.placeholders.insert(path, metadata.clone(), attributes);
-            }
-            let attr = target.attr(metadata);
-            self.metadata
-                .cache_written(path, Arc::new(attr.clone()), begun);
-            Ok(attr)
-        })
+    #[compiled_once]
+    pub async fn make_file(
+        self: &Arc<Self>,
+        path: &str,
+        attributes: &Attributes,
+    ) -> Result<Attr, ClientError> {
+        let path = namespace::normalize(path)?;
+        let (target, parent) = self.new_target("make", path).await?;
+        self.check_no_draft("make", path)?;
+        let attributes = inherit(&parent, attributes, false);
+        self.cluster.test_conditions(&target).await;
+        let begun = self.metadata.coherence.seq();
+        let none = bytes::Bytes::new();
+        let call = target
+            .ufs
+            .put(&target.below, none, &attributes, &Condition::Absent);
+        let metadata = self
+            .make_entry(Turn::Exclusive, "making", &target, call)
+            .await?;
+        let is_object = !target.is_file_system() && !self.cluster.writes_back(target.mount);
+        // Another host's `chmod` must not go unnoticed.
+        let hears_of_changes = !target.abilities.attributes || self.metadata.hears_others();
+        if is_object && attributes.headers.is_none() && hears_of_changes {
+            self.placeholders.insert(path, metadata.clone(), attributes);
+        }
+        let attr = target.attr(metadata);
+        self.metadata
+            .cache_written(path, Arc::new(attr.clone()), begun);
+        Ok(attr)
     }
 
     /// Creates a symbolic link at `path` with the target `link`, and returns its attributes.
@@ -219,17 +217,13 @@ impl ChangeService {
     ///
     /// # Errors
     /// The errors of the store.
-    pub fn local_inode<'a>(
-        &'a self,
-        path: &'a str,
-    ) -> BoxFuture<'a, Result<Option<u64>, ClientError>> {
-        Box::pin(async move {
-            let target = self
-                .cluster
-                .mounted_target(namespace::normalize(path)?)
-                .await?;
-            Ok(local_inode_at(&target).await?)
-        })
+    #[compiled_once]
+    pub async fn local_inode(&self, path: &str) -> Result<Option<u64>, ClientError> {
+        let target = self
+            .cluster
+            .mounted_target(namespace::normalize(path)?)
+            .await?;
+        Ok(local_inode_at(&target).await?)
     }
 
     /// Returns the attributes of the new entry `target`, as the store reports them.

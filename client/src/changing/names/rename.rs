@@ -4,10 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use millpond_names::{UnlinkNote, UnlinkOutcome};
 use millpond_proto::wire::manage::{Rename, RenamedFile};
-use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, change};
+use millpond_proto::{ErrorKind, FileVersion, PathChange, Refusal, change, compiled_once};
 use millpond_ufs::error::if_found;
 use millpond_ufs::move_file::{FileMove, may_have_happened};
 use millpond_ufs::{Condition, EntryKind, Metadata, RenameMode};
@@ -98,29 +97,27 @@ impl ChangeService {
     ///
     /// # Errors
     /// If a path is in no writable store.
-    pub fn complete_rename<'a>(
-        self: &'a Arc<Self>,
-        from: &'a str,
-        to: &'a str,
-        moved: Option<&'a Arc<Draft>>,
-    ) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            let source = self.existing_target(ACTION, from).await?;
-            let target = self.existing_target(ACTION, to).await?;
-            let changes = rename_changes(&source, &target, true);
-            self.metadata.announce(&changes).await;
-            let is_moved =
-                |there: &Arc<Draft>| moved.is_some_and(|moved| Arc::ptr_eq(moved, there));
-            if !self.drafts.at_and_below(to).iter().any(is_moved) {
-                self.drafts.mark_removed(to);
-            }
-            self.drafts.move_paths(from, to);
-            // The entries at `to` stay: the earlier process may have moved them there.
-            (self.staging.lost).note_rename(from, to, RenameMode::Replace);
-            self.lock_drafts(to).await?.rebase_and_unlock().await;
-            self.keep_empty_parent(&source, None).await;
-            Ok(())
-        })
+    #[compiled_once]
+    pub async fn complete_rename(
+        self: &Arc<Self>,
+        from: &str,
+        to: &str,
+        moved: Option<&Arc<Draft>>,
+    ) -> Result<(), ClientError> {
+        let source = self.existing_target(ACTION, from).await?;
+        let target = self.existing_target(ACTION, to).await?;
+        let changes = rename_changes(&source, &target, true);
+        self.metadata.announce(&changes).await;
+        let is_moved = |there: &Arc<Draft>| moved.is_some_and(|moved| Arc::ptr_eq(moved, there));
+        if !self.drafts.at_and_below(to).iter().any(is_moved) {
+            self.drafts.mark_removed(to);
+        }
+        self.drafts.move_paths(from, to);
+        // The entries at `to` stay: the earlier process may have moved them there.
+        (self.staging.lost).note_rename(from, to, RenameMode::Replace);
+        self.lock_drafts(to).await?.rebase_and_unlock().await;
+        self.keep_empty_parent(&source, None).await;
+        Ok(())
     }
 
     /// Renames on a write-back mount: in one commit, unless the directory is too large for that.

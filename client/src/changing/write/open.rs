@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures::future::BoxFuture;
 use millpond_net::clock;
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::{ErrorKind, Refusal, compiled_once};
 use millpond_ufs::{Attributes, EntryKind};
 
 use crate::attr::Attr;
@@ -97,24 +96,23 @@ impl ChangeService {
     /// # Errors
     /// The errors of [`create`](crate::FileSystem::create).
     // Without a look-up: another host may have removed it already, and it must not be made again.
-    pub fn open_made<'a>(
-        self: &'a Arc<Self>,
-        path: &'a str,
+    #[compiled_once]
+    pub async fn open_made(
+        self: &Arc<Self>,
+        path: &str,
         attr: Attr,
         began: Instant,
-    ) -> BoxFuture<'a, Result<Writer, ClientError>> {
-        Box::pin(async move {
-            let path = namespace::normalize(path)?;
-            let target = self.cluster.writable_target("create", path).await?;
-            let start = OpenStart {
-                time: began,
-                ..self.begin_open(path).await?
-            };
-            let opening = self.open_existing(&target, Arc::new(attr), Purpose::Shared, start);
-            let writer = opening.await?;
-            writer.note_just_made();
-            Ok(writer)
-        })
+    ) -> Result<Writer, ClientError> {
+        let path = namespace::normalize(path)?;
+        let target = self.cluster.writable_target("create", path).await?;
+        let start = OpenStart {
+            time: began,
+            ..self.begin_open(path).await?
+        };
+        let opening = self.open_existing(&target, Arc::new(attr), Purpose::Shared, start);
+        let writer = opening.await?;
+        writer.note_just_made();
+        Ok(writer)
     }
 
     /// Opens the file `path` for reading and writing. With `truncate` it is emptied.
@@ -167,24 +165,23 @@ impl ChangeService {
     ///
     /// # Errors
     /// Refused as `ReadOnly`. `Stale` if that is another file.
-    pub fn reopen<'a>(
-        &'a self,
-        path: &'a str,
-        draft: &'a Arc<Draft>,
-        attr: &'a Attr,
-    ) -> BoxFuture<'a, Result<Writer, ClientError>> {
-        Box::pin(async move {
-            self.cluster.writable_target("write", path).await?;
-            self.begin_open(path).await?;
-            if draft.is_unlinked() {
-                return Err(ClientError::Stale {
-                    path: path.to_owned(),
-                });
-            }
-            draft.show_attributes(attr);
-            self.drafts.list(path, draft);
-            Ok(Writer::reopen(draft))
-        })
+    #[compiled_once]
+    pub async fn reopen(
+        &self,
+        path: &str,
+        draft: &Arc<Draft>,
+        attr: &Attr,
+    ) -> Result<Writer, ClientError> {
+        self.cluster.writable_target("write", path).await?;
+        self.begin_open(path).await?;
+        if draft.is_unlinked() {
+            return Err(ClientError::Stale {
+                path: path.to_owned(),
+            });
+        }
+        draft.show_attributes(attr);
+        self.drafts.list(path, draft);
+        Ok(Writer::reopen(draft))
     }
 
     /// Prepares the open of the normalized `path` for writing, before the file is looked up.

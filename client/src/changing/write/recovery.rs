@@ -16,8 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, compiled_once};
 use tokio::sync::oneshot;
 
 use crate::changing::ChangeService;
@@ -64,22 +63,21 @@ impl ChangeService {
     /// A file that was being closed or synced is complete: it is sent, if its store still has the version that it
     /// replaces. All others are [kept](crate::ChangeService::unsent) and logged. Returns when that is done, or after `patience`; the
     /// work then goes on in the background.
-    pub fn finish_writes<'a>(self: &'a Arc<Self>, patience: Duration) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            let (done, ended) = oneshot::channel::<()>();
-            let service = Arc::clone(self);
-            self.cluster.tasks.start(async move {
-                let in_use = service.finish_abandoned_writes().await;
-                // The caller does not wait for clients that still run, since they may do so for long.
-                drop(done);
-                service.finish_late_writes(in_use).await;
-            });
-            if tokio::time::timeout(patience, ended).await.is_err() {
-                tracing::info!(
-                    "still sending files of an earlier mount; this continues in the background"
-                );
-            }
-        })
+    #[compiled_once]
+    pub async fn finish_writes(self: &Arc<Self>, patience: Duration) {
+        let (done, ended) = oneshot::channel::<()>();
+        let service = Arc::clone(self);
+        self.cluster.tasks.start(async move {
+            let in_use = service.finish_abandoned_writes().await;
+            // The caller does not wait for clients that still run, since they may do so for long.
+            drop(done);
+            service.finish_late_writes(in_use).await;
+        });
+        if tokio::time::timeout(patience, ended).await.is_err() {
+            tracing::info!(
+                "still sending files of an earlier mount; this continues in the background"
+            );
+        }
     }
 
     /// Finishes the files of dead clients, and returns the paths of the notes of living ones.

@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use millpond_proto::compiled_once;
 
 use crate::error::ClientError;
 
@@ -60,12 +61,11 @@ impl Writer {
     }
 
     /// Closes the handle of a program that gives up because of an error. A log is sent, and other changes are discarded.
-    pub fn abort(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            if let Err(error) = self.draft.handle(Event::Aborted).await {
-                tracing::debug!(path = self.draft.path(), %error, "a file was closed without being sent");
-            }
-        })
+    #[compiled_once]
+    pub async fn abort(self) {
+        if let Err(error) = self.draft.handle(Event::Aborted).await {
+            tracing::debug!(path = self.draft.path(), %error, "a file was closed without being sent");
+        }
     }
 
     /// Sends the changes of a program that was killed, unless they are a [replacement](Draft::is_replacement) and no
@@ -91,14 +91,13 @@ impl Writer {
     ///
     /// # Errors
     /// The errors of [`flush`](Draft::flush).
-    pub fn close(self) -> BoxFuture<'static, Result<(), ClientError>> {
-        Box::pin(async move {
-            let flushed = self.finish().await;
-            if let Err(error) = &flushed {
-                tracing::debug!(path = self.draft.path(), %error, "a file was closed without being sent");
-            }
-            flushed
-        })
+    #[compiled_once]
+    pub async fn close(self) -> Result<(), ClientError> {
+        let flushed = self.finish().await;
+        if let Err(error) = &flushed {
+            tracing::debug!(path = self.draft.path(), %error, "a file was closed without being sent");
+        }
+        flushed
     }
 }
 

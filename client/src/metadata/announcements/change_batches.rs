@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_names::TurnRequest;
-use millpond_proto::PathChange;
+use millpond_proto::{PathChange, compiled_once};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -113,6 +113,7 @@ impl BatchState {
 impl Announcements {
     /// Makes `changes` of the call `number` pending at all nodes, and asks for its `turn`. Waits until
     /// they have confirmed them or count as silent.
+    #[compiled_once]
     pub(crate) async fn begin_at_nodes(
         self: &Arc<Self>,
         number: u64,

@@ -18,7 +18,7 @@ use millpond_net::roster::{NodeProcess, RosterQuestion};
 use millpond_proto::lease::WRITER_RETRY;
 use millpond_proto::wire::call::{CallRequest, NodeCall};
 use millpond_proto::wire::manage::{Rename, Renamed, split_for_calls};
-use millpond_proto::{Epoch, ErrorKind, MountId, NodeId, PathChange};
+use millpond_proto::{Epoch, ErrorKind, MountId, NodeId, PathChange, compiled_once};
 use tokio::time::{sleep, timeout};
 
 use super::Announcements;
@@ -118,6 +118,7 @@ impl Announcements {
     }
 
     /// Sends the `notice` about `changes` to all nodes, also to those that become known meanwhile.
+    #[compiled_once]
     async fn tell_all(self: &Arc<Self>, notice: &Notice, changes: &[PathChange]) -> Told {
         let mut told = Told::default();
         let Some(peers) = &self.cluster.peers else {
@@ -198,6 +199,7 @@ impl Announcements {
 
     /// Sends `node` the `notice` about `changes` until it confirms them, or its leases have ended.
     /// Returns the calls that have to wait there; `None` if it has not confirmed them.
+    #[compiled_once]
     async fn tell_node(
         self: &Arc<Self>,
         peers: &Peers,

@@ -6,10 +6,9 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-use futures::future::BoxFuture;
 use millpond_net::block_client::{BlockMapping, BlockPart};
-use millpond_proto::BlockId;
 use millpond_proto::wire::frame::Tier;
+use millpond_proto::{BlockId, compiled_once};
 use tokio::time::Instant;
 
 use super::read_ahead::ReadState;
@@ -29,59 +28,53 @@ impl FileHandle {
     ///
     /// # Cancel safety
     /// Safe; nothing writes to `out` after the future is dropped.
-    pub fn read_into<'a>(
-        &'a self,
-        offset: u64,
-        out: &'a mut [u8],
-    ) -> BoxFuture<'a, Result<usize, ClientError>> {
-        Box::pin(async move {
-            let len = self.file.size.saturating_sub(offset).min(out.len() as u64);
-            let out = &mut out[..len as usize];
-            self.refuse_if_wrong()?;
-            self.service.note_read(&self.file, offset);
-            // A reader who goes on behind fetched bytes has read-ahead, which would take skipped blocks for a seek.
-            let copied = match self.fetched_to.load(Ordering::Relaxed) == offset {
-                true => 0,
-                false => self.copy_from_this_host(offset, out).await,
-            };
-            self.check_bytes(offset, &out[..copied]).await?;
-            let mut at = offset + copied as u64;
-            for step in out[copied..].chunks_mut(STEP) {
-                let end = at + step.len() as u64;
-                self.fetch_into(at, step).await?;
-                self.check_bytes(at, step).await?;
-                self.fetched_to.store(end, Ordering::Relaxed);
-                at = end;
-            }
-            Ok(out.len())
-        })
+    #[compiled_once]
+    pub async fn read_into(&self, offset: u64, out: &mut [u8]) -> Result<usize, ClientError> {
+        let len = self.file.size.saturating_sub(offset).min(out.len() as u64);
+        let out = &mut out[..len as usize];
+        self.refuse_if_wrong()?;
+        self.service.note_read(&self.file, offset);
+        // A reader who goes on behind fetched bytes has read-ahead, which would take skipped blocks for a seek.
+        let copied = match self.fetched_to.load(Ordering::Relaxed) == offset {
+            true => 0,
+            false => self.copy_from_this_host(offset, out).await,
+        };
+        self.check_bytes(offset, &out[..copied]).await?;
+        let mut at = offset + copied as u64;
+        for step in out[copied..].chunks_mut(STEP) {
+            let end = at + step.len() as u64;
+            self.fetch_into(at, step).await?;
+            self.check_bytes(at, step).await?;
+            self.fetched_to.store(end, Ordering::Relaxed);
+            at = end;
+        }
+        Ok(out.len())
     }
 
     /// Returns `range`, cut at the end of the file, as a mapping of the files of cache nodes on this host. Returns `None`
     /// if it is empty, or a block is not on the disk of such a node.
     ///
     /// Every page is verified once, by this call. The mapping keeps the blocks' disk space until it is dropped.
-    pub fn map(&self, range: Range<u64>) -> BoxFuture<'_, Option<BlockMapping>> {
-        Box::pin(async move {
-            let cluster = &self.service.cluster;
-            let (start, end) = (range.start, range.end.min(self.file.size));
-            let peers = cluster.peers.as_ref().filter(|_| start < end)?;
-            let size = self.service.data.layout.block_size().bytes();
-            let parts = (start / size..end.div_ceil(size)).map(|index| {
-                let first = index * size;
-                let range = start.saturating_sub(first) as u32..(end - first).min(size) as u32;
-                self.block_part(BlockId::new(self.file.id, index), range)
-            });
-            let parts: Vec<BlockPart> = parts.collect::<Option<_>>()?;
-            let deadline = Instant::now() + cluster.config.deadline;
-            let mapped = peers.client.map_local(&parts, deadline).await?;
-            // The caller then reads instead, and gets the error.
-            self.check_read(start..end, &[]).await.ok()?;
-            let mut counted = OriginBytes::default();
-            counted.add(Origin::NodeDisk, end - start);
-            self.count_read(counted);
-            Some(mapped)
-        })
+    #[compiled_once]
+    pub async fn map(&self, range: Range<u64>) -> Option<BlockMapping> {
+        let cluster = &self.service.cluster;
+        let (start, end) = (range.start, range.end.min(self.file.size));
+        let peers = cluster.peers.as_ref().filter(|_| start < end)?;
+        let size = self.service.data.layout.block_size().bytes();
+        let parts = (start / size..end.div_ceil(size)).map(|index| {
+            let first = index * size;
+            let range = start.saturating_sub(first) as u32..(end - first).min(size) as u32;
+            self.block_part(BlockId::new(self.file.id, index), range)
+        });
+        let parts: Vec<BlockPart> = parts.collect::<Option<_>>()?;
+        let deadline = Instant::now() + cluster.config.deadline;
+        let mapped = peers.client.map_local(&parts, deadline).await?;
+        // The caller then reads instead, and gets the error.
+        self.check_read(start..end, &[]).await.ok()?;
+        let mut counted = OriginBytes::default();
+        counted.add(Origin::NodeDisk, end - start);
+        self.count_read(counted);
+        Some(mapped)
     }
 
     /// Fills `out` from its start on, as far as the memory tier or nodes on this host have the bytes at hand. Returns how

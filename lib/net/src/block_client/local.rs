@@ -19,7 +19,7 @@ use millpond_proto::backoff::{Backoff, jittered};
 use millpond_proto::wire::frame::{NodeEffort, NodeOp, NodeRequest, ResponseHead, Tier};
 use millpond_proto::wire::local::{LocalOffer, LocalRequest};
 use millpond_proto::wire::query;
-use millpond_proto::{BlockId, Epoch, ErrorKind, FileId};
+use millpond_proto::{BlockId, Epoch, ErrorKind, FileId, compiled_once};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -108,6 +108,7 @@ impl LocalSockets {
     }
 
     /// Reads a requested range from the file of its block. Drops the descriptor if that fails.
+    #[compiled_once]
     async fn read_file(
         &self,
         file: &Arc<BlockFile>,
@@ -165,6 +166,7 @@ impl NodeSocket {
     }
 
     /// Sends a request on an idle connection, or on a new one if there is none, and returns the answer.
+    #[compiled_once]
     async fn exchange(
         &self,
         offer: &LocalOffer,

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use millpond_proto::Epoch;
 use millpond_proto::wire::call::{CallRequest, NodeCall};
 use millpond_proto::wire::frame::{NodeRequest, ResponseHead};
 use millpond_proto::wire::query;
+use millpond_proto::{Epoch, compiled_once};
 use tokio::time::Instant;
 
 use super::{BlockClient, PeerAddr};
@@ -48,17 +47,16 @@ impl BlockClient {
     }
 
     /// Returns the encoded answer to `request`.
-    // Boxed and without a type parameter, so that it is compiled once for all calls.
-    fn exchange_call<'a>(
-        &'a self,
-        peer: &'a PeerAddr,
-        request: &'a NodeRequest,
+    // Without a type parameter, so that it is compiled once for all calls.
+    #[compiled_once]
+    async fn exchange_call(
+        &self,
+        peer: &PeerAddr,
+        request: &NodeRequest,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<(Bytes, ResponseHead), NetError>> {
-        Box::pin(async move {
-            let response = self.request(peer, request, deadline).await?;
-            let head = response.head;
-            Ok((response.read_data().await?.bytes, head))
-        })
+    ) -> Result<(Bytes, ResponseHead), NetError> {
+        let response = self.request(peer, request, deadline).await?;
+        let head = response.head;
+        Ok((response.read_data().await?.bytes, head))
     }
 }

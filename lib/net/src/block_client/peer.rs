@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use millpond_proto::NodeId;
 use millpond_proto::timeouts::Timeouts;
 use millpond_proto::wire::frame::{
     FrameError, MAX_TRAILER_LEN, NodeOp, NodeRequest, RESPONSE_HEADER_LEN, ResponseHead,
@@ -12,6 +11,7 @@ use millpond_proto::wire::frame::{
 use millpond_proto::wire::local::MAX_OFFER_LEN;
 use millpond_proto::wire::query::MAX_ANSWER_LEN;
 use millpond_proto::wire::{batch, status};
+use millpond_proto::{NodeId, compiled_once};
 use parking_lot::Mutex;
 use quinn::Connection;
 use tokio::sync::Notify;
@@ -171,6 +171,7 @@ impl PeerState {
     }
 
     /// Sends `request` through the `opened` exchange, and reads the head of the response.
+    #[compiled_once]
     async fn exchange(
         self: &Arc<Self>,
         shared: &Arc<ClientState>,
@@ -243,6 +244,7 @@ impl PeerState {
     }
 
     /// Opens the two directions for one request in `lane`, by `deadline`.
+    #[compiled_once]
     pub(super) async fn open_exchange(
         self: &Arc<Self>,
         shared: &Arc<ClientState>,
@@ -263,6 +265,7 @@ impl PeerState {
     }
 
     /// Opens the two directions for one request on a QUIC `connection`.
+    #[compiled_once]
     async fn open_stream(
         &self,
         shared: &ClientState,

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use millpond_proto::compiled_once;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest, ResponseHead, Tier};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -118,6 +119,7 @@ impl PeerState {
 
     /// Reads through a shared connection. Returns `None` if there is none, if it breaks before the
     /// answer begins, or if the peer refuses. The caller then sends `request` by itself.
+    #[compiled_once]
     pub(super) async fn fetch_pipelined(
         self: &Arc<Self>,
         shared: &Arc<ClientState>,

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
+use millpond_proto::compiled_once;
 use millpond_proto::reachability::UnreachableNode;
 use tokio::time::Instant;
 
@@ -36,22 +37,21 @@ impl BlockClient {
     }
 
     /// Checks the unreachable peers again and again. Never returns.
-    pub fn keep_rechecking(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            loop {
-                tokio::time::sleep(RECHECK_PAUSE).await;
-                let due = self
-                    .unreachable()
-                    .into_iter()
-                    .filter(|failure| !self.is_down(failure.node));
-                let peers: Vec<_> = due
-                    .map(|failure| PeerAddr {
-                        id: failure.node,
-                        addr: failure.addr,
-                    })
-                    .collect();
-                join_all(peers.into_iter().map(|peer| self.check(peer))).await;
-            }
-        })
+    #[compiled_once]
+    pub async fn keep_rechecking(&self) {
+        loop {
+            tokio::time::sleep(RECHECK_PAUSE).await;
+            let due = self
+                .unreachable()
+                .into_iter()
+                .filter(|failure| !self.is_down(failure.node));
+            let peers: Vec<_> = due
+                .map(|failure| PeerAddr {
+                    id: failure.node,
+                    addr: failure.addr,
+                })
+                .collect();
+            join_all(peers.into_iter().map(|peer| self.check(peer))).await;
+        }
     }
 }

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use millpond_proto::BlockId;
 use millpond_proto::checksum::{PAGE_SIZE, PagePiece, piece_count};
 use millpond_proto::wire::frame::{FrameError, NodeOp, NodeRequest, ResponseHead};
+use millpond_proto::{BlockId, compiled_once};
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -99,6 +98,7 @@ impl Response {
     /// - `Corrupt` if a piece does not match its checksum.
     /// - `Unavailable` or `Timeout` if the peer stops sending.
     /// - Another kind: the peer failed in the middle of the response.
+    #[compiled_once]
     pub async fn read_data(mut self) -> Result<VerifiedData, NetError> {
         let (op, peer) = (self.op, Arc::clone(&self.peer));
         let repetition = match &mut self.body {
@@ -117,6 +117,7 @@ impl Response {
     }
 
     /// Receives all data of the response, whose head has just arrived, to a request that was `started` then.
+    #[compiled_once]
     pub(super) async fn fetch(self, started: Instant) -> Result<FetchedData, NetError> {
         Ok(FetchedData {
             head: self.head,
@@ -188,31 +189,26 @@ impl EncryptedRepetition {
     /// Repeats the request over an encrypted connection to `peer`, whose answer had the damaged
     /// `page`, and receives its data.
     // Boxed, so that reading undamaged data needs no room for it.
-    fn read_data<'a>(
-        &'a self,
-        peer: &'a Arc<PeerState>,
-        page: u32,
-    ) -> BoxFuture<'a, Result<VerifiedData, NetError>> {
-        Box::pin(async move {
-            let (shared, request) = (&self.client.shared, &self.request);
-            debug!(node = %peer.node, block = %request.block, "asking again for damaged data");
-            // A node verifies the page of a single byte, and drops the block if that is damaged.
-            let one_byte = NodeRequest {
-                op: NodeOp::Peek,
-                offset: page * PAGE_SIZE,
-                len: 1,
-                cached_only: true,
-                ..request.clone()
-            };
-            let asked = peer.request_with(shared, &one_byte, Encryption::On, self.deadline);
-            // The node counts damage on its disk. If its copy is sound, the way is at fault.
-            if let Ok(response) = asked.await
-                && response.receive().await.is_ok()
-            {
-                peer.metrics.corrupt_pages.inc();
-            }
-            let asked = peer.request_with(shared, request, Encryption::On, self.deadline);
-            asked.await?.receive().await
-        })
+    #[compiled_once]
+    async fn read_data(&self, peer: &Arc<PeerState>, page: u32) -> Result<VerifiedData, NetError> {
+        let (shared, request) = (&self.client.shared, &self.request);
+        debug!(node = %peer.node, block = %request.block, "asking again for damaged data");
+        // A node verifies the page of a single byte, and drops the block if that is damaged.
+        let one_byte = NodeRequest {
+            op: NodeOp::Peek,
+            offset: page * PAGE_SIZE,
+            len: 1,
+            cached_only: true,
+            ..request.clone()
+        };
+        let asked = peer.request_with(shared, &one_byte, Encryption::On, self.deadline);
+        // The node counts damage on its disk. If its copy is sound, the way is at fault.
+        if let Ok(response) = asked.await
+            && response.receive().await.is_ok()
+        {
+            peer.metrics.corrupt_pages.inc();
+        }
+        let asked = peer.request_with(shared, request, Encryption::On, self.deadline);
+        asked.await?.receive().await
     }
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, OptionFuture, join};
+use futures::future::{OptionFuture, join};
 use millpond_proto::backoff::{Backoff, jittered};
 use millpond_proto::credentials::CredentialScope;
 use millpond_proto::wire::{pb, view_delta};
-use millpond_proto::{ClusterId, ClusterView, Epoch};
+use millpond_proto::{ClusterId, ClusterView, Epoch, compiled_once};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -65,71 +65,67 @@ impl ViewWatch {
     /// # Errors
     /// `Invalid` if the view on disk belongs to another cluster than `config.cluster`. A damaged file
     /// is logged and ignored, because the coordinators have the view too.
-    pub fn start(
-        client: ControlClient,
-        config: WatchConfig,
-    ) -> BoxFuture<'static, Result<Self, NetError>> {
-        Box::pin(async move {
-            let stored = match config.file.clone() {
-                Some(path) => {
-                    client.add_saved_coordinators(&path);
-                    load(path).await
-                }
-                None => None,
-            };
-            let stored = stored.map(|mut view| {
-                // The file may come from a start at which the process was allowed more credentials.
-                view.mounts.withhold(config.credentials);
-                view
-            });
-            let initial = newest(config.initial, stored);
-            if let (Some(expected), Some(view)) = (config.cluster, &initial)
-                && view.cluster != expected
-            {
-                return Err(NetError::Invalid(format!(
-                    "cluster {} answered instead of cluster {expected}; check the address of the \
-                     coordinator",
-                    view.cluster
-                )));
+    #[compiled_once]
+    pub async fn start(client: ControlClient, config: WatchConfig) -> Result<Self, NetError> {
+        let stored = match config.file.clone() {
+            Some(path) => {
+                client.add_saved_coordinators(&path);
+                load(path).await
             }
-            let first = initial.map(|view| Arc::new(Routing::first(view)));
-            let (routing_tx, routing) = watch::channel(first);
-            let (live_tx, live) = watch::channel(false);
-            let wake = Arc::new(Notify::new());
-            let stop = CancellationToken::new();
-            let (to_save, unsaved) = watch::channel(None);
-            let saving = config.file.map(|path| view_file::save_each(path, unsaved));
-            let follower = ViewFollower {
-                client: client.clone(),
-                cluster: config.cluster,
-                credentials: config.credentials,
-                routing: routing_tx,
-                live: live_tx,
-                wake: Arc::clone(&wake),
-                unreachable_logged: false,
-                coordinators: Vec::new(),
-                to_save,
-            };
-            let tasks = TaskTracker::new();
-            // Side by side, so that a slow disk does not hold up the next view.
-            let following = stop.clone().run_until_cancelled_owned(follower.run());
-            let work = join(following, OptionFuture::from(saving));
-            let too_late = stop.clone().cancelled_owned().then(|()| sleep(LAST_SAVE));
-            tasks.spawn(async {
-                tokio::select! {
-                    _ = work => {}
-                    () = too_late => warn!("the disk is too slow to save the last cluster view"),
-                }
-            });
-            tasks.close();
-            Ok(Self {
-                client,
-                routing,
-                live,
-                wake,
-                stop,
-                tasks,
-            })
+            None => None,
+        };
+        let stored = stored.map(|mut view| {
+            // The file may come from a start at which the process was allowed more credentials.
+            view.mounts.withhold(config.credentials);
+            view
+        });
+        let initial = newest(config.initial, stored);
+        if let (Some(expected), Some(view)) = (config.cluster, &initial)
+            && view.cluster != expected
+        {
+            return Err(NetError::Invalid(format!(
+                "cluster {} answered instead of cluster {expected}; check the address of the \
+                     coordinator",
+                view.cluster
+            )));
+        }
+        let first = initial.map(|view| Arc::new(Routing::first(view)));
+        let (routing_tx, routing) = watch::channel(first);
+        let (live_tx, live) = watch::channel(false);
+        let wake = Arc::new(Notify::new());
+        let stop = CancellationToken::new();
+        let (to_save, unsaved) = watch::channel(None);
+        let saving = config.file.map(|path| view_file::save_each(path, unsaved));
+        let follower = ViewFollower {
+            client: client.clone(),
+            cluster: config.cluster,
+            credentials: config.credentials,
+            routing: routing_tx,
+            live: live_tx,
+            wake: Arc::clone(&wake),
+            unreachable_logged: false,
+            coordinators: Vec::new(),
+            to_save,
+        };
+        let tasks = TaskTracker::new();
+        // Side by side, so that a slow disk does not hold up the next view.
+        let following = stop.clone().run_until_cancelled_owned(follower.run());
+        let work = join(following, OptionFuture::from(saving));
+        let too_late = stop.clone().cancelled_owned().then(|()| sleep(LAST_SAVE));
+        tasks.spawn(async {
+            tokio::select! {
+                _ = work => {}
+                () = too_late => warn!("the disk is too slow to save the last cluster view"),
+            }
+        });
+        tasks.close();
+        Ok(Self {
+            client,
+            routing,
+            live,
+            wake,
+            stop,
+            tasks,
         })
     }
 
@@ -176,21 +172,17 @@ impl ViewWatch {
     ///
     /// # Errors
     /// `Unavailable` if there is no view on disk either.
-    pub fn wait_for_view(
-        &self,
-        patience: Duration,
-    ) -> BoxFuture<'_, Result<Arc<Routing>, NetError>> {
-        Box::pin(async move {
-            let mut live = self.live.clone();
-            let start = Instant::now();
-            // Whether the wait succeeded does not matter, only whether there is a view.
-            let _ = timeout_at(start + patience, live.wait_for(|live| *live)).await;
-            self.current().ok_or_else(|| NetError::NoCoordinator {
-                doing: "watch the cluster",
-                tried: "all known addresses".into(),
-                after: start.elapsed(),
-                last: "no view received, and none saved on disk".into(),
-            })
+    #[compiled_once]
+    pub async fn wait_for_view(&self, patience: Duration) -> Result<Arc<Routing>, NetError> {
+        let mut live = self.live.clone();
+        let start = Instant::now();
+        // Whether the wait succeeded does not matter, only whether there is a view.
+        let _ = timeout_at(start + patience, live.wait_for(|live| *live)).await;
+        self.current().ok_or_else(|| NetError::NoCoordinator {
+            doing: "watch the cluster",
+            tried: "all known addresses".into(),
+            after: start.elapsed(),
+            last: "no view received, and none saved on disk".into(),
         })
     }
 
@@ -204,20 +196,18 @@ impl ViewWatch {
     }
 
     /// Stops following the coordinators.
-    pub fn shutdown(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            self.stop().await;
-        })
+    #[compiled_once]
+    pub async fn shutdown(self) {
+        self.stop().await;
     }
 
     /// Stops following the coordinators, for owners that share this value. The last view stays available.
     // Mounts call this first when they shut down. Otherwise the watch would warn about coordinators that are being
     // stopped at the same time.
-    pub fn stop(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            self.stop.cancel();
-            self.tasks.wait().await;
-        })
+    #[compiled_once]
+    pub async fn stop(&self) {
+        self.stop.cancel();
+        self.tasks.wait().await;
     }
 }
 

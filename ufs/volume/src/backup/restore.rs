@@ -4,8 +4,7 @@ use std::fs::File;
 use std::sync::Arc;
 
 use futures::TryStreamExt as _;
-use futures::future::BoxFuture;
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, compiled_once};
 use millpond_ufs::{Attributes, Condition, Ufs, UfsContext, UfsError, UfsOp};
 use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 
@@ -41,36 +40,35 @@ pub struct RestoreOptions {
 /// `NotFound` without a backup; refused as `InUse` while the volume is mounted, and as `Exists` if
 /// the new database has a volume; the errors of an old database that may be intact; the errors of
 /// [`Volume::open`]. None of them changes anything.
-pub fn restore<'a>(
-    uri: &'a str,
-    options: &'a StoreOptions,
+#[compiled_once]
+pub async fn restore(
+    uri: &str,
+    options: &StoreOptions,
     settings: RestoreOptions,
     context: UfsContext,
-) -> BoxFuture<'a, Result<(Arc<Volume>, Backup), UfsError>> {
-    Box::pin(async move {
-        let mut stores = Stores::open(store_uri(uri), options, &context).await?;
-        let loaded = Box::pin(async {
-            let old = match find_old(&stores, options, &context, settings.force).await {
-                Err(_) if settings.force => None,
-                old => old?,
-            };
-            let database = stores.address(settings.database.clone(), options, &context)?;
-            let backup = load(&mut stores, database.clone(), settings).await?;
-            if let Some(old) = old
-                && let Err(error) = ownership::unbind_all(&old).await
-            {
-                tracing::warn!(%error, "mounts of the old database stop only within a lease");
-            }
-            Ok::<_, Failure>((database, backup))
-        });
-        let (database, backup) = loaded
-            .await
-            .map_err(|failure| failure.at(UfsOp::Put, &stores.uri()))?;
-        Ok((
-            Arc::new(stores.connect(Some(database), options, &context).await?),
-            backup,
-        ))
-    })
+) -> Result<(Arc<Volume>, Backup), UfsError> {
+    let mut stores = Stores::open(store_uri(uri), options, &context).await?;
+    let loaded = Box::pin(async {
+        let old = match find_old(&stores, options, &context, settings.force).await {
+            Err(_) if settings.force => None,
+            old => old?,
+        };
+        let database = stores.address(settings.database.clone(), options, &context)?;
+        let backup = load(&mut stores, database.clone(), settings).await?;
+        if let Some(old) = old
+            && let Err(error) = ownership::unbind_all(&old).await
+        {
+            tracing::warn!(%error, "mounts of the old database stop only within a lease");
+        }
+        Ok::<_, Failure>((database, backup))
+    });
+    let (database, backup) = loaded
+        .await
+        .map_err(|failure| failure.at(UfsOp::Put, &stores.uri()))?;
+    Ok((
+        Arc::new(stores.connect(Some(database), options, &context).await?),
+        backup,
+    ))
 }
 
 /// Returns the volume with its old database; `None` if that is lost, or belongs to another store.

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
-use futures::future::BoxFuture;
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::{ErrorKind, Refusal, compiled_once};
 use millpond_ufs::object_call::{ObjectAnswer, ObjectCall};
 use millpond_ufs::{
     AttributeChange, Attributes, Condition, EntryKind, Metadata, RemoveMode, RenameMode, Ufs,
@@ -334,40 +333,39 @@ impl Shipment<'_> {
     }
 
     /// Writes the file or link to `path`. Returns `None` if another program has removed its only source.
-    fn write<'a>(
-        &'a self,
-        path: &'a str,
-        content: &'a Content,
-        condition: &'a Condition,
-    ) -> BoxFuture<'a, Result<Option<Metadata>>> {
-        Box::pin(async move {
-            let details = Details::of(self.record)?;
-            let is_only_stored = details.attributes.is_none();
-            if let Some(source) = &content.source
-                && let Some(there) = if_found(self.store.stat(&source.path).await)?
-                && (is_expected(&source.version, &there) || is_only_stored && !there.is_directory())
-            {
-                let copy = || self.copy(source, path, condition);
-                return self.make(path, copy).await.map(Some);
-            }
-            let attributes = self.plain_attributes()?;
-            match &details.target {
-                _ if is_only_stored => Ok(None),
-                None => self.send_file(path, content, condition).await.map(Some),
-                Some(target) => {
-                    if *condition != Condition::Absent {
-                        if_found(
-                            self.lease
-                                .within(self.store.remove(path, RemoveMode::Member))
-                                .await,
-                        )?;
-                    }
-                    let link = || self.store.symlink(path, target, &attributes);
-                    self.make(path, link).await?;
-                    Ok(Some(details.metadata))
+    #[compiled_once]
+    async fn write(
+        &self,
+        path: &str,
+        content: &Content,
+        condition: &Condition,
+    ) -> Result<Option<Metadata>> {
+        let details = Details::of(self.record)?;
+        let is_only_stored = details.attributes.is_none();
+        if let Some(source) = &content.source
+            && let Some(there) = if_found(self.store.stat(&source.path).await)?
+            && (is_expected(&source.version, &there) || is_only_stored && !there.is_directory())
+        {
+            let copy = || self.copy(source, path, condition);
+            return self.make(path, copy).await.map(Some);
+        }
+        let attributes = self.plain_attributes()?;
+        match &details.target {
+            _ if is_only_stored => Ok(None),
+            None => self.send_file(path, content, condition).await.map(Some),
+            Some(target) => {
+                if *condition != Condition::Absent {
+                    if_found(
+                        self.lease
+                            .within(self.store.remove(path, RemoveMode::Member))
+                            .await,
+                    )?;
                 }
+                let link = || self.store.symlink(path, target, &attributes);
+                self.make(path, link).await?;
+                Ok(Some(details.metadata))
             }
-        })
+        }
     }
 
     /// Has the store give the content of `source` the name `path`.

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
-use millpond_proto::{ErrorKind, FileVersion};
+use millpond_proto::{ErrorKind, FileVersion, compiled_once};
 use millpond_write_log::{Expected, Record, RecordState, WriteId, WriteLog};
 
 use super::WriteBackUfs;
@@ -118,45 +117,39 @@ impl WriteBackUfs {
     }
 
     /// Starts a read. The leader is asked only if the copy of the log does not lead to the bytes.
-    fn open_content<'a>(
-        &'a self,
-        path: &'a str,
-        id: WriteId,
-        range: Range<u64>,
-    ) -> BoxFuture<'a, Result<Pieces>> {
-        Box::pin(async move {
-            let is_known = || self.log.read(|log| log.with_content(id).next().is_some());
-            if !is_known()
-                && !self.log.shipped.contains_key(&(id, path.to_owned()))
-                && let Err(error) = self.log.refresh().await
+    #[compiled_once]
+    async fn open_content(&self, path: &str, id: WriteId, range: Range<u64>) -> Result<Pieces> {
+        let is_known = || self.log.read(|log| log.with_content(id).next().is_some());
+        if !is_known()
+            && !self.log.shipped.contains_key(&(id, path.to_owned()))
+            && let Err(error) = self.log.refresh().await
+        {
+            return self.open_released(path, id, range).await.map_err(|_| error);
+        }
+        let mut attempt = 0;
+        while is_known() {
+            let error = match self.open_logged(path, id, range.clone()).await {
+                Ok(pieces) => return Ok(pieces),
+                Err(error) => error,
+            };
+            tokio::time::sleep(RETRY_PAUSE * attempt).await;
+            attempt += 1;
+            if attempt == ATTEMPTS
+                || error.kind() == ErrorKind::Invalid
+                || matches!(&error, Failure::Store(it) if it.kind().is_transient())
             {
-                return self.open_released(path, id, range).await.map_err(|_| error);
+                return Err(error);
             }
-            let mut attempt = 0;
-            while is_known() {
-                let error = match self.open_logged(path, id, range.clone()).await {
-                    Ok(pieces) => return Ok(pieces),
-                    Err(error) => error,
-                };
-                tokio::time::sleep(RETRY_PAUSE * attempt).await;
-                attempt += 1;
-                if attempt == ATTEMPTS
-                    || error.kind() == ErrorKind::Invalid
-                    || matches!(&error, Failure::Store(it) if it.kind().is_transient())
-                {
-                    return Err(error);
-                }
-                self.log.refresh().await?;
-                if error.kind() == ErrorKind::Stale
-                    && self
-                        .log
-                        .read(|log| log.with_content(id).all(|it| !it.is_pending()))
-                {
-                    break;
-                }
+            self.log.refresh().await?;
+            if error.kind() == ErrorKind::Stale
+                && self
+                    .log
+                    .read(|log| log.with_content(id).all(|it| !it.is_pending()))
+            {
+                break;
             }
-            self.open_released(path, id, range).await
-        })
+        }
+        self.open_released(path, id, range).await
     }
 
     /// Reads from the shards, or else from an object that the records name.

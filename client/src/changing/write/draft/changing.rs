@@ -4,8 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::{ErrorKind, Refusal, compiled_once};
 use tokio::sync::MutexGuard;
 
 use crate::changing::write::content_map::ContentMap;
@@ -77,23 +76,22 @@ impl Draft {
 
     /// Appends `data` to `former`, the draft's former file, and returns its offset there. Without
     /// room for it, all reads of that file fail from now on.
-    fn append_to_former(&self, former: Arc<Self>, data: Bytes) -> BoxFuture<'_, u64> {
-        Box::pin(async move {
-            let offset = former.size();
-            let end = offset + data.len() as u64;
-            let room = self.service.cluster.config.staging_size / STAGING_SHARE;
-            let fits = {
-                let state = former.state();
-                state.content.base_file().is_some() && end - state.content.base() <= room
-            };
-            if !fits || former.append(data).await.is_err() {
-                let gone = ContentMap::of_base(end);
-                former.state().content.replace(gone, Staged::new(), None);
-            }
-            // The assignment saves the new size.
-            self.state().former = Some(former);
-            offset
-        })
+    #[compiled_once]
+    async fn append_to_former(&self, former: Arc<Self>, data: Bytes) -> u64 {
+        let offset = former.size();
+        let end = offset + data.len() as u64;
+        let room = self.service.cluster.config.staging_size / STAGING_SHARE;
+        let fits = {
+            let state = former.state();
+            state.content.base_file().is_some() && end - state.content.base() <= room
+        };
+        if !fits || former.append(data).await.is_err() {
+            let gone = ContentMap::of_base(end);
+            former.state().content.replace(gone, Staged::new(), None);
+        }
+        // The assignment saves the new size.
+        self.state().former = Some(former);
+        offset
     }
 
     /// Records that a program has mapped the file for writing. If the base version is gone, reads
@@ -117,36 +115,36 @@ impl Draft {
     ///
     /// # Errors
     /// The errors of [`write`](Self::write).
-    pub fn truncate(&self, size: u64) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move { Editor::lock(self).await.truncate(size).await })
+    #[compiled_once]
+    pub async fn truncate(&self, size: u64) -> Result<(), ClientError> {
+        Editor::lock(self).await.truncate(size).await
     }
 
     /// Extends the file with zeros to at least `end` bytes.
     ///
     /// # Errors
     /// The errors of [`write`](Self::write).
-    pub fn extend(&self, end: u64) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move { Editor::lock(self).await.extend(end).await })
+    #[compiled_once]
+    pub async fn extend(&self, end: u64) -> Result<(), ClientError> {
+        Editor::lock(self).await.extend(end).await
     }
 
     /// Fills `range` with zeros, cut at the end of the file.
     ///
     /// # Errors
     /// The errors of [`write`](Self::write).
-    pub fn punch(&self, range: Range<u64>) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move { Editor::lock(self).await.punch(range).await })
+    #[compiled_once]
+    pub async fn punch(&self, range: Range<u64>) -> Result<(), ClientError> {
+        Editor::lock(self).await.punch(range).await
     }
 
     /// Checks that the store has room for `range`. With `extends` the file is extended to its end.
     ///
     /// # Errors
     /// Refused as `NoSpace` if the store has no room for it, and the errors of [`truncate`](Self::truncate).
-    pub fn allocate(
-        &self,
-        range: Range<u64>,
-        extends: bool,
-    ) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move { Editor::lock(self).await.allocate(range, extends).await })
+    #[compiled_once]
+    pub async fn allocate(&self, range: Range<u64>, extends: bool) -> Result<(), ClientError> {
+        Editor::lock(self).await.allocate(range, extends).await
     }
 
     /// Writes `data` at `offset` if that takes nothing but memory; `None` otherwise. Never waits.
@@ -308,6 +306,7 @@ impl Draft {
     }
 
     /// Returns the staging file. Creates it if the bytes are in memory.
+    #[compiled_once]
     pub(super) async fn staged_file(&self) -> Result<Arc<StagedFile>, ClientError> {
         let (bytes, writes_back) = {
             let mut state = self.state();

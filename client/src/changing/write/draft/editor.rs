@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::{ErrorKind, Refusal, compiled_once};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::changing::write::content_map::ByteSource;
@@ -102,6 +102,7 @@ impl<'a> Editor<'a> {
 
     /// Writes `data` to `range` of the staging file, and makes room for it if necessary. `copied` says that the bytes
     /// come from the base version. Returns `false` if making room has replaced `file`.
+    #[compiled_once]
     async fn write_to_file(
         &self,
         file: &Arc<StagedFile>,

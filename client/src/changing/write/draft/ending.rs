@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use millpond_proto::ErrorKind;
 use millpond_proto::error::error_chain;
+use millpond_proto::{ErrorKind, compiled_once};
 use millpond_ufs::AttributeChange;
 use tokio::time::timeout;
 
@@ -174,14 +174,14 @@ impl Draft {
     }
 
     /// Locks the draft, applies `event`, and does what follows from it.
-    pub(crate) fn handle(&self, event: Event) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move {
-            let _lock = self.lock().await;
-            self.handle_locked(event).await
-        })
+    #[compiled_once]
+    pub(crate) async fn handle(&self, event: Event) -> Result<(), ClientError> {
+        let _lock = self.lock().await;
+        self.handle_locked(event).await
     }
 
     /// Applies `event` to a draft that the caller has locked, and does what follows from it.
+    #[compiled_once]
     pub(super) async fn handle_locked(&self, event: Event) -> Result<(), ClientError> {
         let action = self.state().raise(event);
         let maturity = match event {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use millpond_proto::{ErrorKind, Refusal};
+use millpond_proto::{ErrorKind, Refusal, compiled_once};
 use millpond_ufs::inodes::Patched;
 use millpond_ufs::{AttributeChange, Attributes, Condition, Metadata};
 use tokio::time::{Instant, sleep};
@@ -41,6 +41,7 @@ const MAX_PAUSE_FACTOR: u32 = 2;
 
 /// Makes the draft the store's new version, if it has a name and there is a change. In a
 /// volume, `edit` follows its changes. The caller must have locked it.
+#[compiled_once]
 pub(super) async fn send_changes(
     draft: &Draft,
     maturity: Maturity,
@@ -167,6 +168,7 @@ impl Flush<'_> {
     /// Makes attempts until the store has the draft. If other clients share the file and were
     /// faster, merges their changes. Returns `None` if their version has everything, or they have
     /// removed the file.
+    #[compiled_once]
     async fn store(
         &mut self,
         mut seen: Option<SeenEntry<'_>>,

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::{Arc, Once};
 
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, compiled_once};
 
 use crate::changing::write::content_map::ContentMap;
 use crate::changing::write::recovery::note::NoteLine;
@@ -156,6 +156,7 @@ impl<'a> Merge<'a> {
 
     /// Moves the appended bytes to the end of the store's present version, or into a new file if there
     /// is none.
+    #[compiled_once]
     async fn catch_up(self) -> Result<CaughtUp, ClientError> {
         let Self { draft, target } = self;
         if draft.state().content.has_released() {
@@ -206,6 +207,7 @@ impl<'a> Merge<'a> {
 
     /// Makes `base` the base version, and stages the bytes `unsent` behind it. `compared` is its
     /// comparison with the last one, if that has readers.
+    #[compiled_once]
     async fn move_appends(
         self,
         unsent: Range<u64>,

@@ -6,9 +6,8 @@
 //! been replaced by somebody else, and is left alone. A file whose names are not all known cannot be
 //! opened for writing.
 
-use futures::future::BoxFuture;
 use millpond_names::{NameFate, Sighting};
-use millpond_proto::{ErrorKind, FileId, FileVersion};
+use millpond_proto::{ErrorKind, FileId, FileVersion, compiled_once};
 
 use crate::error::ClientError;
 use crate::metadata::cache::PathState;
@@ -101,12 +100,11 @@ impl Draft {
     }
 
     /// Finds out whether the file [is unlinked](Self::is_unlinked). Waits for no call of another host.
-    pub fn check_name(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            if self.ask_fate().await == NameFate::Unsure && Box::pin(self.is_replaced()).await {
-                self.strand();
-            }
-        })
+    #[compiled_once]
+    pub async fn check_name(&self) {
+        if self.ask_fate().await == NameFate::Unsure && Box::pin(self.is_replaced()).await {
+            self.strand();
+        }
     }
 
     /// Finds out whether a call of another host has taken the file while this client was making it.
@@ -348,61 +346,58 @@ impl Draft {
     ///
     /// # Errors
     /// The first error by which a name has kept the old content.
-    pub fn renew_links<'a>(
-        &'a self,
+    #[compiled_once]
+    pub async fn renew_links(
+        &self,
         others: Vec<String>,
-        lost: &'a mut Vec<String>,
-    ) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            let replaced = self.state().content.replaced_inodes().to_vec();
-            let mut outcome = Ok(());
-            for other in others {
-                let Some(path) = self.path() else { break };
-                let linked = self.service.link_over(&path, &other, &replaced).await;
-                match linked {
-                    Ok(true) => {}
-                    Ok(false) => lost.push(other),
-                    // Somebody has removed one of the two names meanwhile.
-                    Err(error) if error.kind() == ErrorKind::NotFound => lost.push(other),
-                    Err(error) => {
-                        tracing::warn!(
-                            path = other,
-                            written = path,
-                            error = &error as &dyn std::error::Error,
-                            "a hard link keeps the old content: it could not be linked to the uploaded file"
-                        );
-                        lost.push(other);
-                        outcome = outcome.and(Err(error));
-                    }
+        lost: &mut Vec<String>,
+    ) -> Result<(), ClientError> {
+        let replaced = self.state().content.replaced_inodes().to_vec();
+        let mut outcome = Ok(());
+        for other in others {
+            let Some(path) = self.path() else { break };
+            let linked = self.service.link_over(&path, &other, &replaced).await;
+            match linked {
+                Ok(true) => {}
+                Ok(false) => lost.push(other),
+                // Somebody has removed one of the two names meanwhile.
+                Err(error) if error.kind() == ErrorKind::NotFound => lost.push(other),
+                Err(error) => {
+                    tracing::warn!(
+                        path = other,
+                        written = path,
+                        error = &error as &dyn std::error::Error,
+                        "a hard link keeps the old content: it could not be linked to the uploaded file"
+                    );
+                    lost.push(other);
+                    outcome = outcome.and(Err(error));
                 }
             }
-            self.state().content.on_relinked(&replaced);
-            self.note_links(outcome.is_ok());
-            outcome
-        })
+        }
+        self.state().content.on_relinked(&replaced);
+        self.note_links(outcome.is_ok());
+        outcome
     }
 
     /// Uploads the draft, and lets it go on at `link`, which is another name of its file.
     ///
     /// # Errors
     /// The errors of [`flush`](Self::flush).
-    pub fn move_to_link<'a>(&'a self, link: &'a str) -> BoxFuture<'a, Result<(), ClientError>> {
-        Box::pin(async move {
-            let Some(path) = self.path() else {
-                return Ok(());
-            };
-            let held = self.service.lock_drafts(&path).await?;
-            self.service.drafts.move_paths(&path, link);
-            held.rebase_and_unlock().await;
-            Ok(())
-        })
+    #[compiled_once]
+    pub async fn move_to_link(&self, link: &str) -> Result<(), ClientError> {
+        let Some(path) = self.path() else {
+            return Ok(());
+        };
+        let held = self.service.lock_drafts(&path).await?;
+        self.service.drafts.move_paths(&path, link);
+        held.rebase_and_unlock().await;
+        Ok(())
     }
 
     /// Lets the draft go on over the version that its file has got by a change of another name.
-    pub fn follow_link_change(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let _lock = self.lock().await;
-            self.rebase_at_path().await;
-        })
+    #[compiled_once]
+    pub async fn follow_link_change(&self) {
+        let _lock = self.lock().await;
+        self.rebase_at_path().await;
     }
 }

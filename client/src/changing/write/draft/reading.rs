@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use millpond_proto::{ErrorKind, FileId};
+use millpond_proto::{ErrorKind, FileId, compiled_once};
 
 use crate::changing::write::content_map::ByteSource;
 use crate::changing::write::recovery::note::NoteLine;
@@ -187,21 +187,19 @@ impl Draft {
     /// # Errors
     /// Refused as `NoSpace` if the staging directory has no room for it; `Timeout` if it cannot be fetched in half of a
     /// call's time; errors of reading.
-    pub fn keep(&self) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move {
-            let below = {
-                let state = self.state();
-                // A volume keeps the versions that are open.
-                let needed = state.content.needs_base() && !state.patches();
-                state.content.base_file().filter(|_| needed).map(Arc::clone)
-            };
-            if let Some(below) = below
-                && let Some(copy) =
-                    retained::keep(self.io(), &below, self.number().is_some()).await?
-            {
-                self.state().save_retained(below.file_id(), &copy);
-            }
-            Ok(())
-        })
+    #[compiled_once]
+    pub async fn keep(&self) -> Result<(), ClientError> {
+        let below = {
+            let state = self.state();
+            // A volume keeps the versions that are open.
+            let needed = state.content.needs_base() && !state.patches();
+            state.content.base_file().filter(|_| needed).map(Arc::clone)
+        };
+        if let Some(below) = below
+            && let Some(copy) = retained::keep(self.io(), &below, self.number().is_some()).await?
+        {
+            self.state().save_retained(below.file_id(), &copy);
+        }
+        Ok(())
     }
 }

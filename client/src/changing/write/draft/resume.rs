@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use futures::future::BoxFuture;
+use millpond_proto::compiled_once;
 
 use crate::LockLease;
 use crate::changing::ChangeService;
@@ -52,71 +52,68 @@ impl ChangeService {
     ///
     /// # Errors
     /// If the records cannot be read, or a store cannot be opened. Nothing has changed then.
-    pub fn resume_drafts<'a>(
-        self: &'a Arc<Self>,
-    ) -> BoxFuture<'a, Result<Vec<ResumedDraft>, ClientError>> {
-        Box::pin(async move {
-            let Some(records) = self.staging.records() else {
-                return Ok(Vec::new());
-            };
-            let unreadable = |source| ClientError::State {
-                action: "read",
-                path: "the saved drafts".to_owned(),
-                source: Arc::new(source),
-            };
-            let all = records.read_all::<SavedDraft<'_>>(RecordKind::Draft);
-            let mut all = all.map_err(unreadable)?;
-            let lives = records.read_all::<(u64, SavedLife)>(RecordKind::DraftLife);
-            let lives = lives.map_err(unreadable)?.into_iter();
-            let lives: HashMap<_, _> = lives
-                .map(|(id, (number, life))| (number, (id, life)))
-                .collect();
-            // Of several drafts with one path, the last gets it: one with changes, or else the newest.
-            all.sort_by_key(|(_, saved)| (saved.is_changed(), saved.number));
+    #[compiled_once]
+    pub async fn resume_drafts(self: &Arc<Self>) -> Result<Vec<ResumedDraft>, ClientError> {
+        let Some(records) = self.staging.records() else {
+            return Ok(Vec::new());
+        };
+        let unreadable = |source| ClientError::State {
+            action: "read",
+            path: "the saved drafts".to_owned(),
+            source: Arc::new(source),
+        };
+        let all = records.read_all::<SavedDraft<'_>>(RecordKind::Draft);
+        let mut all = all.map_err(unreadable)?;
+        let lives = records.read_all::<(u64, SavedLife)>(RecordKind::DraftLife);
+        let lives = lives.map_err(unreadable)?.into_iter();
+        let lives: HashMap<_, _> = lives
+            .map(|(id, (number, life))| (number, (id, life)))
+            .collect();
+        // Of several drafts with one path, the last gets it: one with changes, or else the newest.
+        all.sort_by_key(|(_, saved)| (saved.is_changed(), saved.number));
 
-            // Everything that can fail comes first. A draft that was built would be sent when an error drops it.
-            let mut found = Vec::with_capacity(all.len());
-            for (id, saved) in all {
-                let target = self.cluster.find_target(&saved.path).await?;
-                if let Some(target) = target.as_ref().filter(|_| saved.may_be_stored) {
-                    remove_unfinished_copies(target).await;
-                }
-                if let Some(target) = target.as_ref().filter(|_| saved.is_unannounced) {
-                    self.metadata.announce(&entry_changes(target)).await;
-                }
-                let base = match &saved.base {
-                    Some(base) => self.reading.reopen(base).await?,
-                    None => None,
+        // Everything that can fail comes first. A draft that was built would be sent when an error drops it.
+        let mut found = Vec::with_capacity(all.len());
+        for (id, saved) in all {
+            let target = self.cluster.find_target(&saved.path).await?;
+            if let Some(target) = target.as_ref().filter(|_| saved.may_be_stored) {
+                remove_unfinished_copies(target).await;
+            }
+            if let Some(target) = target.as_ref().filter(|_| saved.is_unannounced) {
+                self.metadata.announce(&entry_changes(target)).await;
+            }
+            let base = match &saved.base {
+                Some(base) => self.reading.reopen(base).await?,
+                None => None,
+            };
+            found.push((id, saved, target, base));
+        }
+        let mut resumed = Vec::with_capacity(found.len());
+        for (id, saved, target, base) in found {
+            let (life_id, life) = lives.get(&saved.number).copied().unzip();
+            let version = base.as_ref().map(FileHandle::file_id);
+            let record = DraftRecord::adopt(records, (id, life_id), &saved, version);
+            let life = Life::resume(life.unwrap_or_default(), saved.has_name);
+            let (target, content) =
+                match self.resume_content(&saved, records, target, base.as_ref()) {
+                    Ok(found) => found,
+                    Err(error) => {
+                        self.note_not_resumed(&saved, base.as_ref(), &error);
+                        continue;
+                    }
                 };
-                found.push((id, saved, target, base));
+            let draft = self.resume_draft(&saved, (record, life), &target, base, content);
+            // The earlier process has died while it was giving the draft up.
+            if let Some(flaw) = life.given_up() {
+                draft.note_lost(&flaw.to_string());
             }
-            let mut resumed = Vec::with_capacity(found.len());
-            for (id, saved, target, base) in found {
-                let (life_id, life) = lives.get(&saved.number).copied().unzip();
-                let version = base.as_ref().map(FileHandle::file_id);
-                let record = DraftRecord::adopt(records, (id, life_id), &saved, version);
-                let life = Life::resume(life.unwrap_or_default(), saved.has_name);
-                let (target, content) =
-                    match self.resume_content(&saved, records, target, base.as_ref()) {
-                        Ok(found) => found,
-                        Err(error) => {
-                            self.note_not_resumed(&saved, base.as_ref(), &error);
-                            continue;
-                        }
-                    };
-                let draft = self.resume_draft(&saved, (record, life), &target, base, content);
-                // The earlier process has died while it was giving the draft up.
-                if let Some(flaw) = life.given_up() {
-                    draft.note_lost(&flaw.to_string());
-                }
-                resumed.push(ResumedDraft {
-                    number: saved.number,
-                    writer: Writer::of(draft),
-                    was_open: saved.is_open,
-                });
-            }
-            Ok(resumed)
-        })
+            resumed.push(ResumedDraft {
+                number: saved.number,
+                writer: Writer::of(draft),
+                was_open: saved.is_open,
+            });
+        }
+        Ok(resumed)
     }
 
     /// Records that the draft `saved` over the version `base` cannot be continued because of `error`.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use millpond_proto::Refusal;
+use millpond_proto::{Refusal, compiled_once};
 use tokio::time::timeout;
 
 use crate::changing::write::staging::staged::StagedFile;
@@ -117,6 +117,7 @@ async fn make_room(draft: &Draft) -> Result<bool, ClientError> {
 
 /// Flushes the file of a volume that has the most staged bytes, and drops them, because this
 /// locked draft has none left to drop. Reports whether another attempt to stage bytes may succeed.
+#[compiled_once]
 async fn take_room_from_others(draft: &Draft) -> bool {
     let droppable = |draft: &Draft| {
         let state = draft.state();

@@ -4,8 +4,7 @@ use std::cmp;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures::future::BoxFuture;
-use millpond_proto::{ErrorKind, FileId};
+use millpond_proto::{ErrorKind, FileId, compiled_once};
 
 use crate::attr::Attr;
 use crate::error::ClientError;
@@ -102,13 +101,12 @@ impl Draft {
     ///
     /// # Errors
     /// The errors of [`flush`](Self::flush).
-    pub fn share(&self) -> BoxFuture<'_, Result<bool, ClientError>> {
-        Box::pin(async move {
-            let _lock = self.lock().await;
-            self.state().others.on_lock();
-            self.flush_locked().await?;
-            Ok(self.state().content.take_new_stamp())
-        })
+    #[compiled_once]
+    pub async fn share(&self) -> Result<bool, ClientError> {
+        let _lock = self.lock().await;
+        self.state().others.on_lock();
+        self.flush_locked().await?;
+        Ok(self.state().content.take_new_stamp())
     }
 
     /// Makes the store's present version the base. Changes of the draft are merged with it if the file is
@@ -117,43 +115,41 @@ impl Draft {
     ///
     /// # Errors
     /// An error of the store.
-    pub fn renew(&self) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move {
-            if let Some(file) = self.file() {
-                return self.advance(file.stat_fresh().await?).await;
-            }
-            let _lock = self.lock().await;
-            let is_own = (self.is_changed() && !self.is_locked()) || self.shows_former_file();
-            let Some(path) = self.path().filter(|_| !is_own) else {
-                return Ok(());
-            };
-            let (file, attr) = match self.service.reading.open_file(&path).await {
-                Ok(found) => found,
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-                Err(error) => return Err(error),
-            };
-            if self.below() == Some(file.id) || !self.is_same_file(Some(file.id)).await {
-                return Ok(());
-            }
-            if self.is_changed() {
-                // Another program on this host has written under a lock of its own.
-                return Box::pin(merge::with_present(self)).await;
-            }
-            let base = self.service.reading.handle(file, attr);
-            self.state().replace_base(Arc::new(base));
-            Ok(())
-        })
+    #[compiled_once]
+    pub async fn renew(&self) -> Result<(), ClientError> {
+        if let Some(file) = self.file() {
+            return self.advance(file.stat_fresh().await?).await;
+        }
+        let _lock = self.lock().await;
+        let is_own = (self.is_changed() && !self.is_locked()) || self.shows_former_file();
+        let Some(path) = self.path().filter(|_| !is_own) else {
+            return Ok(());
+        };
+        let (file, attr) = match self.service.reading.open_file(&path).await {
+            Ok(found) => found,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        if self.below() == Some(file.id) || !self.is_same_file(Some(file.id)).await {
+            return Ok(());
+        }
+        if self.is_changed() {
+            // Another program on this host has written under a lock of its own.
+            return Box::pin(merge::with_present(self)).await;
+        }
+        let base = self.service.reading.handle(file, attr);
+        self.state().replace_base(Arc::new(base));
+        Ok(())
     }
 
     /// Makes exactly the version `to` the base, if that is still `from` and the draft has no changes of its own.
-    pub fn move_base(&self, from: Option<FileId>, to: Arc<FileHandle>) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let _lock = self.lock().await;
-            let is_other = from != Some(to.file_id());
-            if is_other && self.below() == from && !self.is_changed() && self.path().is_some() {
-                self.state().replace_base(to);
-            }
-        })
+    #[compiled_once]
+    pub async fn move_base(&self, from: Option<FileId>, to: Arc<FileHandle>) {
+        let _lock = self.lock().await;
+        let is_other = from != Some(to.file_id());
+        if is_other && self.below() == from && !self.is_changed() && self.path().is_some() {
+            self.state().replace_base(to);
+        }
     }
 
     /// Shows `stored`, the latest attributes of the path, if the draft is that version unchanged.
@@ -187,24 +183,23 @@ impl Draft {
     ///
     /// # Errors
     /// The errors of [`flush`](Self::flush).
-    pub fn advance(&self, stored: Arc<Attr>) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async move {
-            if self.note_attributes(&stored) {
-                return Ok(());
-            }
-            let _lock = self.lock().await;
-            // It may be the version that a flush of this draft was making.
-            let Some(file) = self.file().filter(|_| !self.note_attributes(&stored)) else {
-                return Ok(());
-            };
-            if !self.is_changed() {
-                let base = file.open_version(stored).await?;
-                let unneeded = self.state().finish_patch(base, true);
-                drop(unneeded);
-            } else if self.is_log() {
-                self.flush_locked().await?;
-            }
-            Ok(())
-        })
+    #[compiled_once]
+    pub async fn advance(&self, stored: Arc<Attr>) -> Result<(), ClientError> {
+        if self.note_attributes(&stored) {
+            return Ok(());
+        }
+        let _lock = self.lock().await;
+        // It may be the version that a flush of this draft was making.
+        let Some(file) = self.file().filter(|_| !self.note_attributes(&stored)) else {
+            return Ok(());
+        };
+        if !self.is_changed() {
+            let base = file.open_version(stored).await?;
+            let unneeded = self.state().finish_patch(base, true);
+            drop(unneeded);
+        } else if self.is_log() {
+            self.flush_locked().await?;
+        }
+        Ok(())
     }
 }

@@ -10,11 +10,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use millpond_names::{NameFate, Sighting};
 use millpond_net::clock;
 use millpond_proto::change::is_below;
-use millpond_proto::{ErrorKind, FileId};
+use millpond_proto::{ErrorKind, FileId, compiled_once};
 use millpond_ufs::RenameMode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -306,46 +305,44 @@ impl LostWrites {
 impl ChangeService {
     /// Finds out whether the lost files at and below `target` are still there. Other hosts may
     /// have renamed them. Moves the entry of a volume's file to another name, if it has one.
-    pub(crate) fn trace_lost<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            let lost = &self.staging.lost;
-            let lose_track = |number| lost.edit(number, |file| file.place = Place::Elsewhere);
-            for (number, file) in lost.within(&target.path) {
-                let inode = file.inode.filter(|(mount, _)| *mount == target.mount);
-                let Some(((_, inode), volume)) = inode.zip(target.ufs.inodes()) else {
-                    let named_at = file.named_at.time().unwrap_or_else(clock::now);
-                    let mut seen = Sighting::at(named_at, file.version);
-                    if self.metadata.fate(&file.path, &mut seen).await == NameFate::Moved {
-                        lose_track(number);
-                    }
-                    continue;
-                };
-                match volume.paths_of(inode).await {
-                    Ok(names) if names.is_empty() => lost.end(number),
-                    Ok(names) => {
-                        if let Some(other) = names.iter().find(|name| **name != target.below) {
-                            lost.edit(number, |file| file.move_to(target.path_of(other)));
-                        }
-                    }
-                    Err(error) if error.kind() == ErrorKind::NotFound => lost.end(number),
-                    Err(_) => lose_track(number),
+    #[compiled_once]
+    pub(crate) async fn trace_lost(&self, target: &Target) {
+        let lost = &self.staging.lost;
+        let lose_track = |number| lost.edit(number, |file| file.place = Place::Elsewhere);
+        for (number, file) in lost.within(&target.path) {
+            let inode = file.inode.filter(|(mount, _)| *mount == target.mount);
+            let Some(((_, inode), volume)) = inode.zip(target.ufs.inodes()) else {
+                let named_at = file.named_at.time().unwrap_or_else(clock::now);
+                let mut seen = Sighting::at(named_at, file.version);
+                if self.metadata.fate(&file.path, &mut seen).await == NameFate::Moved {
+                    lose_track(number);
                 }
+                continue;
+            };
+            match volume.paths_of(inode).await {
+                Ok(names) if names.is_empty() => lost.end(number),
+                Ok(names) => {
+                    if let Some(other) = names.iter().find(|name| **name != target.below) {
+                        lost.edit(number, |file| file.move_to(target.path_of(other)));
+                    }
+                }
+                Err(error) if error.kind() == ErrorKind::NotFound => lost.end(number),
+                Err(_) => lose_track(number),
             }
-        })
+        }
     }
 
     /// Keeps the entries of files that will outlast the removal or replacement of `target`: those
     /// that have moved, or have further names.
-    pub(crate) fn trace_before_removal<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            self.trace_lost(target).await;
-            let lost = &self.staging.lost;
-            for (number, file) in lost.within(&target.path) {
-                if file.path == target.path && target.has_other_names().await {
-                    lost.edit(number, |file| file.place = Place::Elsewhere);
-                }
+    #[compiled_once]
+    pub(crate) async fn trace_before_removal(&self, target: &Target) {
+        self.trace_lost(target).await;
+        let lost = &self.staging.lost;
+        for (number, file) in lost.within(&target.path) {
+            if file.path == target.path && target.has_other_names().await {
+                lost.edit(number, |file| file.place = Place::Elsewhere);
             }
-        })
+        }
     }
 
     /// Prepares the record for a rename of `source` to `target`.

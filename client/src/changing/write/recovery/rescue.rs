@@ -7,8 +7,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use millpond_proto::ErrorKind;
 use millpond_proto::error::error_chain;
+use millpond_proto::{ErrorKind, compiled_once};
 
 use crate::changing::write::content_map::{ByteSource, Stretch};
 use crate::changing::write::draft::Draft;
@@ -23,6 +23,7 @@ use super::unsent::{Unsent, UnsentDir};
 const STEP: u64 = 4 << 20;
 
 /// Copies the file, which could not be sent because of `error`, to the directory of unsent files. Logs where it is.
+#[compiled_once]
 pub(crate) async fn keep_unsent(draft: &Draft, error: &ClientError) {
     let io = draft.io();
     let path = draft.path().unwrap_or_default();

@@ -7,9 +7,8 @@ use std::time::SystemTime;
 
 use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt as _;
-use futures::future::BoxFuture;
-use millpond_proto::ErrorKind;
 use millpond_proto::change::is_below;
+use millpond_proto::{ErrorKind, compiled_once};
 use millpond_ufs::Upload;
 use millpond_ufs::digest::MAX_WHOLE;
 use millpond_ufs::object_call::ObjectHeaders;
@@ -41,37 +40,36 @@ impl ChangeService {
     ///
     /// # Errors
     /// The errors of [`send`](crate::FileSystem::send).
-    pub fn begin_upload<'a>(
-        self: &'a Arc<Self>,
-        path: &'a str,
+    #[compiled_once]
+    pub async fn begin_upload(
+        self: &Arc<Self>,
+        path: &str,
         headers: ObjectHeaders,
         note: String,
-    ) -> BoxFuture<'a, Result<PartUpload, ClientError>> {
-        Box::pin(async move {
-            let target = self.target_to_send(path, &Condition::Any).await?;
-            // A name or header that the store refuses must not cost the whole upload.
-            target.ufs.check_name(&target.below).await?;
-            let attributes = Attributes {
-                headers: Some(Box::new(headers.clone())),
-                ..Attributes::default()
-            };
-            target
-                .ufs
-                .check_attributes(UPLOADS_DIR, &attributes)
-                .await?;
-            let plan = UploadPlan {
-                path: target.below.clone(),
-                headers,
-                note,
-            };
-            let shared = SharedUpload::begin(Arc::clone(&target.ufs), &plan).await?;
-            Ok(PartUpload {
-                service: Arc::clone(self),
-                target,
-                shared,
-                plan,
-                max_new_dirs: None,
-            })
+    ) -> Result<PartUpload, ClientError> {
+        let target = self.target_to_send(path, &Condition::Any).await?;
+        // A name or header that the store refuses must not cost the whole upload.
+        target.ufs.check_name(&target.below).await?;
+        let attributes = Attributes {
+            headers: Some(Box::new(headers.clone())),
+            ..Attributes::default()
+        };
+        target
+            .ufs
+            .check_attributes(UPLOADS_DIR, &attributes)
+            .await?;
+        let plan = UploadPlan {
+            path: target.below.clone(),
+            headers,
+            note,
+        };
+        let shared = SharedUpload::begin(Arc::clone(&target.ufs), &plan).await?;
+        Ok(PartUpload {
+            service: Arc::clone(self),
+            target,
+            shared,
+            plan,
+            max_new_dirs: None,
         })
     }
 
@@ -79,71 +77,66 @@ impl ChangeService {
     ///
     /// # Errors
     /// Refused as `ReadOnly`; an error of the store.
-    pub fn find_upload<'a>(
-        self: &'a Arc<Self>,
-        path: &'a str,
-        id: &'a str,
-    ) -> BoxFuture<'a, Result<Option<PartUpload>, ClientError>> {
-        Box::pin(async move {
-            let target = self.target_to_send(path, &Condition::Any).await?;
-            let Some(shared) = SharedUpload::with_id(Arc::clone(&target.ufs), id) else {
-                return Ok(None);
-            };
-            let plan = shared
-                .plan()
-                .await?
-                .filter(|plan| plan.path == target.below);
-            Ok(plan.map(|plan| PartUpload {
-                service: Arc::clone(self),
-                target,
-                shared,
-                plan,
-                max_new_dirs: None,
-            }))
-        })
+    #[compiled_once]
+    pub async fn find_upload(
+        self: &Arc<Self>,
+        path: &str,
+        id: &str,
+    ) -> Result<Option<PartUpload>, ClientError> {
+        let target = self.target_to_send(path, &Condition::Any).await?;
+        let Some(shared) = SharedUpload::with_id(Arc::clone(&target.ufs), id) else {
+            return Ok(None);
+        };
+        let plan = shared
+            .plan()
+            .await?
+            .filter(|plan| plan.path == target.below);
+        Ok(plan.map(|plan| PartUpload {
+            service: Arc::clone(self),
+            target,
+            shared,
+            plan,
+            max_new_dirs: None,
+        }))
     }
 
     /// Lists the unfinished uploads in parts of files below the directory `dir`, in no particular order.
     ///
     /// # Errors
     /// An error of a store.
-    pub fn uploads<'a>(
-        self: &'a Arc<Self>,
-        dir: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<PartUpload>, ClientError>> {
-        Box::pin(async move {
-            let view = Arc::clone(self.cluster.snapshot().view());
-            let holder = view.mounts.resolve(dir).map(|(mount, _)| mount.id);
-            let mut uploads = Vec::new();
-            for mount in view.mounts.iter() {
-                if Some(mount.id) != holder && !is_below(mount.path.as_str(), dir) {
-                    continue;
-                }
-                let root = self.cluster.find_target(mount.path.as_str()).await?;
-                let Some(root) =
-                    root.filter(|root| root.abilities.write && !self.cluster.config.read_only)
-                else {
+    #[compiled_once]
+    pub async fn uploads(self: &Arc<Self>, dir: &str) -> Result<Vec<PartUpload>, ClientError> {
+        let view = Arc::clone(self.cluster.snapshot().view());
+        let holder = view.mounts.resolve(dir).map(|(mount, _)| mount.id);
+        let mut uploads = Vec::new();
+        for mount in view.mounts.iter() {
+            if Some(mount.id) != holder && !is_below(mount.path.as_str(), dir) {
+                continue;
+            }
+            let root = self.cluster.find_target(mount.path.as_str()).await?;
+            let Some(root) =
+                root.filter(|root| root.abilities.write && !self.cluster.config.read_only)
+            else {
+                continue;
+            };
+            for (shared, plan) in SharedUpload::all(&root.ufs).await? {
+                let Some(plan) = plan else {
+                    shared.remove_if_ended().await?;
                     continue;
                 };
-                for (shared, plan) in SharedUpload::all(&root.ufs).await? {
-                    let Some(plan) = plan else {
-                        shared.remove_if_ended().await?;
-                        continue;
-                    };
-                    let target = sibling(&root, &plan.path);
-                    if is_below(&target.path, dir) {
-                        uploads.push(PartUpload {
-                            service: Arc::clone(self),
-                            target,
-                            shared,
-                            plan,
-                            max_new_dirs: None,
-                        });
-                    }
+                let target = sibling(&root, &plan.path);
+                if is_below(&target.path, dir) {
+                    uploads.push(PartUpload {
+                        service: Arc::clone(self),
+                        target,
+                        shared,
+                        plan,
+                        max_new_dirs: None,
+                    });
                 }
             }
-            Ok(uploads)
-        })
+        }
+        Ok(uploads)
     }
 }
 
@@ -215,8 +208,9 @@ impl PartUpload {
     ///
     /// # Errors
     /// An error of the store.
-    pub fn parts(&self) -> BoxFuture<'_, Result<BTreeMap<u32, StoredPart>, ClientError>> {
-        Box::pin(async { Ok(self.shared.parts().await?) })
+    #[compiled_once]
+    pub async fn parts(&self) -> Result<BTreeMap<u32, StoredPart>, ClientError> {
+        Ok(self.shared.parts().await?)
     }
 
     /// Replaces the file by `parts` in their order, if `condition` holds, and ends the upload. After an error, the
@@ -224,64 +218,61 @@ impl PartUpload {
     ///
     /// # Errors
     /// The errors of [`FileSystem::send`](crate::FileSystem::send).
-    pub fn complete<'a>(
-        &'a self,
-        parts: &'a [StoredPart],
-        condition: &'a Condition,
-    ) -> BoxFuture<'a, Result<Attr, ClientError>> {
-        Box::pin(async move {
-            let target = self
-                .service
-                .target_to_send(&self.target.path, condition)
-                .await?;
-            let attributes = Attributes {
-                headers: Some(Box::new(self.plan.headers.clone())),
-                max_new_dirs: self.max_new_dirs,
-                ..Attributes::default()
-            };
-            let joined = JoinedParts::new(&*target.ufs, parts);
-            let sending = async {
-                let copied = joined.join_as_sent(&self.service, &target, &attributes, condition);
-                let copied = match copied.await {
-                    Err(error) => {
-                        let moved =
-                            (self.shared).join_by_moving(error, &self.plan, parts, condition);
-                        Box::pin(moved).await.map(Some)
-                    }
-                    copied => copied,
-                };
-                match copied.transpose() {
-                    Some(copied) => copied.map_err(ClientError::from),
-                    None => {
-                        self.service
-                            .send_to_store(&target, &attributes, condition, &joined)
-                            .await
-                    }
+    #[compiled_once]
+    pub async fn complete(
+        &self,
+        parts: &[StoredPart],
+        condition: &Condition,
+    ) -> Result<Attr, ClientError> {
+        let target = self
+            .service
+            .target_to_send(&self.target.path, condition)
+            .await?;
+        let attributes = Attributes {
+            headers: Some(Box::new(self.plan.headers.clone())),
+            max_new_dirs: self.max_new_dirs,
+            ..Attributes::default()
+        };
+        let joined = JoinedParts::new(&*target.ufs, parts);
+        let sending = async {
+            let copied = joined.join_as_sent(&self.service, &target, &attributes, condition);
+            let copied = match copied.await {
+                Err(error) => {
+                    let moved = (self.shared).join_by_moving(error, &self.plan, parts, condition);
+                    Box::pin(moved).await.map(Some)
                 }
+                copied => copied,
             };
-            let attr = self
-                .service
-                .replace_file(&target, condition, sending)
-                .await?;
-            if let Err(error) = self.abort().await {
-                tracing::warn!(path = target.path, %error, "the parts of a complete file are left; `millpond gc` removes them");
+            match copied.transpose() {
+                Some(copied) => copied.map_err(ClientError::from),
+                None => {
+                    self.service
+                        .send_to_store(&target, &attributes, condition, &joined)
+                        .await
+                }
             }
-            Ok(attr)
-        })
+        };
+        let attr = self
+            .service
+            .replace_file(&target, condition, sending)
+            .await?;
+        if let Err(error) = self.abort().await {
+            tracing::warn!(path = target.path, %error, "the parts of a complete file are left; `millpond gc` removes them");
+        }
+        Ok(attr)
     }
 
     /// Ends the upload, and removes its parts.
     ///
     /// # Errors
     /// An error of the store.
-    pub fn abort(&self) -> BoxFuture<'_, Result<(), ClientError>> {
-        Box::pin(async {
-            self.shared.remove().await?;
-            // A mount may have listed the directory meanwhile.
-            let path = sibling(&self.target, UPLOADS_DIR).path;
-            self.service.metadata.announce(&[change_of(&path)]).await;
-            Ok(())
-        })
+    #[compiled_once]
+    pub async fn abort(&self) -> Result<(), ClientError> {
+        self.shared.remove().await?;
+        // A mount may have listed the directory meanwhile.
+        let path = sibling(&self.target, UPLOADS_DIR).path;
+        self.service.metadata.announce(&[change_of(&path)]).await;
+        Ok(())
     }
 }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use millpond_net::block_client::PeerAddr;
-use millpond_proto::BlockId;
 use millpond_proto::wire::manage::{IsVerified, MAX_CALL_BLOCKS, Verification, Verified};
+use millpond_proto::{BlockId, compiled_once};
 
 use crate::reading::file::FileHandle;
 
@@ -15,8 +15,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl FileHandle {
     /// Reports whether the nodes remember that a client found this version not to match its hash.
-    pub fn was_found_wrong(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async { self.ask_owners().await.wrong_ago.is_some() })
+    #[compiled_once]
+    pub async fn was_found_wrong(&self) -> bool {
+        self.ask_owners().await.wrong_ago.is_some()
     }
 
     /// Returns the nodes that readers ask for the file, each with its blocks.
@@ -33,6 +34,7 @@ impl FileHandle {
     }
 
     /// Returns the knowledge of all owners. The file is intact only if each of them says so.
+    #[compiled_once]
     pub(super) async fn ask_owners(&self) -> Verification {
         let Some(peers) = &self.service.cluster.peers else {
             return Verification::default();

@@ -5,7 +5,7 @@ use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use millpond_proto::Refusal;
+use millpond_proto::{Refusal, compiled_once};
 use parking_lot::MappedMutexGuard;
 
 use crate::changing::ChangeService;
@@ -103,6 +103,7 @@ impl<'a> ContentIo<'a> {
     }
 
     /// Returns the bytes `range`, all of which come from the source `from`.
+    #[compiled_once]
     async fn read_stretch(self, range: Range<u64>, from: ByteSource) -> Result<Bytes, ClientError> {
         // Released bytes cannot be read back before the file is closed: to complete the upload early would show a
         // partial file under its name.
@@ -257,6 +258,7 @@ impl<'a> ContentIo<'a> {
 
     /// Stages a copy of the bytes `unsent` at the place that `content` has for them behind `base`,
     /// and the bytes `start` of that. They replace others, so they may exceed the budget.
+    #[compiled_once]
     pub(crate) async fn restage(
         self,
         start: Bytes,
@@ -340,6 +342,7 @@ impl<'a> ContentIo<'a> {
     }
 
     /// Adds `line` to the note. A failure is only logged: it costs the recovery after a crash.
+    #[compiled_once]
     pub(crate) async fn note(self, line: NoteLine) {
         let Some(file) = self.content().file().map(Arc::clone) else {
             return;
