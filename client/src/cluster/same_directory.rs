@@ -8,10 +8,10 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use millpond_net::block_client::{PeerAddr, VerifiedData};
-use millpond_proto::ErrorKind;
 use millpond_proto::checksum::page_checksums;
 use millpond_proto::path::join;
 use millpond_proto::wire::query::{PathQuery, encode};
+use millpond_proto::{ErrorKind, compiled_once};
 use millpond_ufs::object_call::ObjectCall;
 use millpond_ufs::remote::{RemoteAnswer, RemoteCall};
 use tokio::sync::Mutex;
@@ -40,6 +40,7 @@ pub(crate) struct DirectoryProof(Mutex<Proof>);
 
 impl ClusterService {
     /// Fails if `target` is in a local directory that most of the nodes which answer do not have.
+    #[compiled_once]
     pub(super) async fn check_same_directory(&self, target: &Target) -> Result<(), ClientError> {
         let snapshot = self.snapshot();
         // Write-back has a mark in its log, which also covers reads.

@@ -10,7 +10,7 @@ use millpond_net::block_client::{PeerAddr, VerifiedData};
 use millpond_proto::checksum::page_checksums;
 use millpond_proto::wire::frame::{NodeOp, NodeRequest};
 use millpond_proto::wire::query::{PathQuery, encode, split};
-use millpond_proto::{BlockId, ErrorKind, FileId, MountId, NodeId};
+use millpond_proto::{BlockId, ErrorKind, FileId, MountId, NodeId, compiled_once};
 use millpond_ufs::remote::{CallCarrier, CarriedCall, RemoteAnswer, RemoteCall};
 use tokio::time::{Instant, sleep};
 
@@ -120,6 +120,7 @@ impl ClusterService {
     }
 
     /// Sends one call on a store to `node`, and returns its answer.
+    #[compiled_once]
     pub(crate) async fn call_store(
         self: &Arc<Self>,
         node: &PeerAddr,

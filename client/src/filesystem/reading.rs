@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use millpond_proto::ErrorKind;
+use millpond_proto::{ErrorKind, compiled_once};
 use millpond_ufs::EntryKind;
 
 use super::FileSystem;
@@ -27,6 +27,7 @@ impl FileSystem {
     ///
     /// # Errors
     /// `NotFound`; `Invalid` for a path that is not absolute and normalized; an error of the store.
+    #[compiled_once]
     pub async fn stat(&self, path: &str) -> Result<Attr, ClientError> {
         self.services.changing.stat(path).await
     }

@@ -147,6 +147,7 @@ impl ErasureStore {
     }
 
     /// Makes a whole pass, and then unmarks the disks that have everything.
+    #[compiled_once]
     pub(super) async fn repair_disks(
         self: &Arc<Self>,
         plan: Plan,

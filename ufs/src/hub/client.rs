@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use millpond_proto::ErrorKind;
 use millpond_proto::error::error_chain;
+use millpond_proto::{ErrorKind, compiled_once};
 use moka::sync::Cache;
 use reqwest::header::{AUTHORIZATION, HeaderName, LINK, RANGE};
 use reqwest::{Method, Response};
@@ -276,6 +276,7 @@ impl HubClient {
     ///
     /// The hub allows few requests. So none is sent during a pause that it has asked for, which is
     /// the error `Busy`, nor for some seconds after it has refused the same one.
+    #[compiled_once]
     pub(super) async fn send(
         &self,
         op: UfsOp,

@@ -15,7 +15,7 @@
 use std::sync::Arc;
 
 use millpond_proto::path::join;
-use millpond_proto::{ErrorKind, PathChange, Refusal};
+use millpond_proto::{ErrorKind, PathChange, Refusal, compiled_once};
 use millpond_ufs::name::is_rename_mark;
 use millpond_ufs::{RenameMode, UfsError};
 use tokio::time::Instant;
@@ -119,6 +119,7 @@ impl ChangeService {
 
     /// Removes the directory `target` if this client has seen that its rename is unfinished, and
     /// nobody goes on with that. The rename has removed no original then. Reports whether it did.
+    #[compiled_once]
     pub(super) async fn discard_unfinished(
         self: &Arc<Self>,
         target: &Target,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use millpond_proto::compiled_once;
 use millpond_proto::wire::frame::{NodeRequest, ResponseHead, Tier};
 use tokio::time::Instant;
 
@@ -111,6 +112,7 @@ impl PeerState {
     }
 
     /// Reads the next response head. A refusal becomes an error.
+    #[compiled_once]
     async fn read_answer(
         &self,
         request: &NodeRequest,

@@ -364,6 +364,7 @@ impl<'a> Editor<'a> {
 
     /// Prepares a write to `range` and a cut to `size`: stages the rest of the base version if necessary, and keeps
     /// its [original](super::old_bytes) bytes. Merges the changes of other clients if it was replaced.
+    #[compiled_once]
     async fn copy_up(&self, range: &Range<u64>, size: u64) -> Result<(), ClientError> {
         loop {
             let error = match self.copy_up_once(range, size).await {

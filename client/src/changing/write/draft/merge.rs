@@ -38,6 +38,7 @@ pub(super) struct Merge<'a> {
 
 /// Merges the changes of other clients, for a caller that has locked the draft and found bytes of the base version
 /// gone.
+#[compiled_once]
 pub(super) async fn replace_lost_base(draft: &Draft) -> Result<(), ClientError> {
     let before = draft.below();
     with_present(draft).await?;
