@@ -53,6 +53,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use hashlink::LruCache;
 use parking_lot::{Mutex, RwLock};
 
 pub(crate) use backend::ErasureBackend;
@@ -72,10 +73,10 @@ use crate::object::ExtraHeaders;
 use crate::write::Condition;
 
 /// Most sets of places whose [`Recovery`] is kept.
-const MAX_RECOVERIES: u64 = 256;
+const MAX_RECOVERIES: usize = 256;
 
 /// Most directories for which the name of an existing entry is kept.
-const MAX_LIVE_NAMES: u64 = 10_000;
+const MAX_LIVE_NAMES: usize = 10_000;
 
 /// A store, for its administration. [`open()`](crate::open()) gives access to its files.
 pub struct ErasureStore {
@@ -84,10 +85,10 @@ pub struct ErasureStore {
     members: RwLock<Arc<Members>>,
     /// Callers in this process queue here for the locks of keys, and so need not poll the disks.
     turns: Vec<tokio::sync::Mutex<()>>,
-    recoveries: moka::sync::Cache<Vec<usize>, Arc<Recovery>>,
+    recoveries: Mutex<LruCache<Vec<usize>, Arc<Recovery>>>,
     names: walk::NameCache,
     /// For directories that are mostly tombstones, the name of an entry that was last found to exist.
-    live_names: moka::sync::Cache<String, String>,
+    live_names: Mutex<LruCache<String, String>>,
     /// Keys in which reads have met a bad shard.
     suspects: Mutex<BTreeSet<String>>,
     metrics: ErasureMetrics,
@@ -152,9 +153,9 @@ impl ErasureStore {
             turns: (0..lock::KEY_LOCKS)
                 .map(|_| tokio::sync::Mutex::default())
                 .collect(),
-            recoveries: moka::sync::Cache::new(MAX_RECOVERIES),
+            recoveries: Mutex::new(LruCache::new(MAX_RECOVERIES)),
             names: walk::new_name_cache(),
-            live_names: moka::sync::Cache::new(MAX_LIVE_NAMES),
+            live_names: Mutex::new(LruCache::new(MAX_LIVE_NAMES)),
             suspects: Mutex::default(),
             metrics: context.metrics.erasure.clone(),
         }))

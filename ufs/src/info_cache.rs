@@ -66,19 +66,25 @@ impl InfoCache {
         fetch: impl Future<Output = Result<ObjectInfo, E>>,
     ) -> Result<Arc<ObjectInfo>, E> {
         // The slot is inserted before the request, so a change during the request removes it.
-        let empty = || {
-            let info = OnceCell::new();
-            Arc::new(InfoSlot { stamp, info })
-        };
-        let entry = self.entries.entry(path.into());
-        let slot = entry.or_insert_with_if(empty, |slot| slot.stamp != stamp);
-        let (is_new, slot) = (slot.is_fresh(), slot.into_value());
+        let (slot, is_new) = self.slot(path, stamp);
         let fetch = || async { fetch.await.map(Arc::new) };
         let info = Arc::clone(slot.info.get_or_try_init(fetch).await?);
         if is_new {
             self.weigh_again(path, slot);
         }
         Ok(info)
+    }
+
+    /// Returns the slot for `stamp`, and whether it is new.
+    fn slot(&self, path: &str, stamp: ObjectStamp) -> (Arc<InfoSlot>, bool) {
+        let empty = || {
+            let info = OnceCell::new();
+            Arc::new(InfoSlot { stamp, info })
+        };
+        let entry = self.entries.entry(path.into());
+        let slot = entry.or_insert_with_if(empty, |slot| slot.stamp != stamp);
+        let is_new = slot.is_fresh();
+        (slot.into_value(), is_new)
     }
 
     /// Makes the cache count the texts of `slot`, unless that was removed meanwhile.

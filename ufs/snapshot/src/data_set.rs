@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
-use millpond_proto::{ErrorKind, MetadataOptions, Refusal};
+use millpond_proto::{ErrorKind, MetadataOptions, Refusal, compiled_once};
 use millpond_ufs::object_call::{KeyBatch, KeyQuery, ObjectCall, Versioning};
 use millpond_ufs::parts::{abort_on_error, equal_parts, send_parts};
 use millpond_ufs::{Attributes, Condition, RemoveMode, Ufs, UfsContext, UfsError, UfsOp};
@@ -120,6 +120,7 @@ impl DataSet {
     /// # Errors
     /// `Invalid` for a store or an option that does not work with snapshots; the errors of
     /// [`millpond_ufs::open()`].
+    #[compiled_once]
     pub async fn open(
         uri: &str,
         options: &BTreeMap<String, String>,
@@ -209,6 +210,7 @@ impl DataSet {
     ///
     /// # Errors
     /// The name is taken; the list is wrong or empty; an error of the store.
+    #[compiled_once]
     pub async fn create(
         &self,
         name: &str,
@@ -274,6 +276,7 @@ impl DataSet {
     ///
     /// # Errors
     /// An error of the store.
+    #[compiled_once]
     pub async fn list(&self) -> Result<Vec<(String, Result<SnapshotInfo, UfsError>)>, UfsError> {
         let mut query = KeyQuery {
             prefix: SNAPSHOT_OBJECT_PREFIX.to_owned(),
@@ -310,6 +313,7 @@ impl DataSet {
     ///
     /// # Errors
     /// There is no such snapshot, or it is one of another data set; an error of the store.
+    #[compiled_once]
     pub async fn remove(&self, name: &str) -> Result<(), UfsError> {
         let name = self.parse_name(name)?;
         match Snapshot::open(self.snapshots.clone(), &name).await {

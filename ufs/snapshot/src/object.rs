@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use millpond_proto::{FileId, FileVersion};
+use millpond_proto::{FileId, FileVersion, compiled_once};
 use millpond_ufs::{Ufs, UfsError, read_to_bytes};
 use moka::future::Cache;
 use moka::policy::EvictionPolicy;
@@ -100,6 +100,7 @@ pub(crate) struct ObjectReader {
 
 impl ObjectReader {
     /// Returns the bytes `range` of `object`.
+    #[compiled_once]
     pub(crate) async fn read(
         &self,
         object: &StoredObject,

@@ -71,6 +71,7 @@ impl ErasureStore {
                         .or_else(|| page.prefixes.first());
                     if let Some(found) = found.filter(|_| limit > most + 1) {
                         self.live_names
+                            .lock()
                             .insert(dir.clone(), found[dir.len()..].to_owned());
                     }
                     return Ok(page);
@@ -81,7 +82,8 @@ impl ErasureStore {
             }
             if (most, limit) == (1, 2) {
                 // These are tombstones. The marker, or the entry that was found last, may save reading all.
-                let likely = std::iter::once(String::new()).chain(self.live_names.get(&dir));
+                let last = self.live_names.lock().get(&dir).cloned();
+                let likely = std::iter::once(String::new()).chain(last);
                 let likely = likely.map(|name| Entry::new(&dir, &name)).collect();
                 self.add_existing(&mut page, likely).await?;
                 if page.has_keys() {

@@ -186,10 +186,13 @@ impl Reader {
         let (sources, pages): (Vec<_>, Vec<_>) = intact.take(geometry.data).unzip();
         (sources.len() == geometry.data).then(|| {
             let solve = || Arc::new(Recovery::new(geometry, &sources));
-            self.store
-                .recoveries
-                .get_with_by_ref(&sources, solve)
-                .restore(place, &pages)
+            let known = self.store.recoveries.lock().get(&sources).cloned();
+            let recovery = known.unwrap_or_else(|| {
+                let solved = solve();
+                (self.store.recoveries.lock()).insert(sources.clone(), Arc::clone(&solved));
+                solved
+            });
+            recovery.restore(place, &pages)
         })
     }
 }

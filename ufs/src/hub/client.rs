@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
+use hashlink::LruCache;
 use millpond_proto::error::error_chain;
 use millpond_proto::{ErrorKind, compiled_once};
 use moka::sync::Cache;
+use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HeaderName, LINK, RANGE};
 use reqwest::{Method, Response};
 use serde::de::DeserializeOwned;
@@ -64,7 +66,7 @@ pub(super) struct HubClient {
     requests: HttpRequests,
     /// The end of the pause for a token's digest, and for downloads (`true`) or the API. The hub
     /// counts each of these apart.
-    pauses: Cache<(String, bool), Instant>,
+    pauses: Mutex<LruCache<(String, bool), Instant>>,
     /// By a token's digest and a URL.
     refusals: Cache<(String, String), HubRefusal>,
     /// The URL at another host to which the hub sends downloads from a URL; `None` if it serves them.
@@ -198,7 +200,7 @@ impl HubClient {
             token: token.map(|token| token.trim().to_owned()),
             rights,
             requests: HttpRequests::new(options, policy, HttpAuth::Nobody, limiter)?,
-            pauses: Cache::new(MAX_KEPT),
+            pauses: Mutex::new(LruCache::new(MAX_KEPT as usize)),
             refusals: Cache::builder()
                 .max_capacity(MAX_KEPT)
                 .time_to_live(refusal_lifetime(options)?)
@@ -292,7 +294,7 @@ impl HubClient {
             let cause = format!("{PAUSED}{} s", left.as_secs_f64().ceil());
             UfsError::new(ErrorKind::Busy, op, url, cause)
         };
-        let end = self.pauses.get(&key);
+        let end = self.pauses.lock().get(&key).copied();
         if let Some(left) = end.and_then(|end| end.checked_duration_since(Instant::now())) {
             return Err(paused(left));
         }
@@ -310,7 +312,7 @@ impl HubClient {
         match response.status().as_u16() {
             429 => {
                 let pause = pause_asked_by(&response).map_or(UNNAMED_PAUSE, |it| it.min(MAX_PAUSE));
-                self.pauses.insert(key, Instant::now() + pause);
+                self.pauses.lock().insert(key, Instant::now() + pause);
                 Err(paused(pause))
             }
             // The answer about a missing file also names its commit, and clients want that.

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use moka::policy::EvictionPolicy;
-use moka::sync::Cache;
+use hashlink::LruCache;
 use tokio::sync::Mutex;
 
 use crate::error::UfsError;
@@ -28,7 +27,7 @@ pub(super) const MAX_ANSWERS: u64 = 4096;
 /// The last answer to each question. Callers with the same question share one request.
 #[derive(Clone)]
 pub(super) struct Remembered<K, T> {
-    answers: Cache<K, Arc<Mutex<Option<Answer<T>>>>>,
+    answers: Arc<parking_lot::Mutex<LruCache<K, Slot<T>>>>,
     ttl: Duration,
     stale_if_error: Duration,
     /// Tells the failures after which an expired answer is used.
@@ -36,6 +35,9 @@ pub(super) struct Remembered<K, T> {
     /// Tells the answers that last no longer than [`REFUSAL_TTL`].
     is_refusal: fn(&T) -> bool,
 }
+
+/// The place of an answer. It is locked during the request.
+type Slot<T> = Arc<Mutex<Option<Answer<T>>>>;
 
 struct Answer<T> {
     value: T,
@@ -65,9 +67,8 @@ where
         options: &OptionSet<'_>,
         is_outage: fn(&UfsError) -> bool,
     ) -> Result<Self, UfsError> {
-        let answers = Cache::builder().max_capacity(MAX_ANSWERS);
         Ok(Self {
-            answers: answers.eviction_policy(EvictionPolicy::lru()).build(),
+            answers: Arc::new(LruCache::new(MAX_ANSWERS as usize).into()),
             ttl: lifetime(options, "metadata_ttl", DEFAULT_TTL)?,
             stale_if_error: lifetime(options, "stale_if_error", Duration::ZERO)?,
             is_outage,
@@ -91,7 +92,7 @@ where
 
     /// Returns the answer for `key`, if it has not expired and nobody is renewing it.
     pub(super) fn recent(&self, key: &K) -> Option<T> {
-        let slot = self.answers.get(key)?;
+        let slot = Arc::clone(self.answers.lock().get(key)?);
         let slot = slot.try_lock().ok()?;
         let answer = slot.as_ref().filter(|it| self.is_recent(it))?;
         Some(answer.value.clone())
@@ -106,8 +107,8 @@ where
     }
 
     pub(super) fn insert(&self, key: K, value: T) {
-        self.answers
-            .insert(key, Arc::new(Mutex::new(Some(Answer::new(value)))));
+        let slot = Arc::new(Mutex::new(Some(Answer::new(value))));
+        self.answers.lock().insert(key, slot);
     }
 
     /// Returns the answer for `key`. Runs `ask` if there is none, or it has expired.
@@ -116,7 +117,12 @@ where
         key: &K,
         ask: BoxFuture<'_, Result<T, UfsError>>,
     ) -> Result<T, UfsError> {
-        let slot = self.answers.get_with(key.clone(), Arc::default);
+        let slot = {
+            let mut answers = self.answers.lock();
+            let slot = answers.remove(key).unwrap_or_default();
+            answers.insert(key.clone(), Arc::clone(&slot));
+            slot
+        };
         let mut slot = slot.lock().await;
         let limit = self.ttl.saturating_add(self.stale_if_error);
         let answered = match slot.as_mut().filter(|old| old.received.elapsed() < limit) {
@@ -133,7 +139,7 @@ where
         *slot = answered.clone().ok().map(Answer::new);
         if slot.is_none() {
             // Wrong names must not push out the answers that an outage will need.
-            self.answers.invalidate(key);
+            self.answers.lock().remove(key);
         }
         answered
     }

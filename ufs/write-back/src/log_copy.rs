@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use hashlink::LruCache;
 use millpond_net::control::ControlClient;
 use millpond_proto::{ErrorKind, FileVersion, MountId, compiled_once};
 use millpond_write_log::{
     Expected, LogAnswer, LogCall, LogOp, LogRefusal, RecordState, RefusedFile, WriteId, WriteLog,
 };
-use moka::sync::Cache;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -37,7 +37,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 const LONG_FILE: u64 = 1 << 20;
 
 /// Number of shipped files whose version in the store is remembered.
-const MAX_SHIPPED: u64 = 20_000;
+const MAX_SHIPPED: usize = 20_000;
 
 /// Time for which a change waits for others while shipping is behind: less than a request to a
 /// distant store.
@@ -65,7 +65,7 @@ pub struct LogCopy {
     /// The start of the last successful refresh. Locked during a refresh.
     refreshed: tokio::sync::Mutex<Option<Instant>>,
     /// The store's versions of shipped files, for those that stay open after their release.
-    pub(crate) shipped: Cache<(WriteId, String), FileVersion>,
+    pub(crate) shipped: Mutex<LruCache<(WriteId, String), FileVersion>>,
     /// The operations for the next call, and the lock of the one in flight.
     queued: Mutex<Vec<QueuedOp>>,
     sending: tokio::sync::Mutex<()>,
@@ -121,7 +121,7 @@ impl LogCopy {
             refused: Mutex::default(),
             clock: Mutex::new((0, Instant::now())),
             refreshed: tokio::sync::Mutex::default(),
-            shipped: Cache::new(MAX_SHIPPED),
+            shipped: Mutex::new(LruCache::new(MAX_SHIPPED)),
             queued: Mutex::default(),
             sending: tokio::sync::Mutex::default(),
             writers: AtomicUsize::new(0),
@@ -365,6 +365,7 @@ impl LogCopy {
                     (record.content(), &record.state)
                 {
                     self.shipped
+                        .lock()
                         .insert((content.id, record.path.clone()), version.clone());
                 }
             }

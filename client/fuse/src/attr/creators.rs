@@ -6,21 +6,21 @@
 use std::sync::{Arc, OnceLock};
 
 use fuser::FileAttr;
+use hashlink::LruCache;
 use millpond_client::Attr;
-use moka::policy::EvictionPolicy;
-use moka::sync::Cache;
+use parking_lot::Mutex;
 
 use crate::options::MountOptions;
 
 /// Most files whose creators are kept. The one that was unused longest belongs to root again.
-const CAPACITY: u64 = 30_000;
+const CAPACITY: usize = 30_000;
 
 /// The creator of each inode. Clones share their state.
 #[derive(Debug, Clone)]
 pub(crate) struct Creators {
     is_enabled: bool,
     /// Made for the first entry, so that look-ups on other mounts cost nothing.
-    users: Arc<OnceLock<Cache<u64, u32>>>,
+    users: Arc<OnceLock<Mutex<LruCache<u64, u32>>>>,
 }
 
 impl Creators {
@@ -41,25 +41,22 @@ impl Creators {
             None => user(),
         };
         match (user, self.users.get()) {
-            (Some(0), Some(users)) => users.invalidate(&ino),
+            (Some(0), Some(users)) => _ = users.lock().remove(&ino),
             (Some(0) | None, _) => {}
-            (Some(user), _) => self.users.get_or_init(empty_cache).insert(ino, user),
+            (Some(user), _) => {
+                let empty = || Mutex::new(LruCache::new(CAPACITY));
+                self.users.get_or_init(empty).lock().insert(ino, user);
+            }
         }
     }
 
     /// Puts the creator into `shown`, in place of root.
     pub(crate) fn apply(&self, shown: &mut FileAttr) {
         if shown.uid == 0
-            && let Some(user) = self.users.get().and_then(|users| users.get(&shown.ino.0))
+            && let Some(users) = self.users.get()
+            && let Some(user) = users.lock().get(&shown.ino.0)
         {
-            shown.uid = user;
+            shown.uid = *user;
         }
     }
-}
-
-fn empty_cache() -> Cache<u64, u32> {
-    Cache::builder()
-        .max_capacity(CAPACITY)
-        .eviction_policy(EvictionPolicy::lru())
-        .build()
 }

@@ -3,19 +3,20 @@
 //! Python's imports and `make` list a directory again only when its time has changed. Each mount
 //! takes the times from its own calls and from the changes that it hears of.
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use fuser::FileAttr;
+use hashlink::LruCache;
 use millpond_client::Attr;
-use moka::policy::EvictionPolicy;
-use moka::sync::Cache;
+use parking_lot::Mutex;
 
 /// Most directories whose times are kept. The one that was unused longest shows the store's again.
-const CAPACITY: u64 = 100_000;
+const CAPACITY: usize = 100_000;
 
 /// The latest change of each directory, by its inode number. Clones share their state.
 #[derive(Debug, Clone)]
-pub(crate) struct DirectoryTimes(Cache<u64, DirectoryChange>);
+pub(crate) struct DirectoryTimes(Arc<Mutex<LruCache<u64, DirectoryChange>>>);
 
 #[derive(Debug, Clone, Copy)]
 struct DirectoryChange {
@@ -26,8 +27,7 @@ struct DirectoryChange {
 
 impl DirectoryTimes {
     pub(crate) fn new() -> Self {
-        let cache = Cache::builder().max_capacity(CAPACITY);
-        Self(cache.eviction_policy(EvictionPolicy::lru()).build())
+        Self(Arc::new(Mutex::new(LruCache::new(CAPACITY))))
     }
 
     /// Records that an entry of the directory `ino` has changed.
@@ -37,13 +37,13 @@ impl DirectoryTimes {
 
     /// Records that entries of the directory `ino` may have changed unnoticed.
     pub(crate) fn note_possible_change(&self, ino: u64) {
-        let overrides = self.0.get(&ino).is_some_and(|last| last.overrides_set_time);
+        let overrides = self.last(ino).is_some_and(|last| last.overrides_set_time);
         self.note(ino, SystemTime::now(), overrides);
     }
 
     /// Records that a program may have set the time of `ino`, as `cp -a` does in the end.
     pub(crate) fn note_set_time(&self, ino: u64) {
-        if let Some(last) = self.0.get(&ino) {
+        if let Some(last) = self.last(ino) {
             self.note(ino, last.at, false);
         }
     }
@@ -53,8 +53,12 @@ impl DirectoryTimes {
         self.note(ino, at, true);
     }
 
+    fn last(&self, ino: u64) -> Option<DirectoryChange> {
+        self.0.lock().get(&ino).copied()
+    }
+
     fn note(&self, ino: u64, at: SystemTime, overrides_set_time: bool) {
-        self.0.insert(
+        self.0.lock().insert(
             ino,
             DirectoryChange {
                 at,
@@ -65,7 +69,7 @@ impl DirectoryTimes {
 
     /// Reports whether the directory `ino` may show another time than the store has.
     pub(crate) fn has_time(&self, ino: u64) -> bool {
-        self.0.contains_key(&ino)
+        self.0.lock().contains_key(&ino)
     }
 
     /// Puts the time of the last change into `shown`, the attributes of a path that has `stored`.
@@ -73,7 +77,7 @@ impl DirectoryTimes {
         // A store that counts links has real directories. One that has a mode keeps set times.
         if stored.is_dir()
             && stored.nlink.is_none()
-            && let Some(change) = self.0.get(&shown.ino.0)
+            && let Some(change) = self.last(shown.ino.0)
             && (change.overrides_set_time || stored.mode.is_none())
         {
             (shown.mtime, shown.ctime) = (change.at, change.at);

@@ -121,7 +121,7 @@ impl WriteBackUfs {
     async fn open_content(&self, path: &str, id: WriteId, range: Range<u64>) -> Result<Pieces> {
         let is_known = || self.log.read(|log| log.with_content(id).next().is_some());
         if !is_known()
-            && !self.log.shipped.contains_key(&(id, path.to_owned()))
+            && !self.log.shipped.lock().contains_key(&(id, path.to_owned()))
             && let Err(error) = self.log.refresh().await
         {
             return self.open_released(path, id, range).await.map_err(|_| error);
@@ -245,7 +245,7 @@ impl WriteBackUfs {
         match read().await {
             // New attributes give the object another version, and leave its write id.
             Err(Failure::Store(error)) if error.kind() == ErrorKind::Stale => {
-                self.log.shipped.invalidate(&(id, path.to_owned()));
+                self.log.shipped.lock().remove(&(id, path.to_owned()));
                 read().await
             }
             // The file that has replaced it may not be in the store yet.
@@ -261,11 +261,11 @@ impl WriteBackUfs {
         id: WriteId,
     ) -> Result<Option<FileVersion>> {
         let key = (id, path.to_owned());
-        if let Some(version) = self.log.shipped.get(&key) {
+        if let Some(version) = self.log.shipped.lock().get(&key).cloned() {
             return Ok(Some(version));
         }
         let version = version_with_id(&*self.store, path, id).await?;
-        Ok(version.inspect(|version| self.log.shipped.insert(key, version.clone())))
+        Ok(version.inspect(|version| drop(self.log.shipped.lock().insert(key, version.clone()))))
     }
 }
 
