@@ -43,6 +43,7 @@ mod cli {
     mod lost_writes;
     mod mapped;
     mod memory;
+    mod model_pages;
     mod mounted;
     mod mounts_file;
     mod ninety_days;

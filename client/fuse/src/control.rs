@@ -29,9 +29,9 @@ mod refresh;
 mod snapshots;
 mod stats;
 
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -77,7 +77,8 @@ pub(crate) struct Control {
     access_log: Arc<AccessLog>,
     /// Cancelled to stop serving the pipes.
     closing: CancellationToken,
-    serves_pipes: AtomicBool,
+    /// The copy of the mount through which the pipes are served.
+    private_copy: Mutex<Weak<OwnedFd>>,
     /// Results of the paths written to `refresh`.
     refreshed: Mutex<RefreshStats>,
 }
@@ -148,7 +149,7 @@ impl Control {
             snapshots: Snapshots::after(used_numbers),
             access_log: Arc::default(),
             closing: CancellationToken::new(),
-            serves_pipes: AtomicBool::new(false),
+            private_copy: Mutex::default(),
             refreshed: Mutex::default(),
         }
     }
@@ -158,7 +159,7 @@ impl Control {
     }
 
     /// Returns the directory of the namespace that is mounted; "" for the root of the namespace.
-    fn root(&self) -> &str {
+    pub(crate) fn root(&self) -> &str {
         self.options.subtree.trim_end_matches('/')
     }
 

@@ -16,6 +16,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `page_cache` | decides which files bypass the page cache |
+//! | `model_pages` | fills the page cache ahead of a program that loads a model |
 //! | `passthrough` | files that the kernel reads from the cache directory itself |
 //! | `link_targets` | targets of symbolic links |
 //! | `failed_lookups`, `failed_reads` | answer the requests that the kernel sends after a failure |
@@ -29,6 +30,7 @@ mod inode_limit;
 pub(crate) mod invalidation;
 pub(crate) mod kernel_listings;
 pub(crate) mod link_targets;
+pub(crate) mod model_pages;
 mod notifier;
 pub(crate) mod page_cache;
 pub(crate) mod passthrough;

@@ -114,14 +114,6 @@ pub(crate) const fn direct_flag(direct: bool) -> FopenFlags {
     }
 }
 
-/// Returns the flags of the reply to an open of a file that the kernel reads itself. `direct` is
-/// true for a reader that opened it with `O_DIRECT`.
-pub(crate) const fn passed_flags(direct: bool) -> FopenFlags {
-    // A direct read through the kernel would go to the disk below the cache directory. The mount
-    // serves it faster, from memory. Mappings still use the kernel's path.
-    FopenFlags::FOPEN_NOFLUSH.union(direct_flag(direct))
-}
-
 /// Raises the kernel's readahead of the mount on `device` to `kb` KiB, if this process may. FUSE
 /// can negotiate 128 KiB at most; more must be set in `/sys`.
 pub(crate) fn raise_read_ahead((major, minor): (u32, u32), kb: u32) {

@@ -135,6 +135,11 @@ impl PlanRun {
         self.state.lock().has_ended()
     }
 
+    /// See [`FilePlan::model_bytes_behind`].
+    pub(super) fn model_bytes_behind(&self, shard: u64, at: u64) -> Option<Range<u64>> {
+        self.state.lock().plan.model_bytes_behind(shard, at)
+    }
+
     /// Counts a further handle. Returns false if the plan has ended, or is for another version.
     pub(super) fn join(&self, shard: u64, file: &Arc<OpenFile>) -> bool {
         let mut state = self.state.lock();

@@ -58,6 +58,16 @@ impl Map {
         assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
     }
 
+    /// Returns the number of bytes that the page cache has.
+    pub(crate) fn cached_len(&self) -> usize {
+        let page = rustix::param::page_size();
+        let mut pages = vec![0; self.len.div_ceil(page)];
+        // SAFETY: start and length are those of the mapping, and `pages` has a byte for each page.
+        let result = unsafe { libc::mincore(self.start, self.len, pages.as_mut_ptr()) };
+        assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+        pages.iter().filter(|state| *state & 1 == 1).count() * page
+    }
+
     /// Writes all changes back to the file, as `fsync` does.
     pub(crate) fn sync(&self) {
         // SAFETY: start and length are those of the mapping.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use fuser::{Errno, FileAttr, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
+use fuser::{Errno, FileAttr, INodeNo, OpenAccMode, OpenFlags};
 use millpond_client::{Draft, FileHandle, Writer};
 use millpond_proto::FileId;
 use tracing::Instrument;
@@ -127,6 +127,9 @@ fn must_not_fill_pages(mount: &MountState, ino: u64, flags: OpenFlags) -> bool {
 /// Decides whether `file` bypasses the page cache if it is opened `by` these flags and this thread.
 fn choose_for_version(mount: &MountState, file: OpenedVersion, by: (OpenFlags, u32)) -> bool {
     mount.page_cache.open_version(file, by, || {
+        if mount.model_pages.is_filler(by.1) {
+            return true;
+        }
         let inodes = mount.inodes.lock();
         (inodes.name_of(file.ino)).is_some_and(|(_, name)| is_usually_mapped(name))
     })
@@ -200,8 +203,7 @@ fn reply_opened(
     match passed {
         Some(passed) => {
             mount.metrics.exported.passthrough_opens.inc();
-            let mut flags = session::passed_flags(flags.0 & libc::O_DIRECT != 0);
-            flags.set(FopenFlags::FOPEN_NOFLUSH, !needs.reports_close);
+            let flags = session::open_flags(false, needs.reports_close);
             reply.opened_passthrough(fh, flags, &passed.kernel_file);
         }
         None => {

@@ -61,6 +61,7 @@ pub(super) fn read(
     let Some(file) = open.file.as_ref().map(Arc::clone) else {
         return timer.fail(reply.reply, Errno::EBADF);
     };
+    mount.fill_ahead(open.ino, &file, offset, kind);
     // Data in memory is sent from this thread: a switch to another one costs more than the copy.
     if let Some(data) = file.try_read(offset, size) {
         mount.metrics.add_read_bytes(data.len());

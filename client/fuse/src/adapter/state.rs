@@ -19,6 +19,7 @@ use crate::kernel_cache::KernelCache;
 use crate::kernel_cache::failed_lookups::FailedLookups;
 use crate::kernel_cache::failed_reads::FailedReads;
 use crate::kernel_cache::link_targets::LinkTargets;
+use crate::kernel_cache::model_pages::{ModelPages, OwnFile};
 use crate::kernel_cache::page_cache::{PageCache, ReadKind};
 use crate::kernel_cache::passthrough::PassthroughFiles;
 use crate::locks::locked_appends::LockedAppends;
@@ -29,6 +30,7 @@ use crate::open_files::OpenFiles;
 use crate::open_files::handle_cache::HandleCache;
 use crate::options::MountOptions;
 use crate::options::log_names::LogNames;
+use crate::options::page_cache_mode::PageCacheMode;
 use crate::quota::Quota;
 use crate::takeover::{SavedState, SessionGate};
 use crate::tasks::Tasks;
@@ -73,6 +75,7 @@ pub(crate) struct MountState {
 
     pub(crate) kernel: Arc<KernelCache>,
     pub(crate) page_cache: PageCache,
+    pub(super) model_pages: Arc<ModelPages>,
     pub(crate) passthrough: PassthroughFiles,
     pub(super) link_targets: LinkTargets,
     pub(super) failed_lookups: FailedLookups,
@@ -161,6 +164,7 @@ impl MountState {
             locked_appends: LockedAppends::default(),
             kernel: Arc::new(kernel),
             page_cache: PageCache::new(options.page_cache),
+            model_pages: Arc::default(),
             passthrough: PassthroughFiles::new(wants_passthrough),
             link_targets: LinkTargets::default(),
             failed_lookups: FailedLookups::default(),
@@ -196,6 +200,20 @@ impl MountState {
     /// Records that an entry has come or gone in the directory `ino`.
     pub(super) fn note_entry_change(&self, ino: u64) {
         self.attr_defaults.directory_times.note_entry_change(ino);
+    }
+
+    /// Fills the pages behind a read that has just arrived, if that is part of a model's load.
+    pub(super) fn fill_ahead(&self, ino: u64, file: &Arc<FileHandle>, offset: u64, kind: ReadKind) {
+        if kind != ReadKind::Pages || self.page_cache.mode() == PageCacheMode::Never {
+            return;
+        }
+        self.model_pages.note_read(ino, file, offset, || {
+            let mount = self.control.private_copy()?;
+            let path = self.inodes.lock().current_path(ino)?;
+            let path = path.strip_prefix(self.control.root())?.strip_prefix('/')?;
+            let path = path.to_owned();
+            Some(OwnFile { mount, path })
+        });
     }
 
     /// [Sums](SharedInodes::sum_read) the `data` of a read, and remembers the end of `file` if

@@ -100,6 +100,12 @@ pub(crate) fn current() -> u32 {
     CALLER.get()
 }
 
+/// Reports whether the thread `tid` is known to be in the same control groups as this process.
+pub(crate) fn shares_control_groups(tid: u32) -> bool {
+    let groups = |of: &str| std::fs::read(format!("/proc/{of}/cgroup")).ok();
+    proc_shows_our_pids() && groups(&tid.to_string()).is_some_and(|it| Some(it) == groups("self"))
+}
+
 /// Runs `request` until it ends or the thread `tid` is killed. A killed thread's request is
 /// dropped, and dropping its reply answers it.
 pub(crate) async fn until_killed(tid: u32, request: impl Future<Output = ()>) {

@@ -1,7 +1,6 @@
 //! The content of `.millpond/config`.
 
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use millpond_client::Unsent;
@@ -207,7 +206,7 @@ impl Config {
             readahead: client.readahead,
             kernel_read_ahead_kb: shown.read_ahead_kb,
             threads: shown.threads,
-            takes_hints: control.serves_pipes.load(Ordering::Relaxed),
+            takes_hints: control.private_copy().is_some(),
             unsent: control.fs.changing().unsent(),
             not_stored: control.fs.not_stored(),
             caveats: control.fs.cluster().caveats(),

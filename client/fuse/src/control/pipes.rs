@@ -21,8 +21,7 @@ use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 use millpond_client::HintList;
 use millpond_proto::text::decode_lossy;
@@ -49,6 +48,12 @@ impl Control {
         self.closing.cancel();
     }
 
+    /// Returns the copy of the mount through which this process opens its own files. There is one
+    /// while the pipes are served.
+    pub(crate) fn private_copy(&self) -> Option<Arc<OwnedFd>> {
+        self.private_copy.lock().upgrade()
+    }
+
     /// Serves the pipes of the mount on `device` until the mount is gone or [`Self::close_pipes`]
     /// is called. The FUSE session must be running: this process opens the pipes through its own
     /// mount.
@@ -57,7 +62,7 @@ impl Control {
             let dir = self.dir.clone();
             let tree = tokio::task::spawn_blocking(move || clone_mount(&dir)).await;
             let tree = Arc::new(tree.map_err(io::Error::other)??);
-            self.serves_pipes.store(true, Ordering::Relaxed);
+            *self.private_copy.lock() = Arc::downgrade(&tree);
             tokio::try_join!(
                 self.serve_prefetch(&tree),
                 self.serve_record(&tree),
@@ -70,7 +75,7 @@ impl Control {
             ended = served => ended,
             () = self.closing.cancelled() => Ok(()),
         };
-        self.serves_pipes.store(false, Ordering::Relaxed);
+        *self.private_copy.lock() = Weak::new();
         match ended {
             Ok(()) => {}
             Err(error) if error.kind() == UNMOUNTED => {}

@@ -124,11 +124,13 @@ fn an_inode_is_passed_through_for_all_handles_or_for_none() {
     let reads = rig.mounted().stats().reads;
     assert!(read_all(&passed, data.len()) == data && read_all(&again, data.len()) == data);
     assert_eq!(rig.mounted().stats().reads, reads);
-    // A direct read goes to the mount, which has the bytes in memory.
-    let mut page = [0; 4096];
-    direct.read_exact_at(&mut page, 8192).unwrap();
-    assert!(page == data[8192..][..4096]);
-    assert_eq!(rig.mounted().stats().reads, reads + 1);
+    // A direct read goes from the disk to the buffer, also one that reaches beyond the end.
+    let mut buffer = vec![0; data.len() + 3 * 4096];
+    let head = buffer.as_ptr().align_offset(4096);
+    let pages = &mut buffer[head..][..data.len().next_multiple_of(4096)];
+    let len = direct.read_at(pages, 8192).unwrap();
+    assert!(pages[..len] == data[8192..]);
+    assert_eq!(rig.mounted().stats().reads, reads);
 }
 
 #[test]

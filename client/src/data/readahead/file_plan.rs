@@ -268,6 +268,12 @@ impl FilePlan {
         strides.chain(self.streams.holders())
     }
 
+    /// Returns the unread bytes of `shard` that the load of a model has paid for behind its reader
+    /// at the byte `at`. They lie within half of the memory tier's size.
+    pub(crate) fn model_bytes_behind(&self, shard: u64, at: u64) -> Option<Range<u64>> {
+        (self.load).requested_behind(shard, at, self.settings.memory / 2)
+    }
+
     /// Returns the shard in which a load goes on.
     pub(crate) fn loading_shard(&self) -> Option<u64> {
         self.load.present_shard().filter(|_| self.is_loading())

@@ -49,6 +49,8 @@ pub(super) struct WholeLoad {
     pub(super) id: StreamId,
     files: BTreeMap<u64, TensorReads>,
     is_loading: bool,
+    /// True if the reads of tensors have begun the load.
+    is_model: bool,
     read: ReadMap,
     reread_bytes: u64,
     /// True once more was read again in a row than an unread part of one cell accounts for.
@@ -145,6 +147,7 @@ impl WholeLoad {
         let seen = file.note(&read.bytes, map, is_new_handle, self.is_loading, peek);
         if seen.shows_load && may_load && !self.is_loading {
             self.is_loading = true;
+            self.is_model = true;
             // After the visits, the copies begin at the first tensor.
             let first = step.base..step.base + 1;
             move_cursor(
@@ -250,6 +253,21 @@ impl WholeLoad {
             step.ledger
                 .write_off(&(piece * TRANSFER..(piece + 1) * TRANSFER));
         }
+    }
+
+    /// Returns the first run of unread bytes that were requested behind the byte `at` of `shard`,
+    /// and lie within `lead` bytes of it. `None` unless the loader of a model reads there.
+    pub(super) fn requested_behind(&self, shard: u64, at: u64, lead: u64) -> Option<Range<u64>> {
+        let file = self.files.get(&shard).filter(|_| self.is_model)?;
+        let piece = (file.place.start + at) / TRANSFER;
+        self.cursors
+            .iter()
+            .find(|it| it.piece.abs_diff(piece) <= 1)?;
+        let near = piece + 1..pieces_of(&file.place).end.min(piece + 1 + lead / TRANSFER);
+        let unread = self.read.first_unread(&near)?;
+        let unrequested = within(&self.unrequested, unread.clone()).next();
+        let pieces = unread.start..unrequested.map_or(unread.end, |it| it.start);
+        (!pieces.is_empty()).then(|| self.bytes_of(&pieces).bytes)
     }
 
     /// Returns the shard of the latest reader.

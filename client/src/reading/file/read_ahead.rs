@@ -108,6 +108,14 @@ impl HandleReadAhead {
 }
 
 impl FileHandle {
+    /// Returns the bytes that are likely to follow a read at `offset`, if that is part of the load
+    /// of a model. All of them were requested already.
+    pub fn model_bytes_behind(&self, offset: u64) -> Option<Range<u64>> {
+        let ahead = self.ahead.lock();
+        let share = ahead.plan.as_ref()?;
+        share.run.model_bytes_behind(share.shard, offset)
+    }
+
     /// Announces `bytes`, which lie in the file, and starts the fetches that their first read would.
     pub(in crate::reading) fn begin_reading(&self, bytes: Range<u64>) {
         self.will_read(bytes.clone());

@@ -80,6 +80,7 @@ pub(in crate::adapter) fn read(
             .tasks
             .run(read.open_and_read().instrument(span(offset, size)));
     };
+    mount.fill_ahead(ino.0, &file, offset, kind);
     match file.try_read(offset, size) {
         Some(data) => read.succeed(&file, &data, FuseOutcome::Hit),
         None => mount

@@ -50,6 +50,11 @@ impl ReadMap {
         Some(behind.next()?.start * TRANSFER)
     }
 
+    /// Returns the first run of `pieces` that were not read whole.
+    pub(super) fn first_unread(&self, pieces: &Range<u64>) -> Option<Range<u64>> {
+        self.whole.gaps(pieces).next()
+    }
+
     /// Reports whether enough of `piece` was read to pay for its fetch.
     pub(super) fn is_used(&self, piece: u64) -> bool {
         self.cells(piece).count_ones() >= u16::BITS / 2
