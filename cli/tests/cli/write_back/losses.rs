@@ -199,13 +199,16 @@ fn a_full_node_is_passed_over() {
     };
     pond.start_node_by(NODES[2], isolated_millpond(), &["--shard-size=4KiB"]);
     pond.block_shipping();
-    let (began, mut saved) = (Instant::now(), Tree::new());
+    let (mut waits, mut saved) = (0, Tree::new());
     for name in (0..40).map(|number| number.to_string()) {
+        let began = Instant::now();
         save(pond.at(&name), b"{}").unwrap();
+        // A node that waits for room does so for 4 s.
+        waits += usize::from(began.elapsed() >= Duration::from_secs(4));
         saved.insert(name, b"{}".into());
     }
-    // Waiting for room would take 100 s.
-    assert!(began.elapsed() < Duration::from_secs(50));
+    // Two saves of three have a shard for that node.
+    assert!(waits < 13, "{waits} saves have waited");
     pond.assert_ships(&saved);
 }
 
