@@ -91,7 +91,7 @@ fn pages_are_filled_a_bounded_way_ahead_of_a_loader_and_not_for_a_scan() {
         assert!(!is_filling(&mount) && map.cached_len() < 8 * MIB);
 
         let loaded = load_until_filled(&mount, &mut map, &model);
-        assert!(map.cached_len() <= loaded + 2 * 64 * MIB);
+        assert!(map.cached_len() <= loaded * 3 / 2 + 8 * MIB);
         load(&mut map, &model, 0..model.len());
     }
 }

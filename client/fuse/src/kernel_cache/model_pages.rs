@@ -4,8 +4,10 @@
 //! each page itself. Here other threads do that first. They open the file through the mount and
 //! read it as any program does, so all rules about versions, writes and takeovers hold for them.
 //!
-//! The mount does not hear of pages that the program finds. So it fills one stretch, and the
+//! The mount does not hear of pages that the program finds. So it fills one [`Stretch`], and the
 //! program's first read behind that begins the next.
+
+mod stretch;
 
 use std::fs::File;
 use std::io;
@@ -15,6 +17,7 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Weak};
 use std::thread;
 
+use hashlink::LinkedHashMap;
 use millpond_client::FileHandle;
 use millpond_process::memory::SystemMemory;
 use parking_lot::Mutex;
@@ -24,6 +27,7 @@ use rustix::fs::{
 
 use crate::callers::caller;
 use crate::linux::descriptors::close_other_descriptors;
+use stretch::Stretch;
 
 /// The most that the kernel reads for one advice: twice its default read-ahead.
 const ADVICE_LEN: u64 = 256 << 10;
@@ -34,6 +38,9 @@ const CHUNK_LEN: u64 = 2 << 20;
 /// Most threads that fill. Their requests take half of the 64 that the kernel has in flight.
 const MAX_THREADS: usize = 4;
 
+/// Most files whose loaders are followed.
+const MAX_LOADS: usize = 16;
+
 /// The fills of one mount. It fills one file at a time.
 #[derive(Debug, Default)]
 pub(crate) struct ModelPages {
@@ -42,22 +49,20 @@ pub(crate) struct ModelPages {
 
 #[derive(Debug, Default)]
 struct State {
-    fill: Option<Fill>,
+    /// The loads by their inodes, the latest last.
+    loads: LinkedHashMap<u64, Load>,
+    is_filling: bool,
     /// The IDs of the threads that fill.
     threads: Vec<u32>,
-    /// The inode of the last fill that has failed. It is not tried again.
-    failed: Option<u64>,
 }
 
 #[derive(Debug)]
-struct Fill {
-    ino: u64,
-    /// The start of the stretch.
-    start: u64,
-    /// Its bytes that no thread has taken yet.
-    left: Range<u64>,
-    /// The program's handle. The fill ends with it.
+struct Load {
+    /// The program's handle. The load ends with it.
     handle: Weak<FileHandle>,
+    stretch: Stretch,
+    /// True if a fill has failed. It is not tried again.
+    has_failed: bool,
 }
 
 /// The place of a file in a [private copy](crate::control::Control::private_copy) of its mount.
@@ -65,17 +70,6 @@ struct Fill {
 pub(crate) struct OwnFile {
     pub(crate) mount: Arc<OwnedFd>,
     pub(crate) path: String,
-}
-
-impl Fill {
-    /// Extends the stretch by `bytes`, or leaves it for them if the program has jumped.
-    fn follow(&mut self, bytes: Range<u64>) {
-        if (self.start..=self.left.end).contains(&bytes.start) {
-            self.left.end = self.left.end.max(bytes.end);
-        } else {
-            (self.start, self.left) = (bytes.start, bytes);
-        }
-    }
 }
 
 impl ModelPages {
@@ -97,29 +91,31 @@ impl ModelPages {
         let Some(bytes) = handle.model_bytes_behind(offset) else {
             return;
         };
-        let mut state = self.state.lock();
-        if state.threads.contains(&tid) || state.failed == Some(ino) {
+        let state = &mut *self.state.lock();
+        if state.threads.contains(&tid) {
             return;
         }
-        if let Some(fill) = &mut state.fill {
-            if fill.ino == ino {
-                fill.follow(bytes);
-            }
-            return;
-        }
-        let Some(file) = find() else {
-            return;
-        };
-        let task = Arc::clone(self);
-        let work = move || task.run(ino, &file, tid);
-        // Not on the runtime, whose end would wait for requests that it has to answer itself.
-        let thread = thread::Builder::new().name("fill-pages".to_owned());
-        state.fill = thread.spawn(work).ok().map(|_| Fill {
-            ino,
-            start: bytes.start,
-            left: bytes,
+        let known = state.loads.remove(&ino);
+        let mut load = known.filter(Load::goes_on).unwrap_or_else(|| Load {
             handle: Arc::downgrade(handle),
+            stretch: Stretch::default(),
+            has_failed: false,
         });
+        load.stretch.follow(offset, bytes);
+        let wants_fill = load.stretch.has_bytes_left() && !load.has_failed;
+        state.loads.insert(ino, load);
+        if state.loads.len() > MAX_LOADS {
+            state.loads.pop_front();
+        }
+        if wants_fill
+            && !state.is_filling
+            && let Some(file) = find()
+        {
+            let task = Arc::clone(self);
+            // Not on the runtime, whose end would wait for requests that it has to answer itself.
+            let thread = thread::Builder::new().name("fill-pages".to_owned());
+            state.is_filling = thread.spawn(move || task.run(ino, &file, tid)).is_ok();
+        }
     }
 
     /// Carries out the fill of `file` for the thread `loader`.
@@ -132,10 +128,12 @@ impl ModelPages {
             tracing::debug!(%error, path = file.path, "no pages are filled ahead of a model's loader");
         }
         let mut state = self.state.lock();
-        *state = State {
-            failed: filled.is_err().then_some(ino).or(state.failed),
-            ..State::default()
-        };
+        if let Some(load) = state.loads.get_mut(&ino) {
+            load.has_failed = filled.is_err();
+            load.stretch.drop_rest();
+        }
+        state.threads.clear();
+        state.is_filling = false;
     }
 
     /// Opens `own`, and fills up to `room` bytes of it. The threads get a descriptor table of their
@@ -161,7 +159,9 @@ impl ModelPages {
         let count = (thread::available_parallelism()?.get() / 2).clamp(2, MAX_THREADS);
         let fill = || {
             self.enlist();
-            let chunks = std::iter::from_fn(|| self.take_chunk());
+            let chunks = std::iter::from_fn(|| self.take_chunk(ino));
+            // After an unmount, only this fill has the copy.
+            let chunks = chunks.take_while(|_| Arc::strong_count(&own.mount) > 1);
             let mut chunks = chunks.take((room / CHUNK_LEN) as usize / count);
             chunks.try_for_each(|chunk| fill_chunk(&file, chunk))
         };
@@ -178,12 +178,16 @@ impl ModelPages {
         self.state.lock().threads.push(tid);
     }
 
-    fn take_chunk(&self) -> Option<Range<u64>> {
+    fn take_chunk(&self, ino: u64) -> Option<Range<u64>> {
         let mut state = self.state.lock();
-        let Fill { left, handle, .. } = state.fill.as_mut()?;
-        let chunk = left.start..left.end.min(left.start + CHUNK_LEN);
-        left.start = chunk.end;
-        (!chunk.is_empty() && handle.strong_count() > 0).then_some(chunk)
+        let load = state.loads.get_mut(&ino).filter(|load| load.goes_on())?;
+        load.stretch.take(CHUNK_LEN)
+    }
+}
+
+impl Load {
+    fn goes_on(&self) -> bool {
+        self.handle.strong_count() > 0
     }
 }
 
