@@ -42,6 +42,7 @@ impl ListedFile {
     pub(crate) async fn open_at(&self, at: &Location) -> Result<FileHandle, Failure> {
         let opened = at
             .client
+            .reading()
             .open_listed(&at.path, self.version.clone(), self.size);
         opened.await.at(&self.url)
     }
