@@ -159,14 +159,17 @@ pub(crate) fn read_open_file(scene: &Scene<'_>) {
         .open(&path);
     let files = [File::open(&path).unwrap(), direct.unwrap()];
     let inode = files[0].metadata().unwrap().ino();
-    let mut read = vec![0; 256 << 10];
+    // A direct read of a file that is passed through must be aligned.
+    let mut memory = vec![0; (256 << 10) + 4096];
+    let aligned = memory.as_ptr().align_offset(4096);
+    let read = &mut memory[aligned..][..256 << 10];
     for round in scene.rounds() {
         let (file, at) = (
             &files[round as usize % 2],
             (round as usize * 4096 * 331) % (DATA_LEN - read.len()),
         );
-        file.read_exact_at(&mut read, at as u64).unwrap();
-        assert!(read == expected[at..at + read.len()], "wrong bytes at {at}");
+        file.read_exact_at(read, at as u64).unwrap();
+        assert!(*read == expected[at..at + read.len()], "wrong bytes at {at}");
         assert_eq!(file.metadata().unwrap().ino(), inode);
         drop_pages(file);
         std::thread::park_timeout(Duration::from_millis(2));
