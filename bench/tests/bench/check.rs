@@ -49,17 +49,19 @@ fn goals_are_measured_judged_and_kept() {
             out,
         ],
     );
-    // The goal is a count, so every machine meets it.
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}");
-    let record: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let record: serde_json::Value = serde_json::from_slice(&output.stdout).expect(&stderr);
     let rows = record["rows"].as_array().unwrap();
     assert_eq!(rows.len(), 1, "just the goal that was asked for");
     let row = &rows[0];
     assert_eq!(row["id"], "herd.bytes");
     assert_eq!(row["goal"], "<= 1.00");
-    assert_eq!(row["met"], true);
-    assert!(row["ratio"].as_f64().unwrap() >= 1.0, "{row}");
+    // Clients read the store when a node stalls for the first time, so a busy machine may miss the goal.
+    let ratio = row["ratio"].as_f64().unwrap();
+    assert!(ratio >= 1.0, "{row}");
+    let is_met = ratio <= 1.0;
+    assert_eq!(row["met"], is_met);
+    assert_eq!(output.status.code(), Some(if is_met { 0 } else { 3 }));
     for key in ["value", "unit", "limit", "note"] {
         assert!(row.get(key).is_some(), "no {key} in {row}");
     }
