@@ -75,7 +75,8 @@ const MOUNTS: [(&str, &[&str]); 4] = [
 /// In the cases `loaders`, four workers read files of 112 KiB in random order, or random rows of 8 KiB of mapped files,
 /// or a loader reads a model of 384 MiB as the safetensors library does. These have MTU 1500 and a new mount for each run.
 /// `loaders/data-set` reads the small files with cache_profile=dataset and --read-only. The peers
-/// are then read-only too, and trust names for ten minutes.
+/// are then read-only too, and trust names for ten minutes. In `loaders/direct`, four dd read the large
+/// files with O_DIRECT, so that no product pays for the page cache.
 ///
 /// In the cases `cold`, nothing is cached anywhere, and the store is as slow as S3. Millpond reads
 /// through an empty node, and with a mount alone. It is compared with plain GETs, which download a
@@ -271,10 +272,8 @@ fn look_up(root: &Path, data: &SeededFiles) -> Result<()> {
 fn read_files(root: &Path, data: &SeededFiles, readers: usize) -> Result<Sample> {
     pages::drop_pages(root, data.files())?;
     let paths: Vec<_> = data.files().iter().map(|it| root.join(&it.path)).collect();
-    let sample = on_whole_machine(|| {
-        let read = dd;
-        paths.chunks(readers).map(read).sum()
-    });
+    let read = |paths| dd::dd(paths, dd::PLAIN);
+    let sample = on_whole_machine(|| paths.chunks(readers).map(read).sum());
     // Otherwise each way would need more new memory than the one before.
     pages::drop_pages(root, data.files())?;
     sample

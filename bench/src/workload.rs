@@ -14,7 +14,7 @@
 
 mod blocks;
 pub mod content;
-mod dd;
+pub(crate) mod dd;
 mod files;
 pub(crate) mod gets;
 mod layout;
@@ -28,7 +28,6 @@ pub(crate) mod verify;
 pub mod workers;
 
 pub(crate) use blocks::{ReadWorkload, RunLength};
-pub(crate) use dd::dd;
 pub(crate) use files::{FileOrder, FileTask, FileWork};
 pub(crate) use layout::{BlockLayout, FileInfo, first_bytes, total_bytes};
 pub use order::ReadPattern;

@@ -1,4 +1,5 @@
-//! Reads as loaders make them: small files in random order, random rows of mapped files, and a model.
+//! Reads as loaders make them: small files in random order, random rows of mapped files, long reads
+//! with `O_DIRECT`, and a model.
 
 use std::fs::File;
 use std::path::Path;
@@ -19,13 +20,16 @@ use crate::measure::{Sample, interleave};
 use crate::record::{Figure, Row};
 use crate::scenario::Context;
 use crate::workload::pages::Mapping;
-use crate::workload::{DataSource, FileInfo, FileOrder, FileTask, FileWork, SeededFiles, verify};
+use crate::workload::{
+    DataSource, FileInfo, FileOrder, FileTask, FileWork, SeededFiles, dd, verify,
+};
 
 const SHUFFLED_FILES: &str = "loaders/shuffled-files";
 /// The same as training should read them: with `cache_profile=dataset` and `--read-only`.
 const DATA_SET: &str = "loaders/data-set";
 const MAPPED_ROWS: &str = "loaders/mapped-rows";
-pub(super) const SAMPLE_CASES: [&str; 3] = [SHUFFLED_FILES, DATA_SET, MAPPED_ROWS];
+const DIRECT: &str = "loaders/direct";
+pub(super) const SAMPLE_CASES: [&str; 4] = [SHUFFLED_FILES, DATA_SET, MAPPED_ROWS, DIRECT];
 pub(super) const MODEL_CASE: &str = "loaders/model";
 
 /// The memory limit of Millpond's mounts, and the size of the peers' caches.
@@ -61,6 +65,12 @@ pub(super) fn measure_samples(context: &Context, hosts: &TwoHosts, size: u64) ->
         if context.wanted.wants_any(MAPPED_ROWS) {
             rows.extend(products.compare(MAPPED_ROWS, |root, seed| {
                 on_whole_machine(|| read_rows(root, large, seed))
+            })?);
+        }
+        if context.wanted.wants_any(DIRECT) {
+            rows.extend(products.compare(DIRECT, |root, _| {
+                let paths: Vec<_> = large.iter().map(|file| root.join(&file.path)).collect();
+                on_whole_machine(|| dd::dd(&paths, dd::DIRECT))
             })?);
         }
         context.step("comparing every byte");

@@ -80,7 +80,7 @@ impl Model {
     pub(super) fn measure(&self, dir: &Path, is_stream: bool) -> Result<Sample> {
         let path = dir.join(FILE);
         let sample = on_whole_machine(|| match is_stream {
-            true => dd(std::slice::from_ref(&path)),
+            true => dd::dd(std::slice::from_ref(&path), dd::PLAIN),
             false => self.load(&path),
         })?;
         self.check(dir)?;

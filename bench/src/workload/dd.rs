@@ -6,16 +6,23 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 
-/// Runs `dd if=FILE of=/dev/null bs=1M` for all files at the same time, and returns their bytes.
+/// The operands of plain reads.
+pub(crate) const PLAIN: &[&str] = &["bs=1M"];
+
+/// The operands of reads with `O_DIRECT`, as the fast model loaders make them.
+pub(crate) const DIRECT: &[&str] = &["bs=8M", "iflag=direct"];
+
+/// Runs `dd if=FILE of=/dev/null` with `operands` for all files at the same time, and returns their
+/// bytes.
 ///
 /// # Errors
 /// If `dd` cannot be started or fails. The error contains its error output.
-pub(crate) fn dd(files: &[PathBuf]) -> Result<u64> {
+pub(crate) fn dd(files: &[PathBuf], operands: &[&str]) -> Result<u64> {
     let start = |path: &PathBuf| {
         let mut input = OsString::from("if=");
         input.push(path);
         let mut dd = Command::new("dd");
-        dd.arg(input).args(["of=/dev/null", "bs=1M"]);
+        dd.arg(input).arg("of=/dev/null").args(operands);
         dd.stderr(Stdio::piped()).spawn().context("cannot run dd")
     };
     let running = files.iter().map(start).collect::<Result<Vec<_>>>()?;
@@ -36,7 +43,7 @@ mod tests {
     #[test]
     fn a_failure_has_the_error_output() {
         let dir = tempfile::tempdir().unwrap();
-        let error = dd(&[dir.path().join("nothing")]).unwrap_err();
+        let error = dd(&[dir.path().join("nothing")], PLAIN).unwrap_err();
         assert!(format!("{error:#}").contains("nothing"), "{error:#}");
     }
 }
