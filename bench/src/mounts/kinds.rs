@@ -111,7 +111,9 @@ fn disk_cache(context: &Context) -> Result<(Mounted, Mounted)> {
 
     let database = format!("sqlite3://{}/db", new_dir(context)?.display());
     let cache = cache_flag()?;
-    let flags = [&JuiceFsVolume::METADATA_TTL[..], &[&cache]].concat();
+    // By default, JuiceFS caches nothing on a disk that is nine tenths full.
+    let cache = [&cache, "--free-space-ratio=0.01"];
+    let flags = [&JuiceFsVolume::METADATA_TTL[..], &cache].concat();
     let (mount, store) = juicefs(context, database, &flags)?;
     Ok((ours, Mounted::new(mount, Some(store), None)))
 }
@@ -135,7 +137,7 @@ fn on_nodes(context: &Context, layout: &str) -> Result<Mounted> {
     Ok(Mounted::new(mount, Some(store), None))
 }
 
-/// Each product has a PostgreSQL server for its names, and caches in memory.
+/// Each product has a PostgreSQL server for its names, and a cache of 2 GiB in memory.
 fn volume(context: &Context) -> Result<(Mounted, Mounted)> {
     let start_postgres =
         || PostgresFixture::start(true).map_err(|error| Impossible(error.to_string()));
@@ -145,12 +147,13 @@ fn volume(context: &Context) -> Result<(Mounted, Mounted)> {
     let mut options = options_of(&store);
     options.insert("database_password".into(), DATABASE_PASSWORD.into());
     format_store(&uri, &["--database", &postgres.new_database()?], &options)?;
-    let mount = StoreMount::start(context, (&uri, &options), None, &[])?;
+    let mount = StoreMount::start(context, (&uri, &options), None, &["--memory-limit=2GiB"])?;
     let ours = Mounted::new(Mount::Direct(mount), Some(store), Some(postgres));
 
     let postgres = start_postgres()?;
     let database = (postgres.new_database()?).replace('@', &format!(":{DATABASE_PASSWORD}@"));
-    let (mount, store) = juicefs(context, database, &["--cache-dir=memory"])?;
+    let cache = ["--cache-dir=memory", "--cache-size=2048"];
+    let (mount, store) = juicefs(context, database, &cache)?;
     Ok((ours, Mounted::new(mount, Some(store), Some(postgres))))
 }
 

@@ -108,8 +108,14 @@ impl Run<'_> {
             path: number.to_string(),
             size: set.size,
         };
-        pages::drop_pages(&self.dir, &Vec::from_iter((0..set.count).map(file)))?;
-        self.read(&self.dir, set)
+        let files = Vec::from_iter((0..set.count).map(file));
+        let read = || {
+            pages::drop_pages(&self.dir, &files)?;
+            self.read(&self.dir, set)
+        };
+        // The page cache may have answered the read that checks the write.
+        read()?;
+        read()
     }
 
     /// Measures appends to one file, each with an `fsync`.
