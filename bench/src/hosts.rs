@@ -47,11 +47,35 @@ use web_server::WebServer;
 const SCENARIO: &str = "hosts";
 const MTUS: [u32; 2] = [1500, 9000];
 const FILES: usize = 4;
-const READERS: [usize; 2] = [1, FILES];
 const FIGURES: [Figure; 2] = [Figure::Throughput, Figure::CpuPerGb];
 const SENDFILE: &str = "sendfile";
 /// The way whose limit is `sendfile`.
 const CLEAR: &str = "clear";
+
+/// Programs that read the files: `count` dd at a time, with `operands`.
+#[derive(Debug, Clone, Copy)]
+struct Readers {
+    name: &'static str,
+    count: usize,
+    operands: &'static [&'static str],
+}
+
+const ONE_DD: Readers = Readers {
+    name: "1",
+    count: 1,
+    operands: dd::PLAIN,
+};
+const FOUR_DD: Readers = Readers {
+    name: "4",
+    count: FILES,
+    operands: dd::PLAIN,
+};
+const FOUR_DIRECT_DD: Readers = Readers {
+    name: "direct-4",
+    count: FILES,
+    operands: dd::DIRECT,
+};
+const READERS: [Readers; 3] = [ONE_DD, FOUR_DD, FOUR_DIRECT_DD];
 
 /// The names and flags of Millpond's mounts.
 const MOUNTS: [(&str, &[&str]); 4] = [
@@ -67,6 +91,7 @@ const MOUNTS: [(&str, &[&str]); 4] = [
 /// which the reading host has cached. The node has them on its disk. JuiceFS and rclone read from
 /// nginx over TLS across the same link. Millpond is compared with the better of them, and without encryption with plain
 /// sendfile. CPU time is that of the whole machine. Needs root, ip, nginx, openssl, juicefs and rclone.
+/// In the cases `direct-4`, dd reads with O_DIRECT, so that no product pays for the page cache.
 ///
 /// JuiceFS and rclone run without a cache, and with an empty one of the size of Millpond's memory
 /// limit. For a model they always have the cache. For large files in a slow store they also run with
@@ -76,7 +101,7 @@ const MOUNTS: [(&str, &[&str]); 4] = [
 /// or a loader reads a model of 384 MiB as the safetensors library does. These have MTU 1500 and a new mount for each run.
 /// `loaders/data-set` reads the small files with cache_profile=dataset and --read-only. The peers
 /// are then read-only too, and trust names for ten minutes. In `loaders/direct`, four dd read the large
-/// files with O_DIRECT, so that no product pays for the page cache.
+/// files with O_DIRECT, which fills the memory of the new mount.
 ///
 /// In the cases `cold`, nothing is cached anywhere, and the store is as slow as S3. Millpond reads
 /// through an empty node, and with a mount alone. It is compared with plain GETs, which download a
@@ -167,8 +192,8 @@ fn two_hosts(mtu: u32) -> Result<TwoHosts> {
 }
 
 /// Returns the name of a case.
-fn case(link: &str, way: &str, readers: usize) -> String {
-    format!("{link}/{way}/{readers}")
+fn case(link: &str, way: &str, readers: Readers) -> String {
+    format!("{link}/{way}/{}", readers.name)
 }
 
 /// Measures all ways across the link of `hosts` in turn, with files of `size` bytes, and returns their rows.
@@ -197,7 +222,7 @@ fn measure(context: &Context, hosts: &TwoHosts, link: &str, size: u64) -> Result
         verified.push(verify::compare_with_seed(&source, &data));
         // A mount uses the page cache until it has seen dd stream, and has found its pages gone.
         for _ in 0..2 {
-            read_files(root, &data, 1)?;
+            read_files(root, &data, ONE_DD)?;
         }
     }
 
@@ -205,14 +230,14 @@ fn measure(context: &Context, hosts: &TwoHosts, link: &str, size: u64) -> Result
     for readers in READERS {
         let read = &|root: &Path, _: usize| read_files(root, &data, readers);
         let mut arms = vec![repeated(context, SENDFILE, |_| {
-            on_whole_machine(|| web.receive_files(&data, readers))
+            on_whole_machine(|| web.receive_files(&data, readers.count))
         })];
         for (way, root) in &mounts[..ours.len()] {
             arms.push(repeated(context, way, move |round| read(root, round)));
         }
         let settings = Setting::WITH_AND_WITHOUT_CACHE;
         arms.extend(peers.arms(context, settings, node.memory, read));
-        context.step(format!("{link}: {readers} at a time"));
+        context.step(format!("{link}: readers {}", readers.name));
         let samples = interleave(context.runs, &mut arms)?;
         let sendfile = &samples[0];
         let (of_ours, of_peers) = samples[1..].split_at(ours.len());
@@ -268,12 +293,12 @@ fn look_up(root: &Path, data: &SeededFiles) -> Result<()> {
     Ok(())
 }
 
-/// Drops the pages of the files below `root`, and has `readers` dd at a time read them all.
-fn read_files(root: &Path, data: &SeededFiles, readers: usize) -> Result<Sample> {
+/// Drops the pages of the files below `root`, and has `readers` read them all.
+fn read_files(root: &Path, data: &SeededFiles, readers: Readers) -> Result<Sample> {
     pages::drop_pages(root, data.files())?;
     let paths: Vec<_> = data.files().iter().map(|it| root.join(&it.path)).collect();
-    let read = |paths| dd::dd(paths, dd::PLAIN);
-    let sample = on_whole_machine(|| paths.chunks(readers).map(read).sum());
+    let read = |paths| dd::dd(paths, readers.operands);
+    let sample = on_whole_machine(|| paths.chunks(readers.count).map(read).sum());
     // Otherwise each way would need more new memory than the one before.
     pages::drop_pages(root, data.files())?;
     sample

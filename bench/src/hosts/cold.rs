@@ -10,7 +10,7 @@ use millpond_s3_fixture::S3Fixture;
 use super::loaders::{self, SAMPLE};
 use super::model::Model;
 use super::peers::{DATA, PeerResult, PeerStore, Peers, Setting};
-use super::{FILES, SCENARIO, look_up, on_whole_machine, read_files, repeated};
+use super::{FILES, FOUR_DD, SCENARIO, look_up, on_whole_machine, read_files, repeated};
 use crate::cluster::{ClusterSpec, StoreMount};
 use crate::measure::{Sample, interleave};
 use crate::record::{Figure, Row};
@@ -48,7 +48,7 @@ pub(super) fn measure(context: &Context, case: &str, size: u64) -> Result<Vec<Ro
         LONG_READS => {
             let files = FileInfo::numbered("", FILES as u64, 2 * size);
             let data = SeededFiles::write(&dir, files, context.seed)?;
-            let read = |root: &Path, _| read_files(root, &data, FILES);
+            let read = |root: &Path, _| read_files(root, &data, FOUR_DD);
             compare(context, case, &data, PARALLEL_GETS, &read)
         }
         SHUFFLED_FILES => {
