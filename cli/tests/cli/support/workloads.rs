@@ -169,7 +169,10 @@ pub(crate) fn read_open_file(scene: &Scene<'_>) {
             (round as usize * 4096 * 331) % (DATA_LEN - read.len()),
         );
         file.read_exact_at(read, at as u64).unwrap();
-        assert!(*read == expected[at..at + read.len()], "wrong bytes at {at}");
+        assert!(
+            *read == expected[at..at + read.len()],
+            "wrong bytes at {at}"
+        );
         assert_eq!(file.metadata().unwrap().ino(), inode);
         drop_pages(file);
         std::thread::park_timeout(Duration::from_millis(2));
