@@ -164,7 +164,7 @@ impl ReadService {
     /// client has. Block numbers beyond the end of the file are left out.
     ///
     /// # Errors
-    /// The errors of [`FileSystem::open`]. A node that does not answer is no error, but listed in
+    /// The errors of [`open`](crate::FileSystem::open). A node that does not answer is no error, but listed in
     /// [`BlockReport::silent`](crate::BlockReport::silent).
     #[compiled_once]
     pub async fn locate(

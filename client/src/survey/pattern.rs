@@ -29,7 +29,7 @@ impl NamePattern {
 /// A shell pattern for the paths below a directory: a [`NamePattern`] for each name, and `**` for
 /// directories at any depth. As in a shell, the leading dot of a hidden name must be spelled out.
 ///
-/// A search applies it to the entries of one directory, and its [`rest`](Self::rest) to the next.
+/// A search applies it to the entries of one directory, and its rest to the next.
 #[derive(Debug, Clone)]
 pub struct PathPattern {
     parts: Arc<[PatternPart]>,
