@@ -13,6 +13,7 @@ mod node {
     mod one_node;
     mod process;
     mod restart;
+    mod sealed;
     mod service;
     mod support;
 }

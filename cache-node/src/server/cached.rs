@@ -50,17 +50,20 @@ impl NodeService {
         if reply.is_clear() {
             self.store.note_file_reader();
         }
-        let takes_files = reply.takes_files();
-        if (takes_files || reply.takes_unverified() && len <= FILE_PIECE)
-            && (reply.is_clear() || self.store.locate(block) == Tier::Disk)
+        // Bytes that the node has to copy come faster from memory than from a file.
+        let copies_file =
+            reply.takes_unverified() && len <= FILE_PIECE && self.store.locate(block) == Tier::Disk;
+        if (reply.takes_sealed_files() || copies_file)
             && let Some(range) = self.store.open_range(block, offset, len).await
         {
-            if takes_files {
+            if reply.takes_file(range.checks()) {
                 return Ok(Some(CachedRange::File(range, counted_for(Tier::Disk))));
             }
-            reply.reserve(len).await?;
-            if let Some(hit) = range.read().await {
-                return Ok(Some(bytes(hit)));
+            if copies_file {
+                reply.reserve(len).await?;
+                if let Some(hit) = range.read().await {
+                    return Ok(Some(bytes(hit)));
+                }
             }
         }
         if reply.has_room(len)
@@ -107,7 +110,7 @@ impl NodeService {
 
 /// Sends a range from the file of its block.
 async fn send_from_file(range: &FileRange, tier: Tier, reply: Reply) -> Result<(), NetError> {
-    let mut body = reply.head_of_file(tier, range.len).await?;
+    let mut body = reply.head_of_file(tier, range.checks()).await?;
     let mut sent = 0;
     while sent < range.len {
         let piece = FILE_PIECE.min(range.len - sent);

@@ -31,11 +31,11 @@ impl NodeService {
             block, offset, len, ..
         } = request;
         let shared = match len {
-            // A client that maps the block asks for one byte, and has no use for anything but the file.
-            1 => self.store.open_file(block).await,
+            // A client that maps the block asks for one byte, and has no use for anything but a plain file.
+            1 if !request.opens_seals => self.store.open_file_to_map(block).await,
             _ => self.store.open_file_to_read(block, *offset, *len).await,
         };
-        if let Some(shared) = shared {
+        if let Some(shared) = shared.filter(|it| request.opens_seals || !it.checks.is_sealed()) {
             self.metrics.count_served(Tier::Disk);
             // The client reads the file itself, and does not say how much of it.
             self.usage.count_read(Tier::Disk, shared.len.into());
@@ -43,7 +43,7 @@ impl NodeService {
                 file: shared.file,
                 start: shared.start,
                 len: shared.len,
-                checksums: shared.checksums,
+                checks: shared.checks,
             });
         }
         let mut hit = self.store.read_memory(block, *offset, *len)?;

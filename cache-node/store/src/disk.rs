@@ -1,4 +1,4 @@
-//! The disk tier: one plain file per block.
+//! The disk tier: one file per block.
 //!
 //! ```text
 //! <dir>/millpond-store.json     format and cluster of the directory
@@ -7,9 +7,8 @@
 //! <dir>/1f/a0/1fa0….17          block 17 of file 1fa0…
 //! ```
 //!
-//! A file holds the block's bytes from offset 0, followed by the footer that `format.rs` describes. So the file can be
-//! read, mapped or passed to another process without decoding it. With a [`DiskKey`], files have the format of
-//! `encrypted.rs`, and are not passed on.
+//! A file holds the block's pages from offset 0, and then a footer. So it can be sent or passed to another process
+//! as it is. `codec.rs` decides whether the pages are plain (`format.rs`) or sealed (`encrypted.rs`).
 //!
 //! - A file is written under `tmp/` and then renamed, so it is complete or absent.
 //! - Long blocks are written past the page cache, as `write_route.rs` decides.
@@ -17,7 +16,7 @@
 //! - The permission bits of a file say whether the block is held ([`Policy::Hold`]), pinned, or
 //!   due to expire. A restart need not open the files to know.
 //! - All files together, including those being written, never exceed the capacity. Evicted files are unlinked before
-//!   new ones are written.
+//!   new ones are written. Only the few blocks that are being unsealed have two files.
 //! - A restart finds every block again. Blocks are not synced to the medium. After a power failure the checksums tell
 //!   which ones survived.
 //! - A failing disk delays nobody: if it completes nothing for too long, requests bypass it.

@@ -117,6 +117,12 @@ impl Disks {
         None
     }
 
+    /// Does the same for a reader that needs plain pages; see [`DiskTier::open_plain_file`].
+    pub(crate) async fn open_plain_file(&self, id: &BlockId) -> Option<SharedFile> {
+        let tier = self.tiers.iter().find(|tier| tier.contains(id))?;
+        tier.open_plain_file(id).await
+    }
+
     /// Opens `len` bytes from `offset` of a block to be sent from its file; see [`DiskTier::open_range`]. Returns
     /// `None` if no working disk has them.
     pub(crate) async fn open_range(

@@ -293,15 +293,15 @@ impl BlockStore {
         }
     }
 
-    /// Opens the file of a block for a reader outside of this store. Returns `None` if the
-    /// block is not on disk.
-    pub async fn open_file(&self, id: &BlockId) -> Option<SharedFile> {
+    /// Opens the file of a block for a process that maps it, and unseals it for that. Returns
+    /// `None` if the block is not on disk, or stays sealed.
+    pub async fn open_file_to_map(&self, id: &BlockId) -> Option<SharedFile> {
         self.note_file_reader();
-        self.inner.disks.open_file(id).await
+        self.inner.disks.open_plain_file(id).await
     }
 
-    /// Does the same for a reader of `len` bytes from `offset`, unless memory has these and the page
-    /// cache has not. The file is then read into that in the background, for later readers.
+    /// Opens the file of a block for a process that reads `len` bytes from `offset`, unless memory has these and the
+    /// page cache has not. The file is then read into that in the background, for later readers.
     pub async fn open_file_to_read(
         &self,
         id: &BlockId,

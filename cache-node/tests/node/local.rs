@@ -3,11 +3,11 @@
 use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
-use millpond_net::block_client::BlockClientConfig;
+use millpond_net::block_client::{BlockClientConfig, BlockPart, Transport};
 use millpond_net::metrics::DataTransport;
 use millpond_proto::wire::frame::Tier;
 
-use super::one_node::{BLOCK, OneNode, id};
+use super::one_node::{BLOCK, OneNode, content, id};
 
 /// Starts a node with tiers of these sizes, and a client that uses its socket.
 async fn start(memory: u64, disk: u64) -> OneNode {
@@ -80,4 +80,37 @@ async fn a_file_that_a_client_finds_damaged_is_dropped_by_the_node() {
     assert_eq!(node.store.stats().disk_blocks, 0);
     assert!(node.metrics.corrupt_pages.get() > 0);
     assert!(node.peek(0, 0, BLOCK as u32).await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sealed_block_is_mapped_and_then_still_read_from_other_hosts() {
+    let node = start(0, 64 << 20).await;
+    node.insert(0).await;
+    // The client then has the sealed file open.
+    node.peek_until(0, DataTransport::Descriptor).await;
+    assert!(
+        !std::fs::read(node.file(0))
+            .unwrap()
+            .starts_with(&content(0))
+    );
+    let part = BlockPart {
+        peer: node.peer.clone(),
+        block: id(0),
+        range: 5..BLOCK as u32,
+    };
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let mapped = node
+        .client
+        .map_local(&[part], deadline.into())
+        .await
+        .unwrap();
+    assert!(*mapped.as_ref() == content(0)[5..]);
+    for transport in [Transport::Tcp, Transport::Quic] {
+        let config = BlockClientConfig {
+            transport,
+            ..BlockClientConfig::default()
+        };
+        let other = OneNode::with_store(node.store.clone(), tempfile::tempdir().unwrap(), config);
+        assert_eq!(other.peek(0, 0, BLOCK as u32).await.unwrap(), Tier::Disk);
+    }
 }

@@ -28,9 +28,9 @@ const NODE: NodeId = NodeId(1);
 
 /// A node with a client on the same host.
 pub(super) struct OneNode {
-    peer: PeerAddr,
+    pub(super) peer: PeerAddr,
     pub(super) store: BlockStore,
-    client: BlockClient,
+    pub(super) client: BlockClient,
     pub(super) metrics: Arc<BlockClientMetrics>,
     pub(super) server: BlockServer,
     dir: tempfile::TempDir,
@@ -155,7 +155,7 @@ pub(super) fn id(index: u64) -> BlockId {
 }
 
 /// Returns the bytes of block `index`.
-fn content(index: u64) -> Bytes {
+pub(super) fn content(index: u64) -> Bytes {
     (0..BLOCK as u64)
         .map(|i| (((i + index) * 31) >> 5) as u8)
         .collect()

@@ -1,12 +1,14 @@
-//! Assembles the bytes of a block as they arrive, and verifies their checksums.
+//! Assembles the bytes of a block as they arrive, and verifies them by their checksums or their seal.
 
 use std::io;
 use std::iter::Peekable;
 
 use bytes::{Bytes, BytesMut};
 use millpond_proto::checksum::{PagePiece, crc32c, piece_count, pieces};
+use millpond_proto::wire::frame::seal_len;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
+use crate::seal::Seal;
 use crate::stream::{ReceiveError, ReceiveHalf};
 
 /// The most packets that are taken from a connection at once.
@@ -31,6 +33,10 @@ pub(crate) struct BlockAssembly<P: Iterator<Item = PagePiece>> {
     todo: Peekable<P>,
     /// The encoded checksums that have arrived.
     trailer: Vec<u8>,
+    /// The seal of the pages, if they are sealed. No checksums follow them then.
+    seal: Option<Seal>,
+    /// The first page that the seal did not open.
+    refused_page: Option<u32>,
     offset: u32,
     len: u32,
 }
@@ -42,7 +48,7 @@ pub(crate) enum AssemblyError {
     TooLong,
     /// The sender ended before the last checksum.
     TooShort,
-    /// The page with this number does not match its checksum.
+    /// The page with this number does not match its checksum or its seal.
     Corrupt(u32),
 }
 
@@ -56,6 +62,8 @@ pub(crate) fn assemble(
         computed: Vec::with_capacity(piece_count(offset, len) as usize),
         todo: pieces(offset, len).peekable(),
         trailer: Vec::new(),
+        seal: None,
+        refused_page: None,
         offset,
         len,
     }
@@ -68,7 +76,21 @@ impl<P: Iterator<Item = PagePiece>> BlockAssembly<P> {
     }
 
     const fn trailer_len(&self) -> usize {
-        piece_count(self.offset, self.len) as usize * 4
+        match self.seal {
+            Some(_) => 0,
+            None => piece_count(self.offset, self.len) as usize * 4,
+        }
+    }
+
+    /// Receives the seal that precedes sealed pages. From then on, each is opened when it has arrived.
+    pub(crate) async fn receive_seal(
+        &mut self,
+        connection: &mut ReceiveHalf,
+    ) -> Result<(), ReceiveError> {
+        let mut bytes = vec![0; seal_len(self.len)];
+        connection.read_exact(&mut bytes).await?;
+        self.seal = Some(Seal::decode(&bytes, self.offset).ok_or(ReceiveError::Short)?);
+        Ok(())
     }
 
     /// Appends the next bytes that arrived: data up to the length of the range, then checksums. Returns the number of
@@ -128,13 +150,18 @@ impl<P: Iterator<Item = PagePiece>> BlockAssembly<P> {
         Ok(())
     }
 
-    /// Computes the checksum of every piece whose data are complete.
+    /// Computes the checksum of every piece whose data are complete, and opens it first if it is sealed.
     // While the data are still in the CPU's cache.
     fn sum_complete_pieces(&mut self) {
         let have = self.data.len();
         while let Some(piece) = self.todo.next_if(|p| (p.start + p.len) as usize <= have) {
             let start = piece.start as usize;
-            let bytes = &self.data[start..start + piece.len as usize];
+            let bytes = &mut self.data[start..start + piece.len as usize];
+            if let Some(seal) = &self.seal
+                && let Err(page) = seal.open(piece.page, bytes)
+            {
+                self.refused_page.get_or_insert(page);
+            }
             self.computed.push(crc32c(bytes));
         }
     }
@@ -144,7 +171,13 @@ impl<P: Iterator<Item = PagePiece>> BlockAssembly<P> {
         if self.trailer.len() < self.trailer_len() || self.data.len() < self.len as usize {
             return Err(AssemblyError::TooShort);
         }
-        let checksums = decode_checksums(&self.trailer);
+        if let Some(page) = self.refused_page {
+            return Err(AssemblyError::Corrupt(page));
+        }
+        let checksums = match self.seal {
+            Some(_) => self.computed.clone(),
+            None => decode_checksums(&self.trailer),
+        };
         self.verify(checksums)
     }
 

@@ -41,7 +41,7 @@ use tokio_util::task::TaskTracker;
 pub use crate::assembly::VerifiedData;
 use crate::metrics::{BlockClientMetrics, CallOutcome};
 use crate::quic::QuicEndpoint;
-use crate::tcp::{Encryption, may_be_clear};
+use crate::tcp::Encryption;
 use crate::tls::TlsIdentity;
 use crate::{NetError, quic, tls};
 
@@ -460,14 +460,6 @@ impl ClientState {
     /// Returns the state of `node`, if any request was sent to it.
     fn known_peer(&self, node: NodeId) -> Option<Arc<PeerState>> {
         self.peers.lock().get(&node).map(Arc::clone)
-    }
-
-    /// Returns the encryption to ask for in a request for `op`.
-    fn encryption_of(&self, op: NodeOp) -> Encryption {
-        match self.config.encryption {
-            Encryption::Off if may_be_clear(op) => Encryption::Off,
-            _ => Encryption::On,
-        }
     }
 
     /// Returns the state of `peer`; a new one if its address changed.

@@ -11,6 +11,7 @@
 //! | [`address`] | the addresses at which servers listen, and the choice among those of a name |
 //! | [`quic`] | QUIC endpoints with tuned settings |
 //! | [`tcp`] | the same protocol over TCP, for networks that treat UDP badly |
+//! | [`seal`] | pages that are encrypted once, on a node's disk, and sent as they are |
 //! | [`block_client`] | requests to cache nodes |
 //! | [`block_server`] | the server of those requests |
 //! | [`control`] | calls to the coordinators, and the cluster view |
@@ -34,6 +35,7 @@ pub mod metrics;
 pub mod own_user;
 pub mod quic;
 pub mod roster;
+pub mod seal;
 pub mod simulated_host;
 mod stream;
 pub mod tcp;

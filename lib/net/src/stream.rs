@@ -72,15 +72,23 @@ impl SendHalf {
         }
     }
 
-    /// Reports whether an answer of `len` bytes may be sent by [`write_file`](Self::write_file).
-    pub(crate) const fn takes_file(&self, len: u32) -> bool {
+    /// Returns the way in which the data of reads travel. Over QUIC they are always encrypted.
+    pub(crate) const fn mode(&self) -> TcpMode {
         match self {
-            Self::Quic(_) => false,
-            Self::Tcp(sending) => sending.mode().takes_file(len),
+            Self::Quic(_) => TcpMode::Encrypted,
+            Self::Tcp(sending) => sending.mode(),
         }
     }
 
-    /// Sends up to `most` bytes of `file` from `offset` on, and advances `offset` behind them.
+    /// Lets the next `len` bytes travel outside of TLS, and so **without encryption**.
+    pub(crate) async fn begin_raw(&mut self, len: u32) -> Result<(), SendError> {
+        match self {
+            Self::Quic(_) => Err(lost("QUIC encrypts everything")),
+            Self::Tcp(sending) => Ok(sending.begin_raw(len).await?),
+        }
+    }
+
+    /// Sends up to `most` of the [raw](Self::begin_raw) bytes from `file` at `offset`, and advances `offset` behind them.
     pub(crate) async fn write_file(
         &mut self,
         file: &File,
@@ -135,19 +143,11 @@ impl SendHalf {
 }
 
 impl ReceiveHalf {
-    /// Reports whether the connection has no encryption.
-    pub(crate) const fn is_clear(&self) -> bool {
+    /// Returns the way in which the data of reads travel. Over QUIC they are always encrypted.
+    pub(crate) const fn mode(&self) -> TcpMode {
         match self {
-            Self::Quic(_) => false,
-            Self::Tcp(receiving) => matches!(receiving.mode(), TcpMode::Clear),
-        }
-    }
-
-    /// Reports whether a node may send an answer of `len` bytes without verifying them.
-    pub(crate) const fn may_be_unverified(&self, len: u32) -> bool {
-        match self {
-            Self::Quic(_) => TcpMode::Encrypted.takes_file(len),
-            Self::Tcp(receiving) => receiving.mode().takes_file(len),
+            Self::Quic(_) => TcpMode::Encrypted,
+            Self::Tcp(receiving) => receiving.mode(),
         }
     }
 

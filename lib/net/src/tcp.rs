@@ -4,15 +4,15 @@
 //! response costs only its own connection. Both ends know from the frames how many bytes belong to a request.
 //! Only reads of cached blocks from a far node are pipelined: they queue on one connection.
 //!
-//! Both ends show their certificates in a TLS handshake. Then the connection stays encrypted, or both leave TLS, if the
-//! client asks for that and the node permits it.
+//! Both ends show their certificates in a TLS handshake. All frames travel in its records, except the data of long
+//! reads: those are [sealed](crate::seal) already, or both ends want them without encryption.
 //!
 //! | module | contains |
 //! |---|---|
 //! | `connection` | a connection, and the two directions of one request on it |
 //! | `handshake` | the TLS handshake, by rustls |
 //! | `records` | the TLS records that follow it |
-//! | `socket` | reading and writing, encrypted or in the clear, and files that the kernel sends |
+//! | `socket` | sending records, raw bytes between them, and files |
 
 pub(crate) mod budget;
 mod connection;
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use millpond_proto::wire::frame::{CLEAR_ALPN, NodeOp};
+use millpond_proto::wire::frame::{CLEAR_ALPN, SEALED_ALPN};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -67,19 +67,14 @@ impl std::str::FromStr for Encryption {
     }
 }
 
-/// Reports whether a request for `op` may use a connection without encryption.
-// An attacker who can alter the packets of such a connection can also send requests on it, in the name of its client. So
-// none of them may change anything, or tell more than the content of blocks.
-pub(crate) const fn may_be_clear(op: NodeOp) -> bool {
-    matches!(op, NodeOp::Read | NodeOp::Peek)
-}
-
-/// The way in which a connection carries data, as agreed in its handshake.
+/// The way in which a connection carries the data of reads, as agreed in its handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TcpMode {
-    /// Encrypted. Only the client verifies long ranges.
+    /// Always in the records of TLS.
     Encrypted,
-    /// Not encrypted.
+    /// Outside of them if they are sealed.
+    Sealed,
+    /// Outside of them, sealed or not.
     Clear,
 }
 
@@ -88,16 +83,17 @@ impl TcpMode {
     fn of(protocol: Option<&[u8]>) -> Self {
         match protocol {
             Some(CLEAR_ALPN) => Self::Clear,
+            Some(SEALED_ALPN) => Self::Sealed,
             _ => Self::Encrypted,
         }
     }
 
-    /// Reports whether a node may send `len` bytes straight from their file, and leave their check
-    /// to the client. With encryption that saves time only for long ranges.
-    pub(crate) const fn takes_file(self, len: u32) -> bool {
+    /// Reports whether a node may send `len` bytes as they are in their file, and leave their check
+    /// to the client. That saves no time for short ranges.
+    pub(crate) const fn is_long(self, len: u32) -> bool {
         match self {
-            Self::Encrypted => len >= 256 << 10,
-            Self::Clear => true,
+            Self::Encrypted | Self::Sealed => len >= 256 << 10,
+            Self::Clear => len >= 16 << 10,
         }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use millpond_proto::NodeId;
-use millpond_proto::wire::frame::{QUIC_ALPN, TCP_ALPN};
+use millpond_proto::wire::frame::{QUIC_ALPN, SEALED_ALPN, TCP_ALPN};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::pki_types::pem::PemObject;
@@ -243,7 +243,7 @@ pub(crate) fn tcp_server_config(identity: &TlsIdentity) -> Result<rustls::Server
             .map_err(|e| tls_error(LISTENING, e))?;
     let (chain, key) = chain_and_key(identity)?;
     let mut tls = server_tls(verifier, chain, key)?;
-    tls.alpn_protocols = vec![TCP_ALPN.to_vec()];
+    tls.alpn_protocols = vec![SEALED_ALPN.to_vec(), TCP_ALPN.to_vec()];
     // The node's order of ciphers counts, whatever a client prefers.
     tls.ignore_client_order = true;
     tls.enable_secret_extraction = true;
@@ -281,6 +281,7 @@ pub fn client_config(identity: &TlsIdentity) -> Result<QuicClientConfig, NetErro
 /// Like [`client_config`].
 pub fn tcp_client_config(identity: &TlsIdentity) -> Result<rustls::ClientConfig, NetError> {
     let mut tls = client_config_for(identity, TCP_ALPN)?;
+    tls.alpn_protocols.insert(0, SEALED_ALPN.to_vec());
     tls.enable_secret_extraction = true;
     Ok(tls)
 }

@@ -27,6 +27,9 @@
 //! [`checksum::pieces`](crate::checksum::pieces)). A failed response has no data, and its trailer is a message in
 //! UTF-8. If the node fails after it began to send data, it resets the stream with the code of the error's kind.
 //!
+//! A response with data and without a trailer has whole **sealed** pages ([`SEALED_ALPN`]). Between its head and its
+//! data are their key of AES-256-GCM, 32 bytes, and the tag of each page, 16 bytes.
+//!
 //! **Put** transfers a whole block to a node, in two steps. The node first answers with a response head. If its tier is
 //! `None`, the node has reserved memory, and the sender sends the block on the same stream, followed by one CRC32C
 //! (u32) per page; a second head gives the result. Any other first head ends the request without data: the node has the
@@ -54,10 +57,13 @@ pub const QUIC_ALPN: &[u8] = b"millpond/1-quic-unverified";
 /// The same over TCP, where a client may send a read before it has the last answer.
 pub const TCP_ALPN: &[u8] = b"millpond/1-pipelined";
 
-/// The protocol that a client offers beside [`TCP_ALPN`] to read without encryption. If the node
-/// selects it, both ends leave TLS after the handshake, and the same frames follow on the plain TCP
-/// connection.
-pub const CLEAR_ALPN: &[u8] = b"millpond/1-pipelined-clear";
+/// The protocol that both ends prefer to [`TCP_ALPN`]. With it, a node may answer a read with
+/// sealed pages, which travel between the records of TLS.
+pub const SEALED_ALPN: &[u8] = b"millpond/2-sealed";
+
+/// The protocol that both ends prefer to those if they want no encryption. With it, the data of
+/// reads may travel between the records of TLS even if they are not sealed.
+pub const CLEAR_ALPN: &[u8] = b"millpond/2-clear";
 
 /// The frame version that this release sends and accepts.
 pub const VERSION: u8 = 1;
@@ -74,6 +80,14 @@ pub const MAX_BODY_LEN: usize = 48 * 1024;
 
 /// Longest trailer in bytes: a checksum for each page of the largest block, or an error message.
 pub const MAX_TRAILER_LEN: u32 = 16 * 1024;
+
+/// Length of the key of sealed pages in bytes.
+pub const SEAL_KEY_LEN: usize = 32;
+
+/// Returns the number of bytes that the key and the tags of `len` sealed bytes take.
+pub const fn seal_len(len: u32) -> usize {
+    SEAL_KEY_LEN + 16 * crate::checksum::page_count(len) as usize
+}
 
 const MAGIC: [u8; 2] = *b"MP";
 

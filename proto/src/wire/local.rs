@@ -14,8 +14,8 @@
 //!
 //! request    0  magic "ML"        response   0  magic "ML"
 //!            2  version u8                   2  version u8
-//!            3  flags u8                     3  kind u8 (0 elsewhere, 1 file, 2 bytes)
-//!            4  reserved u32                 4  tier u8
+//!            3  flags u8                     3  kind u8 (0 elsewhere, 1 file, 2 bytes, 3 sealed file)
+//!            4  1 = opens seals, u32         4  tier u8
 //!            8  file id, 16 bytes            5  reserved, 3 bytes
 //!           24  block index u64              8  epoch u64
 //!           32  offset u32                  16  start u64
@@ -26,12 +26,13 @@
 //!
 //! - *file*: the response carries the descriptor of a file that holds the whole block, `length` bytes from `start` on,
 //!   and the CRC32C of each of its pages.
+//! - *sealed file*: the same with encrypted pages. Their key and their tags stand in place of the checksums.
 //! - *bytes*: the checksums of the range's page pieces are followed by the range itself.
 //! - *elsewhere*: the client has to ask for the block over the network.
 
 use serde::{Deserialize, Serialize};
 
-use super::frame::{FrameError, Tier};
+use super::frame::{FrameError, Tier, seal_len};
 use crate::block::BlockSize;
 use crate::checksum::{page_count, piece_count};
 use crate::id::{BlockId, Epoch, FileId};
@@ -102,6 +103,8 @@ pub struct LocalRequest {
     /// True if the client found a damaged page in the block's file. The node then verifies the block itself, and
     /// answers with bytes instead of the file.
     pub damaged: bool,
+    /// True if a sealed file will do. It will not for a client that maps the file.
+    pub opens_seals: bool,
 }
 
 /// The fixed part of the answer to a [`LocalRequest`].
@@ -126,6 +129,8 @@ pub enum LocalPayload {
         start: u64,
         /// Length of the whole block in bytes.
         len: u32,
+        /// True if the pages are encrypted. Their key and tags then replace the checksums.
+        is_sealed: bool,
     },
     /// The requested range, after one checksum per page piece of it.
     // For blocks that are only in the node's memory. Copying one into a file in memory first would take memory that no
@@ -186,6 +191,7 @@ impl LocalRequest {
     /// Encodes the request.
     pub fn encode(&self) -> [u8; REQUEST_LEN] {
         let mut out = begin(if self.damaged { DAMAGED } else { 0 });
+        out[4] = self.opens_seals.into();
         out[8..24].copy_from_slice(&self.block.file.0);
         out[24..32].copy_from_slice(&self.block.index.to_le_bytes());
         out[32..36].copy_from_slice(&self.offset.to_le_bytes());
@@ -210,6 +216,7 @@ impl LocalRequest {
             offset: u32::from_le_bytes(array(bytes, 32)),
             len: u32::from_le_bytes(array(bytes, 36)),
             damaged: bytes[3] & DAMAGED != 0,
+            opens_seals: bytes[4] == 1,
         };
         let end = u64::from(request.offset) + u64::from(request.len);
         if request.len == 0 || end > BlockSize::MAX.bytes() {
@@ -224,7 +231,11 @@ impl LocalResponse {
     pub fn encode(&self) -> [u8; RESPONSE_LEN] {
         let (kind, start, len, checksums) = match self.payload {
             LocalPayload::Elsewhere => (0, 0, 0, 0),
-            LocalPayload::File { start, len } => (1, start, len, page_count(len)),
+            LocalPayload::File {
+                start,
+                len,
+                is_sealed,
+            } => (if is_sealed { 3 } else { 1 }, start, len, page_count(len)),
             LocalPayload::Bytes { len, pieces } => (2, 0, len, pieces),
         };
         let mut out = begin(kind);
@@ -249,13 +260,21 @@ impl LocalResponse {
         // Every length is checked against the request, so that a client never reserves more memory than it asked for.
         let (payload, expected) = match bytes[3] {
             0 if start == 0 && len == 0 => (LocalPayload::Elsewhere, 0),
-            1 => {
+            kind if kind == 1 || kind == 3 && request.opens_seals => {
                 let possible = u64::from(len) <= BlockSize::MAX.bytes();
                 let holds = u64::from(request.offset) + u64::from(request.len) <= u64::from(len);
                 if !possible || !holds || start.checked_add(u64::from(len)).is_none() {
                     return Err(FrameError::Field("block length"));
                 }
-                (LocalPayload::File { start, len }, page_count(len))
+                let is_sealed = kind == 3;
+                (
+                    LocalPayload::File {
+                        start,
+                        len,
+                        is_sealed,
+                    },
+                    page_count(len),
+                )
             }
             2 if start == 0 && len == request.len => {
                 let pieces = piece_count(request.offset, request.len);
@@ -273,14 +292,18 @@ impl LocalResponse {
         })
     }
 
-    /// Returns the number of bytes of checksums that follow.
+    /// Returns the number of bytes of checksums, or of the key and the tags, that follow.
     pub const fn checksums_len(&self) -> usize {
-        let count = match self.payload {
+        match self.payload {
             LocalPayload::Elsewhere => 0,
-            LocalPayload::File { len, .. } => page_count(len),
-            LocalPayload::Bytes { pieces, .. } => pieces,
-        };
-        count as usize * 4
+            LocalPayload::File {
+                len,
+                is_sealed: true,
+                ..
+            } => seal_len(len),
+            LocalPayload::File { len, .. } => page_count(len) as usize * 4,
+            LocalPayload::Bytes { pieces, .. } => pieces as usize * 4,
+        }
     }
 }
 
@@ -319,14 +342,17 @@ mod tests {
 
     fn requests() -> impl Strategy<Value = LocalRequest> {
         let max = BlockSize::MAX.bytes() as u32;
-        (any::<([u8; 16], u64, bool)>(), 0..max)
+        (any::<([u8; 16], u64, bool, bool)>(), 0..max)
             .prop_flat_map(move |(rest, offset)| (Just(rest), Just(offset), 1..=max - offset))
-            .prop_map(|((file, index, damaged), offset, len)| LocalRequest {
-                block: BlockId::new(FileId(file), index),
-                offset,
-                len,
-                damaged,
-            })
+            .prop_map(
+                |((file, index, damaged, opens_seals), offset, len)| LocalRequest {
+                    block: BlockId::new(FileId(file), index),
+                    offset,
+                    len,
+                    damaged,
+                    opens_seals,
+                },
+            )
     }
 
     fn responses() -> impl Strategy<Value = (LocalRequest, LocalResponse)> {
@@ -344,6 +370,7 @@ mod tests {
                     0 => LocalPayload::Elsewhere,
                     1 => LocalPayload::File {
                         start: u64::from(start),
+                        is_sealed: request.opens_seals && more % 2 == 0,
                         len: (request.offset + request.len + more)
                             .min(BlockSize::MAX.bytes() as u32),
                     },
@@ -393,11 +420,11 @@ mod tests {
         ) {
             if framed {
                 bytes[..3].copy_from_slice(b"ML\x01");
-                bytes[3] %= 3;
+                bytes[3] %= 4;
                 bytes[4] %= 5;
             }
             if let Ok(response) = LocalResponse::decode(&bytes, &request) {
-                prop_assert!(response.checksums_len() <= 4 * 1025);
+                prop_assert!(response.checksums_len() <= 32 + 16 * 1025);
                 match response.payload {
                     LocalPayload::Elsewhere => {}
                     LocalPayload::File { len, .. } => prop_assert!(request.offset + request.len <= len),

@@ -319,6 +319,7 @@ fn messages() -> impl Strategy<Value = Vec<u8>> {
         let payload = LocalPayload::File {
             start: 0,
             len: 70_005 + u32::from(len),
+            is_sealed: len % 2 == 0,
         };
         let (tier, epoch) = (Tier::Disk, Epoch(epoch));
         LocalResponse {

@@ -2,6 +2,7 @@
 
 mod room;
 mod scan;
+mod unseal;
 
 use std::io;
 use std::path::Path;
@@ -60,6 +61,8 @@ pub(super) struct BlockDir {
     /// One lock for each top-level directory, for the names below it and for making the entries of
     /// their blocks ready. Locked before the index, and never two at a time.
     names: [Mutex<()>; 256],
+    /// Each lets one of the blocks that it stands for be unsealed. Locked before all others.
+    unsealing: [Mutex<()>; 8],
     /// Bytes of all files, including those being written.
     used: AtomicU64,
     next_number: AtomicU32,
@@ -82,7 +85,7 @@ impl BlockDir {
         let layout = BlockPaths::new(config.dir);
         // Locked before the scan, which removes damaged files: another process may still use the directory.
         let lock = layout.claim(config.cluster.as_ref())?;
-        let codec = BlockCodec(config.key);
+        let codec = BlockCodec::new(config.key);
         codec.adopt(layout.dir())?;
         Ok(Self {
             layout,
@@ -100,6 +103,7 @@ impl BlockDir {
             found_full: Mutex::default(),
             removing: RwLock::default(),
             names: [const { Mutex::new(()) }; 256],
+            unsealing: Default::default(),
             used: AtomicU64::new(0),
             next_number: AtomicU32::new(0),
             open_files: OpenFiles::new(),
@@ -152,10 +156,8 @@ impl BlockDir {
         found: &FoundEntry,
     ) -> Option<Hit> {
         self.read_file(id, found, |file, entry| {
-            if u64::from(offset) + u64::from(len) > u64::from(entry.len) {
-                return Ok(None);
-            }
-            self.codec.read(&file, id, entry.len, offset, len).map(Some)
+            self.codec
+                .read(&file, id, entry.file_len.into(), offset, Some(len))
         })
     }
 
@@ -163,8 +165,8 @@ impl BlockDir {
     /// a damaged block.
     pub(super) fn read_whole(&self, id: &BlockId) -> Option<Block> {
         self.read_file(id, &self.find(id, ReadFrom::Disk)?, |file, entry| {
-            let hit = self.codec.read(&file, id, entry.len, 0, entry.len)?;
-            Ok(Some(Block {
+            let hit = self.codec.read(&file, id, entry.file_len.into(), 0, None)?;
+            Ok(hit.map(|hit| Block {
                 data: hit.data,
                 checksums: hit.checksums.into(),
                 policy: entry.policy,
@@ -174,16 +176,16 @@ impl BlockDir {
         })
     }
 
-    /// Opens the file of a block and reads the checksums of its pages. Does not read the pages. Returns `None` if that
+    /// Opens the file of a block and reads its footer. Does not read the pages. Returns `None` if that
     /// is not possible.
     pub(super) fn open_file(&self, id: &BlockId, found: &FoundEntry) -> Option<SharedFile> {
         self.read_file(id, found, |file, entry| {
-            let checksums = format::read_checksums(&file, id, entry.len)?;
+            let (len, checks) = self.codec.read_checks(&file, id, entry.file_len.into())?;
             Ok(Some(SharedFile {
                 file: file.into_file(),
                 start: 0,
-                len: entry.len,
-                checksums,
+                len,
+                checks,
             }))
         })
     }
@@ -196,7 +198,7 @@ impl BlockDir {
         &self,
         id: &BlockId,
         FoundEntry { entry, from }: &FoundEntry,
-        read: impl FnOnce(OpenBlockFile<'_>, &BlockEntry) -> Result<Option<T>, BlockReadError>,
+        read: impl Fn(OpenBlockFile<'_>, &BlockEntry) -> Result<Option<T>, BlockReadError>,
     ) -> Option<T> {
         if has_expired(entry.expires_at()) {
             if *from == ReadFrom::Disk {
@@ -215,8 +217,11 @@ impl BlockDir {
                 operation.succeeded();
                 result
             }
-            // The block was evicted between the look-up and the read.
-            Err(_) if !self.index().is_current(id, entry) => None,
+            // The block was evicted, or has got another file, between the look-up and the read.
+            Err(_) if !self.is_current(id, entry) => {
+                drop(operation);
+                self.read_file(id, &self.find(id, ReadFrom::Disk)?, read)
+            }
             Err(error) => {
                 if self.handle_read_error(id, error, operation) {
                     self.drop_block(id, Some(entry));
@@ -224,6 +229,12 @@ impl BlockDir {
                 None
             }
         }
+    }
+
+    /// Reports whether `entry` describes the block's file. Waits while that file is being replaced.
+    fn is_current(&self, id: &BlockId, entry: &BlockEntry) -> bool {
+        let _names = self.lock_names(id);
+        self.index().is_current(id, entry)
     }
 
     /// Logs and counts a failed read, and ends its `operation` with the result for the breaker. Returns `true` if the
@@ -268,8 +279,8 @@ impl BlockDir {
     /// without counting it.
     fn try_write(&self, id: BlockId, block: &Block, route: WriteRoute) -> Admission {
         let size = self.codec.footprint(block.data.len());
-        // The footer stores the length of a block in 32 bits.
-        if size > self.capacity || u32::try_from(block.data.len()).is_err() {
+        // The index stores the length of a file in 32 bits.
+        if size > self.capacity || u32::try_from(size).is_err() {
             return Admission::Refused(RefusalReason::TooLarge);
         }
         if !self.monitor.admits(DiskAccess::Write) {
@@ -282,10 +293,9 @@ impl BlockDir {
             });
         }
         let operation = self.monitor.start(DiskAccess::Write);
-        let len = block.data.len() as u32;
         let entry = BlockEntry::new(
             self.next_number(),
-            len,
+            self.codec.file_len(block.len()) as u32,
             size,
             block.policy,
             block.expires_at,

@@ -1,4 +1,4 @@
-//! The format of an encrypted block file.
+//! The format of a block file with [sealed](millpond_net::seal) pages.
 //!
 //! ```text
 //!   0  each 64 KiB page, encrypted with AES-256-GCM; the nonce is the number of the page
@@ -7,17 +7,19 @@
 //! ```
 //!
 //! The key of a file is derived from the node's key, the salt, and the id and length of the block. So a file that is
-//! modified, cut or renamed to another block cannot be read.
+//! modified, cut or renamed to another block cannot be read. A node without a key uses an [empty one](DiskKey::empty):
+//! the salt is then the secret, and whoever has the whole file can read it. Clients never get the salt over the network.
 
 use std::io;
 use std::path::Path;
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
+use aws_lc_rs::aead::{AES_256_GCM, LessSafeKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Prk, Salt};
 use bytes::Bytes;
+use millpond_net::seal::Seal;
 use millpond_proto::BlockId;
 use millpond_proto::checksum::{PAGE_SIZE, page_count};
-use millpond_proto::wire::frame::Tier;
+use millpond_proto::wire::frame::{SEAL_KEY_LEN, Tier};
 
 use super::files::{DiskFiles, OpenBlockFile};
 use super::format::{self, BlockReadError, read_exact};
@@ -36,6 +38,11 @@ impl DiskKey {
     /// Derives the key from `secret`, which has at least 32 random bytes.
     pub fn new(secret: &[u8]) -> Self {
         Self(Salt::new(HKDF_SHA256, b"millpond disk").extract(secret))
+    }
+
+    /// Returns the key of a node that does not encrypt its disks.
+    pub(super) fn empty() -> Self {
+        Self::new(&[])
     }
 
     /// Returns the key for the shards of write-back mounts.
@@ -64,90 +71,84 @@ impl DiskKey {
         route: WriteRoute,
     ) -> io::Result<()> {
         let salt: [u8; SALT] = rand::random();
-        let key = self.file_key(id, block.data.len() as u32, &salt);
+        let mut seal = Seal::new(self.file_key(id, block.data.len() as u32, &salt), &[]);
         format::create(files, path, block, |file| {
-            let mut sealed = Vec::with_capacity(block.len().min(LONG_BLOCK));
-            let mut footer = Vec::new();
-            let mut numbers = 0..;
+            let mut sealed = vec![0; block.len().min(LONG_BLOCK)];
             for plain in block.data.chunks(LONG_BLOCK) {
-                plain.clone_into(&mut sealed);
-                for (page, number) in sealed.chunks_mut(PAGE).zip(&mut numbers) {
-                    let tag = key.seal_in_place_separate_tag(nonce(number), Aad::empty(), page);
-                    footer.extend_from_slice(tag.expect("a page is shorter than 64 GiB").as_ref());
-                }
-                file.write_by(route, &sealed)?;
+                let sealed = &mut sealed[..plain.len()];
+                seal.seal_next(plain, sealed);
+                file.write_by(route, sealed)?;
             }
-            footer.extend_from_slice(&salt);
-            file.write(&footer)
+            file.write(&[seal.tags(), &salt].concat())
         })
     }
 
-    /// Reads `len` bytes from `offset` of a block of `block_len` bytes, and authenticates the pages around them. The caller
-    /// has checked that the range lies within the block.
-    pub(super) fn read(
-        &self,
-        file: &OpenBlockFile<'_>,
-        id: &BlockId,
-        block_len: u32,
-        offset: u32,
-        len: u32,
-    ) -> Result<Hit, BlockReadError> {
-        let tags_len = page_count(block_len) as usize * TAG;
-        let footer = read_exact(file, block_len.into(), tags_len + SALT)?;
-        let (tags, salt) = footer.split_at(tags_len);
-        let key = self.file_key(id, block_len, salt);
-        let first = offset / PAGE_SIZE;
-        let start = first as usize * PAGE;
-        let end = (page_count(offset + len) as usize * PAGE).min(block_len as usize);
-        let mut pages = read_exact(file, start as u64, end - start)?;
-        for (number, page) in (first..).zip(pages.chunks_mut(PAGE)) {
-            let tag = tags.as_chunks::<TAG>().0[number as usize];
-            key.open_in_place_separate_tag(nonce(number), Aad::empty(), &tag, page)
-                .map_err(|_| BlockReadError::Damaged("an encrypted page is not authentic"))?;
-        }
-        let skip = offset as usize - start;
-        let data = Bytes::from(pages).slice(skip..skip + len as usize);
-        // Stored checksums would tell something about the content.
-        let checksums = piece_checksums(&data, offset, block_len as usize, |_| None);
-        Ok(Hit {
-            data,
-            checksums,
-            tier: Tier::Disk,
-        })
+    /// Returns the seal of a block of `len` bytes, whose pages are followed by `footer`.
+    pub(super) fn seal_of(&self, id: &BlockId, len: u32, footer: &[u8]) -> Seal {
+        let (tags, salt) = footer.split_at(footer.len() - SALT);
+        Seal::new(self.file_key(id, len, salt), tags)
     }
 
-    /// Authenticates a whole block, a MiB at a time. Adds the bytes that were read to `read`, even if it fails.
-    pub(super) fn verify(
-        &self,
-        file: &OpenBlockFile<'_>,
-        id: &BlockId,
-        read: &mut u64,
-    ) -> Result<(), BlockReadError> {
-        let len = block_len(file.len()?).ok_or(BlockReadError::Damaged(
-            "no block has a file of this length",
-        ))?;
-        for offset in (0..len).step_by(1 << 20) {
-            let step = (len - offset).min(1 << 20);
-            *read += u64::from(step);
-            self.read(file, id, len, offset, step)?;
-        }
-        Ok(())
-    }
-
-    fn file_key(&self, id: &BlockId, len: u32, salt: &[u8]) -> LessSafeKey {
+    fn file_key(&self, id: &BlockId, len: u32, salt: &[u8]) -> [u8; SEAL_KEY_LEN] {
         let (index, len) = (id.index.to_le_bytes(), len.to_le_bytes());
-        let context = [salt, &id.file.0, &index, &len];
-        let key = self
-            .0
-            .expand(&context, &AES_256_GCM)
+        let mut key = [0; SEAL_KEY_LEN];
+        self.0
+            .expand(&[salt, &id.file.0, &index, &len], &AES_256_GCM)
+            .and_then(|derived| derived.fill(&mut key))
             .expect("a key is no longer than a hash");
-        LessSafeKey::new(key.into())
+        key
     }
+}
+
+/// Reads `len` bytes from `offset` of a block of `block_len` bytes, and opens the pages around them. The caller has
+/// checked that the range lies within the block.
+pub(super) fn read(
+    file: &OpenBlockFile<'_>,
+    seal: &Seal,
+    block_len: u32,
+    offset: u32,
+    len: u32,
+) -> Result<Hit, BlockReadError> {
+    let first = offset / PAGE_SIZE;
+    let start = first as usize * PAGE;
+    let end = (page_count(offset + len) as usize * PAGE).min(block_len as usize);
+    let mut pages = read_exact(file, start as u64, end - start)?;
+    seal.open(first, &mut pages)
+        .map_err(|_| BlockReadError::Damaged("an encrypted page is not authentic"))?;
+    let skip = offset as usize - start;
+    let data = Bytes::from(pages).slice(skip..skip + len as usize);
+    // Stored checksums would tell something about the content.
+    let checksums = piece_checksums(&data, offset, block_len as usize, |_| None);
+    Ok(Hit {
+        data,
+        checksums,
+        tier: Tier::Disk,
+    })
+}
+
+/// Opens a whole block of `len` bytes, a MiB at a time. Adds the bytes that were read to `count`, even if it fails.
+pub(super) fn verify(
+    file: &OpenBlockFile<'_>,
+    seal: &Seal,
+    len: u32,
+    count: &mut u64,
+) -> Result<(), BlockReadError> {
+    for offset in (0..len).step_by(1 << 20) {
+        let step = (len - offset).min(1 << 20);
+        *count += u64::from(step);
+        read(file, seal, len, offset, step)?;
+    }
+    Ok(())
+}
+
+/// Returns the length of everything that follows the pages of a block of `len` bytes.
+pub(super) const fn footer_len(len: u64) -> usize {
+    len.div_ceil(PAGE as u64) as usize * TAG + SALT
 }
 
 /// Returns the exact length of the file for a block of `len` bytes.
 pub(super) const fn file_len(len: u64) -> u64 {
-    len + len.div_ceil(PAGE as u64) * TAG as u64 + SALT as u64
+    len + footer_len(len) as u64
 }
 
 /// Returns the length of the block in a file of `file` bytes, or `None` if no block has a file of this length.
@@ -155,10 +156,4 @@ pub(super) fn block_len(file: u64) -> Option<u32> {
     let content = file.checked_sub(SALT as u64)?;
     let len = content.checked_sub(content.div_ceil((PAGE + TAG) as u64) * TAG as u64)?;
     (file_len(len) == file).then(|| u32::try_from(len).ok())?
-}
-
-fn nonce(page: u32) -> Nonce {
-    let mut nonce = [0; 12];
-    nonce[8..].copy_from_slice(&page.to_be_bytes());
-    Nonce::assume_unique_for_key(nonce)
 }

@@ -70,8 +70,11 @@ pub(super) enum ReadFrom {
     Disk,
 }
 
-/// The types (statfs(2)) of ext4, XFS, Btrfs and F2FS. Others may ask a server at each open.
-const LOCAL_FILE_SYSTEMS: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010];
+/// The type (statfs(2)) of tmpfs.
+const TMPFS: u32 = 0x0102_1994;
+
+/// That and the types of ext4, XFS, Btrfs and F2FS. Others may ask a server at each open.
+const LOCAL_FILE_SYSTEMS: [u32; 5] = [TMPFS, 0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010];
 
 /// An open file. Its operations pass through the injected faults, too.
 #[derive(Debug)]
@@ -267,12 +270,20 @@ pub(super) fn is_cached(file: &File, offset: u64, len: u32) -> bool {
     let has_arrived = |at| {
         let mut byte = [0];
         let mut parts = [io::IoSliceMut::new(&mut byte)];
-        rustix::io::preadv2(file, &mut parts, at, ReadWriteFlags::NOWAIT) == Ok(1)
+        match rustix::io::preadv2(file, &mut parts, at, ReadWriteFlags::NOWAIT) {
+            Err(Errno::OPNOTSUPP) => is_in_tmpfs(file) && file.read_exact_at(&mut byte, at).is_ok(),
+            read => read == Ok(1),
+        }
     };
     // Pages that the disk is still filling are counted too. Older kernels do not count: there the
     // ends stand for the rest, since pages that were used together are dropped together.
     let last = offset + u64::from(len) - 1;
     !lacks_pages(file, offset, len.into()) && has_arrived(offset) && has_arrived(last)
+}
+
+/// Reports whether `file` is in tmpfs, which has no disk to wait for but refuses `RWF_NOWAIT`.
+fn is_in_tmpfs(file: &File) -> bool {
+    rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type as u32 == TMPFS)
 }
 
 /// Reports whether the page cache is known to lack a part of the range. Linux tells since 6.5.
@@ -309,7 +320,8 @@ pub(super) fn read_cached(file: &File, offset: u64, len: usize) -> io::Result<Ve
     let (fd, offset) = (file.as_raw_fd(), offset as libc::off_t);
     // SAFETY: the buffer has room for `len` bytes, and gets that length only if all were written.
     unsafe {
-        if libc::preadv2(fd, &raw const part, 1, offset, libc::RWF_NOWAIT) != len as isize {
+        let read = |flags| libc::preadv2(fd, &raw const part, 1, offset, flags) == len as isize;
+        if !(read(libc::RWF_NOWAIT) || is_in_tmpfs(file) && read(0)) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         buffer.set_len(len);

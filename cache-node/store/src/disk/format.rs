@@ -1,4 +1,4 @@
-//! The format of a block file. All integers are little-endian.
+//! The format of a block file with plain pages. All integers are little-endian.
 //!
 //! ```text
 //!            0  data, `len` bytes
@@ -55,13 +55,8 @@ impl From<io::Error> for BlockReadError {
     }
 }
 
-/// Returns the disk space for a block of `len` bytes, in whole allocation units.
-pub(super) const fn footprint(len: usize) -> u64 {
-    file_len(len as u64).next_multiple_of(ALLOCATION_UNIT)
-}
-
 /// Returns the exact length of the file for a block of `len` bytes.
-const fn file_len(len: u64) -> u64 {
+pub(super) const fn file_len(len: u64) -> u64 {
     len + len.div_ceil(PAGE_SIZE as u64) * 4 + FOOTER_LEN as u64
 }
 
@@ -71,6 +66,12 @@ pub(super) fn block_len(file: u64) -> Option<u32> {
     let pages = content.div_ceil(u64::from(PAGE_SIZE) + 4);
     let len = content.checked_sub(pages * 4)?;
     (file_len(len) == file).then(|| u32::try_from(len).ok())?
+}
+
+/// Reports whether `end`, the last bytes of a file, are those of this format.
+pub(super) fn has_magic(end: &[u8]) -> bool {
+    let footer = end.last_chunk::<FOOTER_LEN>();
+    footer.is_some_and(|footer| footer.starts_with(MAGIC))
 }
 
 /// Writes a block to a new file at `path`, with its policy and expiry time.
@@ -203,17 +204,13 @@ pub(super) fn read(
     })
 }
 
-/// Reads and verifies a whole block, one page at a time. Adds the bytes that were read to `read`, even if it fails.
+/// Reads and verifies a whole block of `len` bytes. Adds the bytes that were read to `read`, even if it fails.
 pub(super) fn verify(
     file: &OpenBlockFile<'_>,
     id: &BlockId,
+    len: u32,
     read: &mut u64,
 ) -> Result<(), BlockReadError> {
-    let Some(len) = block_len(file.len()?) else {
-        return Err(BlockReadError::Damaged(
-            "no block has a file of this length",
-        ));
-    };
     let checksums = read_checksums(file, id, len)?;
     // One page at a time, so that the scrub takes little memory however large the blocks are.
     for (page, expected) in (0..).zip(checksums) {

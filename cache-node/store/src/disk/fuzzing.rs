@@ -53,10 +53,10 @@ pub fn check_block_file(script: &[u8]) {
     let file = files.open(&path).unwrap();
     std::fs::remove_file(&path).unwrap();
 
-    assert!(format::verify(&file, &id, &mut 0).is_ok() || stored != intact);
     let Some(stored_len) = stored_len else {
-        return;
+        return assert!(stored != intact);
     };
+    assert!(format::verify(&file, &id, stored_len, &mut 0).is_ok() || stored != intact);
     let [start, end] = [start.min(end), start.max(end)].map(|it| stored_len * u32::from(it) / 255);
     match format::read(&file, &id, stored_len, start, end - start) {
         // Whoever can write right checksums can write any block.

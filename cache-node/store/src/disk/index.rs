@@ -22,8 +22,8 @@ const UNHELD_DIVISOR: u64 = 64;
 pub(super) struct BlockEntry {
     /// Tells this file from an earlier or later one of the same block.
     pub(super) number: u32,
-    /// Length of the block in bytes.
-    pub(super) len: u32,
+    /// Length of the file in bytes, with its footer.
+    pub(super) file_len: u32,
     /// Space that the file takes, in allocation units.
     units: u32,
     pub(super) policy: Policy,
@@ -41,7 +41,7 @@ impl BlockEntry {
     /// Returns the entry of an incomplete file that will take `size` bytes.
     pub(super) fn new(
         number: u32,
-        len: u32,
+        file_len: u32,
         size: u64,
         policy: Policy,
         expires_at: Option<SystemTime>,
@@ -52,7 +52,7 @@ impl BlockEntry {
         };
         Self {
             number,
-            len,
+            file_len,
             units: size.div_ceil(ALLOCATION_UNIT) as u32,
             policy,
             is_ready: false,

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::sync::Arc;
 
 use hashlink::LruCache;
+use millpond_net::seal::PageChecks;
 use millpond_proto::BlockId;
 use parking_lot::Mutex;
 
@@ -16,8 +17,9 @@ const CAPACITY: usize = 64;
 #[derive(Debug)]
 pub(super) struct OpenedBlock {
     pub(super) file: File,
-    /// One CRC32C per page of the block.
-    pub(super) checksums: Vec<u32>,
+    /// Length of the block in bytes.
+    pub(super) len: u32,
+    pub(super) checks: PageChecks,
     pub(super) entry: BlockEntry,
 }
 

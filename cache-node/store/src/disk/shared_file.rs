@@ -8,22 +8,22 @@ use std::time::{Duration, Instant};
 
 use millpond_disk::direct::is_uncached;
 use millpond_disk::read_up_to;
+use millpond_net::seal::PageChecks;
 use millpond_proto::BlockId;
-use millpond_proto::checksum::{PAGE_SIZE, page_count};
+use millpond_proto::checksum::{PAGE_SIZE, page_checksums, page_count};
 use millpond_proto::wire::frame::Tier;
 
 use super::DiskTier;
 use super::block_dir::{BlockDir, FoundEntry};
-use super::files::{is_cached, read_ahead, read_cached};
-use super::format::{self, BlockReadError};
-use super::index::BlockEntry;
+use super::files::{ReadFrom, is_cached, read_ahead, read_cached};
+use super::format::BlockReadError;
 use super::open_files::OpenedBlock;
 use crate::block::{Hit, has_expired};
 
 /// Time for which bytes that were just read are taken to be in the kernel's page cache.
 const CACHED_FOR: Duration = Duration::from_secs(1);
 
-/// The open file of a block, with the checksums that its reader verifies pages by.
+/// The open file of a block, with the means to verify its pages.
 ///
 /// The file stays readable while it is open, even after the block was dropped. Its disk space is free only after that.
 #[derive(Debug)]
@@ -34,8 +34,8 @@ pub struct SharedFile {
     pub start: u64,
     /// Length of the block in bytes.
     pub len: u32,
-    /// One CRC32C per page of the block. The pages themselves were not verified.
-    pub checksums: Vec<u32>,
+    /// The checksums or the seal of the pages, which were not verified.
+    pub checks: PageChecks,
 }
 
 impl SharedFile {
@@ -65,24 +65,34 @@ pub struct FileRange {
 impl DiskTier {
     /// Opens the file of a block and counts that as a use.
     ///
-    /// Returns `None` if the tier lacks the block or encrypts it, the disk does not answer in time, or the stored checksums are
+    /// Returns `None` if the tier lacks the block, the disk does not answer in time, or the stored checksums are
     /// damaged. A damaged block is dropped and counted.
     ///
     /// # Cancel safety
     /// Safe. An operation that has started continues in the background.
     pub async fn open_file(&self, id: &BlockId) -> Option<SharedFile> {
-        if !self.inner.blocks.codec.is_plain() {
-            return None;
-        }
         self.read_cached_first(id, BlockDir::open_file).await
+    }
+
+    /// Does the same for a reader that needs plain pages. A sealed block is stored again first, and
+    /// stays plain. Also returns `None` if that fails, or the tier is encrypted.
+    ///
+    /// # Cancel safety
+    /// Like [`open_file`](Self::open_file).
+    pub async fn open_plain_file(&self, id: &BlockId) -> Option<SharedFile> {
+        let shared = self.open_file(id).await?;
+        match shared.checks.is_sealed() {
+            true => self.read_unless_hanging(id, BlockDir::unseal).await,
+            false => Some(shared),
+        }
     }
 
     /// Opens the file of a block, reads `len` bytes from `offset` into the kernel's page cache, and counts that as a
     /// use.
     ///
     /// Returns `None` in the cases of [`open_file`](Self::open_file), and if the range is empty, exceeds the block, or
-    /// has parts of pages: only whole ones have checksums. With `must_be_cached`, also if the disk would have to be
-    /// read.
+    /// has parts of pages: only whole ones have checksums. With `must_be_cached`, also if it might have to wait
+    /// for the disk.
     ///
     /// # Cancel safety
     /// Like [`open_file`](Self::open_file).
@@ -94,14 +104,18 @@ impl DiskTier {
         must_be_cached: bool,
     ) -> Option<FileRange> {
         // The end is checked later, because it may be that of the block.
-        if len == 0 || !offset.is_multiple_of(PAGE_SIZE) || !self.inner.blocks.codec.is_plain() {
+        if len == 0 || !offset.is_multiple_of(PAGE_SIZE) {
             return None;
         }
         let open = move |blocks: &BlockDir, id: &BlockId, found: &FoundEntry| {
             (blocks.reopen_range(id, (offset, len), found))
                 .or_else(|| blocks.open_range(id, (offset, len), must_be_cached, found))
         };
-        let opened = self.read_cached_first(id, open).await?;
+        let blocks = &self.inner.blocks;
+        let opened = match must_be_cached {
+            true => open(blocks, id, &blocks.find(id, ReadFrom::Cache)?)?,
+            false => self.read_cached_first(id, open).await?,
+        };
         Some(FileRange {
             opened,
             start: u64::from(offset),
@@ -124,7 +138,7 @@ impl BlockDir {
     ) -> Option<Arc<OpenedBlock>> {
         let opened = self.open_files.get(id)?;
         let is_current = entry.number == opened.entry.number && !has_expired(entry.expires_at());
-        let is_usable = is_current && has_whole_pages(entry, offset, len);
+        let is_usable = is_current && has_whole_pages(opened.len, offset, len);
         (is_usable && is_cached(&opened.file, offset.into(), len)).then_some(opened)
     }
 
@@ -138,14 +152,14 @@ impl BlockDir {
         found: &FoundEntry,
     ) -> Option<Arc<OpenedBlock>> {
         let opened = self.read_file(id, found, |file, entry| {
-            if !has_whole_pages(entry, offset, len) {
-                return Ok(None);
-            }
             let is_cached = is_cached(file.file(), offset.into(), len);
             if must_be_cached && !is_cached {
                 return Ok(None);
             }
-            let checksums = format::read_checksums(&file, id, entry.len)?;
+            let (block_len, checks) = self.codec.read_checks(&file, id, entry.file_len.into())?;
+            if !has_whole_pages(block_len, offset, len) {
+                return Ok(None);
+            }
             if !is_cached {
                 match file.read_ahead(u64::from(offset), len) {
                     Ok(true) => {}
@@ -157,7 +171,8 @@ impl BlockDir {
             }
             Ok(Some(Arc::new(OpenedBlock {
                 file: file.into_file(),
-                checksums,
+                len: block_len,
+                checks,
                 entry: *entry,
             })))
         })?;
@@ -168,9 +183,9 @@ impl BlockDir {
 }
 
 /// Reports whether a range ends with the block, or with one of its pages.
-fn has_whole_pages(entry: &BlockEntry, offset: u32, len: u32) -> bool {
-    let ends_a_page = |end: u32| end < entry.len && end.is_multiple_of(PAGE_SIZE);
-    (offset.checked_add(len)).is_some_and(|end| end == entry.len || ends_a_page(end))
+fn has_whole_pages(block_len: u32, offset: u32, len: u32) -> bool {
+    let ends_a_page = |end: u32| end < block_len && end.is_multiple_of(PAGE_SIZE);
+    (offset.checked_add(len)).is_some_and(|end| end == block_len || ends_a_page(end))
 }
 
 impl FileRange {
@@ -179,31 +194,47 @@ impl FileRange {
         &self.opened.file
     }
 
-    /// Returns one CRC32C per page of the range. The pages themselves were not verified.
-    pub fn checksums(&self) -> &[u32] {
-        let first = self.start as usize / PAGE_SIZE as usize;
-        &self.opened.checksums[first..][..page_count(self.len) as usize]
+    /// Returns the means to verify the pages of the whole block, which was not done.
+    pub fn checks(&self) -> &PageChecks {
+        &self.opened.checks
     }
 
-    /// Returns a copy of the bytes, which were not verified. `None` if the disk does not deliver them in time.
+    /// Returns one CRC32C per page of the range, or none if the pages are sealed.
+    pub fn checksums(&self) -> &[u32] {
+        let first = self.start as usize / PAGE_SIZE as usize;
+        match self.checks() {
+            PageChecks::Checksums(all) => &all[first..][..page_count(self.len) as usize],
+            PageChecks::Sealed(_) => &[],
+        }
+    }
+
+    /// Returns a plain copy of the bytes, which may not have been verified. `None` if the disk does not deliver them
+    /// in time, or their seal does not open them.
     ///
     /// # Cancel safety
     /// Like [`DiskTier::open_file`].
     pub async fn read(&self) -> Option<Hit> {
         let start = self.start;
         let len = self.len as usize;
-        let bytes = match read_cached(self.file(), start, len) {
+        let mut bytes = match read_cached(self.file(), start, len) {
             Ok(bytes) => bytes,
-            // tmpfs and overlayfs cannot read without waiting.
+            // Some file systems cannot read without waiting.
             Err(_) => {
                 let read = move |file: &File| read_up_to(file, start, len);
                 let bytes = self.read_on_thread(read).await;
                 bytes.filter(|bytes| bytes.len() == len)?
             }
         };
+        let checksums = match self.checks() {
+            PageChecks::Checksums(_) => self.checksums().to_vec(),
+            PageChecks::Sealed(seal) => {
+                seal.open(start as u32 / PAGE_SIZE, &mut bytes).ok()?;
+                page_checksums(&bytes)
+            }
+        };
         Some(Hit {
             data: bytes.into(),
-            checksums: self.checksums().to_vec(),
+            checksums,
             tier: Tier::Disk,
         })
     }

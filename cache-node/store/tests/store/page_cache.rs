@@ -68,7 +68,7 @@ async fn the_page_cache_takes_blocks_whose_readers_would_not_find_them_in_memory
         let dir = on_disk();
         let store = BlockStore::open(config(dir.path())).await.unwrap();
         if has_local_reader {
-            assert!(store.open_file(&id).await.is_none());
+            assert!(store.open_file_to_map(&id).await.is_none());
         }
         store.insert_ahead(id, block(&id, MIB), unread).await;
         store.flush().await;

@@ -3,8 +3,10 @@
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use millpond_net::seal::PageChecks;
 use millpond_proto::checksum::page_checksums;
-use millpond_store::{BlockStore, DiskConfig, DiskTier, SharedFile, StoreConfig};
+use millpond_store::{BlockStore, DiskConfig, DiskKey, DiskTier, Policy, SharedFile, StoreConfig};
+use tokio_util::task::TaskTracker;
 
 use super::support::{block, block_files, content, id};
 
@@ -32,7 +34,7 @@ async fn a_shared_file_has_the_block_and_its_checksums_until_it_is_closed() {
     let shared = tier.open_file(&id).await.unwrap();
     let right = content(&id, LEN);
     assert_eq!(shared.len as usize, LEN);
-    assert_eq!(shared.checksums, page_checksums(&right));
+    assert!(matches!(&shared.checks, PageChecks::Checksums(all) if *all == page_checksums(&right)));
     assert!(bytes(&shared) == right);
     tier.remove(&id);
     assert!(tier.open_file(&id).await.is_none());
@@ -63,7 +65,7 @@ async fn a_damaged_file_is_dropped_even_if_the_block_is_in_memory() {
     let id = id(1, 0);
     store.insert(id, block(&id, LEN)).await;
     store.flush().await;
-    assert!(store.open_file(&id).await.is_some());
+    assert!(store.open_file_to_map(&id).await.is_some());
     assert!(store.read_disk(&id, 0, 10).await.is_some());
     let path = block_files(dir.path()).remove(0);
     let mut file = std::fs::read(&path).unwrap();
@@ -75,7 +77,7 @@ async fn a_damaged_file_is_dropped_even_if_the_block_is_in_memory() {
     );
     assert!(store.read_disk(&id, 66_000, 10).await.is_none());
     assert_eq!((store.stats().corrupt, store.stats().disk_blocks), (1, 0));
-    assert!(store.open_file(&id).await.is_none());
+    assert!(store.open_file_to_map(&id).await.is_none());
     assert!(store.read_memory(&id, 66_000, 10).is_some());
 }
 
@@ -186,4 +188,92 @@ async fn small_ranges_come_from_memory_if_it_has_them() {
         let range = store.open_range(&id, 0, 65_536).await;
         assert_eq!(range.is_some(), from_file);
     }
+}
+
+const LONG: usize = (1 << 20) + 1000;
+
+#[tokio::test]
+async fn long_blocks_are_sealed_until_they_are_mapped_and_both_kinds_outlast_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let tier = open(dir.path(), 16 << 20);
+    let ids = [id(1, 0), id(1, 1)];
+    for id in ids {
+        tier.write_blocking(id, &block(&id, LONG).with_policy(Policy::Pin));
+    }
+    let sealed = tier.open_file(&ids[0]).await.unwrap();
+    let used = tier.used();
+    let plain = tier.open_plain_file(&ids[0]).await.unwrap();
+    assert!(bytes(&plain) == content(&ids[0], LONG));
+    assert_eq!((tier.used(), block_files(dir.path()).len()), (used, 2));
+    // A reader of the earlier file goes on.
+    let (PageChecks::Sealed(seal), mut pages) = (&sealed.checks, bytes(&sealed)) else {
+        panic!("a long block is plain");
+    };
+    seal.open(0, &mut pages).unwrap();
+    assert!(pages == content(&ids[0], LONG));
+
+    drop(tier);
+    let tier = open(dir.path(), 16 << 20);
+    assert_eq!((tier.used(), tier.held_bytes()), (used, used));
+    for (id, is_sealed) in ids.into_iter().zip([false, true]) {
+        assert_eq!(
+            tier.open_file(&id).await.unwrap().checks.is_sealed(),
+            is_sealed
+        );
+        assert!(tier.read(&id, 0, LONG as u32).await.unwrap().data == content(&id, LONG));
+        assert!(tier.read(&id, 1, LONG as u32).await.is_none());
+        let range = tier
+            .open_range(&id, 65_536, LONG as u32 - 65_536, false)
+            .await;
+        assert!(range.unwrap().read().await.unwrap().data == content(&id, LONG)[65_536..]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn readers_do_not_take_a_block_that_is_being_unsealed_for_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let tier = open(dir.path(), 64 << 20);
+    for index in 0..40 {
+        let id = id(1, index);
+        tier.write_blocking(id, &block(&id, LONG));
+        let map = || {
+            let tier = tier.clone();
+            TaskTracker::new().spawn(async move { tier.open_plain_file(&id).await })
+        };
+        let mappers = [map(), map(), map()];
+        let right = content(&id, LONG);
+        while !mappers.iter().all(tokio::task::JoinHandle::is_finished) {
+            let hit = tier.read_blocking(&id, 70_000, 10);
+            assert!(hit.is_some_and(|hit| hit.data == right[70_000..70_010]));
+        }
+        for mapper in mappers {
+            assert!(bytes(&mapper.await.unwrap().unwrap()) == right);
+        }
+    }
+    assert_eq!((tier.stats().corrupt, tier.blocks()), (0, 40));
+}
+
+#[tokio::test]
+async fn an_encrypted_disk_is_never_unsealed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = DiskConfig::new(dir.path().to_owned(), 16 << 20, None);
+    config.key = Some(DiskKey::new(&[1; 32]));
+    let tier = DiskTier::open(config).unwrap();
+    let id = id(1, 0);
+    tier.write_blocking(id, &block(&id, LONG));
+    assert!(tier.open_plain_file(&id).await.is_none());
+    assert!(tier.open_file(&id).await.unwrap().checks.is_sealed());
+}
+
+#[tokio::test]
+async fn a_file_in_tmpfs_is_sent_although_memory_has_its_block() {
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let disk = Some((dir.path().to_owned(), 16 << 20));
+    let store = BlockStore::open(StoreConfig::new(16 << 20, disk, None))
+        .await
+        .unwrap();
+    let id = id(1, 0);
+    store.insert(id, block(&id, LONG)).await;
+    store.flush().await;
+    assert!(store.open_range(&id, 0, 1 << 20).await.is_some());
 }

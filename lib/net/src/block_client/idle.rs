@@ -31,7 +31,6 @@ pub(super) fn start_closer(client: &Arc<ClientState>) -> JoinSet<()> {
             let (before, now) = (std::mem::take(&mut uses), Instant::now());
             for peer in peers {
                 peer.pool.close_idle();
-                peer.clear_pool.close_idle();
                 peer.pipelines.close_idle();
                 peer.link.lock().flows.drop_idle();
                 // Beside the table of peers and this loop, each request in flight has a reference.

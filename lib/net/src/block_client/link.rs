@@ -132,7 +132,6 @@ impl PeerState {
     fn give_up_connection(&self) -> Option<Connection> {
         self.socket.close();
         self.pool.close();
-        self.clear_pool.close();
         self.pipelines.close();
         let mut link = self.link.lock();
         link.retired = true;
@@ -257,7 +256,7 @@ impl PeerState {
         if !tries_tcp {
             return quic.await.map(Some);
         }
-        let mut tcp = pin!(self.dial_tcp(shared, Encryption::On, None));
+        let mut tcp = pin!(self.dial_tcp(shared, None));
         // A second handshake takes CPU time from the first.
         let quic_failure = match timeout(stretch(QUIC_HEAD_START), &mut quic).await {
             Ok(Ok(connection)) => return Ok(Some(connection)),

@@ -37,7 +37,8 @@ use channel::{SocketAnswer, SocketChannel};
 use descriptors::{DescriptorCache, SWEEP_INTERVAL};
 use file::{BlockFile, ReadFailure};
 
-/// Longest time for a node to tell the name of its socket, and to accept the first connection.
+/// Longest time for a node to tell the name of its socket, to accept the first connection, and to
+/// unseal a block.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pause after the first failure of a socket; doubles with each further failure.
@@ -240,6 +241,7 @@ impl PeerState {
                 offset: request.offset,
                 len: request.len,
                 damaged,
+                opens_seals: true,
             };
             match self.ask_socket(local, &offer, &question, until).await? {
                 SocketAnswer::File(file) => {

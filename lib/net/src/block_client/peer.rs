@@ -22,7 +22,7 @@ use super::health::NodeHealth;
 use super::link::PeerLink;
 use super::liveness::{PeerLiveness, WaitFailure};
 use super::pipeline::Pipelines;
-use super::response::{EncryptedRepetition, IncomingData, Response, ResponseBody};
+use super::response::{IncomingData, Repetition, Response, ResponseBody};
 use super::tcp::{TcpLease, TcpPool};
 use super::{BlockClient, BlockClientConfig, ClientState, PeerAddr, local};
 use crate::NetError;
@@ -30,7 +30,7 @@ use crate::lane::Lane;
 use crate::metrics::BlockClientMetrics;
 use crate::roster::RosterQuestion;
 use crate::stream::{ReceiveError, ReceiveHalf, SendHalf};
-use crate::tcp::{Encryption, TcpReceiveHalf, may_be_clear};
+use crate::tcp::TcpReceiveHalf;
 
 /// The activity that the timeout of a request names.
 const AWAITING: &str = "waiting for an answer of";
@@ -48,8 +48,6 @@ pub(super) struct PeerState {
     pub(super) socket: local::NodeSocket,
     /// The TCP connections to the peer.
     pub(super) pool: Arc<TcpPool>,
-    /// The TCP connections on which the client has asked for data without encryption. The peer may have refused that.
-    pub(super) clear_pool: Arc<TcpPool>,
     pub(super) pipelines: Pipelines,
     pub(super) times: PathTimes,
     /// True if the last read had to wait for the store. The next one probably will, too.
@@ -117,7 +115,6 @@ impl PeerState {
             health: NodeHealth::new(&peer.addr, config, timeouts),
             socket: local::NodeSocket::new(),
             pool: Arc::new(TcpPool::new()),
-            clear_pool: Arc::new(TcpPool::new()),
             pipelines: Pipelines::default(),
             times: PathTimes::default(),
             is_filling: AtomicBool::new(false),
@@ -132,24 +129,11 @@ impl PeerState {
         request: &NodeRequest,
         deadline: Instant,
     ) -> Result<Response, NetError> {
-        let encryption = shared.encryption_of(request.op);
-        self.request_with(shared, request, encryption, deadline)
-            .await
-    }
-
-    /// Does the same as [`request`](Self::request) on a connection that asks for data with or without encryption.
-    pub(super) async fn request_with(
-        self: &Arc<Self>,
-        shared: &Arc<ClientState>,
-        request: &NodeRequest,
-        encryption: Encryption,
-        deadline: Instant,
-    ) -> Result<Response, NetError> {
         let borrowed = (request.op == NodeOp::Stat).then(|| self.try_tcp_for_look_up(shared));
         let opened = match borrowed.flatten() {
             Some(opened) => opened,
             None => {
-                self.open_exchange(shared, Lane::of(request), encryption, deadline, AWAITING)
+                self.open_exchange(shared, Lane::of(request), deadline, AWAITING)
                     .await?
             }
         };
@@ -225,8 +209,9 @@ impl PeerState {
         input: ResponseInput,
         deadline: Instant,
     ) -> Response {
-        let is_unverified = may_be_clear(request.op) && input.recv.may_be_unverified(request.len);
-        let repetition = is_unverified.then(|| EncryptedRepetition {
+        let is_unverified = matches!(request.op, NodeOp::Read | NodeOp::Peek)
+            && input.recv.mode().is_long(request.len);
+        let repetition = is_unverified.then(|| Repetition {
             client: BlockClient {
                 shared: Arc::clone(shared),
             },
@@ -249,15 +234,14 @@ impl PeerState {
         self: &Arc<Self>,
         shared: &Arc<ClientState>,
         lane: Lane,
-        encryption: Encryption,
         deadline: Instant,
         doing: &'static str,
     ) -> Result<PeerExchange, NetError> {
         let Some(connection) = self.connect(shared, deadline).await? else {
-            return self.open_tcp(shared, lane, encryption, deadline).await;
+            return self.open_tcp(shared, lane, deadline).await;
         };
         if lane == Lane::Data
-            && let Some(exchange) = (self.try_tcp(shared, &connection, encryption, deadline)).await
+            && let Some(exchange) = (self.try_tcp(shared, &connection, deadline)).await
         {
             return Ok(exchange);
         }

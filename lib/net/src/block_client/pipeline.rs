@@ -127,8 +127,7 @@ impl PeerState {
         deadline: Instant,
     ) -> Outcome {
         let pipeline = self.pipelines.join(&self.times).or_else(|| {
-            let pool = self.pool_for(shared.encryption_of(request.op));
-            let (connection, permit) = pool.take_for_pipeline()?;
+            let (connection, permit) = self.pool.take_for_pipeline()?;
             Some(self.pipelines.add(connection, permit))
         })?;
         let request = NodeRequest {

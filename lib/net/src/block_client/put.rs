@@ -13,7 +13,6 @@ use crate::NetError;
 use crate::assembly::{VerifiedData, encode_checksums};
 use crate::lane::Lane;
 use crate::stream::{ReceiveHalf, SendError, SendHalf};
-use crate::tcp::Encryption;
 
 const DOING: &str = "sending data to";
 
@@ -63,7 +62,7 @@ impl PeerState {
         deadline: Instant,
     ) -> Result<(PeerExchange, Tier), NetError> {
         let mut exchange = self
-            .open_exchange(shared, Lane::Data, Encryption::On, deadline, DOING)
+            .open_exchange(shared, Lane::Data, deadline, DOING)
             .await?;
         let frame = encode_with_deadline(request, deadline)?.into();
         let PeerExchange { send, input } = &mut exchange;

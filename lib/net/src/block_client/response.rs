@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_proto::checksum::{PAGE_SIZE, PagePiece, piece_count};
+use millpond_proto::checksum::{PAGE_SIZE, piece_count};
 use millpond_proto::wire::frame::{FrameError, NodeOp, NodeRequest, ResponseHead};
 use millpond_proto::{BlockId, compiled_once};
 use tokio::time::Instant;
@@ -12,10 +12,10 @@ use tracing::debug;
 use super::BlockClient;
 use super::peer::{PeerState, ResponseInput};
 use crate::NetError;
-use crate::assembly::{AssemblyError, BlockAssembly, VerifiedData, assemble};
+use crate::assembly::{AssemblyError, VerifiedData, assemble};
 use crate::metrics::{CallOutcome, DataTransport};
-use crate::stream::ReceiveHalf;
-use crate::tcp::Encryption;
+use crate::stream::{ReceiveError, ReceiveHalf};
+use crate::tcp::TcpMode;
 
 /// A successful response whose head has arrived. Dropping it makes the peer stop sending.
 #[derive(Debug)]
@@ -60,14 +60,14 @@ pub(super) struct IncomingData {
     pub(super) deadline: Instant,
     /// Longest gap between two chunks.
     pub(super) stall_timeout: Duration,
-    /// `None` if the data are encrypted, and the node has verified them.
-    pub(super) repetition: Option<EncryptedRepetition>,
+    /// `None` if the node has verified the data.
+    pub(super) repetition: Option<Repetition>,
 }
 
-/// A request whose data a node may send without looking at them. If they are damaged, it is repeated
-/// with encryption, so that data which were changed on the way arrive unchanged.
+/// A request whose data a node may send without looking at them. If they are damaged, the node is
+/// made to verify them, and it is repeated once.
 #[derive(Debug)]
-pub(super) struct EncryptedRepetition {
+pub(super) struct Repetition {
     pub(super) client: BlockClient,
     pub(super) request: NodeRequest,
     pub(super) deadline: Instant,
@@ -135,7 +135,10 @@ impl Response {
             ResponseBody::Incoming(incoming) => incoming,
         };
         let wrong_trailer = || peer.malformed(FrameError::Field("trailer length"));
-        if self.head.trailer_len != piece_count(self.offset, self.head.data_len) * 4 {
+        let is_sealed = self.head.trailer_len == 0
+            && self.head.data_len > 0
+            && incoming.input.recv.mode() != TcpMode::Encrypted;
+        if !is_sealed && self.head.trailer_len != piece_count(self.offset, self.head.data_len) * 4 {
             return Err(wrong_trailer());
         }
         let failed = |error| match error {
@@ -148,7 +151,15 @@ impl Response {
             },
         };
         let mut assembly = assemble(self.offset, self.head.data_len);
-        while let Some(received) = incoming.receive_into(&mut assembly, peer).await? {
+        if is_sealed {
+            incoming
+                .receive(peer, |recv| assembly.receive_seal(recv))
+                .await?;
+        }
+        while let Some(received) = incoming
+            .receive(peer, |recv| assembly.receive(recv))
+            .await?
+        {
             if matches!(self.op, NodeOp::Read | NodeOp::Peek | NodeOp::Batch) {
                 peer.health.record_data();
             }
@@ -162,22 +173,21 @@ impl IncomingData {
     const fn transport(&self) -> DataTransport {
         match &self.input.recv {
             ReceiveHalf::Quic(_) => DataTransport::Quic,
-            tcp if tcp.is_clear() => DataTransport::TcpClear,
+            tcp if matches!(tcp.mode(), TcpMode::Clear) => DataTransport::TcpClear,
             ReceiveHalf::Tcp(_) => DataTransport::Tcp,
         }
     }
 
-    /// Receives the next bytes of the connection into `assembly`. Returns the number of data bytes among them; `None`
-    /// at the end. Fails if none arrive for too long.
-    async fn receive_into(
-        &mut self,
-        assembly: &mut BlockAssembly<impl Iterator<Item = PagePiece>>,
+    /// Runs `step`, which receives the next bytes of the connection. Fails if none arrive for too long.
+    async fn receive<'a, T, F: Future<Output = Result<T, ReceiveError>>>(
+        &'a mut self,
         peer: &PeerState,
-    ) -> Result<Option<usize>, NetError> {
+        step: impl FnOnce(&'a mut ReceiveHalf) -> F,
+    ) -> Result<T, NetError> {
         let stalled = Instant::now() + self.stall_timeout;
         let until = self.deadline.min(stalled);
         let ResponseInput { recv, liveness, .. } = &mut self.input;
-        match liveness.watch(assembly.receive(recv), until).await {
+        match liveness.watch(step(recv), until).await {
             Ok(Ok(received)) => Ok(received),
             Ok(Err(error)) => Err(peer.read_failed(error)),
             Err(waited) => Err(peer.wait_failed(waited, liveness, "receiving data of")),
@@ -185,9 +195,8 @@ impl IncomingData {
     }
 }
 
-impl EncryptedRepetition {
-    /// Repeats the request over an encrypted connection to `peer`, whose answer had the damaged
-    /// `page`, and receives its data.
+impl Repetition {
+    /// Repeats the request to `peer`, whose answer had the damaged `page`, and receives its data.
     // Boxed, so that reading undamaged data needs no room for it.
     #[compiled_once]
     async fn read_data(&self, peer: &Arc<PeerState>, page: u32) -> Result<VerifiedData, NetError> {
@@ -201,14 +210,14 @@ impl EncryptedRepetition {
             cached_only: true,
             ..request.clone()
         };
-        let asked = peer.request_with(shared, &one_byte, Encryption::On, self.deadline);
+        let asked = peer.request(shared, &one_byte, self.deadline);
         // The node counts damage on its disk. If its copy is sound, the way is at fault.
         if let Ok(response) = asked.await
             && response.receive().await.is_ok()
         {
             peer.metrics.corrupt_pages.inc();
         }
-        let asked = peer.request_with(shared, request, Encryption::On, self.deadline);
+        let asked = peer.request(shared, request, self.deadline);
         asked.await?.receive().await
     }
 }

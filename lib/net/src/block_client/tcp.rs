@@ -167,20 +167,18 @@ impl Drop for TcpLease {
 millpond_proto::debug_fields!(TcpLease {});
 
 impl PeerState {
-    /// Returns an idle or new connection for one request, by `deadline`. With [`Encryption::Off`] it is in the clear if
-    /// the peer permits that.
+    /// Returns an idle or new connection for one request, by `deadline`.
     pub(super) async fn open_tcp(
         self: &Arc<Self>,
         shared: &Arc<ClientState>,
         lane: Lane,
-        encryption: Encryption,
         deadline: Instant,
     ) -> Result<PeerExchange, NetError> {
         let timeout = || NetError::Timeout {
             node: self.node,
             doing: "connecting to",
         };
-        let pool = self.pool_for(encryption);
+        let pool = &self.pool;
         let permits = match lane {
             Lane::Data | Lane::FillAhead => &pool.permits,
             Lane::Question => &pool.question_permits,
@@ -200,7 +198,7 @@ impl PeerState {
             if let Some(share) =
                 SocketShare::try_take().or_else(|| is_needed.then(SocketShare::take))
             {
-                let dial = self.start_tcp_dial(shared, encryption, permit, share, None);
+                let dial = self.start_tcp_dial(shared, permit, share, None);
                 let dialled = timeout_at(deadline, dial).await.map_err(|_| timeout())?;
                 let dialled = dialled.unwrap_or_else(|_| Err("the attempt was cancelled".into()));
                 break dialled.map_err(|why| self.not_connected(why))?;
@@ -217,7 +215,6 @@ impl PeerState {
         self: &Arc<Self>,
         shared: &Arc<ClientState>,
         quic: &Connection,
-        encryption: Encryption,
         deadline: Instant,
     ) -> Option<PeerExchange> {
         let choice = self.transport(&shared.config)?;
@@ -231,19 +228,18 @@ impl PeerState {
         if !choice.takes_tcp() && !retries {
             return None;
         }
-        let pool = self.pool_for(encryption);
+        let pool = &self.pool;
         let permit = Arc::clone(&pool.permits).try_acquire_owned().ok()?;
         if retries {
             let share = SocketShare::try_take()?;
-            drop(self.start_tcp_dial(shared, encryption, permit, share, Some(quic.clone())));
+            drop(self.start_tcp_dial(shared, permit, share, Some(quic.clone())));
             return None;
         }
         let lease = match pool.lend(permit) {
             Ok(idle) => idle,
             Err(permit) => {
                 let share = SocketShare::try_take()?;
-                let dial =
-                    self.start_tcp_dial(shared, encryption, permit, share, Some(quic.clone()));
+                let dial = self.start_tcp_dial(shared, permit, share, Some(quic.clone()));
                 // QUIC sends only while its process runs, so a starved node would need far longer.
                 let until = match self.health.is_starved() {
                     true => deadline,
@@ -275,17 +271,10 @@ impl PeerState {
                 // One at a time, so that a burst of look-ups is not also one of handshakes.
                 if permits.available_permits() == MAX_CONNECTIONS - 1 {
                     let share = SocketShare::try_take()?;
-                    drop(self.start_tcp_dial(shared, Encryption::On, permit, share, Some(quic)));
+                    drop(self.start_tcp_dial(shared, permit, share, Some(quic)));
                 }
                 None
             }
-        }
-    }
-
-    pub(super) const fn pool_for(&self, encryption: Encryption) -> &Arc<TcpPool> {
-        match encryption {
-            Encryption::On => &self.pool,
-            Encryption::Off => &self.clear_pool,
         }
     }
 
@@ -294,15 +283,14 @@ impl PeerState {
     fn start_tcp_dial(
         self: &Arc<Self>,
         shared: &Arc<ClientState>,
-        encryption: Encryption,
         permit: OwnedSemaphorePermit,
         share: SocketShare,
         quic: Option<Connection>,
     ) -> JoinHandle<Result<TcpLease, Arc<str>>> {
         let (peer, in_task) = (Arc::clone(self), Arc::clone(shared));
-        let mut lease = TcpLease::new(None, self.pool_for(encryption), permit);
+        let mut lease = TcpLease::new(None, &self.pool, permit);
         shared.tasks.spawn(async move {
-            let dialling = peer.dial_tcp(&in_task, encryption, quic.as_ref());
+            let dialling = peer.dial_tcp(&in_task, quic.as_ref());
             let dialled = (peer.health)
                 .connect_within(in_task.config.connect_timeout, dialling)
                 .await;
@@ -324,13 +312,13 @@ impl PeerState {
     pub(super) async fn dial_tcp(
         &self,
         shared: &ClientState,
-        encryption: Encryption,
         quic: Option<&Connection>,
     ) -> Result<TcpConnection, Arc<str>> {
         let Some(mut tls) = shared.tls.load_full() else {
             return Err("there is no certificate to show yet".into());
         };
-        if encryption == Encryption::Off {
+        let wants_clear = shared.config.encryption == Encryption::Off;
+        if wants_clear {
             tls = Arc::new(tcp::ask_for_clear(&tls));
         }
         let name = ServerName::try_from(self.node.to_string()).map_err(|e| e.to_string())?;
@@ -350,7 +338,7 @@ impl PeerState {
         let connection = connected.map_err(|error| error.to_string())?;
         let is_clear = connection.is_clear();
         debug!(node = %self.node, addr = self.addr, is_clear, "connected over TCP");
-        if encryption == Encryption::Off && !is_clear {
+        if wants_clear && !is_clear {
             self.tell_encrypted();
         }
         Ok(connection)
@@ -358,7 +346,7 @@ impl PeerState {
 
     /// Says in the log that the peer demands encryption, the first time that it does.
     fn tell_encrypted(&self) {
-        if !self.clear_pool.told_encrypted.swap(true, Ordering::Relaxed) {
+        if !self.pool.told_encrypted.swap(true, Ordering::Relaxed) {
             info!(
                 node = %self.node,
                 "the node demands encryption, so its data stay encrypted; start it with --encryption off to change that"

@@ -24,7 +24,6 @@ use crate::lane::Lane;
 use crate::metrics::RejectReason;
 use crate::quic::closed_ports::ClosedPortListener;
 use crate::stream::{ReceiveError, ReceiveHalf, SendHalf, SendOutcome};
-use crate::tcp::may_be_clear;
 use crate::tls::{self, PeerIdentity};
 
 /// Longest time for a handshake.
@@ -158,11 +157,6 @@ impl<S: BlockService> RequestStream<S> {
             )),
         };
         let request = request.inspect_err(|_| recv.give_up())?;
-        if recv.is_clear() && !may_be_clear(request.op) {
-            let message = "only reads may use a connection without encryption".to_owned();
-            let reason = RejectReason::Denied;
-            return Err(RequestError::Refused(reason, ErrorKind::Denied, message));
-        }
         // Each client always has a request for changes waiting. Those must not crowd out reads.
         if request.op == NodeOp::Watch {
             return Ok((request, [None, None]));

@@ -27,6 +27,7 @@ use super::{BlockService, ServerState};
 use crate::NetError;
 use crate::local::{SocketSecret, descriptor_limit, host_id};
 use crate::metrics::RejectReason;
+use crate::seal::PageChecks;
 use crate::tls::{PeerIdentity, PeerRole};
 
 /// The most connections to the socket.
@@ -46,8 +47,8 @@ pub enum SharedBlock {
         start: u64,
         /// Length of the block in bytes.
         len: u32,
-        /// One CRC32C per page of the block.
-        checksums: Vec<u32>,
+        /// The means to verify its pages.
+        checks: PageChecks,
     },
     /// The requested range.
     Bytes {

@@ -23,6 +23,7 @@ use crate::NetError;
 use crate::assembly::encode_checksums;
 use crate::lane::Lane;
 use crate::metrics::{BlockServerMetrics, CallOutcome, RejectReason};
+use crate::seal::PageChecks;
 use crate::stream::{SendError, SendHalf};
 use crate::tcp::TcpMode;
 
@@ -93,21 +94,27 @@ impl Reply {
         &mut self.context.effort
     }
 
-    /// Reports whether the response can take its data from a file, as
-    /// [`head_of_file`](Self::head_of_file) does. That needs TCP, and with encryption a long range.
-    pub const fn takes_files(&self) -> bool {
-        self.stream.send.takes_file(self.context.len)
-    }
-
     /// Reports whether the response may have bytes that the node has not verified, because its caller
     /// does that, and tells the node about damage.
     pub const fn takes_unverified(&self) -> bool {
-        self.takes_files() || TcpMode::Encrypted.takes_file(self.context.len)
+        matches!(self.context.op, Some(NodeOp::Read | NodeOp::Peek))
+            && self.stream.send.mode().is_long(self.context.len)
     }
 
-    /// Reports whether the kernel sends a file by itself, which costs less than sending from memory.
+    /// Reports whether the kernel can send the data from a sealed file, which costs less than
+    /// sending them from memory. That needs TCP and a long range.
+    pub const fn takes_sealed_files(&self) -> bool {
+        self.takes_unverified() && !matches!(self.stream.send.mode(), TcpMode::Encrypted)
+    }
+
+    /// Reports whether the data travel without encryption, so that any file will do.
     pub const fn is_clear(&self) -> bool {
-        self.stream.send.takes_file(0)
+        self.takes_unverified() && matches!(self.stream.send.mode(), TcpMode::Clear)
+    }
+
+    /// Reports whether [`head_of_file`](Self::head_of_file) takes a file with these `checks`.
+    pub const fn takes_file(&self, checks: &PageChecks) -> bool {
+        self.is_clear() || self.takes_sealed_files() && checks.is_sealed()
     }
 
     /// Returns a token that is cancelled when the caller's connection has ended.
@@ -236,21 +243,44 @@ impl Reply {
                 .await?;
             return Err(error);
         }
-        self.start(tier, data_len).await
+        self.start(tier, data_len, None).await
     }
 
-    /// Starts a successful response with `data_len` bytes from `tier`, all of which [`ReplyBody::file`] will send. No
-    /// memory is reserved for them, because they do not wait in this process.
+    /// Starts a successful response with the requested whole pages from `tier`, all of which
+    /// [`ReplyBody::file`] will send from a file with these `checks`. No memory is reserved for them,
+    /// because they do not wait in this process. A response with sealed pages has no checksums.
     ///
     /// # Errors
-    /// Fails when the caller is gone.
-    pub async fn head_of_file(self, tier: Tier, data_len: u32) -> Result<ReplyBody, NetError> {
-        self.start(tier, data_len).await
+    /// Fails when the caller is gone, or the response does not [take the file](Self::takes_file).
+    pub async fn head_of_file(
+        self,
+        tier: Tier,
+        checks: &PageChecks,
+    ) -> Result<ReplyBody, NetError> {
+        let len = self.context.len;
+        match checks.encode(self.context.offset, len) {
+            Some(seal) if self.takes_file(checks) => {
+                self.start(tier, len, checks.is_sealed().then_some(seal))
+                    .await
+            }
+            _ => Err(NetError::Undelivered(
+                "this file cannot be sent as it is".into(),
+            )),
+        }
     }
 
-    /// Sends the head of a successful response.
-    async fn start(self, tier: Tier, data_len: u32) -> Result<ReplyBody, NetError> {
-        let pieces = piece_count(self.context.offset, data_len);
+    /// Sends the head of a successful response, and the encoded `seal` if its data have one.
+    async fn start(
+        self,
+        tier: Tier,
+        data_len: u32,
+        seal: Option<Vec<u8>>,
+    ) -> Result<ReplyBody, NetError> {
+        let is_raw = seal.is_some() || self.is_clear();
+        let pieces = match seal {
+            Some(_) => 0,
+            None => piece_count(self.context.offset, data_len),
+        };
         let head = ResponseHead {
             outcome: Ok(()),
             tier,
@@ -265,8 +295,12 @@ impl Reply {
             trailer_len: pieces * 4,
         };
         let mut stream = self.stream;
-        let head = Bytes::copy_from_slice(&head.encode());
-        stream.write(head, true).await?;
+        let head = [&head.encode()[..], &seal.unwrap_or_default()].concat();
+        stream.write(head.into(), true).await?;
+        if is_raw {
+            let begun = timeout(stream.timeout, stream.send.begin_raw(data_len)).await;
+            stream.check_sent(begun)?;
+        }
         Ok(ReplyBody {
             stream,
             remaining: data_len,
@@ -354,7 +388,7 @@ impl ReplyBody {
     ///
     /// # Errors
     /// Fails when the file ends before, or the caller is gone or accepts nothing for too long. Also unless the response
-    /// [takes files](Reply::takes_files).
+    /// began with [`Reply::head_of_file`].
     pub async fn file(&mut self, file: &File, offset: u64, len: u32) -> Result<(), NetError> {
         debug_assert!(len <= self.remaining, "more data than announced");
         let len = len.min(self.remaining);

@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::AsyncReadExt as _;
+use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio_util::sync::CancellationToken;
 
 use super::TcpMode;
-use super::records::RETIRE_AFTER;
-use super::socket::{SMALL_WRITE, SocketReader, SocketWriter};
+use super::records::{RETIRE_AFTER, RecordReader};
+use super::socket::{SMALL_WRITE, SocketWriter};
 
 /// The most bytes that are read into the buffer at once: enough for a request, a head or checksums.
 // A connection could return more at a time. But data that are in the buffer have to be copied out of it.
@@ -39,14 +40,18 @@ pub(crate) struct TcpConnection {
 
 #[derive(Debug)]
 struct BufferedReader {
-    socket: SocketReader,
+    socket: RecordReader<OwnedReadHalf>,
     /// Bytes that arrived together with the last ones that were read.
     buffer: BytesMut,
 }
 
 impl TcpConnection {
     /// Returns the connection with these directions.
-    pub(super) fn new(socket: SocketReader, writer: SocketWriter, mode: TcpMode) -> Self {
+    pub(super) fn new(
+        socket: RecordReader<OwnedReadHalf>,
+        writer: SocketWriter,
+        mode: TcpMode,
+    ) -> Self {
         let buffer = BytesMut::new();
         Self {
             reading: Arc::new(Mutex::new(BufferedReader { socket, buffer })),
@@ -57,7 +62,7 @@ impl TcpConnection {
         }
     }
 
-    /// Reports whether the connection has no encryption.
+    /// Reports whether the data of reads may travel without encryption.
     pub(crate) const fn is_clear(&self) -> bool {
         matches!(self.mode, TcpMode::Clear)
     }
@@ -149,7 +154,13 @@ impl TcpSendHalf {
         }
     }
 
-    /// Sends up to `most` bytes of `file` from `offset` on, and advances `offset` behind them.
+    /// Lets the next `len` bytes travel outside of TLS, and so **without encryption**.
+    pub(crate) async fn begin_raw(&mut self, len: u32) -> io::Result<()> {
+        self.flush(true).await?;
+        self.socket.begin_raw(len).await
+    }
+
+    /// Sends up to `most` of the [raw](Self::begin_raw) bytes from `file` at `offset`, and advances `offset` behind them.
     ///
     /// # Errors
     /// `UnexpectedEof` if the file ends at `offset`.

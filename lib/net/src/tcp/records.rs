@@ -2,7 +2,10 @@
 //!
 //! rustls copies each byte twice at both ends, and reads its socket 4 KiB at a time. Here a record is sealed from the
 //! block into the buffer of one large write. It is opened within the buffer of one large read, and
-//! copied from there while it is in the CPU's cache. The peer sees ordinary TLS.
+//! copied from there while it is in the CPU's cache.
+//!
+//! One thing is added to TLS: a node may announce in a record that so many **raw** bytes follow it, outside of any
+//! record. Nothing here protects those. They are sealed pages, or data that both ends want without encryption.
 //!
 //! Keys are never updated: a connection is closed long before they are [worn out](RETIRE_AFTER).
 
@@ -11,8 +14,7 @@ pub(super) mod against_rustls;
 
 use std::cell::RefCell;
 use std::fmt;
-use std::fs::File;
-use std::io::{self, IoSliceMut};
+use std::io;
 use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -56,6 +58,8 @@ const MAX_SPARE: usize = 4;
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const DATA: u8 = 23;
+/// Our own content type: the number of raw bytes that follow the record, as a u32.
+const RAW_BYTES: u8 = 240;
 
 /// The handshake message that rustls may send after the handshake.
 const NEW_SESSION_TICKET: u8 = 4;
@@ -82,7 +86,7 @@ impl RecordKey {
         let of_aws_lc = AeadKey::of_aws_lc;
         let (key, iv) = match &secrets {
             ConnectionTrafficSecrets::Aes128Gcm { key, iv } if ring_is_faster() => {
-                (AeadKey::of_ring(key.as_ref()), iv)
+                (AeadKey::of_ring(&ring::aead::AES_128_GCM, key.as_ref()), iv)
             }
             ConnectionTrafficSecrets::Aes128Gcm { key, iv } => {
                 (of_aws_lc(&AES_128_GCM, key.as_ref()), iv)
@@ -174,49 +178,30 @@ impl RecordSealer {
     pub(super) fn seal<'d>(&mut self, mut data: &'d [u8]) -> io::Result<&'d [u8]> {
         while !data.is_empty() {
             let (now, later) = data.split_at(data.len().min(MAX_DATA));
-            let end = self.len + now.len() + OVERHEAD;
-            let Some(record) = self.buffer.borrow().get_mut(self.len..end) else {
+            if !self.seal_record(now, DATA)? {
                 break;
-            };
-            let (header, body) = write_header(record);
-            let context = (self.key.next_nonce(), header);
-            (self.key.key.seal(context, (now, DATA), body)).ok_or_else(cannot_seal)?;
-            (self.len, data) = (end, later);
+            }
+            data = later;
         }
         Ok(data)
     }
 
-    /// Reads up to `most` bytes of `file` at `offset` straight into new records, and seals them
-    /// there. Returns their number: 0 if there is no room.
-    ///
-    /// # Errors
-    /// `UnexpectedEof` if the file ends at `offset`.
-    pub(super) fn seal_file(&mut self, file: &File, offset: u64, most: usize) -> io::Result<usize> {
-        let free = &mut self.buffer.borrow()[self.len..];
-        let (mut places, mut left) = ([(); RECORDS].map(|()| IoSliceMut::new(&mut [])), most);
-        for (place, record) in places.iter_mut().zip(free.as_chunks_mut::<MAX_RECORD>().0) {
-            let len = left.min(MAX_DATA);
-            (*place, left) = (
-                IoSliceMut::new(&mut record[HEADER_LEN..][..len]),
-                left - len,
-            );
-        }
-        if left == most {
-            return Ok(0);
-        }
-        let read = rustix::io::retry_on_intr(|| rustix::io::preadv(file, &mut places, offset))?;
-        if read == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        for (start, record) in (0..read).step_by(MAX_DATA).zip(free.chunks_mut(MAX_RECORD)) {
-            let len = MAX_DATA.min(read - start);
-            let (header, body) = write_header(&mut record[..len + OVERHEAD]);
-            body[len] = DATA;
-            let context = (self.key.next_nonce(), header);
-            (self.key.key.seal_in_place(context, body)).ok_or_else(cannot_seal)?;
-            self.len += len + OVERHEAD;
-        }
-        Ok(read)
+    /// Seals the record that announces `len` raw bytes. Returns `false` if there is no room.
+    pub(super) fn announce_raw(&mut self, len: u32) -> io::Result<bool> {
+        self.seal_record(&len.to_be_bytes(), RAW_BYTES)
+    }
+
+    /// Seals one record with this content type. Returns `false` if there is no room.
+    fn seal_record(&mut self, content: &[u8], kind: u8) -> io::Result<bool> {
+        let end = self.len + content.len() + OVERHEAD;
+        let Some(record) = self.buffer.borrow().get_mut(self.len..end) else {
+            return Ok(false);
+        };
+        let (header, body) = write_header(record);
+        let context = (self.key.next_nonce(), header);
+        (self.key.key.seal(context, (content, kind), body)).ok_or_else(cannot_seal)?;
+        self.len = end;
+        Ok(true)
     }
 
     /// Returns the records that are to be sent.
@@ -231,8 +216,8 @@ impl RecordSealer {
     }
 }
 
-/// Reads the data in the records of `socket`. No byte is returned before its record is verified. After an error, every
-/// read fails.
+/// Reads the data in the records of `socket`. No byte of a record is returned before it is verified. After an error,
+/// every read fails.
 #[derive(Debug)]
 pub(super) struct RecordReader<S> {
     socket: S,
@@ -240,8 +225,10 @@ pub(super) struct RecordReader<S> {
     buffer: Buffer,
     /// The part of the buffer with records that were not opened yet. The last one may be incomplete.
     sealed: Range<usize>,
-    /// The part of the buffer with verified data that were not read yet.
+    /// The part of the buffer with verified data or raw bytes that were not read yet.
     opened: Range<usize>,
+    /// The number of announced raw bytes that were not read yet. `None` if the peer may send none.
+    raw_left: Option<usize>,
     has_failed: bool,
 }
 
@@ -254,18 +241,19 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
             buffer: Buffer::default(),
             sealed: 0..0,
             opened: 0..0,
+            raw_left: None,
             has_failed: false,
         }
+    }
+
+    /// Lets the peer announce raw bytes, which are returned in their place among the data.
+    pub(super) const fn accept_raw(&mut self) {
+        self.raw_left = Some(0);
     }
 
     /// Returns the number of records so far.
     pub(super) const fn records(&self) -> u64 {
         self.key.sequence
-    }
-
-    /// Returns the socket; `None` if bytes were received and not read.
-    pub(super) fn into_socket(self) -> Option<S> {
-        (self.sealed.is_empty() && self.opened.is_empty()).then_some(self.socket)
     }
 
     /// Fills `into` from the buffer, as far as that has complete records.
@@ -275,6 +263,16 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
                 let len = self.opened.len().min(into.remaining());
                 into.put_slice(&self.buffer.0[self.opened.start..][..len]);
                 self.opened.start += len;
+                continue;
+            }
+            if let Some(left @ 1..) = &mut self.raw_left {
+                if self.sealed.is_empty() {
+                    break;
+                }
+                let len = self.sealed.len().min(*left);
+                self.opened = self.sealed.start..self.sealed.start + len;
+                self.sealed.start += len;
+                *left -= len;
                 continue;
             }
             let Some(len) = complete_record(&self.buffer.0[self.sealed.clone()])? else {
@@ -293,7 +291,12 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
         let (header, body) = self.buffer.0[start..][..len].split_at_mut(HEADER_LEN);
         let nonce = self.key.next_nonce();
         let text = self.key.key.open_in_place((nonce, header), body);
-        let len = data_len(text.ok_or_else(|| invalid("a record was changed on the way"))?)?;
+        let text = text.ok_or_else(|| invalid("a record was changed on the way"))?;
+        if let (Some(left), &[a, b, c, d, RAW_BYTES]) = (&mut self.raw_left, &*text) {
+            *left = u32::from_be_bytes([a, b, c, d]) as usize;
+            return Ok(());
+        }
+        let len = data_len(text)?;
         self.opened = start + HEADER_LEN..start + HEADER_LEN + len;
         Ok(())
     }
@@ -319,7 +322,20 @@ impl<S: AsyncRead + Unpin> RecordReader<S> {
         loop {
             self.deliver(into)?;
             let is_done = into.filled().len() > before || into.remaining() == 0;
-            if is_done || ready!(self.poll_receive(context))? == 0 {
+            if is_done {
+                return Poll::Ready(Ok(()));
+            }
+            // Raw bytes go straight to their place, unless a record could come with them.
+            if let Some(left) = self
+                .raw_left
+                .as_mut()
+                .filter(|left| **left >= into.remaining())
+            {
+                ready!(Pin::new(&mut self.socket).poll_read(context, into))?;
+                *left -= into.filled().len() - before;
+                return Poll::Ready(Ok(()));
+            }
+            if ready!(self.poll_receive(context))? == 0 {
                 return Poll::Ready(Ok(()));
             }
         }
@@ -419,7 +435,7 @@ mod tests {
     /// Returns a key of ring or of AWS-LC. Each opens the records of the other.
     fn key(of_ring: bool) -> RecordKey {
         let key = match of_ring {
-            true => AeadKey::of_ring(&[7; 16]),
+            true => AeadKey::of_ring(&ring::aead::AES_128_GCM, &[7; 16]),
             false => AeadKey::of_aws_lc(&AES_128_GCM, &[7; 16]),
         };
         RecordKey {
@@ -446,27 +462,29 @@ mod tests {
     }
 
     #[test]
-    fn the_records_of_a_file_have_its_bytes_after_those_that_were_sealed_before() {
-        let data: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
-        let mut file = tempfile::tempfile().unwrap();
-        io::Write::write_all(&mut file, &data).unwrap();
-        for (head, range) in [(32, 0..300_000), (8000, 5..131_077), (1, 299_999..300_000)] {
-            for of_ring in [false, true] {
-                let (mut sealer, mut wire) = (RecordSealer::new(key(of_ring)), Vec::new());
-                assert!(sealer.seal(&data[..head]).unwrap().is_empty());
-                let mut at = range.start;
-                while at < range.end {
-                    at += sealer.seal_file(&file, at as u64, range.end - at).unwrap();
-                    wire.extend_from_slice(sealer.sealed());
-                    sealer.clear();
+    fn raw_bytes_keep_their_place_and_need_the_readers_consent() {
+        let raw: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
+        for len in [0, 1, 5000, 300_000] {
+            let mut sealer = RecordSealer::new(key(false));
+            sealer.seal(b"head").unwrap();
+            assert!(sealer.announce_raw(len as u32).unwrap());
+            let mut wire = [sealer.sealed(), &raw[..len]].concat();
+            sealer.clear();
+            sealer.seal(b"tail").unwrap();
+            wire.extend(sealer.sealed());
+            for step in [1, 1000, 70_001, 400_000] {
+                let mut reader = RecordReader::new(&wire[..], key(false));
+                reader.accept_raw();
+                let (mut all, mut some) = (Vec::new(), vec![0; step]);
+                while let read @ 1.. = block_on(reader.read(&mut some)).unwrap() {
+                    all.extend_from_slice(&some[..read]);
                 }
-                let (opened, error) = open(&wire[..], 70_001);
                 assert!(
-                    error.is_none() && opened == [&data[..head], &data[range.clone()]].concat()
+                    all == [b"head", &raw[..len], b"tail"].concat(),
+                    "{len} by {step}"
                 );
-                let beyond = sealer.seal_file(&file, 300_000, 1).unwrap_err();
-                assert_eq!(beyond.kind(), io::ErrorKind::UnexpectedEof);
             }
+            assert!(open(&wire[..], 1000).1.is_some());
         }
     }
 

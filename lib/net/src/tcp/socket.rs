@@ -1,157 +1,109 @@
-//! The two directions of a TCP connection, encrypted or in the clear.
+//! The sending direction of a TCP connection: records of TLS, and raw bytes between them.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
 use bytes::BytesMut;
 use rustix::fs::sendfile;
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
-use tokio::io::{AsyncRead, Interest, ReadBuf};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::tcp::OwnedWriteHalf;
 
-use super::records::{RecordReader, RecordSealer};
+use super::records::RecordSealer;
 
 /// Writes up to this size in bytes may be combined with the next one.
 pub(super) const SMALL_WRITE: usize = 8 << 10;
-
-/// The receiving direction.
-#[derive(Debug)]
-pub(super) enum SocketReader {
-    Tls(RecordReader<OwnedReadHalf>),
-    Clear(OwnedReadHalf),
-}
 
 /// The sending direction.
 #[derive(Debug)]
 pub(super) struct SocketWriter {
     socket: OwnedWriteHalf,
-    /// `None` in the clear.
-    sealer: Option<RecordSealer>,
-}
-
-impl SocketReader {
-    /// Returns the direction without encryption; `None` if encrypted bytes were received and not read.
-    pub(super) fn into_clear(self) -> Option<Self> {
-        match self {
-            Self::Tls(reader) => reader.into_socket().map(Self::Clear),
-            clear @ Self::Clear(_) => Some(clear),
-        }
-    }
-
-    /// Returns the number of TLS records that were received.
-    pub(super) const fn records(&self) -> u64 {
-        match self {
-            Self::Tls(reader) => reader.records(),
-            Self::Clear(_) => 0,
-        }
-    }
-}
-
-impl AsyncRead for SocketReader {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tls(half) => Pin::new(half).poll_read(context, into),
-            Self::Clear(half) => Pin::new(half).poll_read(context, into),
-        }
-    }
+    sealer: RecordSealer,
+    /// The number of announced raw bytes that were not sent yet.
+    raw_left: usize,
 }
 
 impl SocketWriter {
-    /// Returns the encrypted direction over `socket`.
     pub(super) const fn new(socket: OwnedWriteHalf, sealer: RecordSealer) -> Self {
         Self {
             socket,
-            sealer: Some(sealer),
-        }
-    }
-
-    /// Returns the direction without encryption.
-    pub(super) fn into_clear(self) -> Self {
-        Self {
-            sealer: None,
-            ..self
+            sealer,
+            raw_left: 0,
         }
     }
 
     /// Returns the number of TLS records that were sent.
-    pub(super) fn records(&self) -> u64 {
-        self.sealer.as_ref().map_or(0, RecordSealer::records)
+    pub(super) const fn records(&self) -> u64 {
+        self.sealer.records()
+    }
+
+    /// Lets the next `len` bytes travel outside of records, and so **without encryption**.
+    pub(super) async fn begin_raw(&mut self, len: u32) -> io::Result<()> {
+        while !self.sealer.announce_raw(len)? {
+            self.send_records(&[], true).await?;
+        }
+        self.raw_left = len as usize;
+        Ok(())
     }
 
     /// Sends `pending`, which has at most [`SMALL_WRITE`] bytes, and then `bytes`. Clears `pending`. Set `more` if
-    /// other bytes follow at once.
+    /// other bytes follow at once: the last records then wait for them.
     pub(super) async fn send(
         &mut self,
         pending: &mut BytesMut,
         bytes: &[u8],
         more: bool,
     ) -> io::Result<()> {
-        let socket = self.socket.as_ref();
-        match &mut self.sealer {
-            Some(sealer) => send_sealed(socket, sealer, [pending, bytes], more).await?,
-            None => send_all(socket, [pending, bytes], more).await?,
+        for (part, is_last) in [(&pending[..], bytes.is_empty()), (bytes, true)] {
+            let (raw, rest) = part.split_at(part.len().min(self.raw_left));
+            if !raw.is_empty() {
+                self.raw_left -= raw.len();
+                self.send_records(raw, more || !is_last || !rest.is_empty())
+                    .await?;
+            }
+            let mut rest = self.sealer.seal(rest)?;
+            while !rest.is_empty() {
+                self.send_records(&[], true).await?;
+                rest = self.sealer.seal(rest)?;
+            }
+        }
+        if !more {
+            self.send_records(&[], false).await?;
         }
         pending.clear();
         Ok(())
     }
 
-    /// Sends up to `most` bytes of `file` from `offset` on, and advances `offset` behind them. Other
-    /// bytes must follow. This thread waits for the disk if the kernel has not cached them.
+    /// Sends up to `most` of the announced raw bytes from `file` at `offset`, and advances `offset`
+    /// behind them. This thread waits for the disk if the kernel has not cached them.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the file ends at `offset`.
+    /// `UnexpectedEof` if the file ends at `offset`, or no raw bytes are left.
     pub(super) async fn send_file(
         &mut self,
         file: &File,
         offset: &mut u64,
         most: usize,
     ) -> io::Result<()> {
+        self.send_records(&[], true).await?;
         let socket: &TcpStream = self.socket.as_ref();
-        if let Some(sealer) = &mut self.sealer {
-            match sealer.seal_file(file, *offset, most)? {
-                0 => {
-                    send_all(socket, [sealer.sealed(), &[]], true).await?;
-                    sealer.clear();
-                }
-                sealed => *offset += sealed as u64,
-            }
-            return Ok(());
-        }
+        let most = most.min(self.raw_left);
         let send = || Ok(sendfile(socket, file, Some(&mut *offset), most)?);
-        match socket.async_io(Interest::WRITABLE, send).await? {
+        let sent = socket.async_io(Interest::WRITABLE, send).await?;
+        self.raw_left -= sent;
+        match sent {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
         }
     }
-}
 
-/// Seals and sends both parts. With `more`, the last records wait in `sealer` for the bytes that follow.
-async fn send_sealed(
-    socket: &TcpStream,
-    sealer: &mut RecordSealer,
-    parts: [&[u8]; 2],
-    more: bool,
-) -> io::Result<()> {
-    for part in parts {
-        let mut rest = sealer.seal(part)?;
-        while !rest.is_empty() {
-            send_all(socket, [sealer.sealed(), &[]], true).await?;
-            sealer.clear();
-            rest = sealer.seal(rest)?;
-        }
+    /// Sends the sealed records, and then `raw`.
+    async fn send_records(&mut self, raw: &[u8], more: bool) -> io::Result<()> {
+        send_all(self.socket.as_ref(), [self.sealer.sealed(), raw], more).await?;
+        self.sealer.clear();
+        Ok(())
     }
-    if !more {
-        send_all(socket, [sealer.sealed(), &[]], false).await?;
-        sealer.clear();
-    }
-    Ok(())
 }
 
 /// Sends both parts without copying them together. With `more`, the kernel may wait for the bytes that follow before it

@@ -14,7 +14,7 @@ pub(crate) const TAG_LEN: usize = 16;
 /// Length of a nonce in bytes.
 pub(crate) const NONCE_LEN: usize = 12;
 
-/// Reports whether AES-128-GCM takes less time with ring than with AWS-LC.
+/// Reports whether AES-GCM takes less time with ring than with AWS-LC.
 pub(crate) fn ring_is_faster() -> bool {
     #[cfg(target_arch = "x86_64")]
     return is_x86_feature_detected!("vaes") && !is_x86_feature_detected!("avx512f");
@@ -53,10 +53,66 @@ impl AeadKey {
         Some(Self::AwsLc(lc::LessSafeKey::new(key)))
     }
 
-    /// Returns a key of ring for AES-128-GCM.
-    pub(crate) fn of_ring(key: &[u8]) -> Option<Self> {
-        let key = ring::aead::UnboundKey::new(&ring::aead::AES_128_GCM, key).ok()?;
+    /// Returns a key of ring.
+    pub(crate) fn of_ring(algorithm: &'static ring::aead::Algorithm, key: &[u8]) -> Option<Self> {
+        let key = ring::aead::UnboundKey::new(algorithm, key).ok()?;
         Some(Self::Ring(Box::new(ring::aead::LessSafeKey::new(key))))
+    }
+
+    /// Returns a key for AES-256-GCM, of the faster library.
+    pub(crate) fn of_aes_256(key: &[u8; 32]) -> Self {
+        let key = match ring_is_faster() {
+            true => Self::of_ring(&ring::aead::AES_256_GCM, key),
+            false => Self::of_aws_lc(&lc::AES_256_GCM, key),
+        };
+        key.expect("AES-256 takes any 32 bytes")
+    }
+
+    /// Seals `data` into `out`, which is as long, and returns the tag.
+    pub(crate) fn seal_apart(
+        &self,
+        nonce: [u8; NONCE_LEN],
+        data: &[u8],
+        out: &mut [u8],
+    ) -> Option<[u8; TAG_LEN]> {
+        let mut tag = [0; TAG_LEN];
+        match self {
+            Self::AwsLc(key) => {
+                let nonce = lc::Nonce::assume_unique_for_key(nonce);
+                key.seal_out_of_place_scatter(nonce, lc::Aad::empty(), data, out, &[], &mut tag)
+                    .ok()?;
+            }
+            Self::Ring(key) => {
+                out.copy_from_slice(data);
+                let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
+                let sealed = key.seal_in_place_separate_tag(nonce, ring::aead::Aad::empty(), out);
+                tag.copy_from_slice(sealed.ok()?.as_ref());
+            }
+        }
+        Some(tag)
+    }
+
+    /// Opens `sealed`, whose tag is `tag`, where it is.
+    pub(crate) fn open_apart(
+        &self,
+        nonce: [u8; NONCE_LEN],
+        tag: [u8; TAG_LEN],
+        sealed: &mut [u8],
+    ) -> Option<()> {
+        match self {
+            Self::AwsLc(key) => {
+                let nonce = lc::Nonce::assume_unique_for_key(nonce);
+                key.open_in_place_separate_tag(nonce, lc::Aad::empty(), &tag, sealed)
+                    .ok()?;
+            }
+            Self::Ring(key) => {
+                let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
+                let aad = ring::aead::Aad::empty();
+                key.open_in_place_separate_tag(nonce, aad, tag.into(), sealed, 0..)
+                    .ok()?;
+            }
+        }
+        Some(())
     }
 
     /// Seals `data` and the byte `last` behind them into `out`, which has room for exactly these and the tag.
@@ -118,6 +174,26 @@ impl AeadKey {
                 let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
                 (key.open_in_place(nonce, ring::aead::Aad::from(aad), sealed)).ok()
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_library_opens_the_pages_of_the_other() {
+        let keys = [
+            AeadKey::of_ring(&ring::aead::AES_256_GCM, &[7; 32]).unwrap(),
+            AeadKey::of_aws_lc(&lc::AES_256_GCM, &[7; 32]).unwrap(),
+        ];
+        for (sealer, opener) in keys.iter().zip(keys.iter().rev()) {
+            let mut page = [0; 1000];
+            let tag = sealer.seal_apart([1; 12], &[5; 1000], &mut page).unwrap();
+            assert!(opener.open_apart([2; 12], tag, &mut page.clone()).is_none());
+            opener.open_apart([1; 12], tag, &mut page).unwrap();
+            assert_eq!(page, [5; 1000]);
         }
     }
 }

@@ -4,21 +4,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use millpond_net::NetError;
 use millpond_net::block_client::{BlockClientConfig, PeerAddr, Transport};
 use millpond_net::ca::ClusterCa;
 use millpond_net::metrics::DataTransport;
 use millpond_net::tcp::Encryption;
-use millpond_net::tls::{self, PeerRole, TlsIdentity};
-use millpond_proto::wire::frame::{
-    CLEAR_ALPN, NodeOp, NodeRequest, RESPONSE_HEADER_LEN, ResponseHead, Tier,
-};
-use millpond_proto::{ClusterId, ErrorKind};
+use millpond_proto::ErrorKind;
+use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use parking_lot::Mutex;
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::TlsConnector;
 use tokio_util::task::TaskTracker;
 
 use super::support::{
@@ -107,9 +101,7 @@ impl Tap {
 async fn data_are_in_the_clear_only_if_both_ends_want_that() {
     let ca = ca();
     let whole = content(LEN as usize);
-    // The second node behaves like an older one, and the third client like an older one: both know only the encrypted
-    // protocol.
-    for (node, client, transport, tier) in [
+    for (node, client, transport, long_tier) in [
         (
             Encryption::Off,
             Encryption::Off,
@@ -137,7 +129,11 @@ async fn data_are_in_the_clear_only_if_both_ends_want_that() {
             let request = read(offset, len);
             let response = client.inner.request(&peer, &request, deadline_in(60_000));
             let response = response.await.unwrap();
-            let tier = if len >= 256 << 10 { Tier::Disk } else { tier };
+            let tier = if len >= 256 << 10 {
+                long_tier
+            } else {
+                Tier::Memory
+            };
             assert_eq!(response.head.tier, tier, "{transport:?}");
             let data = response.read_data().await.unwrap();
             assert!(data.bytes == whole.slice(offset as usize..(offset + len) as usize));
@@ -152,75 +148,28 @@ async fn data_are_in_the_clear_only_if_both_ends_want_that() {
 }
 
 #[tokio::test]
-async fn requests_that_are_no_reads_stay_encrypted() {
+async fn nothing_but_the_data_of_reads_is_in_the_clear() {
     let ca = ca();
     let node = permitting(&ca, Behaviour::Serve);
     let tap = Tap::to(node.addr).await;
     let client = asking(&ca);
-    client.read(&tap.peer(), 0, 100).await.unwrap();
-    assert!(tap.saw(b"MP"), "the frames of a read can be seen");
+    let whole = content(300_000);
+    // They come from memory, in uneven chunks.
+    assert!(client.read(&tap.peer(), 0, 300_000).await.unwrap().bytes == whole);
+    assert!(tap.saw(&whole[1000..1032]));
+    assert!(!tap.saw(&read(0, 300_000).encode().unwrap()[..32]));
     tap.seen.lock().clear();
-    let stats = client.inner.stats(&tap.peer(), deadline_in(60_000)).await;
-    assert_eq!(stats.unwrap().corrupt, 17);
-    let request = NodeRequest {
-        op: NodeOp::Stats,
-        ..read(0, 0)
+    let listing = NodeRequest {
+        op: NodeOp::List,
+        source: None,
+        ..read(0, 300_000)
     };
-    assert!(!tap.saw(&request.encode().unwrap()[..6]));
-}
-
-/// Connects to the node as a client that asks for data without encryption, and leaves TLS.
-async fn plain_socket(ca: &ClusterCa, node: &Node) -> TcpStream {
-    let mut settings = tls::tcp_client_config(&ca.issue(PeerRole::Client).unwrap()).unwrap();
-    settings.alpn_protocols = vec![CLEAR_ALPN.to_vec()];
-    let socket = TcpStream::connect(node.addr).await.unwrap();
-    let name = ServerName::try_from(NODE.to_string()).unwrap();
-    let connecting = TlsConnector::from(Arc::new(settings)).connect(name, socket);
-    let mut stream = connecting.await.unwrap();
-    stream.read_u8().await.unwrap();
-    stream.into_inner().0
-}
-
-#[tokio::test]
-async fn a_node_answers_nothing_but_reads_without_encryption() {
-    let ca = ca();
-    let node = permitting(&ca, Behaviour::Serve);
-    let mut socket = plain_socket(&ca, &node).await;
-    for (op, outcome) in [
-        (NodeOp::Stats, Err(ErrorKind::Denied)),
-        (NodeOp::Local, Err(ErrorKind::Denied)),
-        (NodeOp::Probe, Err(ErrorKind::Denied)),
-        (NodeOp::Put, Err(ErrorKind::Denied)),
-        (NodeOp::Store, Err(ErrorKind::Denied)),
-        (NodeOp::Peek, Ok(())),
-        (NodeOp::Read, Ok(())),
-    ] {
-        let request = NodeRequest { op, ..read(0, 10) };
-        socket.write_all(&request.encode().unwrap()).await.unwrap();
-        let mut head = [0; RESPONSE_HEADER_LEN];
-        socket.read_exact(&mut head).await.unwrap();
-        let head = ResponseHead::decode(&head).unwrap();
-        assert_eq!(head.outcome, outcome, "{op:?}");
-        let mut rest = vec![0; (head.data_len + head.trailer_len) as usize];
-        socket.read_exact(&mut rest).await.unwrap();
-    }
-    assert_eq!(node.service.callers.lock().len(), 2);
-}
-
-#[tokio::test]
-async fn a_refused_certificate_is_an_error_that_says_so() {
-    let ca = ca();
-    let node = permitting(&ca, INTACT);
-    let right = ca.issue(PeerRole::Client).unwrap();
-    let other = ClusterCa::create(&ClusterId([9; 16])).unwrap();
-    let other = other.issue(PeerRole::Client).unwrap();
-    // It trusts the node, which does not trust it.
-    let wrong = TlsIdentity::new(right.ca_pem, other.cert_pem, other.key_pem);
-    let client = TestClient::with_identity(&wrong, over_tcp(Encryption::Off));
-    let error = client.read(&node.peer(), 0, 10).await.unwrap_err();
-    assert!(matches!(error, NetError::Connect { .. }), "{error}");
-    assert!(error.to_string().contains("alert"), "{error}");
-    assert!(node.service.callers.lock().is_empty());
+    let response = client
+        .inner
+        .request(&tap.peer(), &listing, deadline_in(60_000))
+        .await;
+    assert!(response.unwrap().read_data().await.unwrap().bytes == whole);
+    assert!(!tap.saw(&whole[1000..1032]));
 }
 
 #[tokio::test]
@@ -256,7 +205,7 @@ async fn a_truncated_file_is_an_error() {
 }
 
 #[tokio::test]
-async fn damaged_data_are_requested_again_with_encryption() {
+async fn damaged_data_are_requested_again() {
     let ca = ca();
     let node = permitting(&ca, Behaviour::File(FileState::Damaged));
     let client = asking(&ca);
@@ -264,5 +213,8 @@ async fn damaged_data_are_requested_again_with_encryption() {
     assert!(data.bytes == content(LEN as usize));
     assert_eq!(client.metrics.corrupt_pages.get(), 1);
     // With the byte by which the node was made to verify the page.
-    assert_eq!(received(&client, DataTransport::Tcp), u64::from(LEN) + 1);
+    assert_eq!(
+        received(&client, DataTransport::TcpClear),
+        2 * u64::from(LEN) + 1
+    );
 }

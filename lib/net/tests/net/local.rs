@@ -78,7 +78,7 @@ impl BlockService for Service {
                 file: File::open(&self.path).ok()?,
                 start: 0,
                 len: LEN as u32,
-                checksums: self.checksums.clone(),
+                checks: millpond_net::seal::PageChecks::Checksums(self.checksums.clone()),
             }),
             SocketBehaviour::File | SocketBehaviour::Memory => {
                 let (data, checksums) = range(request.offset, request.len);

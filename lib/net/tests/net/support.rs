@@ -9,9 +9,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use millpond_net::block_client::{BlockClient, BlockClientConfig, PeerAddr};
+use millpond_net::block_server::ReplyBody;
 use millpond_net::block_server::{BlockServer, BlockService, ExtraListeners, Reply, ServerLimits};
 use millpond_net::ca::ClusterCa;
 use millpond_net::metrics::{BlockClientMetrics, BlockServerMetrics};
+use millpond_net::seal::PageChecks;
 use millpond_net::tcp::Encryption;
 use millpond_net::tls::{PeerIdentity, PeerRole, TlsIdentity};
 use millpond_net::{NetError, quic, tcp};
@@ -202,19 +204,18 @@ impl Service {
                 }
                 Ok(())
             }
-            Behaviour::File(state) if reply.takes_files() => {
+            Behaviour::File(state) if reply.is_clear() => {
                 let mut bytes = content(end).to_vec();
+                let checks = PageChecks::Checksums(page_checksums(&bytes));
                 match state {
                     FileState::Intact => {}
                     FileState::Damaged => bytes[70_000] ^= 1,
                     FileState::Truncated => bytes.truncate(end / 2),
                 }
-                let mut file = tempfile::tempfile().unwrap();
-                file.write_all(&bytes).unwrap();
-                let mut body = reply.head_of_file(Tier::Disk, request.len).await?;
-                let offset = u64::from(request.offset);
-                body.file(&file, offset, request.len).await?;
-                body.finish(&sums).await
+                send_file(&bytes, &checks, request, reply)
+                    .await?
+                    .finish(&sums)
+                    .await
             }
             Behaviour::File(state) => {
                 // A node that verifies the damaged page fetches the block again.
@@ -230,6 +231,20 @@ impl Service {
             }
         }
     }
+}
+
+/// Sends the requested range from a file with these `bytes`.
+async fn send_file(
+    bytes: &[u8],
+    checks: &PageChecks,
+    request: &NodeRequest,
+    reply: Reply,
+) -> Result<ReplyBody, NetError> {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(bytes).unwrap();
+    let mut body = reply.head_of_file(Tier::Disk, checks).await?;
+    body.file(&file, request.offset.into(), request.len).await?;
+    Ok(body)
 }
 
 /// A block server on loopback.

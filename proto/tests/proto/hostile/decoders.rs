@@ -46,6 +46,7 @@ pub(super) fn decode_as_everything(bytes: &[u8]) {
         offset: 5,
         len: 70_000,
         damaged: false,
+        opens_seals: true,
     };
     let first = |len| bytes.get(..len);
     let _ = first(HELLO_LEN).map(|b| Hello::decode(b.try_into().unwrap()));

@@ -157,7 +157,9 @@ impl BlockDir {
             metadata => metadata?,
         };
         // In another directory the block would never be found by its id.
-        let len = self.codec.block_len(metadata.len());
+        let len = u32::try_from(metadata.len())
+            .ok()
+            .filter(|len| self.codec.is_file_len(u64::from(*len)));
         let Some(len) = len.filter(|_| self.layout.block_path(id).as_os_str() == file.as_os_str())
         else {
             warn!(block = %id, "damaged block file removed");
@@ -175,7 +177,7 @@ impl BlockDir {
         let mut entry = BlockEntry::new(
             self.next_number(),
             len,
-            self.codec.footprint(len as usize),
+            len.into(),
             format::policy_of(&metadata),
             format::expiry_of(&metadata),
         );

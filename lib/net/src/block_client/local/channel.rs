@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::file::BlockFile;
 use crate::assembly::{VerifiedData, assemble, decode_checksums};
 use crate::local::{SocketEnd, SocketSecret, receive_all, send};
+use crate::seal::{PageChecks, Seal};
 
 /// A connection whose other end has proved to be the node. Between two calls nothing is in flight on it. One that
 /// failed, or whose call was dropped, must not be used again.
@@ -78,21 +79,30 @@ impl SocketChannel {
         let (mut head, mut descriptor) = ([0; RESPONSE_LEN], None);
         receive_all(&self.stream, &mut head, &mut descriptor).await?;
         let response = LocalResponse::decode(&head, request).map_err(malformed)?;
-        let mut checksums = vec![0; response.checksums_len()];
-        receive_all(&self.stream, &mut checksums, &mut descriptor).await?;
-        let checksums = decode_checksums(&checksums);
+        let mut checks = vec![0; response.checksums_len()];
+        receive_all(&self.stream, &mut checks, &mut descriptor).await?;
         let (tier, epoch) = (response.tier, response.epoch);
         let answer = match response.payload {
             LocalPayload::Elsewhere => SocketAnswer::Elsewhere,
-            LocalPayload::File { start, len } => {
+            LocalPayload::File {
+                start,
+                len,
+                is_sealed,
+            } => {
+                let checks = match is_sealed {
+                    true => PageChecks::Sealed(
+                        Seal::decode(&checks, 0).ok_or_else(|| malformed("the key is missing"))?,
+                    ),
+                    false => PageChecks::Checksums(decode_checksums(&checks)),
+                };
                 let file: OwnedFd =
                     descriptor.ok_or_else(|| malformed("the descriptor is missing"))?;
-                SocketAnswer::File(BlockFile::new(file, start, len, checksums, tier, epoch)?)
+                SocketAnswer::File(BlockFile::new(file, start, len, checks, tier, epoch)?)
             }
             LocalPayload::Bytes { .. } => {
                 let mut assembly = assemble(request.offset, request.len);
                 assembly.read_data_from(&mut self.stream).await?;
-                match assembly.verify(checksums) {
+                match assembly.verify(decode_checksums(&checks)) {
                     Ok(data) => SocketAnswer::Bytes(data, tier, epoch),
                     Err(_) => SocketAnswer::Corrupt,
                 }
@@ -131,6 +141,7 @@ mod tests {
             offset,
             len,
             damaged: false,
+            opens_seals: true,
         }
     }
 
@@ -216,7 +227,15 @@ mod tests {
         let mut file = tempfile::tempfile().unwrap();
         io::Write::write_all(&mut file, &content).unwrap();
         let sums = page_checksums(&content);
-        let whole = frame(LocalPayload::File { start: 0, len: LEN }, &sums, &[]);
+        let whole = frame(
+            LocalPayload::File {
+                start: 0,
+                len: LEN,
+                is_sealed: false,
+            },
+            &sums,
+            &[],
+        );
         let got = answered(&request(10, 20), &whole, Some(&file))
             .await
             .unwrap();
@@ -244,7 +263,11 @@ mod tests {
     async fn malformed_answers_are_errors() {
         let sums = page_checksums(&content());
         let empty = tempfile::tempfile().unwrap();
-        let payload = LocalPayload::File { start: 0, len: LEN };
+        let payload = LocalPayload::File {
+            start: 0,
+            len: LEN,
+            is_sealed: false,
+        };
         let file = frame(payload, &sums, &[]);
         let (len, pieces) = (20, 1);
         let bytes = frame(LocalPayload::Bytes { len, pieces }, &[1], &[0; 20]);

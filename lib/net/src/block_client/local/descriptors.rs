@@ -133,7 +133,17 @@ mod tests {
             std::fs::write(&path, b"1").unwrap();
         }
         let file = File::open(path).unwrap();
-        Arc::new(BlockFile::new(file.into(), 0, 1, vec![0], Tier::Disk, Epoch(1)).unwrap())
+        Arc::new(
+            BlockFile::new(
+                file.into(),
+                0,
+                1,
+                crate::seal::PageChecks::Checksums(vec![0]),
+                Tier::Disk,
+                Epoch(1),
+            )
+            .unwrap(),
+        )
     }
 
     fn block(n: u64) -> BlockId {

@@ -10,14 +10,15 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use millpond_proto::BlockId;
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::wire::local::LocalRequest;
+use millpond_proto::wire::local::{LocalOffer, LocalRequest};
 use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
 use super::channel::SocketAnswer;
 use super::file::{BlockFile, ReadFailure, on_reader_thread, would_wait};
 use super::mapping::{BlockMapping, FilledSlot, Slot, UnfinishedMapping};
-use super::{LocalSockets, cache_descriptor};
+use super::{LOOKUP_TIMEOUT, LocalSockets, cache_descriptor};
+use crate::block_client::peer::PeerState;
 use crate::block_client::{BlockClient, PeerAddr};
 use crate::metrics::DataTransport;
 
@@ -44,6 +45,14 @@ pub struct LocalCopy {
     pub from_file: bool,
 }
 
+/// The use for which a block's file is wanted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FileUse {
+    Copy,
+    /// A sealed file will not do, so the node first replaces it with a plain one.
+    Map,
+}
+
 /// A node's answer for a block that it has.
 enum LocalBlock {
     File(Arc<BlockFile>),
@@ -55,7 +64,7 @@ impl BlockClient {
     /// cache. After `None`, `out` may hold bytes that were not verified.
     pub async fn copy_local(&self, part: &BlockPart, out: &mut [u8]) -> Option<LocalCopy> {
         let local = self.shared.local.as_ref()?;
-        let (transport, tier) = match self.find_local(local, part).await? {
+        let (transport, tier) = match self.find_local(local, part, FileUse::Copy).await? {
             LocalBlock::File(file) => {
                 let copied = file.copy_cached(part.range.start, out);
                 copied.map_err(|failure| log_failure(part, &failure)).ok()?;
@@ -75,6 +84,10 @@ impl BlockClient {
     /// node on this host, and all are read by `deadline`.
     pub async fn map_local(&self, parts: &[BlockPart], deadline: Instant) -> Option<BlockMapping> {
         let local = self.shared.local.as_ref()?;
+        // Asked first, so that no node unseals blocks for a mapping that cannot be complete.
+        for part in parts {
+            self.local_offer(&self.shared.peer(&part.peer)).await?;
+        }
         let ranges: Vec<_> = parts.iter().map(|part| part.range.clone()).collect();
         let (mapping, slots) = UnfinishedMapping::reserve(&ranges).ok()?;
         let mut fills = Vec::with_capacity(parts.len());
@@ -108,39 +121,55 @@ impl BlockClient {
             range: part.range.end - 1..part.range.end,
             ..part.clone()
         };
-        let LocalBlock::File(file) = self.find_local(local, &last_byte).await? else {
+        let LocalBlock::File(file) = self.find_local(local, &last_byte, FileUse::Map).await? else {
             return None;
         };
         let filled = on_reader_thread(&local.readers, deadline, move || slot.fill(&file)).await;
         filled.map_err(|failure| log_failure(part, &failure)).ok()
     }
 
+    /// Returns the socket of `peer`; `None` if it has none for this host.
+    async fn local_offer(&self, peer: &Arc<PeerState>) -> Option<Arc<LocalOffer>> {
+        let offer = peer.offer_or_look_up(&self.shared);
+        if offer.is_some() || peer.socket.looked_up.is_cancelled() {
+            return offer;
+        }
+        // Without this wait, the first read of every process would take the slower way through the network.
+        let until = Instant::now() + self.timeouts().local_socket();
+        timeout_at(until, peer.socket.looked_up.cancelled())
+            .await
+            .ok()?;
+        peer.offer_or_look_up(&self.shared)
+    }
+
     /// Returns the file of the block, or the bytes of `part`; `None` if the node is on another host or lacks the block.
-    async fn find_local(&self, local: &LocalSockets, part: &BlockPart) -> Option<LocalBlock> {
+    async fn find_local(
+        &self,
+        local: &LocalSockets,
+        part: &BlockPart,
+        purpose: FileUse,
+    ) -> Option<LocalBlock> {
         let (offset, len) = (part.range.start, part.range.len() as u32);
-        if let Some(file) = local.descriptors.get(&part.block) {
+        let opens_seals = purpose == FileUse::Copy;
+        if let Some(file) = local.descriptors.get(&part.block)
+            && (opens_seals || !file.is_sealed())
+        {
             return file.contains(offset, len).then_some(LocalBlock::File(file));
         }
         let peer = self.shared.peer(&part.peer);
-        let offer = match peer.offer_or_look_up(&self.shared) {
-            Some(offer) => offer,
-            None if peer.socket.looked_up.is_cancelled() => return None,
-            None => {
-                // Without this wait, the first read of every process would take the slower way through the network.
-                let looked_up = peer.socket.looked_up.cancelled();
-                timeout_at(Instant::now() + self.timeouts().local_socket(), looked_up)
-                    .await
-                    .ok()?;
-                peer.offer_or_look_up(&self.shared)?
-            }
-        };
+        let offer = self.local_offer(&peer).await?;
         let request = LocalRequest {
             block: part.block,
             offset,
             len,
             damaged: false,
+            opens_seals,
         };
-        let until = Instant::now() + self.timeouts().local_socket();
+        let until = Instant::now()
+            + match purpose {
+                FileUse::Copy => self.timeouts().local_socket(),
+                FileUse::Map => LOOKUP_TIMEOUT,
+            };
         match peer.ask_socket(local, &offer, &request, until).await? {
             SocketAnswer::File(file) => {
                 let file = Arc::new(file);

@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use crate::assembly::VerifiedData;
+use crate::seal::PageChecks;
 
 /// Pages that one system call reads. They are summed while they are in the CPU's cache.
 const PAGES_PER_READ: u32 = 4;
@@ -32,7 +33,7 @@ pub(super) struct BlockFile {
     file: File,
     start: u64,
     len: u32,
-    checksums: Box<[u32]>,
+    checks: PageChecks,
     /// The tier that the node named for the block.
     pub(super) tier: Tier,
     /// The epoch of the node when it passed the descriptor.
@@ -44,15 +45,15 @@ pub(super) struct BlockFile {
 /// The reason for which a read of the file failed.
 #[derive(Debug)]
 pub(super) enum ReadFailure {
-    /// A page does not match its checksum.
+    /// A page does not match its checksum or its seal.
     Corrupt,
     /// The system returned an error, the file is too short, or the deadline passed.
     Io(io::Error),
 }
 
 impl BlockFile {
-    /// Checks and returns the block of `len` bytes that starts at offset `start` of the file. `checksums` has one entry
-    /// per page.
+    /// Checks and returns the block of `len` bytes that starts at offset `start` of the file. `checks` covers each
+    /// page.
     ///
     /// # Errors
     /// Fails when the descriptor is not of a regular file, or the file is too short.
@@ -60,7 +61,7 @@ impl BlockFile {
         descriptor: OwnedFd,
         start: u64,
         len: u32,
-        checksums: Vec<u32>,
+        checks: PageChecks,
         tier: Tier,
         epoch: Epoch,
     ) -> io::Result<Self> {
@@ -74,7 +75,7 @@ impl BlockFile {
             file,
             start,
             len,
-            checksums: checksums.into(),
+            checks,
             tier,
             epoch,
             received: StdInstant::now(),
@@ -84,6 +85,11 @@ impl BlockFile {
     /// Reports whether the block contains this range.
     pub(super) fn contains(&self, offset: u32, len: u32) -> bool {
         u64::from(offset) + u64::from(len) <= u64::from(self.len)
+    }
+
+    /// Reports whether the pages are sealed, so that a mapping of them is useless.
+    pub(super) const fn is_sealed(&self) -> bool {
+        self.checks.is_sealed()
     }
 
     /// Reports whether the node has deleted the file.
@@ -128,10 +134,10 @@ impl BlockFile {
         (self.file.as_fd(), self.start + u64::from(offset))
     }
 
-    /// Verifies `data`, the whole pages from byte `offset` of the block on.
+    /// Verifies `data`, the whole plain pages from byte `offset` of the block on.
     pub(super) fn verify_pages(&self, offset: u32, data: &[u8]) -> Result<(), ReadFailure> {
         let mut pages = (offset / PAGE_SIZE..).zip(data.chunks(PAGE_SIZE as usize));
-        pages.try_for_each(|(page, data)| self.verify(page, data).map(drop))
+        pages.try_for_each(|(page, data)| self.verify_plain(page, data))
     }
 
     /// Reads and verifies a range on this thread.
@@ -175,10 +181,13 @@ impl BlockFile {
             }
             let at = self.page_offset(piece.page);
             let pages = read_exact_at(&self.file, at, mode, &mut out[..bytes])?;
-            for (page, data) in (piece.page..).zip(pages.chunks(PAGE_SIZE as usize)) {
-                let sum = self.verify(page, data)?;
+            for (page, data) in (piece.page..).zip(pages.chunks_mut(PAGE_SIZE as usize)) {
+                self.verify(page, data)?;
                 if let Some(sums) = &mut sums {
-                    sums.push(sum);
+                    sums.push(match &self.checks {
+                        PageChecks::Checksums(all) => all[page as usize],
+                        PageChecks::Sealed(_) => crc32c(data),
+                    });
                 }
             }
         }
@@ -208,13 +217,19 @@ impl BlockFile {
         })
     }
 
-    /// Returns the checksum of a whole page, after comparing it with the node's.
-    fn verify(&self, page: u32, data: &[u8]) -> Result<u32, ReadFailure> {
-        let sum = crc32c(data);
-        if sum == self.checksums[page as usize] {
-            Ok(sum)
-        } else {
-            Err(ReadFailure::Corrupt)
+    /// Verifies a whole page, and opens it if it is sealed.
+    fn verify(&self, page: u32, data: &mut [u8]) -> Result<(), ReadFailure> {
+        match &self.checks {
+            PageChecks::Checksums(_) => self.verify_plain(page, data),
+            PageChecks::Sealed(seal) => seal.open(page, data).map_err(|_| ReadFailure::Corrupt),
+        }
+    }
+
+    /// Compares the checksum of a whole plain page with the node's.
+    fn verify_plain(&self, page: u32, data: &[u8]) -> Result<(), ReadFailure> {
+        match &self.checks {
+            PageChecks::Checksums(all) if all[page as usize] == crc32c(data) => Ok(()),
+            _ => Err(ReadFailure::Corrupt),
         }
     }
 
@@ -285,7 +300,7 @@ fn read_exact_at<'a>(
     offset: u64,
     mode: ReadMode,
     into: &'a mut [MaybeUninit<u8>],
-) -> io::Result<&'a [u8]> {
+) -> io::Result<&'a mut [u8]> {
     let flags = match mode {
         ReadMode::NoWait => libc::RWF_NOWAIT,
         ReadMode::Wait => 0,
@@ -313,7 +328,7 @@ fn read_exact_at<'a>(
         }
     }
     // SAFETY: the kernel has written every byte.
-    Ok(unsafe { into.assume_init_ref() })
+    Ok(unsafe { into.assume_init_mut() })
 }
 
 #[cfg(test)]
@@ -328,6 +343,26 @@ pub(super) mod tests {
         content: &[u8],
         start: u64,
     ) -> (tempfile::NamedTempFile, BlockFile) {
+        file_of(
+            content,
+            PageChecks::Checksums(page_checksums(content)),
+            start,
+        )
+    }
+
+    /// Does the same with sealed pages.
+    fn sealed_block(content: &[u8], start: u64) -> (tempfile::NamedTempFile, BlockFile) {
+        let mut seal = crate::seal::Seal::new([3; 32], &[]);
+        let mut sealed = vec![0; content.len()];
+        seal.seal_next(content, &mut sealed);
+        file_of(&sealed, PageChecks::Sealed(seal), start)
+    }
+
+    fn file_of(
+        content: &[u8],
+        checks: PageChecks,
+        start: u64,
+    ) -> (tempfile::NamedTempFile, BlockFile) {
         let named = tempfile::NamedTempFile::new().unwrap();
         let mut bytes = vec![0xee; start as usize];
         bytes.extend_from_slice(content);
@@ -337,7 +372,7 @@ pub(super) mod tests {
             File::open(named.path()).unwrap().into(),
             start,
             content.len() as u32,
-            page_checksums(content),
+            checks,
             Tier::Disk,
             Epoch(1),
         );
@@ -355,11 +390,12 @@ pub(super) mod tests {
         fn every_range_is_read_as_it_was_written(
             len in 1usize..700_000,
             start in 0u64..5000,
+            is_sealed in any::<bool>(),
             a in any::<prop::sample::Index>(),
             b in any::<prop::sample::Index>(),
         ) {
             let content = content(len);
-            let (_named, file) = block(&content, start);
+            let (_named, file) = if is_sealed { sealed_block(&content, start) } else { block(&content, start) };
             let (a, b) = (a.index(len + 1), b.index(len + 1));
             let (from, to) = (a.min(b), a.max(b));
             let (offset, count) = (from as u32, (to - from) as u32);
@@ -381,8 +417,11 @@ pub(super) mod tests {
 
     #[test]
     fn only_reads_of_a_damaged_page_fail() {
-        let content = content(200_000);
-        let (named, file) = block(&content, 0);
+        damage_a_page(&block(&content(200_000), 0));
+        damage_a_page(&sealed_block(&content(200_000), 0));
+    }
+
+    fn damage_a_page((named, file): &(tempfile::NamedTempFile, BlockFile)) {
         let mut bad = std::fs::read(named.path()).unwrap();
         bad[70_000] ^= 1;
         std::fs::write(named.path(), bad).unwrap();
@@ -405,10 +444,24 @@ pub(super) mod tests {
         let read = file.read(0, 100_000, ReadMode::Wait);
         assert!(matches!(read, Err(ReadFailure::Io(_))));
         let short = File::open(named.path()).unwrap();
-        let made = BlockFile::new(short.into(), 0, 11, vec![0], Tier::Disk, Epoch(1));
+        let made = BlockFile::new(
+            short.into(),
+            0,
+            11,
+            PageChecks::Checksums(vec![0]),
+            Tier::Disk,
+            Epoch(1),
+        );
         assert!(made.is_err());
         let device = File::open("/dev/zero").unwrap();
-        let made = BlockFile::new(device.into(), 0, 11, vec![0], Tier::Disk, Epoch(1));
+        let made = BlockFile::new(
+            device.into(),
+            0,
+            11,
+            PageChecks::Checksums(vec![0]),
+            Tier::Disk,
+            Epoch(1),
+        );
         assert!(made.is_err());
     }
 

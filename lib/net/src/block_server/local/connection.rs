@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_proto::Epoch;
-use millpond_proto::checksum::{page_count, piece_count};
+use millpond_proto::checksum::piece_count;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::wire::local::{
     Challenge, HELLO_LEN, Hello, LocalPayload, LocalRequest, LocalResponse, REQUEST_LEN,
@@ -142,10 +142,18 @@ async fn answer<S: BlockService>(
             file,
             start,
             len,
-            checksums,
-        })) if contains_range(request, len) && checksums.len() == page_count(len) as usize => {
-            let payload = LocalPayload::File { start, len };
-            let head = encode_head(Tier::Disk, epoch, payload, &checksums);
+            checks,
+        })) if contains_range(request, len)
+            && (request.opens_seals || !checks.is_sealed())
+            && let Some(encoded) = checks.encode(0, len) =>
+        {
+            let is_sealed = checks.is_sealed();
+            let payload = LocalPayload::File {
+                start,
+                len,
+                is_sealed,
+            };
+            let head = encode_head(Tier::Disk, epoch, payload, &encoded);
             let sent = send(stream, &head, Some(file.as_fd()));
             with_timeout(server.limits.slow_reader_timeout, sent).await?;
             metrics.local_answered(LocalAnswer::Descriptor);
@@ -163,7 +171,7 @@ async fn answer<S: BlockService>(
                 len: request.len,
                 pieces: checksums.len() as u32,
             };
-            let head = encode_head(tier, epoch, payload, &checksums);
+            let head = encode_head(tier, epoch, payload, &encode_checksums(&checksums));
             write_response(stream, &head, &data, server.limits.slow_reader_timeout).await?;
             metrics.sent_bytes.inc_by(data.len() as u64);
             metrics.local_answered(LocalAnswer::Bytes);
@@ -199,14 +207,14 @@ fn matches_request(request: &LocalRequest, len: usize, pieces: usize) -> bool {
     len == request.len as usize && pieces == piece_count(request.offset, request.len) as usize
 }
 
-/// Encodes the head of an answer, followed by its checksums.
-fn encode_head(tier: Tier, epoch: Epoch, payload: LocalPayload, checksums: &[u32]) -> Vec<u8> {
+/// Encodes the head of an answer, followed by its encoded checksums or seal.
+fn encode_head(tier: Tier, epoch: Epoch, payload: LocalPayload, checks: &[u8]) -> Vec<u8> {
     let response = LocalResponse {
         tier,
         epoch,
         payload,
     };
-    [&response.encode()[..], &encode_checksums(checksums)].concat()
+    [&response.encode()[..], checks].concat()
 }
 
 /// Sends head and data. Fails if the client accepts no piece of them within `wait`.

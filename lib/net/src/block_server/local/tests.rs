@@ -88,7 +88,7 @@ impl BlockService for Service {
                     file,
                     start: 0,
                     len: self.content.len() as u32,
-                    checksums: page_checksums(&self.content),
+                    checks: PageChecks::Checksums(page_checksums(&self.content)),
                 })
             }
             1 => {
@@ -197,6 +197,7 @@ fn request(index: u64, offset: u32, len: u32) -> LocalRequest {
         offset,
         len,
         damaged: false,
+        opens_seals: true,
     }
 }
 
@@ -236,7 +237,14 @@ async fn one_connection_carries_every_kind_of_answer() {
     for _ in 0..3 {
         let (answer, _, descriptor) = exchange(&stream, &request(0, 5, 10)).await;
         let len = 4_000_000;
-        assert_eq!(answer.payload, LocalPayload::File { start: 0, len });
+        assert_eq!(
+            answer.payload,
+            LocalPayload::File {
+                start: 0,
+                len,
+                is_sealed: false
+            }
+        );
         assert_eq!((answer.epoch, answer.tier), (Epoch(3), Tier::Disk));
         assert!(descriptor.is_some());
         let (answer, _, descriptor) = exchange(&stream, &request(1, 65_536, 65_536)).await;
