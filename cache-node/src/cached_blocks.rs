@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime};
 use millpond_proto::clock::unix_ms;
 use millpond_proto::wire::frame::Tier;
 use millpond_proto::wire::manage::BlockChange;
-use millpond_proto::{BlockId, BlockSize, FileId, FileVersion, MountId, MountPath};
+use millpond_proto::{
+    BlockId, BlockSize, FileId, FileVersion, Mount, MountId, MountPath, MountTable,
+};
 use millpond_store::{BlockStore, Policy, Quota, is_name_page};
 use millpond_ufs::hub::{HubMount, HubVersion};
 use tokio::task::spawn_blocking;
@@ -15,11 +17,9 @@ use tracing::warn;
 
 use crate::catalog::{CatalogEntry, Depth, FileCatalog, blocks_of};
 use crate::fill::Fills;
-use crate::namesakes::namesake;
 use crate::pins::{Pins, mount_policy};
-use crate::quotas::Quotas;
+use crate::quotas::{Quotas, account_of, main_path};
 use crate::suspects::Suspects;
-use crate::ufs_table::{is_hub, is_snapshot};
 use crate::view::CurrentView;
 
 /// Time after a read for which a file stays in the catalog without a block. Its first block may still be on its way.
@@ -31,6 +31,27 @@ const MAX_LISTED_COMMITS: usize = 10_000;
 
 /// A cached block with its length.
 type SizedBlock = (BlockId, u32);
+
+/// The treatment of a file's blocks that follows from all its paths.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Treatment {
+    /// `None` if it is not known, or the file is gone.
+    pub(crate) policy: Option<Policy>,
+    /// The mount whose quota the file takes, if it is pinned.
+    payer: Option<MountId>,
+}
+
+impl Treatment {
+    pub(crate) fn of(paths: &[CatalogEntry], mounts: &MountTable) -> Self {
+        let main = main_path(paths, mounts).filter(|it| !it.is_gone);
+        let policy = main.and_then(|it| it.rule);
+        let pinned = main.filter(|_| policy == Some(Policy::Pin));
+        Self {
+            policy,
+            payer: pinned.map(|it| account_of(it.mount, mounts)),
+        }
+    }
+}
 
 /// The parts of a node that a change of its blocks concerns. Clones share them.
 #[derive(Debug, Clone)]
@@ -63,74 +84,119 @@ impl CachedBlocks {
                 for block in blocks {
                     self.store.keep_loaded(block).await;
                 }
-                // A load then names the source of the file. That gives an unknown file back its
-                // rank, and a pinned one to the mount of its pin.
-                let is_kept = |block: &BlockId| {
-                    self.is_cached(block)
-                        && self.is_known(block)
-                        && !(self.store.is_pinned(block) && self.pin_takes(block.file, mount))
-                };
+                // A load then names the source of the file. That gives an unknown file back its rank.
+                let is_kept = |block: &BlockId| self.is_cached(block) && self.is_known(block);
                 blocks.iter().map(is_kept).collect()
             }
             BlockChange::Free => {
                 self.quotas.remove(blocks);
                 self.store.remove_all(blocks).await
             }
-            BlockChange::Pin => {
-                for of_file in blocks.chunk_by(|a, b| a.file == b.file) {
-                    self.take_namesake(of_file[0].file, mount);
-                }
-                self.set_policy(blocks, Policy::Pin).await
-            }
+            BlockChange::Pin => self.set_policy(blocks, Policy::Pin).await,
             BlockChange::Unpin => {
-                let mount = self.view.load().view().mounts.by_id(mount).cloned();
-                let policy = mount.as_ref().map(mount_policy).unwrap_or_default();
-                let cached = self.set_policy(blocks, policy).await;
-                if mount.as_ref().is_some_and(is_hub) {
-                    self.suspect_pinned(blocks);
-                }
-                cached
+                let policy = self
+                    .view
+                    .load()
+                    .view()
+                    .mounts
+                    .by_id(mount)
+                    .map(mount_policy);
+                let files = blocks.chunk_by(|a, b| a.file == b.file);
+                let unpinned = files.filter(|it| !self.is_pinned_elsewhere(it[0].file, mount));
+                let unpinned = Vec::from_iter(unpinned.flatten().copied());
+                self.set_policy(&unpinned, policy.unwrap_or_default()).await;
+                let is_here = |block| self.fills.is_filling_or_cached(block);
+                blocks.iter().map(is_here).collect()
             }
         }
     }
 
-    /// Reports whether a pin in `mount` takes `file` from the mount that it belongs to. It does unless
-    /// that one pins it. A snapshot's pin also wins over a live one, whose path can lose the file.
-    pub(crate) fn pin_takes(&self, file: FileId, mount: MountId) -> bool {
-        let Some(entry) = self.quotas.catalog.get(file).filter(|it| it.mount != mount) else {
-            return false;
+    /// Reports whether a pin covers `file` at a path that a job in `mount` may not mean. A job can
+    /// come before the news that its own pin has ended.
+    fn is_pinned_elsewhere(&self, file: FileId, mount: MountId) -> bool {
+        let placement = self.view.load();
+        let paths = self.quotas.catalog.paths(file);
+        let is_pinned = |path: &CatalogEntry| {
+            let mount = placement.view().mounts.by_id(path.mount);
+            !path.is_gone
+                && mount.is_some_and(|it| self.pins.policy(it, &path.below) == Policy::Pin)
         };
-        let placement = self.view.load();
-        let is_fixed = |id| placement.view().mounts.by_id(id).is_some_and(is_snapshot);
-        entry.is_gone
-            || entry.rule != Some(Policy::Pin)
-            || (is_fixed(mount) && !is_fixed(entry.mount))
+        !matches!(&*paths, [only] if only.mount == mount) && paths.iter().any(is_pinned)
     }
 
-    /// Gives `file` to `mount` if a pin there takes it, and its path there follows from its present one.
-    fn take_namesake(&self, file: FileId, mount: MountId) {
-        let placement = self.view.load();
-        let mounts = &placement.view().mounts;
-        if self.pin_takes(file, mount)
-            && let Some(entry) = self.quotas.catalog.get(file)
-            && let Some((own, taker)) = mounts.by_id(entry.mount).zip(mounts.by_id(mount))
-            && let Some(below) = namesake(own, &entry.below, taker)
-        {
-            let rule = Some(self.pins.policy(taker, &below));
-            let taken = CatalogEntry {
-                version: entry.version,
-                ..CatalogEntry::new(mount, &below, entry.size, rule)
-            };
-            self.quotas.catalog.replace(file, taken);
+    /// Records that `file` is at the path of `entry` in `mount`, and treats its blocks accordingly.
+    pub(crate) async fn add_path(&self, file: FileId, mount: &Mount, mut entry: CatalogEntry) {
+        let catalog = &self.quotas.catalog;
+        let known = catalog.at(file, mount.id, &entry.below);
+        let known = known.filter(|it| !it.is_gone);
+        if known.as_ref().is_some_and(|it| it.version == entry.version) {
+            return;
         }
+        // The pins may not be known yet, so a saved rule stays.
+        let saved = known.and_then(|it| it.rule);
+        entry.rule = saved.or_else(|| Some(self.pins.policy(mount, &entry.below)));
+        entry.is_gone = false;
+        let mut before = self.treatment_of(file);
+        if !catalog.contains(file) {
+            // Blocks of unknown files have that, so most new files need no search for theirs.
+            before.policy = Some(Policy::default());
+        }
+        catalog.add_path(file, &entry);
+        // The versions of a volume's file share blocks, so a second one is no news.
+        if entry
+            .version
+            .as_ref()
+            .and_then(FileVersion::inode)
+            .is_none()
+        {
+            (self.suspects).add_other_versions(catalog, file, mount.id, &entry.below);
+        }
+        self.follow_paths(file, entry.size, before).await;
     }
 
-    /// Has the files of `blocks` checked that still count as pinned, as by another revision.
-    fn suspect_pinned(&self, blocks: &[BlockId]) {
-        let files = blocks.chunk_by(|a, b| a.file == b.file);
-        let entries = files.filter_map(|blocks| self.quotas.catalog.get(blocks[0].file));
-        for entry in entries.filter(|entry| entry.rule == Some(Policy::Pin)) {
-            (self.suspects).add(entry.mount, &entry.below, Depth::File, Duration::ZERO);
+    /// Records that `file` is not at the path of `entry`. Returns true if it has no other path.
+    /// Otherwise treats its blocks as those prescribe.
+    pub(crate) async fn lose_path(&self, file: FileId, entry: &CatalogEntry) -> bool {
+        let before = self.treatment_of(file);
+        let is_gone = (self.quotas.catalog).lose_path(file, entry.mount, &entry.below);
+        if !is_gone {
+            self.follow_paths(file, entry.size, before).await;
+        }
+        is_gone
+    }
+
+    fn treatment_of(&self, file: FileId) -> Treatment {
+        let paths = self.quotas.catalog.paths(file);
+        Treatment::of(&paths, &self.view.load().view().mounts)
+    }
+
+    /// Treats the blocks of `file`, which has `size` bytes, as its paths prescribe now.
+    async fn follow_paths(&self, file: FileId, size: u64, before: Treatment) {
+        let after = self.treatment_of(file);
+        if before == after {
+            return;
+        }
+        let block_size = self.view.load().view().block_size;
+        let blocks = blocks_of(file, size, block_size);
+        let blocks = blocks.filter(|block| self.fills.is_filling_or_cached(block));
+        let blocks = Vec::from_iter(blocks.map(|it| (it, block_size.block_len(it.index, size))));
+        self.treat(&blocks, before, after).await;
+    }
+
+    /// Changes the treatment of `blocks`.
+    pub(crate) async fn treat(&self, blocks: &[SizedBlock], before: Treatment, after: Treatment) {
+        if let Some(payer) = after.payer {
+            self.quotas.charge(payer, blocks, &self.store);
+        }
+        let Some(policy) = after.policy.filter(|_| after.policy != before.policy) else {
+            return;
+        };
+        // A job may have pinned the file by a list. Only the end of a pin or of the mount undoes that.
+        let keeps_pins = before.policy != Some(Policy::Pin) && policy != Policy::Pin;
+        let ids = blocks.iter().map(|(id, _)| *id);
+        let ids = Vec::from_iter(ids.filter(|id| !(keeps_pins && self.store.is_pinned(id))));
+        if !ids.is_empty() {
+            self.set_policy(&ids, policy).await;
         }
     }
 
@@ -169,15 +235,26 @@ impl CachedBlocks {
         found.await.unwrap_or_default()
     }
 
-    /// Changes the cached blocks of all files in the catalog at and below `path`. Returns the number of bytes that changed.
+    /// Changes the cached blocks of all files in the catalog at and below `path`, unless they are pinned at
+    /// another. Returns the number of bytes that changed.
     pub(crate) async fn sweep(&self, path: MountPath, change: BlockChange) -> u64 {
         let mounts = self.view.load().view().mounts.clone();
         let found = self.batch_blocks(move |catalog| {
+            let is_outside = |other: &CatalogEntry| {
+                let mount = mounts.by_id(other.mount);
+                mount.is_some_and(|it| !path.covers(&it.path.join(&other.below)))
+            };
+            let is_kept = |file| {
+                let mut paths = catalog.paths(file).into_iter();
+                paths.any(|it| it.rule == Some(Policy::Pin) && is_outside(&it))
+            };
             let reached = mounts.iter().filter(|mount| mount.path.overlaps(&path));
             let files = reached.flat_map(|mount| {
                 let pick = |file, entry: &CatalogEntry| {
-                    (entry.mount == mount.id && (!entry.is_gone || change == BlockChange::Free))
-                        .then_some((mount.id, file, entry.size))
+                    (entry.mount == mount.id
+                        && (!entry.is_gone || change == BlockChange::Free)
+                        && !is_kept(file))
+                    .then_some((mount.id, file, entry.size))
                 };
                 match mount.path.strip(path.as_str()) {
                     // Only a scan finds the files whose paths are not known.
@@ -276,7 +353,7 @@ impl CachedBlocks {
     }
 
     /// Gives the cached blocks of `file` the policy of its entry in the catalog. Pinned ones stay so.
-    pub(crate) async fn restore_rank(&self, file: FileId) {
+    async fn restore_rank(&self, file: FileId) {
         let Some(entry) = self.quotas.catalog.get(file) else {
             return;
         };
@@ -312,14 +389,14 @@ impl CachedBlocks {
         let _ = pruned.await;
     }
 
-    /// Returns the cached and arriving blocks of the files for which `pick` returns a value, in
+    /// Returns the cached and arriving blocks of the files for whose paths `pick` returns a value, in
     /// batches with the same value.
     pub(crate) async fn find_blocks<T: Copy + PartialEq + Send + 'static>(
         &self,
-        mut pick: impl FnMut(&mut CatalogEntry) -> Option<T> + Send + 'static,
+        mut pick: impl FnMut(&mut Vec<CatalogEntry>) -> Option<T> + Send + 'static,
     ) -> Vec<(T, Vec<SizedBlock>)> {
         self.batch_blocks(move |catalog| {
-            catalog.select(|file, entry| Some((pick(entry)?, file, entry.size)))
+            catalog.select(|file, paths| Some((pick(paths)?, file, paths.first()?.size)))
         })
         .await
     }
@@ -403,7 +480,7 @@ mod tests {
         assert_eq!(are_pinned(), [false, true]);
         assert_eq!(renew().await, [false], "a load has to name the file");
 
-        catalog.replace(node.block.file, entry);
+        catalog.add_path(node.block.file, &entry);
         blocks.restore_rank(node.block.file).await;
         assert_eq!(are_pinned(), [true, true]);
     }

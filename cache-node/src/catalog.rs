@@ -28,10 +28,11 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::paths::Depth;
-use self::records::{PAGE_LEN, SlotState};
+use self::records::{PAGE_LEN, SlotState, path_key};
 use self::table::FileTable;
 
-/// Name of the catalog's file in the data directory. A later entry of a file replaces an earlier one.
+/// Name of the catalog's file in the data directory. A later entry of a file replaces an earlier one
+/// at the same path.
 const FILE: &str = "catalog-2";
 /// Name of the file in which earlier releases kept entries without versions.
 const UNVERSIONED_FILE: &str = "catalog";
@@ -42,8 +43,8 @@ const READ_LEN: usize = 256 << 10;
 /// Most blocks of one file that are looked for. Sizes come from clients, and a wrong one must not cause an endless search.
 const MAX_BLOCKS: u64 = 1 << 24;
 
-/// The files that were requested from this node. A file that several mounts contain belongs to the first one, until a
-/// pinned load takes it.
+/// The files that were requested from this node. Each has the path at which it was first read, and
+/// every other one at which a pin has covered it.
 #[derive(Debug, Default)]
 pub struct FileCatalog {
     /// Reads share this lock. A pass over millions of files takes it for a few at a time.
@@ -58,7 +59,7 @@ pub struct FileCatalog {
     on_unsaved: Notify,
 }
 
-/// One version of one file.
+/// One version of one file, at one of its paths.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogEntry {
     /// Its mount.
@@ -69,11 +70,11 @@ pub struct CatalogEntry {
     pub size: u64,
     /// Time of its last read at this node, in Unix milliseconds.
     pub read_ms: u64,
-    /// The policy that the pins and the mount's options last prescribed for its blocks; `None` if that is not known.
+    /// The policy that the pins and the mount's options last prescribed at this path; `None` if that is not known.
     pub rule: Option<Policy>,
     /// Its version; `None` if an earlier release recorded the file.
     pub version: Option<FileVersion>,
-    /// True if the store was found not to have this version any more.
+    /// True if the store was found not to have this version here any more, and it has no other path.
     #[serde(skip)]
     pub is_gone: bool,
 }
@@ -95,13 +96,13 @@ impl FileCatalog {
             if let Some(earlier) = self.get(file) {
                 entry.rule = earlier.rule;
             }
-            self.replace(file, entry);
+            self.add_path(file, &entry);
         }
     }
 
-    /// Sets the entry of `file`, and has it saved soon.
-    pub(crate) fn replace(&self, file: FileId, entry: CatalogEntry) {
-        self.table.write().insert(file, &entry);
+    /// Sets the entry of `file` at one path, and has it saved soon.
+    pub(crate) fn add_path(&self, file: FileId, entry: &CatalogEntry) {
+        self.table.write().insert(file, entry);
         self.mark_changed();
         self.unsaved.lock().push(file);
         self.on_unsaved.notify_one();
@@ -114,14 +115,26 @@ impl FileCatalog {
         }
     }
 
-    /// Returns the entry of `file`.
+    /// Returns an entry of `file` whose rule its blocks have: the strongest among its paths.
     pub(crate) fn get(&self, file: FileId) -> Option<CatalogEntry> {
         self.table.read().get(file)
     }
 
+    /// Returns the entries of `file` at all its paths, in no order.
+    pub(crate) fn paths(&self, file: FileId) -> Vec<CatalogEntry> {
+        self.table.read().paths(file)
+    }
+
+    /// Returns the entry of `file` at the path `below` in `mount`.
+    pub(crate) fn at(&self, file: FileId, mount: MountId, below: &str) -> Option<CatalogEntry> {
+        let table = self.table.read();
+        let slot = table.slot_at(file, &path_key(mount, below))?;
+        Some(table.records().get(slot)?.1)
+    }
+
     /// Reports whether `file` has an entry.
     pub(crate) fn contains(&self, file: FileId) -> bool {
-        self.table.read().slot_of(file).is_some()
+        self.table.read().slots_of(file).next().is_some()
     }
 
     /// Reports whether there is a file at `depth` of `below`, or one may still be loaded.
@@ -129,13 +142,23 @@ impl FileCatalog {
         self.is_loading() || self.files_at(mount, below, depth).next().is_some()
     }
 
-    /// Records that the store no longer has `file`.
-    pub(crate) fn mark_gone(&self, file: FileId) {
+    /// Records that `file` is no longer at `below` in `mount`. Returns true if that was its last
+    /// path, whose entry stays as one that is gone.
+    pub(crate) fn lose_path(&self, file: FileId, mount: MountId, below: &str) -> bool {
         let mut table = self.table.write();
+        let Some(slot) = table.slot_at(file, &path_key(mount, below)) else {
+            return false;
+        };
+        if table.slots_of(file).count() > 1 {
+            table.remove_slot(slot);
+            self.mark_changed();
+            return false;
+        }
         if let Some(mut entry) = table.get(file) {
             entry.is_gone = true;
             table.insert(file, &entry);
         }
+        true
     }
 
     /// Returns the files at `depth` of the path `below`, in the order of their paths.
@@ -157,13 +180,16 @@ impl FileCatalog {
     pub(crate) fn record_read(&self, file: FileId) -> FilePath {
         let now_ms = unix_ms(SystemTime::now());
         let table = self.table.read();
-        let Some(slot) = table.slot_of(file) else {
+        let mut state = None;
+        for head in table.slots_of(file).map(|slot| table.records().head(slot)) {
+            head.read_ms.store(now_ms, Relaxed);
+            state = Some(head.state);
+        }
+        let Some(state) = state else {
             return FilePath::Unknown;
         };
-        let head = table.records().head(slot);
-        head.read_ms.store(now_ms, Relaxed);
         self.mark_changed();
-        if head.state == SlotState::Versioned {
+        if state == SlotState::Versioned {
             return FilePath::Known;
         }
         match table.get(file).and_then(|gone| gone.version) {
@@ -173,29 +199,27 @@ impl FileCatalog {
         }
     }
 
-    /// Returns the mount and the length of `block`, or `None` if its file is not known.
-    pub(crate) fn block_mount(&self, block: &BlockId, size: BlockSize) -> Option<(MountId, u32)> {
-        let file = self.get(block.file)?;
-        Some((file.mount, size.block_len(block.index, file.size)))
-    }
-
-    /// Calls `pick` for each file, which may change its entry. Returns the results that are not `None`.
+    /// Calls `pick` with the entries of each file, which it may change or remove. Returns the results
+    /// that are not `None`.
     pub fn select<T>(
         &self,
-        mut pick: impl FnMut(FileId, &mut CatalogEntry) -> Option<T>,
+        mut pick: impl FnMut(FileId, &mut Vec<CatalogEntry>) -> Option<T>,
     ) -> Vec<T> {
         let mut picked = Vec::new();
         let slots = self.table.read().records().slots();
         for first in (0..slots).step_by(PAGE_LEN) {
             let mut table = self.table.write();
             for slot in (first..slots).take(PAGE_LEN) {
-                let Some((file, before)) = table.records().get(slot) else {
+                // Each file comes up at its last slot. A free slot is none of any file.
+                let file = table.records().head(slot).file;
+                if table.slots_of(file).max() != Some(slot) {
                     continue;
-                };
-                let mut entry = before.clone();
-                picked.extend(pick(file, &mut entry));
-                if entry != before {
-                    table.insert(file, &entry);
+                }
+                let before = table.paths(file);
+                let mut entries = before.clone();
+                picked.extend(pick(file, &mut entries));
+                if entries != before {
+                    table.set_paths(file, &entries);
                     self.mark_changed();
                 }
             }
@@ -204,7 +228,7 @@ impl FileCatalog {
         picked
     }
 
-    /// Returns all files, in no order. Holds no lock between two of them.
+    /// Returns all entries, in no order. Holds no lock between two of them.
     pub(crate) fn files(&self) -> impl Iterator<Item = (FileId, CatalogEntry)> {
         let slots = self.table.read().records().slots();
         (0..slots).filter_map(|slot| self.table.read().records().get(slot))
@@ -214,12 +238,12 @@ impl FileCatalog {
     pub fn forget(&self, file: FileId, read_ms: u64) {
         let mut table = self.table.write();
         if table.read_ms(file).is_some_and(|last| last <= read_ms) {
-            table.remove(file);
+            table.set_paths(file, &[]);
             self.mark_changed();
         }
     }
 
-    /// Returns the number of files.
+    /// Returns the number of files. One with several paths counts for each.
     pub fn file_count(&self) -> usize {
         self.table.read().records().len()
     }
@@ -344,7 +368,7 @@ impl FileCatalog {
         let files = std::mem::take(&mut *self.unsaved.lock());
         let encoded = files
             .into_iter()
-            .filter_map(|file| Some((file, self.get(file)?)))
+            .flat_map(|file| self.paths(file).into_iter().map(move |it| (file, it)))
             .try_fold(Vec::new(), |mut encoded, file| {
                 postcard::to_extend(&file, &mut encoded).map(|()| encoded)
             });
@@ -382,6 +406,11 @@ impl CatalogEntry {
             version: self.version.clone()?,
         })
     }
+}
+
+/// Returns a key by which a pin outranks a hold, and that all other rules.
+pub(crate) fn strength(rule: Option<Policy>) -> (bool, bool) {
+    (rule == Some(Policy::Pin), rule == Some(Policy::Hold))
 }
 
 /// Returns all blocks of `file`, which has `size` bytes.
@@ -436,7 +465,7 @@ mod tests {
     use super::*;
 
     fn entries(catalog: &FileCatalog) -> Vec<(FileId, CatalogEntry)> {
-        catalog.select(|file, entry| Some((file, entry.clone())))
+        catalog.files().collect()
     }
 
     /// Returns an image of a dataset on S3.
@@ -455,7 +484,7 @@ mod tests {
         let mut model = BTreeMap::from_iter((0..5000).map(image));
         model
             .iter()
-            .for_each(|(file, entry)| catalog.replace(*file, entry.clone()));
+            .for_each(|(file, entry)| catalog.add_path(*file, entry));
         assert!(catalog.memory().0 <= 5000 * 110);
         for number in 0..3000 {
             let (mut file, mut entry) = image(number);
@@ -466,7 +495,7 @@ mod tests {
             }
             entry.below = "é".repeat(1 + number as usize % 40).into();
             entry.version = Some(FileVersion::ETag(format!("\"{number:032X}\"").into()));
-            catalog.replace(file, entry.clone());
+            (catalog.table.write()).set_paths(file, std::slice::from_ref(&entry));
             model.insert(file, entry);
         }
         assert_eq!(catalog.memory().1, 5000, "free slots are used again");
@@ -486,6 +515,34 @@ mod tests {
                     .eq(sorted.iter().cloned())
             );
         }
+    }
+
+    #[test]
+    fn a_file_is_gone_only_with_its_last_path_and_all_paths_survive_a_crash() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, read) = image(1);
+        let pinned = CatalogEntry {
+            mount: MountId(4),
+            rule: Some(Policy::Pin),
+            ..read.clone()
+        };
+        let crashed = FileCatalog::default();
+        for entry in [&read, &pinned, &read] {
+            crashed.add_path(file, entry);
+        }
+        crashed.save_new(dir.path()).unwrap();
+        let catalog = FileCatalog::default();
+        catalog
+            .load(dir.path(), u64::MAX, &CancellationToken::new())
+            .unwrap();
+        assert_eq!(catalog.select(|_, paths| Some(paths.len())), [2]);
+        assert_eq!(catalog.get(file).as_ref(), Some(&pinned));
+        assert!(!catalog.lose_path(file, pinned.mount, &pinned.below));
+        assert_eq!(catalog.get(file).as_ref(), Some(&read));
+        assert!(catalog.lose_path(file, read.mount, &read.below));
+        assert_eq!(catalog.record_read(file), FilePath::LeftBehind);
+        catalog.add_path(file, &pinned);
+        assert_eq!(catalog.paths(file), [pinned]);
     }
 
     #[test]
@@ -524,7 +581,7 @@ mod tests {
         catalog
             .load(dir.path(), u64::MAX, &CancellationToken::new())
             .unwrap();
-        let mount = catalog.block_mount(&BlockId::new(file, 0), BlockSize::DEFAULT);
+        let mount = catalog.get(file).map(|it| (it.mount, it.size));
         assert_eq!(mount, Some((MountId(3), 100)));
         assert!(!catalog.touch(file));
         catalog.record(file, || CatalogEntry {

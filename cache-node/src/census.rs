@@ -4,7 +4,7 @@
 use millpond_proto::pinned_load::Census;
 use millpond_proto::ring::MAX_OWNERS;
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::{BlockId, FileId, Mount, MountPath, NodeId};
+use millpond_proto::{BlockId, FileId, MountPath, NodeId};
 use millpond_store::{BlockStore, Policy};
 
 use crate::catalog::{CatalogEntry, Depth, FileCatalog, blocks_of};
@@ -38,8 +38,8 @@ impl CensusTaker<'_> {
         let mut bytes = Vec::new();
         for load in self.loads.all() {
             let mut sum = 0;
-            for (mount, file, entry) in self.files_at(&load.path) {
-                sum += self.count_file(mount, file, &entry, load.replicas, &mut wrong);
+            for (file, entry) in self.files_at(&load.path) {
+                sum += self.count_file(file, &entry, load.replicas, &mut wrong);
             }
             bytes.extend((sum > 0).then_some((load.stamp, sum)));
         }
@@ -53,34 +53,30 @@ impl CensusTaker<'_> {
 
     /// Returns the known files at and below `path` that the store still has. A snapshot's own
     /// object is none of them: no load has ordered it, so its bytes would hide a loss.
-    fn files_at<'a>(
-        &'a self,
-        path: &'a MountPath,
-    ) -> impl Iterator<Item = (&'a Mount, FileId, CatalogEntry)> {
+    fn files_at<'a>(&'a self, path: &'a MountPath) -> impl Iterator<Item = (FileId, CatalogEntry)> {
         let mounts = self.placement.view().mounts.iter();
         mounts
             .filter(|mount| mount.path.overlaps(path))
             .flat_map(|mount| {
                 let below = mount.path.strip(path.as_str()).unwrap_or_default();
                 let files = self.catalog.files_at(mount.id, below, Depth::Tree);
-                let files =
-                    files.filter(|(_, it)| !it.is_gone && !is_snapshot_object(mount, &it.below));
-                files.map(move |(file, entry)| (mount, file, entry))
+                files.filter(|(_, it)| !it.is_gone && !is_snapshot_object(mount, &it.below))
             })
     }
 
     /// Returns the bytes of `file` that this node has as one of their first `replicas` owners.
     fn count_file(
         &self,
-        mount: &Mount,
         file: FileId,
         entry: &CatalogEntry,
         replicas: u8,
         wrong: &mut WrongPins,
     ) -> u64 {
         let block_size = self.placement.view().block_size;
-        // Another load above or below this one may have more replicas.
-        let most = self.loads.replicas(mount, &entry.below).unwrap_or(replicas);
+        // Another load may have more replicas, at this path or another.
+        let mounts = &self.placement.view().mounts;
+        let most = self.loads.most_replicas(mounts, &self.catalog.paths(file));
+        let most = most.unwrap_or(replicas);
         let mut sum = 0;
         for block in blocks_of(file, entry.size, block_size) {
             let tier = self.store.locate(&block);

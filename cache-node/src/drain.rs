@@ -222,12 +222,13 @@ impl Drain {
             return Attempt::Gone;
         };
         pace.wait(block.len()).await;
-        let entry = self.service.quotas.catalog.get(id.file);
+        let entry =
+            (self.service.quotas).main_entry(id.file, &self.service.view.load().view().mounts);
         if entry.as_ref().is_some_and(|entry| entry.is_gone) {
             return Attempt::Gone;
         }
         let source = entry.as_ref().and_then(CatalogEntry::source);
-        let owners = self.ordered_owners(&id, entry.as_ref());
+        let owners = self.ordered_owners(&id);
         let file = source.as_ref().zip(entry.map(|entry| entry.size));
         let mut outcome = PutOutcome::Kept;
         for to in owners {
@@ -242,12 +243,10 @@ impl Drain {
     }
 
     /// Returns the nodes that are to have `block`. `None` stands for its first owner at the time of each offer.
-    fn ordered_owners(&self, block: &BlockId, entry: Option<&CatalogEntry>) -> Vec<Option<NodeId>> {
+    fn ordered_owners(&self, block: &BlockId) -> Vec<Option<NodeId>> {
         let placement = self.service.view.load();
-        let replicas = entry.and_then(|entry| {
-            let mount = placement.view().mounts.by_id(entry.mount)?;
-            self.service.pins.replicas(mount, &entry.below)
-        });
+        let paths = self.service.quotas.catalog.paths(block.file);
+        let replicas = (self.service.pins).most_replicas(&placement.view().mounts, &paths);
         let owners = placement.ring().owners(block, replicas.unwrap_or(1).into());
         let further = owners.as_slice().iter().skip(1).copied().map(Some);
         std::iter::once(None).chain(further).collect()

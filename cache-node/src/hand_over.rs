@@ -25,6 +25,7 @@ use self::places::{Afterwards, Places, RingChange};
 use crate::jobs::JobNodes;
 use crate::metrics::PutOutcome;
 use crate::priority::blocks_by_priority;
+use crate::quotas::account_of;
 use crate::server::NodeService;
 use crate::transfer::{PUT_TIMEOUT, Pace, send_block};
 use crate::view::Placement;
@@ -146,10 +147,15 @@ impl HandOver {
         self.unaccounted.lock().extend(leaving);
         let (left, refused) = self.move_all(placement, &moves).await;
         for block in std::mem::take(&mut *self.unaccounted.lock()) {
-            let size = placement.view().block_size;
-            let file = quotas.catalog.block_mount(&block, size);
-            if let Some((mount, len)) = file.filter(|_| store.locate(&block) != Tier::None) {
-                quotas.record_use(mount, block, len);
+            let view = placement.view();
+            let entry = quotas.main_entry(block.file, &view.mounts);
+            if let Some(entry) = entry.filter(|_| store.locate(&block) != Tier::None) {
+                let len = view.block_size.block_len(block.index, entry.size);
+                quotas.charge(
+                    account_of(entry.mount, &view.mounts),
+                    &[(block, len)],
+                    store,
+                );
             }
         }
         misplaced.set_owners(epoch, waiting(&left));
@@ -321,7 +327,8 @@ impl HandOver {
             fills,
             ..
         } = &*self.service;
-        let entry = quotas.catalog.get(id.file).filter(|it| !it.is_gone)?;
+        let entry = quotas.main_entry(id.file, &view.load().view().mounts);
+        let entry = entry.filter(|it| !it.is_gone)?;
         let len = view
             .load()
             .view()
@@ -367,9 +374,10 @@ fn places_of(service: &NodeService, change: &RingChange<'_>, block: &BlockId) ->
         return None;
     }
     // Blocks without a file, such as pages of listings, are of use only to this process.
-    let entry = service.quotas.catalog.get(block.file);
-    let entry = entry.filter(|entry| !entry.is_gone)?;
-    let mount = change.now.view().mounts.by_id(entry.mount);
-    let replicas = mount.and_then(|mount| service.pins.replicas(mount, &entry.below));
+    let paths = service.quotas.catalog.paths(block.file);
+    if paths.iter().all(|it| it.is_gone) {
+        return None;
+    }
+    let replicas = (service.pins).most_replicas(&change.now.view().mounts, &paths);
     change.places(block, replicas)
 }

@@ -8,7 +8,6 @@
 //! | `worker` | the exchange with the coordinators, which starts and stops jobs |
 //! | `run` | the steps of one job |
 //! | `listing`, `manifest` | finds the files; keeps them on disk for the passes over them |
-//! | `snapshot_pins` | the pins that cover a file in a snapshot, or in its live mount |
 //! | `tally` | the bytes below each path of a pinned load |
 //! | `load`, `change` | the passes that load blocks, and those that free, pin or unpin them |
 //! | `check_names` | finds out whether the names of a load have stayed |
@@ -28,7 +27,6 @@ mod manifest;
 mod nodes;
 mod progress;
 mod run;
-mod snapshot_pins;
 mod tally;
 mod worker;
 

@@ -15,7 +15,8 @@
 //! | [`view`] | the cluster view in use, and the previous owners of blocks |
 //! | `quotas` | limits what one mount may keep in the tiers |
 //! | `jobs` | runs the jobs that load, free, pin and unpin files |
-//! | `catalog`, `pins`, `hub_pins`, `namesakes`, `retention` | the paths of cached files; pinned paths, also in other revisions and snapshots; applies pins and idle times to cached blocks |
+//! | `catalog`, `pins`, `other_paths`, `retention` | the paths of cached files; pinned paths; those at which a file may also be; applies pins and idle times to cached blocks |
+//! | `snapshot_watch` | notices mounted snapshots that are gone |
 //! | `reconcile`, `suspects` | releases the blocks of deleted and replaced files; the paths that it is to check |
 //! | `renames`, `transfer` | lets blocks follow renames; sends a block to its owner |
 //! | `usage` | counts and reports reads |
@@ -43,13 +44,12 @@ pub mod fill;
 mod fixture;
 mod gateway;
 pub mod hand_over;
-mod hub_pins;
 mod jobs;
 pub mod memory;
 pub mod metadata;
 pub mod metrics;
-mod namesakes;
 pub mod node;
+mod other_paths;
 mod own_client;
 pub mod peers;
 mod pins;
@@ -60,6 +60,7 @@ mod refusal;
 mod renames;
 mod retention;
 pub mod server;
+mod snapshot_watch;
 mod suspects;
 mod transfer;
 pub mod ufs_table;

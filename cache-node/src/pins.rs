@@ -6,18 +6,20 @@ use std::sync::Arc;
 use millpond_proto::change::parent;
 use millpond_proto::pinned_load::{Census, LoadToKeep, LoadsToKeep};
 use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
-use millpond_proto::{Mount, MountId, MountPath, MountTable, Profile};
+use millpond_proto::{Mount, MountPath, MountTable, Profile};
 use millpond_store::Policy;
 use tokio::sync::watch;
 
-use crate::hub_pins::HubPins;
-use crate::namesakes::namesake;
+use crate::catalog::CatalogEntry;
+use crate::other_paths::OtherPaths;
 use crate::ufs_table::is_snapshot;
 
 /// The pins, as this node last heard of them. Clones share them.
 #[derive(Debug, Default, Clone)]
 pub struct Pins {
     paths: watch::Sender<Option<Arc<PinSet>>>,
+    /// The same pins by the places in their stores, as they were last applied.
+    pub(crate) other_paths: watch::Sender<Arc<OtherPaths>>,
     pub(crate) loads: watch::Sender<Arc<KeptLoads>>,
     /// This node's part of those loads; `None` until it has counted.
     pub(crate) census: watch::Sender<Option<Census>>,
@@ -67,9 +69,9 @@ impl Pins {
         self.paths.subscribe()
     }
 
-    /// Returns the pins in the hubs of `mounts`; `None` until a coordinator has named the pins.
-    pub(crate) fn of_hubs(&self, mounts: &MountTable) -> Option<HubPins> {
-        Some(self.paths.borrow().as_ref()?.of_hubs(mounts))
+    /// Returns the most replicas that a load has ordered at any of the `paths` of a file.
+    pub(crate) fn most_replicas(&self, mounts: &MountTable, paths: &[CatalogEntry]) -> Option<u8> {
+        self.loads.borrow().most_replicas(mounts, paths)
     }
 
     /// Returns the policy for the blocks of the file at `below` in `mount`.
@@ -90,6 +92,12 @@ impl KeptLoads {
         self.all.last_stamp
     }
 
+    /// Returns the most replicas that a load has ordered at any of the `paths` of a file.
+    pub(crate) fn most_replicas(&self, mounts: &MountTable, paths: &[CatalogEntry]) -> Option<u8> {
+        let ordered = |path: &CatalogEntry| self.replicas(mounts.by_id(path.mount)?, &path.below);
+        paths.iter().filter_map(ordered).max()
+    }
+
     /// Returns the most replicas that a load has ordered of the file at `below` in `mount`.
     pub(crate) fn replicas(&self, mount: &Mount, below: &str) -> Option<u8> {
         if self.replicas.is_empty() {
@@ -104,23 +112,9 @@ impl KeptLoads {
 }
 
 impl PinSet {
-    /// Returns those that lie in the hubs of `mounts`.
-    pub(crate) fn of_hubs(&self, mounts: &MountTable) -> HubPins {
-        HubPins::new(mounts, self.0.iter().map(String::as_str))
-    }
-
-    /// Returns a pinned path in a live one of `mounts` that names the same object as `below` in `own`.
-    pub(crate) fn live_namesake(
-        &self,
-        mounts: &MountTable,
-        own: &Mount,
-        below: &str,
-    ) -> Option<(MountId, String)> {
-        let mut live = mounts.iter().filter(|mount| !is_snapshot(mount));
-        live.find_map(|mount| {
-            let below = namesake(own, below, mount)?;
-            (self.policy(mount, &below) == Policy::Pin).then_some((mount.id, below))
-        })
+    /// Returns them by their places in the stores of `mounts`.
+    pub(crate) fn by_place(&self, mounts: &MountTable) -> OtherPaths {
+        OtherPaths::new(mounts, self.0.iter().map(String::as_str))
     }
 
     /// Returns the policy for the blocks of the file at `below` in `mount`.

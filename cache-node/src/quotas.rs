@@ -3,7 +3,11 @@
 //! A quota applies to the whole cluster. Each node enforces its share of it, in proportion to its share of the ring.
 //! Requests say which mount a block belongs to. The accounts are stored in the data directory, so that they survive a
 //! restart. When a mount gets a quota later, its earlier blocks count too.
+//!
+//! A pinned block is in one account, that of its [`main_path`]. Any other is in the account of each mount that reads it.
+//! A snapshot with a base shares the account of that.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::PathBuf;
@@ -17,10 +21,10 @@ use tracing::{debug, warn};
 
 use millpond_proto::profile::cache_quota;
 use millpond_proto::wire::frame::Tier;
-use millpond_proto::{BlockId, ClusterView, Mount, MountId, MountTable, NodeId};
+use millpond_proto::{BlockId, ClusterView, FileId, Mount, MountId, MountTable, NodeId};
 use millpond_store::{BlockStore, Demand, Policy, Quota};
 
-use crate::catalog::FileCatalog;
+use crate::catalog::{CatalogEntry, FileCatalog, strength};
 use crate::view::CurrentView;
 
 /// Interval at which the accounts are compared with the tiers and saved. A change of the mount table takes effect at
@@ -34,6 +38,8 @@ const FILE: &str = "quotas";
 #[derive(Debug, Default)]
 pub struct Quotas {
     accounts: Mutex<BTreeMap<MountId, Quota>>,
+    /// The base of each snapshot that has one, as of the last round.
+    bases: Mutex<BTreeMap<MountId, MountId>>,
     /// Mounts whose accounts include the blocks that were cached before the quota was set.
     complete: Mutex<BTreeSet<MountId>>,
     /// True from a start until the accounts know which of their blocks are pinned.
@@ -83,7 +89,7 @@ impl Quotas {
     ) -> Option<Allowance> {
         Some(Allowance {
             quotas: Arc::clone(self),
-            mount: mount.id,
+            mount: view.mounts.quota_holder(mount).id,
             bytes: node_share(quota_of(mount)?, view, me)?,
         })
     }
@@ -115,16 +121,53 @@ impl Quotas {
 
     /// Counts a reader's miss of a block that is not fetched.
     pub(crate) fn count_miss(&self, mount: MountId, block: &BlockId) {
-        if let Some(quota) = self.accounts.lock().get_mut(&mount) {
-            quota.count_miss(block);
+        self.with_account(mount, |quota| quota.count_miss(block));
+    }
+
+    /// Counts a read through `mount` of a block of `len` bytes, which `store` has.
+    pub fn record_use(&self, mount: MountId, block: BlockId, len: u32, store: &BlockStore) {
+        self.with_account(mount, |quota| {
+            if quota.contains(&block) || !store.is_pinned(&block) {
+                quota.record_use(block, len);
+            }
+        });
+    }
+
+    /// Calls `change` with the account that `mount` uses, if it has one.
+    fn with_account(&self, mount: MountId, change: impl FnOnce(&mut Quota)) {
+        let mut accounts = self.accounts.lock();
+        if accounts.is_empty() {
+            return;
+        }
+        let base = self.bases.lock().get(&mount).copied();
+        if let Some(account) = accounts.get_mut(&base.unwrap_or(mount)) {
+            change(account);
         }
     }
 
-    /// Counts the use of a cached block of `len` bytes.
-    pub fn record_use(&self, mount: MountId, block: BlockId, len: u32) {
-        if let Some(quota) = self.accounts.lock().get_mut(&mount) {
-            quota.record_use(block, len);
+    /// Puts `blocks` of `store` with their lengths into the account of `mount`, and into no other.
+    pub(crate) fn charge(&self, mount: MountId, blocks: &[(BlockId, u32)], store: &BlockStore) {
+        for (id, account) in self.accounts.lock().iter_mut() {
+            for (block, len) in blocks {
+                if *id == mount {
+                    account.record_use(*block, *len);
+                    account.set_pinned(block, store.is_pinned(block));
+                } else {
+                    account.remove(block);
+                }
+            }
         }
+    }
+
+    /// Returns the entry of `file` at its [`main_path`].
+    pub(crate) fn main_entry(&self, file: FileId, mounts: &MountTable) -> Option<CatalogEntry> {
+        main_path(&self.catalog.paths(file), mounts).cloned()
+    }
+
+    /// Returns the bytes in the account of each mount.
+    pub(crate) fn used(&self) -> Vec<(MountId, u64)> {
+        let accounts = self.accounts.lock();
+        accounts.iter().map(|(id, it)| (*id, it.bytes())).collect()
     }
 
     /// Returns the size of the mount's cached blocks in bytes, or 0 if the mount has no quota.
@@ -136,18 +179,19 @@ impl Quotas {
     /// Reports whether [`complete_accounts`](Self::complete_accounts) must be called: a mount has just got a quota.
     fn needs_completion(&self, view: &ClusterView) -> bool {
         let complete = self.complete.lock();
-        let mut limited = view.mounts.iter().filter(|mount| quota_of(mount).is_some());
-        limited.any(|mount| !complete.contains(&mount.id))
+        limited(&view.mounts).any(|(mount, _)| !complete.contains(&mount))
     }
 
     /// Adds the cached blocks of each mount with a quota to its account. `cached` lists all blocks that the node has.
     fn complete_accounts(&self, view: &ClusterView, cached: &[BlockId]) {
-        let limited = view.mounts.iter().filter(|mount| quota_of(mount).is_some());
-        let limited: BTreeSet<MountId> = limited.map(|mount| mount.id).collect();
+        let limited = BTreeSet::from_iter(limited(&view.mounts).map(|(mount, _)| mount));
         for block in cached {
-            if let Some((mount, len)) = self.catalog.block_mount(block, view.block_size)
+            if let Some(CatalogEntry { mount, size, .. }) =
+                self.main_entry(block.file, &view.mounts)
+                && let mount = account_of(mount, &view.mounts)
                 && limited.contains(&mount)
             {
+                let len = view.block_size.block_len(block.index, size);
                 self.accounts
                     .lock()
                     .entry(mount)
@@ -161,14 +205,17 @@ impl Quotas {
     /// Updates all accounts to the mount table of `view` and to the blocks in `store`. Returns the blocks that exceed
     /// their quotas, which the caller must remove.
     fn reconcile(&self, view: &ClusterView, me: NodeId, store: &BlockStore) -> Vec<BlockId> {
+        let bases = view
+            .mounts
+            .iter()
+            .filter_map(|it| Some((it.id, view.mounts.base_of(it)?.id)));
+        *self.bases.lock() = bases.collect();
+        let limited = BTreeMap::from_iter(limited(&view.mounts));
         let mut accounts = self.accounts.lock();
-        accounts.retain(|id, _| view.mounts.by_id(*id).and_then(quota_of).is_some());
+        accounts.retain(|id, _| limited.contains_key(id));
         let mut excess = Vec::new();
-        for mount in view.mounts.iter() {
-            let Some(quota) = quota_of(mount) else {
-                continue;
-            };
-            let account = accounts.entry(mount.id).or_default();
+        for (mount, quota) in limited {
+            let account = accounts.entry(mount).or_default();
             // A draining node owns no part of the ring. It keeps its blocks until other nodes have them.
             let room = node_share(quota, view, me).unwrap_or(u64::MAX);
             // The tiers evict blocks without telling the accounts, so each block is looked up.
@@ -404,6 +451,33 @@ fn digest(accounts: &SavedAccounts) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(accounts)
 }
 
+/// Returns the one of the `paths` of a file that decides its policy and its quota: a pinned one if
+/// there is any, and of several the one with the largest quota. So no smaller quota evicts it.
+pub(crate) fn main_path<'a>(
+    paths: &'a [CatalogEntry],
+    mounts: &MountTable,
+) -> Option<&'a CatalogEntry> {
+    if let [only] = paths {
+        return Some(only);
+    }
+    let room = |mount: &Mount| quota_of(mount).unwrap_or(u64::MAX);
+    paths.iter().max_by_key(|path| {
+        let room = mounts.by_id(path.mount).map(room);
+        (strength(path.rule), room, Reverse(path.mount))
+    })
+}
+
+/// Returns the mount whose account the blocks of `mount` are in.
+pub(crate) fn account_of(mount: MountId, mounts: &MountTable) -> MountId {
+    (mounts.by_id(mount)).map_or(mount, |it| mounts.quota_holder(it).id)
+}
+
+/// Returns the mounts that have accounts, with their quotas.
+fn limited(mounts: &MountTable) -> impl Iterator<Item = (MountId, u64)> {
+    let holders = mounts.iter().filter(|it| it.snapshot_of().is_none());
+    holders.filter_map(|it| Some((it.id, quota_of(it)?)))
+}
+
 /// Returns the quota of a mount in bytes, or `None` if it has none.
 fn quota_of(mount: &Mount) -> Option<u64> {
     // A newer release may write values that this one does not understand. They count as no quota.
@@ -425,11 +499,10 @@ mod tests {
     use std::time::Instant;
 
     use bytes::Bytes;
-    use millpond_proto::{BlockSize, ClusterId, Epoch, FileId, Member, MemberState, Ring};
+    use millpond_proto::{BlockSize, ClusterId, Epoch, Member, MemberState, Ring};
     use millpond_store::{Block, StoreConfig};
 
     use super::*;
-    use crate::catalog::CatalogEntry;
 
     const BLOCK: u32 = 64 << 10;
 

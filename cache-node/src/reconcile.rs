@@ -9,11 +9,13 @@
 //! | `listings` | compares cached files with the listings that nodes have made anyway |
 //! | `check` | asks the store, and releases or restores blocks |
 //! | `hub` | the same for the model hub, whose files have a path in each revision |
+//! | `shared` | looks for files at the pinned paths where they may also be |
 
 mod after_start;
 mod check;
 mod hub;
 mod listings;
+mod shared;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -32,7 +34,6 @@ use crate::cached_blocks::CachedBlocks;
 use crate::catalog::CatalogEntry;
 use crate::jobs::JobNodes;
 use crate::metadata::NodeMetadata;
-use crate::pins::Pins;
 use crate::renames::Renames;
 use crate::ufs_table::UfsTable;
 
@@ -50,7 +51,6 @@ type CachedFile = (FileId, CatalogEntry);
 /// Keeps the cached files in line with their stores, in the background.
 pub(crate) struct Reconciler {
     pub(crate) blocks: CachedBlocks,
-    pub(crate) pins: Pins,
     pub(crate) renames: Renames,
     pub(crate) metadata: Arc<NodeMetadata>,
     pub(crate) ufs: Arc<UfsTable>,
@@ -63,12 +63,14 @@ impl Reconciler {
     /// Works until `stop` is cancelled.
     #[compiled_once]
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let tasks: [BoxFuture<'_, ()>; 6] = [
+        let tasks: [BoxFuture<'_, ()>; 8] = [
             Box::pin(self.check_after_start()),
             Box::pin(self.follow_changes()),
             Box::pin(self.announce_listings()),
             Box::pin(self.follow_listings()),
             Box::pin(self.follow_loads()),
+            Box::pin(self.follow_pins()),
+            Box::pin(self.follow_searches()),
             Box::pin(self.remove_when_unread()),
         ];
         let work = async {

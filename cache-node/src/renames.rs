@@ -60,6 +60,7 @@ struct RenameTables {
 /// A rename that this node was told of.
 #[derive(Debug)]
 struct KnownRename {
+    mount: MountId,
     rename: Rename,
     /// Its place in the order of all renames.
     number: u64,
@@ -197,6 +198,7 @@ impl Renames {
         let renames = &self.0;
         let number = renames.count.fetch_add(1, Ordering::Relaxed);
         let known = Arc::new(KnownRename {
+            mount,
             rename,
             number,
             heard_at: SystemTime::now(),
@@ -317,7 +319,7 @@ mod tests {
             to: "kept".into(),
             file: None,
         });
-        catalog.replace(file, entry);
+        catalog.add_path(file, &entry);
         service.renames.follow_early(catalog);
         assert!(service.renames.is_moving(file));
     }
@@ -335,6 +337,7 @@ mod tests {
             new: None,
         });
         let known = KnownRename {
+            mount: MountId(1),
             rename: Rename {
                 from: "a".into(),
                 to: "b".into(),

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::cached_blocks::CachedBlocks;
-use crate::catalog::{Depth, FileCatalog};
+use crate::cached_blocks::{CachedBlocks, Treatment};
+use crate::catalog::{CatalogEntry, FileCatalog};
 use crate::census::CensusTaker;
 use crate::pins::{PinSet, Pins};
 use crate::view::Placement;
@@ -31,8 +31,6 @@ const CENSUS_PAUSE: Duration = Duration::from_secs(2);
 const CENSUS_REST: u32 = 100;
 /// The same, if they do.
 const CENSUS_SHORT_REST: u32 = 5;
-/// Pause before a file that a snapshot gives back is checked. The catalog has its new path by then.
-const GIVE_BACK_CHECK_DELAY: Duration = Duration::from_secs(1);
 /// Most blocks whose policy is changed at a time.
 const BATCH: usize = 1024;
 /// Pause between two saves of the catalog, for each started 100,000 files.
@@ -173,65 +171,36 @@ impl RetentionKeeper {
     }
 
     /// Gives the blocks of each file the policy that `mounts` and `pins` prescribe, if that has changed.
-    /// The `earlier` table has the mounts that were just removed.
+    /// The rules so far were those of the `earlier` table.
     async fn apply_rules(
         &self,
         mounts: MountTable,
         earlier: Option<MountTable>,
         pins: Arc<PinSet>,
     ) {
-        let hub_pins = pins.of_hubs(&mounts);
-        let suspects = self.blocks.suspects.clone();
-        let found = self.blocks.find_blocks(move |entry| {
-            // The blocks of a removed mount must not stay pinned for ever.
-            let mount = mounts.by_id(entry.mount);
-            let rule = mount.map_or_else(Policy::default, |mount| pins.policy(mount, &entry.below));
-            // Only the hub's trees tell whether a pinned revision has the same file.
-            if (rule != Policy::Pin || entry.is_gone)
-                && mount.is_some_and(|mount| hub_pins.may_cover(mount, &entry.below))
-            {
-                suspects.add(entry.mount, &entry.below, Depth::File, Duration::ZERO);
-                return None;
-            }
-            if entry.is_gone {
-                return None;
-            }
-            // A snapshot has taken it from the live mount's pin, and now gives it back.
-            if rule != Policy::Pin
-                && entry.rule == Some(Policy::Pin)
-                && let Some(own) = mount.or_else(|| earlier.as_ref()?.by_id(entry.mount))
-                && let Some((live, below)) = pins.live_namesake(&mounts, own, &entry.below)
-            {
-                // Its path there may have another version by now.
-                suspects.add(live, &below, Depth::File, GIVE_BACK_CHECK_DELAY);
-                entry.mount = live;
-                entry.below = below.into();
-                return None;
-            }
-            // The next read of a snapshot then takes its object from a removed or a live mount.
-            let name = entry.below.rsplit('/').next().unwrap_or_default();
-            entry.is_gone = rule != Policy::Pin && name.starts_with(SNAPSHOT_OBJECT_PREFIX);
-            let before = entry.rule.replace(rule);
-            // A job may have pinned the file by a list. Only the end of a pin or of the mount undoes that.
-            let keeps_pins = mount.is_some() && before != Some(Policy::Pin) && rule != Policy::Pin;
-            (before != Some(rule) || mount.is_none()).then_some((rule, keeps_pins))
+        let other_paths = Arc::new(pins.by_place(&mounts));
+        self.pins.other_paths.send_replace(other_paths);
+        let found = self.blocks.find_blocks(move |paths| {
+            let earlier = earlier.as_ref().unwrap_or(&mounts);
+            update_rules(paths, earlier, &mounts, &pins)
         });
-        for ((rule, keeps_pins), blocks) in found.await {
-            let ids = blocks.into_iter().map(|(id, _)| id);
-            let ids: Vec<BlockId> = ids
-                .filter(|id| !(keeps_pins && self.blocks.store.is_pinned(id)))
-                .collect();
-            self.blocks.set_policy(&ids, rule).await;
+        for ((before, after), blocks) in found.await {
+            self.blocks.treat(&blocks, before, after).await;
         }
     }
 
-    /// Removes the unpinned blocks of the files that nobody has read for the idle time of their mount.
+    /// Removes the unpinned blocks of the files that nobody has read for the idle times of their mounts.
     async fn evict_idle(&self, idle_times: Vec<(MountId, Duration)>) {
         let now_ms = unix_ms(SystemTime::now());
-        let found = self.blocks.find_blocks(move |entry| {
-            let (mount, idle) = idle_times.iter().find(|(mount, _)| *mount == entry.mount)?;
-            let is_idle = Duration::from_millis(now_ms.saturating_sub(entry.read_ms)) >= *idle;
-            (is_idle && entry.rule != Some(Policy::Pin)).then_some(*mount)
+        let found = self.blocks.find_blocks(move |paths| {
+            let is_idle = |path: &CatalogEntry| {
+                let unread = Duration::from_millis(now_ms.saturating_sub(path.read_ms));
+                path.rule != Some(Policy::Pin)
+                    && (idle_times.iter())
+                        .any(|(mount, idle)| *mount == path.mount && unread >= *idle)
+            };
+            let mount = paths.first()?.mount;
+            paths.iter().all(is_idle).then_some(mount)
         });
         let mut evicted = 0;
         for (mount, blocks) in found.await {
@@ -293,6 +262,39 @@ impl LastCensus {
                 false => self.took * CENSUS_SHORT_REST,
             }
     }
+}
+
+/// Gives the `paths` of a file the rules of `mounts` and `pins`, and drops those of removed mounts.
+/// Returns its treatment before and after, if these differ.
+fn update_rules(
+    paths: &mut Vec<CatalogEntry>,
+    earlier: &MountTable,
+    mounts: &MountTable,
+    pins: &PinSet,
+) -> Option<(Treatment, Treatment)> {
+    let mut before = Treatment::of(paths, earlier);
+    let is_mounted = |path: &CatalogEntry| mounts.by_id(path.mount).is_some();
+    if paths.iter().any(is_mounted) {
+        paths.retain(is_mounted);
+    } else {
+        // Its next read names a path again. The pins of lists end too.
+        paths.truncate(1);
+        paths.first_mut()?.version = None;
+        before.policy = Some(Policy::Pin);
+    }
+    for path in paths.iter_mut().filter(|it| !it.is_gone) {
+        let mount = mounts.by_id(path.mount);
+        path.rule = Some(mount.map_or_else(Policy::default, |it| pins.policy(it, &path.below)));
+    }
+    let after = Treatment::of(paths, mounts);
+    // The next read of a snapshot then takes its object from a live mount.
+    if let [only] = &mut **paths
+        && only.rule != Some(Policy::Pin)
+    {
+        let name = only.below.rsplit('/').next().unwrap_or_default();
+        only.is_gone |= name.starts_with(SNAPSHOT_OBJECT_PREFIX);
+    }
+    (before != after).then_some((before, after))
 }
 
 /// Returns the mounts that have an idle time, with that time.

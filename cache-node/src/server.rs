@@ -57,7 +57,7 @@ use crate::quotas::Quotas;
 use crate::refusal::RequestRefusal;
 use crate::renames::Renames;
 use crate::suspects::Suspects;
-use crate::ufs_table::{UfsTable, is_hub, is_snapshot};
+use crate::ufs_table::UfsTable;
 use crate::usage::NodeUsage;
 use crate::view::CurrentView;
 
@@ -211,7 +211,8 @@ impl NodeService {
                     self.metrics.count_served(cached.tier());
                     if let Some(source) = &request.source {
                         let (mount, block) = (source.mount, request.block);
-                        self.quotas.record_use(mount, block, range.block_len());
+                        self.quotas
+                            .record_use(mount, block, range.block_len(), &self.store);
                     }
                     return self.send_hit(&request, cached, reply).await;
                 }
@@ -392,7 +393,7 @@ impl NodeService {
             },
             former,
             ttl: mount_ttl(&mount),
-            allowance: self.quotas.allowance(&mount, placement.view(), self.me),
+            allowance: self.allowance_of(request.block.file, &mount),
             holders,
         })
     }
@@ -427,11 +428,7 @@ impl NodeService {
             return Err(RequestRefusal::new(ErrorKind::Invalid, message));
         }
         // Recorded for every mount: it may get a quota, a pin or an idle time later, which then includes this file.
-        if !self.quotas.catalog.touch(derived) {
-            Box::pin(self.record_file(derived, &mount, source, request.file_size)).await;
-        } else if is_hub(&mount) || is_snapshot(&mount) {
-            Box::pin(self.take_back(derived, &mount, source)).await;
-        }
+        Box::pin(self.record_read(derived, &mount, source, request.file_size)).await;
         Ok(BlockOrigin { mount, ufs, source })
     }
 

@@ -1,6 +1,7 @@
 //! The paths whose cached files may no longer exist. Only paths with such files are queued.
+//! Also the files that may be pinned at further paths.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,7 @@ use millpond_proto::wire::query::PathInMount;
 use millpond_proto::{FileId, MountId, PathChange};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::timeout;
 
 use crate::catalog::{Depth, FileCatalog};
 
@@ -24,6 +26,9 @@ struct Queues {
     /// The paths to check, each with the earliest time for that.
     paths: Mutex<HashMap<(PathInMount, Depth), Instant>>,
     on_path: Notify,
+    /// The files to look for at their other paths, by the earliest time for that.
+    searches: Mutex<BTreeSet<(Instant, FileId)>>,
+    on_search: Notify,
     /// The directories whose listings have changed.
     listed: Mutex<HashSet<PathInMount>>,
     loads: mpsc::Sender<LoadCheck>,
@@ -44,6 +49,8 @@ impl Default for Suspects {
         Self(Arc::new(Queues {
             paths: Mutex::default(),
             on_path: Notify::new(),
+            searches: Mutex::default(),
+            on_search: Notify::new(),
             listed: Mutex::default(),
             loads,
             waiting_loads: Mutex::new(Some(waiting)),
@@ -86,6 +93,29 @@ impl Suspects {
         let mut paths = self.0.paths.lock();
         let due = paths.extract_if(|(at, _), due| *due <= now && !is_changing(at));
         due.map(|(path, _)| path).collect()
+    }
+
+    /// Has `file` looked for after `delay`, at the pinned paths where it may also be.
+    pub(crate) fn add_search(&self, file: FileId, delay: Duration) {
+        self.0.searches.lock().insert((clock::now() + delay, file));
+        self.0.on_search.notify_one();
+    }
+
+    /// Waits until the search for some files is due, and takes up to `limit` of them.
+    pub(crate) async fn next_searches(&self, limit: usize) -> Vec<FileId> {
+        loop {
+            let now = clock::now();
+            let next = self.0.searches.lock().first().map(|(due, _)| *due);
+            match next {
+                Some(due) if due <= now => {
+                    let mut searches = self.0.searches.lock();
+                    let due = searches.extract_if(..=(now, FileId([u8::MAX; 16])), |_| true);
+                    return due.take(limit).map(|(_, file)| file).collect();
+                }
+                Some(due) => drop(timeout(due - now, self.0.on_search.notified()).await),
+                None => self.0.on_search.notified().await,
+            }
+        }
     }
 
     /// Has the path of the new `file` checked, if `catalog` takes another version for its present one.

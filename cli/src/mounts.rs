@@ -11,7 +11,9 @@ use clap::Subcommand;
 use comfy_table::Table;
 use millpond_net::control::{ControlClient, ControlConfig, MountChecks, MountResult};
 use millpond_process::UsageError;
+use millpond_proto::snapshot_mount::SNAPSHOT_OF_OPTION;
 use millpond_proto::{ErrorKind, Finding, MetadataOptions, Mount, MountPath, MountTable, NodeId};
+use millpond_snapshot::SNAPSHOT_OPTION;
 use millpond_stack::Role;
 use millpond_ufs::UfsUri;
 use serde::Serialize;
@@ -19,6 +21,7 @@ use serde::Serialize;
 use crate::connect::ClusterArgs;
 use crate::options::{StoreLimitArgs, option_map, parse_option};
 use crate::output::{self, PrintArgs};
+use crate::snapshot::{snapshot_of_path, uri_to_mount};
 use crate::status;
 use crate::write_back::wait_for_mark;
 
@@ -54,7 +57,7 @@ enum MountsCommand {
     Update(MountsUpdateArgs),
     /// Remove a cluster mount
     ///
-    /// The objects in the store are not changed.
+    /// Its pins end, and its loads are cancelled. The objects in the store are not changed.
     #[command(after_help = "Example:
   millpond mounts rm /data")]
     Rm(OneEntryArgs),
@@ -81,7 +84,7 @@ enum MountsCommand {
   millpond mounts add /data s3://bucket/prefix --option region=eu-central-1 --dry-run
   millpond mounts add /data s3://bucket/prefix --option region=eu-central-1
   millpond mounts add /lake s3://lake --option endpoint=http://minio:9000 --option path_style=true
-  millpond mounts add /train-v1 s3://bucket/train --option snapshot=v1
+  millpond mounts add /train-v1 /train --option snapshot=v1
   millpond mounts add /hub hf:// --option bearer_token=TOKEN
   millpond mounts add /shared s3://shared --ufs-bandwidth 500MB/s --ufs-requests 1000
   millpond mounts add /scratch file:///srv/scratch --coordinator 10.0.0.1:7000")]
@@ -90,6 +93,9 @@ pub(crate) struct MountsAddArgs {
     path: String,
     /// URI of the store: s3://bucket/prefix, gs://…, az://…, http(s)://…, file:///dir, or hf:// for
     /// the Hugging Face Hub
+    ///
+    /// With --option snapshot=NAME, also the path of a data set in the cluster. The snapshot then
+    /// shares the options and the quota of that cluster mount.
     uri: String,
     /// Option of the store, such as region=eu-central-1; may be repeated
     #[arg(long = "option", value_name = "KEY=VALUE", value_parser = parse_option)]
@@ -189,7 +195,21 @@ async fn add(args: MountsAddArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
     crate::mistakes::check_added_path(&args.path)?;
     let path = parse_mount_path(&args.path)?;
     let mut options = option_map(args.budget.merge(&args.options))?;
-    let uri = crate::snapshot::uri_to_mount(&args.uri, &mut options).await?;
+    let is_path = args.uri.starts_with('/');
+    let uri = match is_path.then(|| options.remove(SNAPSHOT_OPTION)).flatten() {
+        Some(name) => {
+            let source = parse_mount_path(&args.uri)?;
+            Box::pin(snapshot_of_path(
+                &source,
+                &name,
+                &path,
+                &mut options,
+                cluster,
+            ))
+            .await?
+        }
+        None => uri_to_mount(&args.uri, &mut options).await?,
+    };
     let control = cluster.control()?;
     let control = args.trial.prepare(&control, &uri, &options).await?;
     let care = args.trial.requested();
@@ -236,7 +256,7 @@ async fn update(args: MountsUpdateArgs, cluster: &ClusterArgs) -> anyhow::Result
     if set.is_empty() && args.unset.is_empty() {
         return Err(UsageError::new("nothing to change: give --option or --unset").into());
     }
-    if set.contains_key(millpond_snapshot::SNAPSHOT_OPTION) {
+    if set.contains_key(SNAPSHOT_OPTION) {
         let why = "a cluster mount cannot get another snapshot: add a new one, or remove it first";
         return Err(UsageError::new(why).into());
     }
@@ -279,13 +299,16 @@ async fn export(cluster: &ClusterArgs) -> anyhow::Result<()> {
     Ok(output::line(table_file::write(&table)?.trim_end())?)
 }
 
-/// Returns the mount table to a viewer or operator. A client would silently get only its own part.
+/// Returns the stored mount table to a viewer or operator. A client would silently get only its own part.
 async fn whole_table(control: &ControlClient) -> anyhow::Result<MountTable> {
     match control.tokens().await {
         Err(error) if error.kind() == ErrorKind::Denied => {
             Err(error).context("only viewers and operators see the whole mount table")
         }
-        _ => Ok(status::status_with_leader(control).await?.view.mounts),
+        _ => {
+            let view = status::status_with_leader(control).await?.view;
+            Ok(view.mounts.without_inherited_options())
+        }
     }
 }
 
@@ -352,6 +375,16 @@ impl StoreTrialArgs {
         uri: &str,
         options: &BTreeMap<String, String>,
     ) -> anyhow::Result<ControlClient> {
+        let for_nodes = || {
+            control.with_patience(ControlConfig {
+                call_timeout: TRIAL_TIMEOUT,
+                ..ControlConfig::default()
+            })
+        };
+        // Only the cluster has the options that the snapshot inherits.
+        if options.contains_key(SNAPSHOT_OF_OPTION) {
+            return Ok(for_nodes()?);
+        }
         // Options about the freshness of metadata are for clients. The driver of the store does not know them.
         let own = MetadataOptions::store_options(uri, options);
         let context = crate::connect::ufs_context();
@@ -362,10 +395,7 @@ impl StoreTrialArgs {
         // A malformed URI or unknown option would be refused by every node, too.
         let is_wrong = matches!(&opened, Err(error) if error.kind() == ErrorKind::Invalid);
         if !is_wrong && (self.no_check || has_nodes(control, uri).await?) {
-            return Ok(control.with_patience(ControlConfig {
-                call_timeout: TRIAL_TIMEOUT,
-                ..ControlConfig::default()
-            })?);
+            return Ok(for_nodes()?);
         }
         let ufs = opened.map_err(crate::connect::classify_ufs_error)?;
         let login = millpond_ufs::hub::try_login(ufs.as_ref()).await;

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use comfy_table::Table;
 use millpond_net::NetError;
 use millpond_net::control::{ClusterStatus, ControlClient, NodeStatus};
+use millpond_proto::cached::Percent;
 use millpond_proto::health::{StoreHealth, StoreState};
+use millpond_proto::mount_report::{GoneSnapshot, QuotaUse};
 use millpond_proto::pinned_load::{LoadState, PinnedLoad};
 use millpond_proto::process::describe_scans;
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
@@ -84,7 +86,11 @@ struct ClusterReport {
     stores: Vec<StoreHealth>,
     /// The loads that stand until they are unpinned, with their cached bytes.
     pinned_loads: Vec<PinnedLoad>,
-    /// True if no leader has answered, so that the five lists above may lack troubles.
+    /// The cluster mounts with a `cache_quota`, and its use.
+    quotas: Vec<QuotaUse>,
+    /// The cluster mounts whose snapshots are gone.
+    gone_snapshots: Vec<GoneSnapshot>,
+    /// True if no leader has answered, so that the seven lists above may lack troubles.
     incomplete: bool,
     /// The coordinator's clock, in Unix milliseconds.
     #[serde(skip)]
@@ -142,6 +148,7 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     };
     let incomplete = usage.is_none() || stores.is_none() || jobs.is_none();
     let usage = usage.unwrap_or_default();
+    let jobs = jobs.unwrap_or_default();
     let report = ClusterReport {
         cluster: view.cluster.to_string(),
         version: view.version,
@@ -155,7 +162,9 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
         suspended_clients: names_where(usage.clients, |now| now.suspended_seconds > 0),
         scanning_nodes: usage.scanning,
         stores: stores.unwrap_or_default(),
-        pinned_loads: jobs.unwrap_or_default().pinned_loads,
+        pinned_loads: jobs.pinned_loads,
+        quotas: jobs.quotas,
+        gone_snapshots: jobs.gone_snapshots,
         incomplete,
         now_ms: status.clock_ms,
     };
@@ -374,6 +383,19 @@ impl ClusterReport {
         output::line("")?;
         output::line(MountRow::table(&self.mounts).trim_fmt())?;
         self.print_stores()?;
+        for gone in &self.gone_snapshots {
+            let sentence = format!("The {}: {}.", gone.describe(), GoneSnapshot::REMEDY);
+            output::line(output::printable(&sentence))?;
+        }
+        for quota in &self.quotas {
+            output::line(output::printable(&format!(
+                "Quota of {}: {} of {} used ({}).",
+                quota.mount,
+                human(quota.used_bytes),
+                human(quota.quota_bytes),
+                Percent::of(quota.used_bytes, quota.quota_bytes),
+            )))?;
+        }
         self.print_pinned_loads()?;
         if self.incomplete {
             output::line(

@@ -54,6 +54,7 @@ mod cli {
     mod run;
     mod s3_server;
     mod same_file;
+    mod shared_files;
     mod shared_hosts;
     mod small_changes;
     mod small_reads;

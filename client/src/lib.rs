@@ -105,7 +105,8 @@ pub use records::{Record, RecordId, RecordKind, SharedRecords, Transaction, save
 pub use sources::SourceBytes;
 pub use survey::{
     FindPurpose, FoundPath, ListWriter, MAX_ALTERNATIVES, Match, NamePattern, PathPattern,
-    SearchedTree, WalkStep, WalkedEntries, WalkedFiles, encode_list, expand_braces, is_pattern,
-    is_too_long, locate_copies, nodes_to_ask, positions_by_owner, read_list, search,
+    SearchedTree, WalkStep, WalkedEntries, WalkedFiles, encode_list, expand_braces,
+    has_stray_characters, is_pattern, is_too_long, locate_copies, nodes_to_ask, positions_by_owner,
+    read_list, search,
 };
 pub use tasks::eager::start_here;

@@ -41,7 +41,10 @@ pub(crate) use find::{FindMode, find};
 pub use locate::{locate_copies, positions_by_owner};
 pub(crate) use path_list::share;
 pub use path_list::{ListWriter, encode_list, read_list};
-pub use pattern::{MAX_ALTERNATIVES, NamePattern, PathPattern, expand_braces, is_pattern};
+pub(crate) use pattern::tidy;
+pub use pattern::{
+    MAX_ALTERNATIVES, NamePattern, PathPattern, expand_braces, has_stray_characters, is_pattern,
+};
 pub(crate) use refresh::Refresher;
 pub use search::{FoundPath, Match, SearchedTree, is_too_long, search};
 pub(crate) use walk::walk_in_order;

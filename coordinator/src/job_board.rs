@@ -2,6 +2,7 @@
 //! an argument.
 
 mod leaving;
+mod mounts;
 pub(crate) mod restores;
 
 use std::collections::HashMap;
@@ -12,6 +13,7 @@ use millpond_proto::work::WorkReport;
 use millpond_proto::{ClusterView, MemberState, NodeId};
 
 use self::leaving::LeavingNodes;
+use self::mounts::MountReports;
 use self::restores::Restores;
 use crate::engine::jobs::{JobOp, JobRole, JobTable};
 
@@ -38,6 +40,7 @@ pub(crate) struct JobBoard {
     runners: HashMap<JobId, Runners>,
     pub(crate) restores: Restores,
     pub(crate) leaving: LeavingNodes,
+    pub(crate) mounts: MountReports,
 }
 
 /// The processes that have run one job.
@@ -62,6 +65,7 @@ impl JobBoard {
     /// Records a node's report.
     pub(crate) fn record(&mut self, report: &WorkReport, table: &JobTable, now: Instant) {
         self.last_exchange.insert(report.node, now);
+        self.mounts.record(report.node, &report.mounts);
         for reported in &report.jobs {
             if table
                 .job(reported.id)
@@ -318,6 +322,7 @@ mod tests {
                 browsed: Vec::new(),
                 census: None,
                 listed: Vec::new(),
+                mounts: Default::default(),
                 plan: Default::default(),
             };
             board.record(&report, table, now);

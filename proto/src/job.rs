@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
 use crate::mount::MountPath;
+use crate::mount_report::{GoneSnapshot, QuotaUse};
 use crate::pinned_load::PinnedLoad;
 
 /// Most paths that a job names itself. More go into a [list](ListId), which cache nodes keep.
@@ -328,6 +329,12 @@ pub struct JobList {
     pub pins: Vec<MountPath>,
     /// The pinned loads, sorted by their paths.
     pub pinned_loads: Vec<PinnedLoad>,
+    /// The cluster mounts with a quota, sorted.
+    #[serde(default)]
+    pub quotas: Vec<QuotaUse>,
+    /// The cluster mounts whose snapshots are gone, sorted.
+    #[serde(default)]
+    pub gone_snapshots: Vec<GoneSnapshot>,
 }
 
 #[cfg(test)]

@@ -14,6 +14,8 @@
 //! | [`checksum`] | CRC32C per 64 KiB page |
 //! | [`ring`] | [`Ring`]: the nodes that own a block |
 //! | [`mount`] | [`MountTable`]: the store that serves a path |
+//! | [`snapshot_mount`] | mounts of snapshots that take their options from a live mount |
+//! | [`mount_report`] | the use of quotas, and snapshots that are gone |
 //! | [`overlap`] | mounts that show the same files |
 //! | [`path`] | [`join`](path::join): the path of a name in a directory |
 //! | [`store_kind`] | [`StoreKind`]: the kind of store that a URI names |
@@ -68,6 +70,7 @@ pub mod lock;
 pub mod metadata;
 mod metrics;
 pub mod mount;
+pub mod mount_report;
 pub mod mountinfo;
 pub mod overlap;
 pub mod path;
@@ -81,6 +84,7 @@ pub mod ring;
 pub mod schedule;
 pub mod size;
 pub mod sizing;
+pub mod snapshot_mount;
 pub mod special;
 pub mod store_kind;
 pub mod text;

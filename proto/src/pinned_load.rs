@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::cached::Percent;
 use crate::id::Epoch;
 use crate::mount::MountPath;
+use crate::mount_report::GoneSnapshot;
 
 /// The start of the reason why a load fails for a file that finds no room.
 pub const NO_ROOM: &str = "the cache did not keep all of it: there is no room";
@@ -51,6 +52,8 @@ pub enum LoadState {
     Loading,
     /// The lacking copies are being loaded again, or soon will be.
     Restoring,
+    /// Nothing is lost: copies have new owners, as after a cordon, and are on their way to them.
+    Moving,
     /// A node is away, and may bring the lacking copies back.
     WaitsForNode,
     /// The nodes or the quota have no room for the lacking copies.
@@ -63,6 +66,8 @@ pub enum LoadState {
     RestoreOff,
     /// The token of the team that ordered it has expired or was revoked.
     TokenEnded,
+    /// All copies are cached, but no new process can read them: their snapshot is gone.
+    SnapshotGone,
     /// A node has not counted since the last change, or cannot count.
     #[serde(other)]
     Counting,
@@ -83,13 +88,16 @@ pub struct PinnedLoad {
     pub present_bytes: Option<u64>,
     /// The first failure of its last job.
     pub failure: Option<String>,
+    /// Seconds until a restore is due, if one waits only for time to pass.
+    #[serde(default)]
+    pub restore_in_seconds: Option<u64>,
 }
 
 impl PinnedLoad {
     /// Reports whether copies lack that no user's job is loading.
     pub fn is_incomplete(&self) -> bool {
         match self.state {
-            LoadState::Complete | LoadState::Loading => false,
+            LoadState::Complete | LoadState::Loading | LoadState::Moving => false,
             LoadState::Counting => (self.present_bytes.zip(self.wanted_bytes))
                 .is_some_and(|(present, wanted)| present < wanted),
             _ => true,
@@ -98,11 +106,17 @@ impl PinnedLoad {
 
     /// Returns the state in words, such as `/data: 97 % of pinned bytes present, restoring`.
     pub fn describe(&self) -> String {
-        let path = &self.path;
+        format!("{}: {}", self.path, self.describe_state())
+    }
+
+    /// Returns the same without the path.
+    pub fn describe_state(&self) -> String {
         let state = match self.state {
             LoadState::Complete => "complete".to_owned(),
             LoadState::Loading => "loading".to_owned(),
             LoadState::Restoring => "restoring".to_owned(),
+            // The count leaves out the copies that are on their way.
+            LoadState::Moving => return "moving to other nodes".to_owned(),
             LoadState::WaitsForNode => "waiting for a node that is away".to_owned(),
             LoadState::DoesNotFit => "does not fit".to_owned(),
             LoadState::TooFewNodes => "too few nodes".to_owned(),
@@ -112,14 +126,15 @@ impl PinnedLoad {
             },
             LoadState::RestoreOff => "restoring is off".to_owned(),
             LoadState::TokenEnded => "its token has ended".to_owned(),
+            LoadState::SnapshotGone => "its snapshot is gone".to_owned(),
             LoadState::Counting => "counting".to_owned(),
         };
         match self.present_bytes.zip(self.wanted_bytes) {
             Some((present, wanted)) => {
                 let share = Percent::of(present, wanted);
-                format!("{path}: {share} of pinned bytes present, {state}")
+                format!("{share} of pinned bytes present, {state}")
             }
-            None => format!("{path}: {state}"),
+            None => state,
         }
     }
 
@@ -130,6 +145,7 @@ impl PinnedLoad {
             LoadState::TooFewNodes => "start as many cache nodes as it has replicas",
             LoadState::Failed => "mend the cause and repeat `millpond load --pin`, or unpin it",
             LoadState::RestoreOff | LoadState::TokenEnded => "repeat `millpond load --pin`",
+            LoadState::SnapshotGone => GoneSnapshot::REMEDY,
             LoadState::WaitsForNode => {
                 "start that node, or remove it with `millpond node rm` to restore at once"
             }

@@ -8,6 +8,7 @@ use crate::error::ErrorKind;
 use crate::id::NodeId;
 use crate::job::{Job, JobId, JobProgress, ListId};
 use crate::mount::MountPath;
+use crate::mount_report::MountReport;
 use crate::pinned_load::{Census, LoadsToKeep};
 
 /// A node's report, which also asks for its work.
@@ -32,6 +33,9 @@ pub struct WorkReport {
     /// The listings of the pinned loads among the jobs that have ended.
     #[serde(default)]
     pub listed: Vec<(JobId, ListedBytes)>,
+    /// Its findings about the mounts.
+    #[serde(default)]
+    pub mounts: MountReport,
     /// The plan that it follows.
     #[serde(default)]
     pub plan: NodePlan,

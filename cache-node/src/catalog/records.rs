@@ -44,7 +44,7 @@ pub(super) struct Head {
     end: u32,
     /// The length of the key without the part that it shares.
     own_key_len: u16,
-    rule: Option<Policy>,
+    pub(super) rule: Option<Policy>,
     pub(super) state: SlotState,
 }
 

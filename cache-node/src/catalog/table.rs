@@ -1,4 +1,5 @@
-//! The entries of the catalog, by their ids and in the order of their paths. Pure.
+//! The entries of the catalog, by their ids and in the order of their paths. A file has one for
+//! each of its paths. Pure.
 
 use std::ops::Bound;
 use std::sync::atomic::Ordering::Relaxed;
@@ -6,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use millpond_proto::FileId;
 use millpond_store::SlotTable;
 
-use super::CatalogEntry;
-use super::records::{Records, path_key};
+use super::records::{Records, SlotState, path_key};
+use super::{CatalogEntry, strength};
 
 /// Most slots in one run of the order.
 const RUN_LEN: usize = 1024;
@@ -36,44 +37,71 @@ impl FileTable {
         (self.records.memory() + self.records.slots() as usize * INDEX_BYTES) as u64
     }
 
-    pub(super) fn slot_of(&self, file: FileId) -> Option<u32> {
-        self.by_id.find(&file, |slot| self.records.head(slot).file)
+    pub(super) fn slots_of(&self, file: FileId) -> impl Iterator<Item = u32> {
+        (self.by_id).find_all(file, |slot| self.records.head(slot).file)
     }
 
+    /// Returns an entry of `file` with the strongest rule.
     pub(super) fn get(&self, file: FileId) -> Option<CatalogEntry> {
-        Some(self.records.get(self.slot_of(file)?)?.1)
+        let slots = self.slots_of(file);
+        let slot = slots.max_by_key(|slot| strength(self.records.head(*slot).rule))?;
+        Some(self.records.get(slot)?.1)
+    }
+
+    /// Returns all entries of `file`.
+    pub(super) fn paths(&self, file: FileId) -> Vec<CatalogEntry> {
+        let entries = self.slots_of(file).filter_map(|it| self.records.get(it));
+        entries.map(|(_, entry)| entry).collect()
+    }
+
+    /// Returns the slot of `file` at the path with this [`path_key`].
+    pub(super) fn slot_at(&self, file: FileId, key: &[u8]) -> Option<u32> {
+        (self.slots_of(file)).find(|slot| self.records.compare_key(*slot, key).is_eq())
     }
 
     /// Returns the time of the last read of `file`.
     pub(super) fn read_ms(&self, file: FileId) -> Option<u64> {
-        Some(self.records.head(self.slot_of(file)?).read_ms.load(Relaxed))
+        let heads = self.slots_of(file).map(|slot| self.records.head(slot));
+        heads.map(|head| head.read_ms.load(Relaxed)).max()
     }
 
-    /// Sets the entry of `file`. A known file keeps its slot.
+    /// Sets the entry of `file` at one path. An entry that is gone or has no version stands alone:
+    /// it replaces all others, and any other replaces it.
     pub(super) fn insert(&mut self, file: FileId, entry: &CatalogEntry) {
-        match self.slot_of(file) {
-            Some(slot) if self.records.key(slot) == path_key(entry.mount, &entry.below) => {
-                self.records.set(slot, file, entry);
-            }
-            Some(slot) => {
-                self.remove_path(slot);
-                self.records.set(slot, file, entry);
-                self.insert_path(slot);
-            }
-            None => {
-                let slot = self.records.add(file, entry);
-                self.by_id.insert(slot, |slot| self.records.head(slot).file);
-                self.insert_path(slot);
-            }
+        let own = self.slot_at(file, &path_key(entry.mount, &entry.below));
+        let stands_alone = entry.is_gone || entry.version.is_none();
+        let is_replaced = |slot: &u32| {
+            Some(*slot) != own
+                && (stands_alone || self.records.head(*slot).state != SlotState::Versioned)
+        };
+        for slot in Vec::from_iter(self.slots_of(file).filter(is_replaced)) {
+            self.remove_slot(slot);
+        }
+        if let Some(slot) = own {
+            self.records.set(slot, file, entry);
+            return;
+        }
+        let slot = self.records.add(file, entry);
+        self.by_id.insert(slot, |slot| self.records.head(slot).file);
+        self.insert_path(slot);
+    }
+
+    /// Makes `entries` the only ones of `file`. A path that stays keeps its slot.
+    pub(super) fn set_paths(&mut self, file: FileId, entries: &[CatalogEntry]) {
+        let slot_of = |it: &CatalogEntry| self.slot_at(file, &path_key(it.mount, &it.below));
+        let staying = Vec::from_iter(entries.iter().filter_map(slot_of));
+        for slot in Vec::from_iter(self.slots_of(file).filter(|it| !staying.contains(it))) {
+            self.remove_slot(slot);
+        }
+        for entry in entries {
+            self.insert(file, entry);
         }
     }
 
-    pub(super) fn remove(&mut self, file: FileId) {
-        if let Some(slot) = self.slot_of(file) {
-            self.remove_path(slot);
-            self.by_id.remove(slot, |slot| self.records.head(slot).file);
-            self.records.remove(slot);
-        }
+    pub(super) fn remove_slot(&mut self, slot: u32) {
+        self.remove_path(slot);
+        self.by_id.remove(slot, |slot| self.records.head(slot).file);
+        self.records.remove(slot);
     }
 
     /// Returns the first entry `from` a key on.

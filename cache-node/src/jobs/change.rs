@@ -6,8 +6,11 @@ use futures::TryStreamExt as _;
 use futures::future::join_all;
 use millpond_client::nodes_to_ask;
 use millpond_proto::error::error_chain;
-use millpond_proto::wire::manage::{BlockChange, Change, Knows, Sweep};
-use millpond_proto::{BlockId, MountPath};
+use millpond_proto::wire::frame::BlockSource;
+use millpond_proto::wire::manage::{
+    BlockChange, Change, FileAtPath, Knows, PinnedAt, Sweep, split_for_calls,
+};
+use millpond_proto::{BlockId, MountPath, NodeId};
 use millpond_store::Policy;
 
 use super::manifest::{BlockInPass, Manifest, ManifestFile};
@@ -48,7 +51,15 @@ impl JobRun {
                     blocks: positions.iter().map(|at| ids[*at]).collect(),
                     change,
                 };
-                async move { (positions, self.nodes.call(node, &call).await) }
+                async move {
+                    let answer = self.nodes.call(node, &call).await;
+                    if let (BlockChange::Pin, Ok(Some(is_here))) = (change, &answer) {
+                        let held = positions.iter().zip(is_here).filter(|(_, it)| **it);
+                        let held = Vec::from_iter(held.map(|(at, _)| *at));
+                        self.name_pinned(node, batch, &held).await;
+                    }
+                    (positions, answer)
+                }
             });
         let mut changed = vec![false; batch.len()];
         for (positions, answer) in join_all(calls).await {
@@ -76,11 +87,39 @@ impl JobRun {
         }
     }
 
-    /// Reports whether a block of `file` will be pinned when it is cached later.
-    fn pins_later_blocks(&self, file: &ManifestFile) -> bool {
+    /// Tells `node` the pinned paths of the blocks at the positions `held` of `batch`. It may know
+    /// their files only by others.
+    pub(super) async fn name_pinned(&self, node: NodeId, batch: &[BlockInPass], held: &[usize]) {
+        let block_size = self.nodes.view.load().view().block_size;
+        let mut blocks = Vec::from_iter(held.iter().map(|at| &batch[*at]));
+        blocks.dedup_by_key(|block| (block.of.file.number, block.id.file));
+        blocks.retain(|block| self.spec.pins() || self.is_under_pin(&block.of.file));
+        let files = blocks.into_iter().map(|block| {
+            let name = block.of.file.names.get(block_size, block.id.index);
+            FileAtPath {
+                file: block.id.file,
+                source: BlockSource {
+                    version: name.version.clone(),
+                    ..block.of.file.source.clone()
+                },
+                size: name.file_size,
+            }
+        });
+        for files in split_for_calls(files) {
+            // A node that misses this finds most paths by itself, and a restore names the others.
+            let _ = self.nodes.call(node, &PinnedAt { files }).await;
+        }
+    }
+
+    fn is_under_pin(&self, file: &ManifestFile) -> bool {
         let placement = self.nodes.view.load();
         let mount = placement.view().mounts.by_id(file.source.mount);
         mount.is_some_and(|it| self.host.pins.policy(it, &file.source.path) == Policy::Pin)
+    }
+
+    /// Reports whether a block of `file` will be pinned when it is cached later.
+    fn pins_later_blocks(&self, file: &ManifestFile) -> bool {
+        self.is_under_pin(file)
             // A later job may have removed the pin of this one already.
             || self.spec.paths.iter().any(|named| named.covers(&file.path))
     }

@@ -1,5 +1,6 @@
 //! The first step of a job: finds its files. Their names stay cached at the owners of their directories.
 
+use std::collections::HashSet;
 use std::io;
 
 use futures::future::join_all;
@@ -15,56 +16,50 @@ use super::begin_load::ListedPaths;
 use super::commits::Commits;
 use super::manifest::{Manifest, ManifestFile};
 use super::run::JobRun;
-use super::snapshot_pins::SnapshotPins;
 use super::tally::PathTally;
-use crate::hub_pins::HubPins;
+use crate::other_paths::OtherPaths;
 
-/// Number of files whose paths in other mounts are looked up at a time.
+/// Number of files whose other paths are looked up at a time.
 const PARALLEL_LOOKUPS: usize = 32;
 
-/// The files that a free or unpin has left out of its manifest.
-#[derive(Default)]
-pub(super) struct LeftOut {
-    /// The roots that do not exist. Their blocks may still be cached.
-    pub(super) missing: Vec<(String, ClientError)>,
-    /// True if another mount may pin a file. Nodes may still know it by its path in this one.
-    pub(super) has_shared_files: bool,
-}
-
 impl JobRun {
-    /// Adds the files at and below `roots` to `manifest`, and their `commits`.
+    /// Adds the files at and below `roots` to `manifest`, and their `commits`. Returns the
+    /// paths of a free or unpin that do not exist. Their blocks may still be cached.
     pub(super) async fn list(
         &self,
         roots: Box<dyn Iterator<Item = String> + Send>,
         manifest: &mut Manifest,
         commits: &mut Commits,
         tally: &mut PathTally<'_>,
-    ) -> io::Result<LeftOut> {
+    ) -> io::Result<Vec<(String, ClientError)>> {
         let purpose = match self.spec.kind {
             JobKind::Load if !self.is_restore => FindPurpose::Load,
             _ => FindPurpose::Survey,
         };
+        let refused = self.refuse_misspelled_pins(tally).await;
+        let roots = Box::new(roots.filter(move |root| !refused.contains(root)));
         let mut steps = (self.files).find_files(roots, purpose, self.within.clone());
-        let mut left_out = LeftOut::default();
+        let mut missing = Vec::new();
         let mut listed = ListedPaths::new(&self.spec.paths);
         if purpose == FindPurpose::Load {
             listed.announce(&self.nodes).await;
         }
         let takes_missing = matches!(self.spec.kind, JobKind::Free | JobKind::Unpin);
-        let other_pins: Vec<_> = self.other_pins().cloned().collect();
+        let other_pins = Vec::from_iter(self.other_pins());
+        let pins = other_pins.iter().map(|pin| pin.as_str());
+        let other_paths = OtherPaths::new(&self.files.view().mounts, pins);
         while let Some(step) = steps.next().await {
             match step {
                 WalkStep::Files(found) => {
                     listed.add(&found);
-                    left_out.has_shared_files |= self
-                        .add_files(&found, &other_pins, manifest, commits, tally)
+                    self.add_files(&found, &other_pins, &other_paths, manifest, commits, tally)
                         .await?;
                 }
                 WalkStep::Failed(path, error) => {
                     tally.fail();
                     let is_named = self.spec.paths.iter().any(|named| named.as_str() == path);
                     match takes_missing && is_named && error.kind() == ErrorKind::NotFound {
-                        true => left_out.missing.push((path, error)),
+                        true => missing.push((path, error)),
                         false => self.progress.fail(&path, &error_chain(&error)),
                     }
                 }
@@ -81,29 +76,45 @@ impl JobRun {
             let above: std::collections::BTreeSet<&str> = above.collect();
             join_all(above.into_iter().map(|dir| self.files.look_up(dir))).await;
         }
-        Ok(left_out)
+        Ok(missing)
     }
 
-    /// Counts the files of `found`, and adds those with blocks to `manifest`. Returns true if it has
-    /// left out one that another mount may pin.
+    /// Fails and returns the named paths of a job that pins, which the search would take for others.
+    /// Their pins would cover none of its files.
+    async fn refuse_misspelled_pins(&self, tally: &mut PathTally<'_>) -> HashSet<String> {
+        let mut refused = HashSet::new();
+        for path in self.spec.paths.iter().filter(|_| self.spec.pins()) {
+            if let Some(meant) = self.files.respelled(path.as_str()).await {
+                let reason = format!(
+                    "it does not exist, and a pin needs the exact path: write {meant:?}, not {:?}",
+                    path.as_str()
+                );
+                tally.fail();
+                self.progress.fail(path.as_str(), &reason);
+                refused.insert(path.to_string());
+            }
+        }
+        refused
+    }
+
+    /// Counts the files of `found`, and adds those with blocks to `manifest`, unless one of
+    /// `other_pins` keeps them.
     async fn add_files(
         &self,
         found: &WalkedFiles,
-        other_pins: &[MountPath],
+        other_pins: &[&MountPath],
+        other_paths: &OtherPaths,
         manifest: &mut Manifest,
         commits: &mut Commits,
         tally: &mut PathTally<'_>,
-    ) -> io::Result<bool> {
+    ) -> io::Result<()> {
         let view = self.files.view();
-        let hub_pins = HubPins::new(&view.mounts, other_pins.iter().map(MountPath::as_str));
-        let snapshot_pins = &SnapshotPins::new(&view.mounts, other_pins);
         let searches = found.files().map(|entry| async move {
             let path = found.path_of(entry);
-            let pin = snapshot_pins.find(&self.files, &path, &entry.attr).await;
+            let pin = self.pin_elsewhere(other_paths, &path, &entry.attr).await;
             (entry, path, pin)
         });
         let mut files = stream::iter(Vec::from_iter(searches)).buffered(PARALLEL_LOOKUPS);
-        let mut has_shared_files = false;
         while let Some((entry, path, pin_elsewhere)) = files.next().await {
             let bytes = if self.spec.metadata_only {
                 0
@@ -121,16 +132,14 @@ impl JobRun {
                     continue;
                 }
                 if let Some(pin) = pin_elsewhere.transpose() {
-                    has_shared_files = true;
                     match pin {
-                        Ok(pin) => self.leave_to_pin(&path, bytes, pin.as_str()),
+                        Ok(pin) => self.leave_to_pin(&path, bytes, pin),
                         Err(error) => self.progress.fail(&path, &error_chain(&error)),
                     }
                     continue;
                 }
                 let names = self.files.block_names(&path, &entry.attr).await;
                 match names.and_then(|names| manifest_file(&view, &path, &entry.attr, names)) {
-                    Some(file) if self.is_kept_for_revision(&hub_pins, &view, &file).await => {}
                     Some(file) => {
                         commits.add(&view, &file.source);
                         tally.add(&view, &file);
@@ -143,7 +152,7 @@ impl JobRun {
                 }
             }
         }
-        Ok(has_shared_files)
+        Ok(())
     }
 
     /// Returns the pins that this job has to respect and does not name, if it frees or unpins.
@@ -160,33 +169,28 @@ impl JobRun {
         pin.covers(path) && !self.spec.paths.iter().any(|named| named.covers(path))
     }
 
-    /// Reports whether `file` of the model hub is left alone, and counts it: one of `pins` covers it
-    /// in another revision.
-    async fn is_kept_for_revision(
+    /// Returns a pin that covers the file at `path`, in the version of `attr`, at another path.
+    ///
+    /// # Errors
+    /// None was found, and a path that may have the file cannot be looked up now.
+    async fn pin_elsewhere<'a>(
         &self,
-        pins: &HubPins,
-        view: &ClusterView,
-        file: &ManifestFile,
-    ) -> bool {
-        let BlockSource {
-            mount,
-            path,
-            version,
-        } = &file.source;
-        let Some(mount) = view
-            .mounts
-            .by_id(*mount)
-            .filter(|it| pins.may_cover(it, path))
-        else {
-            return false;
-        };
-        let id = file.names.get(view.block_size, 0).id.file;
-        match Box::pin(pins.find(&self.host.ufs, mount, path, id, version)).await {
-            Ok(None) => return false,
-            Ok(Some(place)) => self.leave_to_pin(&file.path, file.size, place.pin),
-            Err(error) => self.progress.fail(&file.path, &error_chain(&error)),
+        other_paths: &'a OtherPaths,
+        path: &str,
+        attr: &Attr,
+    ) -> Result<Option<&'a str>, ClientError> {
+        let mut failure = None;
+        for other in other_paths.of_path(path) {
+            let path = other.mount.path.join(&other.below);
+            match Box::pin(self.files.look_up(&path)).await {
+                Ok(found) if (found.attr.as_ref()).is_some_and(|it| it.file_id == attr.file_id) => {
+                    return Ok(Some(other.pin));
+                }
+                Err(error) if error.kind().is_transient() => failure = Some(error),
+                Ok(_) | Err(_) => {}
+            }
         }
-        true
+        failure.map_or(Ok(None), Err)
     }
 
     /// Counts the file at `path` of `size` bytes, which `pin` covers at another path. An unpin is

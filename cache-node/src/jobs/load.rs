@@ -205,8 +205,10 @@ impl<'a> Loader<'a> {
             asked.push(async move {
                 let (node, copies) = answer.await;
                 let mut held: Vec<usize> = copies.into_iter().flatten().map(|(at, _)| at).collect();
+                if pass != Pass::Check {
+                    (self.job).name_pinned(node, batch, &held).await;
+                }
                 let pins = spec.pin.then_some(BlockChange::Pin);
-                // The pin comes first, so that the renewal tells which files have to follow it.
                 for change in pins.into_iter().chain([BlockChange::Renew]) {
                     if pass == Pass::Check || held.is_empty() {
                         break;

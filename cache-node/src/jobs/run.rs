@@ -22,6 +22,8 @@ use super::nodes::JobNodes;
 use super::progress::ProgressCounter;
 use super::tally::PathTally;
 use crate::pins::Pins;
+use crate::quotas::Quotas;
+use crate::snapshot_watch::GoneSnapshots;
 use crate::ufs_table::UfsTable;
 use crate::view::CurrentView;
 
@@ -41,6 +43,8 @@ pub(crate) struct JobHost {
     pub(crate) pins: Pins,
     pub(crate) ufs: Arc<UfsTable>,
     pub(crate) lists: ListStore,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) gone_snapshots: GoneSnapshots,
 }
 
 /// One attempt at a job.
@@ -88,7 +92,7 @@ impl JobRun {
         let mut tally = PathTally::new(&self.spec, failed_before.is_none());
         let mut manifest = Manifest::create(self.dir.clone()).await?;
         let mut commits = Commits::default();
-        let left_out = self
+        let missing = self
             .list(roots, &mut manifest, &mut commits, &mut tally)
             .await?;
         self.progress.set_listed(tally.finish());
@@ -111,11 +115,6 @@ impl JobRun {
             JobKind::Unpin => BlockChange::Unpin,
         };
         self.change_all(&manifest, change).await?;
-        // A sweep cannot tell the shared files from those that are gone. The job has failed for them.
-        if change == BlockChange::Free && left_out.has_shared_files {
-            return Ok(());
-        }
-        let missing = left_out.missing;
         for path in &self.spec.paths {
             let swept = self.sweep(path, change).await;
             // Removing the pin of a deleted directory is no failure. Freeing a path that never was is a typing error.

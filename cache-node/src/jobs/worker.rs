@@ -14,6 +14,7 @@ use millpond_proto::browse::{BrowseQuery, Browsed};
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::error::error_chain;
 use millpond_proto::job::{Job, JobId, ListId};
+use millpond_proto::mount_report::MountReport;
 use millpond_proto::pinned_load::Census;
 use millpond_proto::work::{JobReport, Measured, NodePlan, WorkOrder, WorkReport, WorkResponse};
 use millpond_proto::{ErrorKind, MountPath, compiled_once};
@@ -195,6 +196,10 @@ impl JobWorker {
             browsed: self.pages.results(),
             census,
             listed: listed.collect(),
+            mounts: MountReport {
+                quota_bytes: self.host.quotas.used(),
+                gone_snapshots: self.host.gone_snapshots.lock().clone(),
+            },
             plan,
         }
     }

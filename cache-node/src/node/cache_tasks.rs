@@ -20,6 +20,7 @@ use crate::reconcile::Reconciler;
 use crate::renames::BlockMover;
 use crate::retention::RetentionKeeper;
 use crate::server::NodeService;
+use crate::snapshot_watch::SnapshotWatch;
 use crate::usage::NodeReporter;
 
 /// Starts the tasks. They run until `end` is cancelled.
@@ -68,13 +69,22 @@ pub(super) fn start(
     let (rate, crosses_zones) = (config.drain_rate.0 / 2, config.cross_zone_fills);
     let hand_over = HandOver::new(Arc::clone(service), peers.clone(), rate, crosses_zones);
     tasks.spawn(hand_over.run(end.child_token()));
+    let snapshots = SnapshotWatch {
+        me: service.me,
+        view: Arc::clone(&service.view),
+        ufs: Arc::clone(&service.ufs),
+        gone: Arc::default(),
+    };
     let host = JobHost {
         me: service.me,
         view: Arc::clone(&service.view),
         pins: service.pins.clone(),
         ufs: Arc::clone(&service.ufs),
         lists: service.lists.clone(),
+        quotas: Arc::clone(&service.quotas),
+        gone_snapshots: Arc::clone(&snapshots.gone),
     };
+    tasks.spawn(snapshots.run(end.child_token()));
     let jobs = JobWorker::new(host, peers.clone(), control.clone(), plan, config.clone());
     tasks.spawn(jobs.run(end.child_token()));
     if let Some(node) = service.ufs.write_back.clone() {
@@ -97,7 +107,6 @@ pub(super) fn start(
 pub(crate) fn reconciler(service: &NodeService, peers: &BlockClient) -> Reconciler {
     Reconciler {
         blocks: service.blocks(),
-        pins: service.pins.clone(),
         renames: service.renames.clone(),
         metadata: Arc::clone(&service.metadata),
         ufs: Arc::clone(&service.ufs),

@@ -39,10 +39,16 @@ pub(super) fn dir_of(entry: &CatalogEntry) -> &str {
 
 impl Reconciler {
     /// Compares `files` with their stores. They are taken from the catalog first, so none is newer
-    /// than the store's answer.
+    /// than the store's answer. An entry that the catalog lacks is added if the store confirms it.
     pub(super) async fn check(&self, files: Vec<CachedFile>) {
         let mut dirs: BTreeMap<_, Versions> = BTreeMap::new();
+        let placement = &self.blocks.view.load();
         for (file, entry) in files {
+            // No file leaves a snapshot.
+            let mount = placement.view().mounts.by_id(entry.mount);
+            if mount.is_some_and(is_snapshot) && self.is_recorded(file, &entry) {
+                continue;
+            }
             let dir = dir_of(&entry);
             let paths = dirs.entry((entry.mount, dir.to_owned())).or_default();
             paths
@@ -53,9 +59,7 @@ impl Reconciler {
         let checks = stream::iter(dirs).for_each_concurrent(
             PARALLEL_CHECKS,
             |((mount, dir), paths)| async move {
-                let placement = self.blocks.view.load();
                 if let Some(mount) = placement.view().mounts.by_id(mount)
-                    && !is_snapshot(mount)
                     && let Ok(ufs) = self.ufs.get(mount).await
                 {
                     self.check_dir(mount, &*ufs, &dir, paths).await;
@@ -65,12 +69,19 @@ impl Reconciler {
         checks.boxed().await;
     }
 
+    /// Reports whether the catalog has `file` at the path of `entry`.
+    fn is_recorded(&self, file: FileId, entry: &CatalogEntry) -> bool {
+        let catalog = &self.blocks.quotas.catalog;
+        catalog.at(file, entry.mount, &entry.below).is_some()
+    }
+
     /// Checks `paths` of the directory `dir`.
     async fn check_dir(&self, mount: &Mount, ufs: &dyn Ufs, dir: &str, paths: Versions) {
         let hub = &HubMount::of(&mount.ufs);
-        let listed = &match hub {
-            Some(_) => HashMap::new(),
-            None => list_cheaply(ufs, dir, &paths).await,
+        // Their look-ups ask no store.
+        let listed = &match hub.is_some() || is_snapshot(mount) {
+            true => HashMap::new(),
+            false => list_cheaply(ufs, dir, &paths).await,
         };
         let checks = stream::iter(paths).for_each_concurrent(
             PARALLEL_CHECKS,
@@ -87,7 +98,7 @@ impl Reconciler {
                         None => if_found(ufs.stat(&path).await)?
                             .and_then(|found| file_id(ufs, &path, &found)),
                     };
-                    self.apply(mount, ufs, versions, present).await
+                    self.apply(mount, ufs, versions.clone(), present).await
                 };
                 if let Err(error) = checked.await {
                     debug!(%path, %error, "cannot tell whether a cached file still exists");
@@ -95,6 +106,11 @@ impl Reconciler {
                         self.blocks
                             .suspects
                             .add(mount.id, &path, Depth::File, RETRY_PAUSE);
+                        for (file, entry) in &versions {
+                            if !self.is_recorded(*file, entry) {
+                                self.blocks.suspects.add_search(*file, RETRY_PAUSE);
+                            }
+                        }
                     }
                 }
             },
@@ -113,7 +129,7 @@ impl Reconciler {
         let mut inodes: BTreeMap<u64, Vec<CachedFile>> = BTreeMap::new();
         for (file, entry) in versions {
             match inode_of(&entry) {
-                _ if present == Some(file) => self.keep(mount, file, &entry.below).await,
+                _ if present == Some(file) => self.keep(mount, file, entry).await,
                 Some((number, _)) if !entry.is_gone => {
                     inodes.entry(number).or_default().push((file, entry))
                 }
@@ -177,46 +193,41 @@ impl Reconciler {
             }
             let same = paths.iter().find(|path| ***path == *entry.below);
             if let Some(path) = same.or_else(|| paths.first()) {
-                self.keep(mount, file, path).await;
+                let found = CatalogEntry {
+                    below: path.as_str().into(),
+                    ..entry.clone()
+                };
+                self.keep(mount, file, found).await;
+                if same.is_none() {
+                    self.blocks.lose_path(file, &entry).await;
+                }
             }
         }
         Ok(())
     }
 
-    /// Records that `file` is at `path`. If that is news, its blocks get the policy of the path.
-    async fn keep(&self, mount: &Mount, file: FileId, path: &str) {
+    /// Records that `file` is at the path of `entry`, unless the catalog has forgotten the file.
+    pub(super) async fn keep(&self, mount: &Mount, file: FileId, mut entry: CatalogEntry) {
         let (cached, catalog) = (&self.blocks, &self.blocks.quotas.catalog);
-        let Some(entry) = catalog
-            .get(file)
-            .filter(|entry| entry.is_gone || *entry.below != *path)
-        else {
+        let Some(main) = catalog.get(file) else {
             return;
         };
-        let rule = self.pins.policy(mount, path);
-        let (size, needs_policy) = (entry.size, entry.is_gone || entry.rule != Some(rule));
-        catalog.replace(
-            file,
-            CatalogEntry {
-                below: path.into(),
-                rule: Some(rule),
-                is_gone: false,
-                ..entry
-            },
-        );
-        if needs_policy {
-            let blocks = cached.blocks_here(file, size);
-            cached.set_policy(&blocks, rule).await;
-            cached.quotas.update(&blocks, Quota::renew);
+        let (size, path) = (entry.size, Arc::clone(&entry.below));
+        let is_news = main.is_gone || !self.is_recorded(file, &entry);
+        entry.read_ms = main.read_ms;
+        cached.add_path(file, mount, entry).await;
+        if main.is_gone {
+            (cached.quotas).update(&cached.blocks_here(file, size), Quota::renew);
         }
-        // A change of the new path may have come while the catalog had the old one.
-        cached
-            .suspects
-            .add(mount.id, path, Depth::File, Duration::ZERO);
+        // A change of the path may have come while the catalog lacked it.
+        if is_news {
+            (cached.suspects).add(mount.id, &path, Depth::File, Duration::ZERO);
+        }
     }
 
-    /// Releases the blocks of a file that is gone, unless they are following a rename. While its
-    /// path is being changed, the file is checked again later: a rename is reported after the store
-    /// has made it.
+    /// Takes the path of `entry` from `file`, and releases its blocks if it has no other, unless they
+    /// are following a rename. While the path is being changed, the file is checked again later: a
+    /// rename is reported after the store has made it.
     pub(super) async fn release(&self, file: FileId, entry: &CatalogEntry) {
         let cached = &self.blocks;
         // The blocks of volumes keep their ids.
@@ -228,10 +239,13 @@ impl Reconciler {
         }
         let is_settled =
             entry.is_gone && entry.read_ms < unix_ms(SystemTime::now() - GONE_FILE_TIMEOUT);
-        if is_settled || self.renames.is_moving(file) {
+        if is_settled || self.renames.is_moving(file) || !cached.lose_path(file, entry).await {
             return;
         }
-        cached.quotas.catalog.mark_gone(file);
+        if !entry.is_gone {
+            // A pinned branch of the hub may have got it since the last search.
+            cached.suspects.add_search(file, Duration::ZERO);
+        }
         let blocks = cached.blocks_here(file, entry.size);
         self.released.lock().insert(file);
         if !blocks.is_empty() {

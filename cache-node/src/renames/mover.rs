@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use millpond_net::block_client::BlockClient;
+use millpond_proto::change::is_below;
 use millpond_proto::lease::WRITER_PATIENCE;
 use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::wire::manage::{BlockChange, Rename};
@@ -20,7 +21,7 @@ use crate::catalog::{CatalogEntry, Depth};
 use crate::metadata::NodeMetadata;
 use crate::metrics::PutOutcome;
 use crate::transfer::{PUT_TIMEOUT, send_block};
-use crate::ufs_table::UfsTable;
+use crate::ufs_table::{UfsTable, is_snapshot};
 
 /// Number of files that move at a time, each with one block in memory.
 const PARALLEL_FILES: usize = 2;
@@ -65,11 +66,22 @@ impl BlockMover {
             quotas, suspects, ..
         } = &self.blocks;
         let renames = &self.renames.0;
-        let Some(entry) = quotas.catalog.get(file) else {
+        let paths = quotas.catalog.paths(file);
+        let is_renamed = |path: &&CatalogEntry| {
+            let from = &rename.rename.from;
+            path.mount == rename.mount && (*path.below == **from || is_below(&path.below, from))
+        };
+        let Some(entry) = paths.iter().find(is_renamed) else {
             renames.moving.lock().remove(&file);
             return;
         };
-        let has_moved = self.move_blocks(file, &entry, &rename).await.is_some();
+        // A snapshot that pins the file goes on needing its old id.
+        let stays = paths.iter().any(|path| {
+            let placement = self.blocks.view.load();
+            let mount = placement.view().mounts.by_id(path.mount);
+            path.rule == Some(Policy::Pin) && mount.is_some_and(is_snapshot)
+        });
+        let has_moved = !stays && self.move_blocks(file, entry, &rename).await.is_some();
         // Locked during the last look: a block that arrives starts no move while its file is moving.
         let mut moving = renames.moving.lock();
         if has_moved && !self.blocks.blocks_here(file, entry.size).is_empty() {
@@ -77,7 +89,9 @@ impl BlockMover {
         } else {
             moving.remove(&file);
             // Blocks that could not move must not keep their pins.
-            suspects.add(entry.mount, &entry.below, Depth::File, Duration::ZERO);
+            for path in &paths {
+                suspects.add(path.mount, &path.below, Depth::File, Duration::ZERO);
+            }
         }
     }
 
@@ -101,13 +115,14 @@ impl BlockMover {
             return None;
         }
         let block_size = cached.view.load().view().block_size;
+        let rule = cached.quotas.catalog.get(file).and_then(|it| it.rule);
         for id in blocks {
             let len = block_size.block_len(id.index, entry.size);
             let _memory = cached.fills.reserve_memory(len, PUT_TIMEOUT).await?;
             let mut outcome = PutOutcome::Kept;
             if let Some(mut block) = cached.store.read_whole(&id).await {
                 // The pin of a path stays behind. That of a job's list belongs to the file.
-                if entry.rule == Some(Policy::Pin) {
+                if rule == Some(Policy::Pin) {
                     block.policy = Policy::default();
                 }
                 // In a full cache, the new block takes the room of the old one.
@@ -224,6 +239,7 @@ mod tests {
             new: None,
         };
         let earlier = Arc::new(KnownRename {
+            mount: MOUNT,
             rename: rename("tmp/a.part", "tmp/a", Some(file)),
             number: service.renames.0.count.fetch_add(1, Ordering::Relaxed),
             heard_at: SystemTime::now(),

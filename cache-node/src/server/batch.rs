@@ -61,7 +61,8 @@ impl NodeService {
         }
         let hit = self.store.read(&block, 0, read.len).await?;
         self.record_heat(&read, &range);
-        self.quotas.record_use(read.source?.mount, block, read.len);
+        self.quotas
+            .record_use(read.source?.mount, block, read.len, &self.store);
         self.metrics.count_served(hit.tier);
         self.metrics.served_bytes.inc_by(read.len.into());
         self.usage.count_read(hit.tier, read.len.into());

@@ -60,6 +60,7 @@ impl NodeService {
             AboutCache::Find(call, _) => self.store.discover(&call.block).await,
             AboutCache::Fill(..)
             | AboutCache::Change(..)
+            | AboutCache::PinnedAt(..)
             | AboutCache::Sweep(..)
             | AboutCache::Knows(..) => self.require_warm().await?,
             _ => {}
@@ -92,6 +93,10 @@ impl NodeService {
                         .change_blocks(call.mount, &call.blocks, call.change)
                         .await,
                 )
+            }
+            AboutCache::PinnedAt(call, to) => {
+                self.record_pinned(call.files).await;
+                to.encode(&())
             }
             AboutCache::Sweep(call, to) => {
                 to.encode(&self.blocks().sweep(call.path, call.change).await)
@@ -247,7 +252,6 @@ impl NodeService {
         let pin = pin || is_kept;
         if pin {
             job.policy = Policy::Pin;
-            Box::pin(self.take_for_pin(request)).await;
         }
         if let Some(holder) = holder.filter(|holder| !job.holders.contains(holder)) {
             job.holders.insert(0, holder);

@@ -1,28 +1,29 @@
-//! Records the files that requests name in the catalog, and chooses the policy of their blocks.
+//! Records the files that requests name in the catalog, and chooses the policy and the quota of
+//! their blocks.
 
 use std::time::Duration;
 
-use millpond_proto::wire::frame::{BlockSource, NodeRequest};
+use millpond_proto::wire::frame::BlockSource;
+use millpond_proto::wire::manage::FileAtPath;
 use millpond_proto::{FileId, Mount};
 use millpond_store::Policy;
 use millpond_ufs::hub::HubMount;
 
 use super::NodeService;
 use crate::catalog::{CatalogEntry, Depth};
+use crate::quotas::Allowance;
 use crate::ufs_table::{is_hub, is_snapshot};
 
 /// Pause between two checks of a file that is gone and still being fetched.
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 
-/// Longest time for which the first read of a file waits to learn whether a pin covers it.
-const PIN_SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Pause before a second search. A pinned branch may have moved without this node knowing yet.
 const SECOND_SEARCH_DELAY: Duration = Duration::from_secs(65);
 
 impl NodeService {
-    /// Adds `file` of `size` bytes to the catalog.
-    pub(super) async fn record_file(
+    /// Records that `file` of `size` bytes is read at `source`. A known file gets that path if it is
+    /// pinned there. One that is gone gets it if it cannot leave it.
+    pub(super) async fn record_read(
         &self,
         file: FileId,
         mount: &Mount,
@@ -30,24 +31,48 @@ impl NodeService {
         size: u64,
     ) {
         let catalog = &self.quotas.catalog;
-        let rule = Some(self.pins.policy(mount, &source.path));
-        let mut entry = CatalogEntry {
-            version: Some(source.version.clone()),
-            ..CatalogEntry::new(mount.id, &source.path, size, rule)
+        let is_worth_it = match catalog.touch(file).then(|| catalog.get(file)).flatten() {
+            None => true,
+            Some(known) if known.is_gone => never_leaves(mount, source),
+            Some(_) => self.pins.policy(mount, &source.path) == Policy::Pin,
         };
-        if is_hub(mount) && rule != Some(Policy::Pin) {
-            entry = Box::pin(self.at_pinned_path(file, mount, entry)).await;
+        if is_worth_it {
+            self.record_path(file, mount, source, size).await;
         }
-        // The versions of a volume's file share blocks, so a second one is no news.
-        if source.version.inode().is_none() {
-            self.suspects
-                .add_other_versions(catalog, file, entry.mount, &entry.below);
+    }
+
+    /// Records the paths at which a job pins `files`.
+    pub(super) async fn record_pinned(&self, files: Vec<FileAtPath>) {
+        for FileAtPath { file, source, size } in files {
+            if let Ok(mount) = self.known_mount(source.mount).await {
+                self.record_path(file, &mount, &source, size).await;
+            }
         }
-        let has_rank = entry.rule != Some(Policy::default());
-        catalog.record(file, || entry);
-        // Its blocks may be here already, if the catalog had lost the file.
-        if has_rank {
-            Box::pin(self.blocks().restore_rank(file)).await;
+    }
+
+    /// Adds the path of `source` to those of `file`, which has `size` bytes.
+    async fn record_path(&self, file: FileId, mount: &Mount, source: &BlockSource, size: u64) {
+        let (catalog, below) = (&self.quotas.catalog, &source.path);
+        if (catalog.at(file, mount.id, below)).is_some_and(|it| !it.is_gone && it.version.is_some())
+        {
+            return;
+        }
+        let was_known = catalog.get(file).is_some_and(|it| it.version.is_some());
+        let entry = CatalogEntry {
+            version: Some(source.version.clone()),
+            ..CatalogEntry::new(mount.id, below, size, None)
+        };
+        self.blocks().add_path(file, mount, entry).await;
+        if was_known {
+            // The caller may go by an outdated name, which would count as present.
+            if !never_leaves(mount, source) {
+                (self.suspects).add(mount.id, below, Depth::File, Duration::ZERO);
+            }
+        } else if !self.pins.other_paths.borrow().of(mount, below).is_empty() {
+            self.suspects.add_search(file, Duration::ZERO);
+            if is_hub(mount) {
+                self.suspects.add_search(file, SECOND_SEARCH_DELAY);
+            }
         }
     }
 
@@ -60,73 +85,30 @@ impl NodeService {
                     .add(gone.mount, &gone.below, Depth::File, RECHECK_PAUSE);
                 Policy::default()
             }
-            // Another path of it may be the pinned one.
-            Some(known) if known.rule == Some(Policy::Pin) && is_hub(mount) => Policy::Pin,
+            // It is pinned at another path.
+            Some(known)
+                if known.rule == Some(Policy::Pin)
+                    && (known.mount != mount.id || *known.below != *below) =>
+            {
+                Policy::Pin
+            }
             _ => self.pins.policy(mount, below),
         }
     }
 
-    /// Takes `file` back if it is gone from its path, and `source` reads it in a snapshot or in a
-    /// commit of the hub.
-    pub(super) async fn take_back(&self, file: FileId, mount: &Mount, source: &BlockSource) {
-        let Some(gone) = self.quotas.catalog.get(file).filter(|entry| entry.is_gone) else {
-            return;
-        };
-        let place = HubMount::of(&mount.ufs).and_then(|hub| hub.in_revision(&source.path));
-        if is_snapshot(mount) || place.is_some_and(|place| place.always_has(&source.version)) {
-            self.give_to(mount, file, source, gone.size).await;
-        }
+    /// Returns the quota for a new block of `file` that is read through `mount`.
+    pub(super) fn allowance_of(&self, file: FileId, mount: &Mount) -> Option<Allowance> {
+        let placement = self.view.load();
+        let view = placement.view();
+        let main = self.quotas.main_entry(file, &view.mounts);
+        let pinned = main.filter(|it| it.rule == Some(Policy::Pin) && !it.is_gone);
+        let pinning = pinned.and_then(|it| view.mounts.by_id(it.mount));
+        (self.quotas).allowance(pinning.unwrap_or(mount), view, self.me)
     }
+}
 
-    /// Gives the file of `request` to its mount, if a pinned load there takes it.
-    pub(super) async fn take_for_pin(&self, request: &NodeRequest) {
-        let file = request.block.file;
-        if let Some(source) = &request.source
-            && self.blocks().pin_takes(file, source.mount)
-            && let Ok(mount) = self.known_mount(source.mount).await
-        {
-            self.give_to(&mount, file, source, request.file_size).await;
-        }
-    }
-
-    /// Makes the known `file` of `size` bytes belong to `mount`, at the path of `source`.
-    async fn give_to(&self, mount: &Mount, file: FileId, source: &BlockSource, size: u64) {
-        let rule = Some(self.pins.policy(mount, &source.path));
-        let entry = CatalogEntry {
-            version: Some(source.version.clone()),
-            ..CatalogEntry::new(mount.id, &source.path, size, rule)
-        };
-        self.quotas.catalog.replace(file, entry);
-        self.blocks().restore_rank(file).await;
-    }
-
-    /// Returns `entry` of the new `file` in `mount`, with a pinned path if the file has one.
-    async fn at_pinned_path(
-        &self,
-        file: FileId,
-        mount: &Mount,
-        entry: CatalogEntry,
-    ) -> CatalogEntry {
-        let pins = self.pins.of_hubs(&self.view.load().view().mounts);
-        let pins = pins.filter(|pins| pins.may_cover(mount, &entry.below));
-        let (Some(pins), Some(version)) = (pins, &entry.version) else {
-            return entry;
-        };
-        let search = pins.find(&self.ufs, mount, &entry.below, file, version);
-        match tokio::time::timeout(PIN_SEARCH_TIMEOUT, search).await {
-            Ok(Ok(Some(place))) => CatalogEntry {
-                version: Some(place.version),
-                ..CatalogEntry::new(place.mount.id, &place.below, entry.size, Some(Policy::Pin))
-            },
-            searched => {
-                let delay = match searched {
-                    Ok(Ok(_)) => SECOND_SEARCH_DELAY,
-                    _ => PIN_SEARCH_TIMEOUT,
-                };
-                self.suspects
-                    .add(mount.id, &entry.below, Depth::File, delay);
-                entry
-            }
-        }
-    }
+/// Reports whether `source` is in a snapshot, or in a commit of the hub.
+fn never_leaves(mount: &Mount, source: &BlockSource) -> bool {
+    let place = HubMount::of(&mount.ufs).and_then(|hub| hub.in_revision(&source.path));
+    is_snapshot(mount) || place.is_some_and(|place| place.always_has(&source.version))
 }

@@ -184,11 +184,10 @@ impl NodeService {
             let message = format!("{} is not mounted with cache_writes=true", mount.path);
             return Err(RequestRefusal::new(ErrorKind::Denied, message));
         }
-        let placement = self.view.load();
         Ok(RetentionRules {
             policy: self.policy_of(request.block.file, &mount, &source.path),
             ttl: mount_ttl(&mount),
-            allowance: self.quotas.allowance(&mount, placement.view(), self.me),
+            allowance: self.allowance_of(request.block.file, &mount),
         })
     }
 
@@ -210,9 +209,7 @@ impl NodeService {
                 _ => self.policy_of(request.block.file, &mount, &source.path),
             },
             ttl: remaining_ttl(request.retention),
-            allowance: self
-                .quotas
-                .allowance(&mount, self.view.load().view(), self.me),
+            allowance: self.allowance_of(request.block.file, &mount),
         })
     }
 
@@ -243,7 +240,6 @@ impl NodeService {
         }
         // Records the file in the catalog. A block without a known source is still worth having.
         let origin = self.verified_origin(request).await.ok();
-        let placement = self.view.load();
         let rule = (origin.as_ref()).map(|it| self.pins.policy(&it.mount, &it.source.path));
         Ok(RetentionRules {
             policy: match rule {
@@ -251,8 +247,7 @@ impl NodeService {
                 _ => request.retention.profile.into(),
             },
             ttl: remaining_ttl(request.retention),
-            allowance: origin
-                .and_then(|it| self.quotas.allowance(&it.mount, placement.view(), self.me)),
+            allowance: origin.and_then(|it| self.allowance_of(request.block.file, &it.mount)),
         })
     }
 }

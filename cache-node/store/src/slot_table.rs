@@ -31,7 +31,18 @@ impl SlotTable {
         found.copied()
     }
 
-    /// Adds `slot`, whose key is not in the table yet.
+    /// Returns all slots that have `key`, in no order.
+    pub fn find_all<K: Hash + Eq>(
+        &self,
+        key: K,
+        key_of: impl Fn(u32) -> K,
+    ) -> impl Iterator<Item = u32> {
+        let hash = self.hasher.hash_one(&key);
+        let alike = self.parts[part_of(hash)].iter_hash(hash).copied();
+        alike.filter(move |slot| key_of(*slot) == key)
+    }
+
+    /// Adds `slot`. If others have its key, [`find`](Self::find) returns any of them.
     pub fn insert<K: Hash>(&mut self, slot: u32, key_of: impl Fn(u32) -> K) {
         let hash_of = |slot: &u32| self.hasher.hash_one(key_of(*slot));
         let hash = hash_of(&slot);

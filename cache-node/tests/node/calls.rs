@@ -104,7 +104,7 @@ fn calls_about_the_cache_keep_their_bytes_and_senders() {
         assert_eq!(senders == Senders::All, is_for_clients, "{wire:?}");
         let sent = check_answer!(call, AboutCache in manage as "cache":
             Locate Find Fill Change Sweep Knows PutList GetList Listed Digest BeginLoad
-            Renamed Verified IsVerified);
+            Renamed Verified IsVerified PinnedAt);
         assert_eq!(sent, (NodeOp::Manage, PathQuery::Manage(wire)));
     }
 }

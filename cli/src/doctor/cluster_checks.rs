@@ -7,6 +7,7 @@ use millpond_net::control::ClusterStatus;
 use millpond_proto::MemberState;
 use millpond_proto::clock::from_unix_ms;
 use millpond_proto::health::{StoreHealth, StoreState};
+use millpond_proto::mount_report::GoneSnapshot;
 use millpond_proto::pinned_load::PinnedLoad;
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::wire::pb;
@@ -75,6 +76,9 @@ pub(super) fn check(cluster: &ClusterFacts, now: SystemTime) -> Vec<DoctorFindin
     }
     findings.extend(stores(&cluster.stores, status.clock_ms));
     findings.extend(slow_opens(&cluster.stores, true));
+    findings.extend(cluster.gone_snapshots.iter().map(|gone| {
+        Check("snapshots").failure(format!("the {}", gone.describe()), GoneSnapshot::REMEDY)
+    }));
     findings.extend(pinned_loads(&cluster.pinned_loads));
     let mounts = &status.view.mounts;
     findings.extend(mounts.iter().filter_map(|mount| {

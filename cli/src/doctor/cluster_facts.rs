@@ -12,6 +12,7 @@ use millpond_proto::ErrorKind;
 use millpond_proto::clock::unix_ms;
 use millpond_proto::error::error_chain;
 use millpond_proto::health::StoreHealth;
+use millpond_proto::mount_report::GoneSnapshot;
 use millpond_proto::pinned_load::PinnedLoad;
 use millpond_proto::usage::UsageTables;
 use millpond_proto::wire::pb;
@@ -51,6 +52,8 @@ pub(crate) struct ClusterFacts {
     pub(super) stores: Vec<StoreHealth>,
     /// The pinned loads; empty if the caller may not see them.
     pub(super) pinned_loads: Vec<PinnedLoad>,
+    /// The cluster mounts whose snapshots are gone, as far as the caller may see them.
+    pub(super) gone_snapshots: Vec<GoneSnapshot>,
     /// True if the question for `usage` or `stores` got no answer.
     pub(super) is_incomplete: bool,
     /// The end of the authority's certificate.
@@ -177,7 +180,9 @@ impl ClusterFacts {
         self.is_incomplete = errors.iter().flatten().any(|it| it.kind().is_transient());
         self.usage = usage.unwrap_or_default();
         self.stores = stores.unwrap_or_default();
-        self.pinned_loads = jobs.unwrap_or_default().pinned_loads;
+        let jobs = jobs.unwrap_or_default();
+        self.pinned_loads = jobs.pinned_loads;
+        self.gone_snapshots = jobs.gone_snapshots;
         (self.group, self.tokens) = (group.unwrap_or_default(), tokens.ok());
         self.certificate_error = identity.as_ref().err().map(|error| error_chain(error));
         let identity = identity.ok();

@@ -5,7 +5,7 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use millpond_client::{HintList, encode_list, is_pattern};
+use millpond_client::{HintList, encode_list, has_stray_characters, is_pattern};
 use millpond_process::UsageError;
 use millpond_proto::change::parent;
 use millpond_proto::job::{JobSpec, ListId, MAX_JOB_PATHS, MAX_PINS};
@@ -70,6 +70,10 @@ impl TargetArgs {
             true => cluster.control()?.jobs(None).await?.pins,
             false => Vec::new(),
         };
+        // A pin has to name the path that its job works on. Nodes tidy those of a longer list.
+        if (spec.pins() || spec.unpins()) && paths.len() <= MAX_PINS {
+            respell(&mut paths, &pins, &cluster).await?;
+        }
         let listed = name_paths(spec, without_covered(paths), &pins);
         if spec.pins() {
             warn_of_unrecorded_pins(&spec.paths, &listed);
@@ -86,6 +90,28 @@ impl TargetArgs {
         spec.list = Some(shared.context("cannot store the list of paths on the cache nodes")?);
         Ok((cluster, within))
     }
+}
+
+/// Takes stray characters out of `paths`, unless a file or one of `pins` has exactly that name.
+async fn respell(
+    paths: &mut [MountPath],
+    pins: &[MountPath],
+    cluster: &ClusterArgs,
+) -> anyhow::Result<()> {
+    let is_doubtful =
+        |path: &MountPath| has_stray_characters(path.as_str()) && !pins.contains(path);
+    if !paths.iter().any(is_doubtful) {
+        return Ok(());
+    }
+    let session = cluster.file_system().await?;
+    for path in paths.iter_mut().filter(|it| is_doubtful(it)) {
+        let meant = session.fs().respelled(path.as_str()).await;
+        if let Some(meant) = meant.and_then(|it| MountPath::parse(&it).ok()) {
+            *path = meant;
+        }
+    }
+    session.close().await;
+    Ok(())
 }
 
 /// Returns the paths of the `mounts` in which `paths` lie. One that lies in none may lead to all.
@@ -136,12 +162,13 @@ fn warn_of_unrecorded_pins(named: &[MountPath], listed: &[MountPath]) {
 
 /// Returns the paths in `lines`. Relative ones begin at the only path of `named`.
 fn parse_list(
-    lines: &[String],
+    lines: &[(u64, String)],
     named: &[MountPath],
     resolver: &mut PathResolver,
 ) -> anyhow::Result<Vec<MountPath>> {
-    let lines = (1..)
-        .zip(lines.iter().map(|line| HintList::path_in(line)))
+    let lines = lines
+        .iter()
+        .map(|(number, line)| (number, HintList::path_in(line)))
         .filter(|(_, line)| !line.trim().is_empty());
     let mut paths = Vec::new();
     for (number, line) in lines {
@@ -192,7 +219,7 @@ mod tests {
             .map(|path| MountPath::parse(path).unwrap())
             .collect();
         let paths = without_covered(parse_list(
-            &crate::path_list::split_list(text.as_bytes())?,
+            &crate::path_list::split_list(text.into())?,
             &named,
             &mut PathResolver::default(),
         )?);

@@ -1,5 +1,7 @@
 //! Snapshots in a cluster: two hosts read the same files while their bucket changes.
 
+mod versions;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -149,6 +151,7 @@ fn an_epoch_asks_the_store_for_no_name_and_takes_the_blocks_of_the_live_mount() 
     let files = add_snapshot(&lake, 200);
     lake.run(&["load", "/data/train", "--wait"]);
     lake.store.reset_counters();
+    let began = std::time::Instant::now();
     for host in HOSTS {
         lake.mount_path(host, "/v1", isolated_millpond(), &[]);
         let mut paths = find(&lake.path(host));
@@ -162,7 +165,12 @@ fn an_epoch_asks_the_store_for_no_name_and_takes_the_blocks_of_the_live_mount() 
         }
     }
     let counters = lake.store.counters();
-    assert!(counters.lists == 0 && counters.heads <= 4, "{counters:?}");
+    // A node also checks every 15 s that the snapshot is still there.
+    let checks = 1 + began.elapsed().as_secs() / 15;
+    assert!(
+        counters.lists == 0 && counters.heads <= 4 + checks,
+        "{counters:?}"
+    );
     let fetches = lake.store.fetches();
     assert!(
         fetches
@@ -286,7 +294,6 @@ fn a_pinned_snapshot_stays_cached_when_an_earlier_one_is_retired() {
     lake.run(&["mounts", "rm", "/v1"]);
     wait_for_pinned_load(&lake, "/v2", 45);
     assert_eq!(lake.store.fetches().len(), 0);
-    // Nodes now count the files for the later snapshot, so it sees their loss.
     lake.run(&["free", "/data/train", "--force"]);
     wait_for("a restore", || lake.store.fetches().len() == 5);
     wait_for_pinned_load(&lake, "/v2", 45);
@@ -348,7 +355,12 @@ fn a_command_reads_a_snapshot_without_a_cluster_until_it_is_removed() {
             .1
             .contains("already exists")
     );
-    assert!(snapshot(&lake, "rm", &["v1"]).0);
+    let (is_removed, printed) = snapshot(&lake, "rm", &["v1"]);
+    assert!(
+        !is_removed && printed.contains("mounted at /v1;"),
+        "{printed}"
+    );
+    assert!(snapshot(&lake, "rm", &["v1", "--force"]).0);
     for command in [&list[..], &["fs", "ls", "/v1"]] {
         assert!(lake.refused(command).contains("has no snapshot v1"));
     }

@@ -45,6 +45,14 @@ impl FileSystem {
         survey::find(&services.changing, roots, mode)
     }
 
+    /// Returns the path that [`find_files`](Self::find_files) takes in place of `path`, if that does
+    /// not exist and [has stray characters](survey::has_stray_characters).
+    pub async fn respelled(&self, path: &str) -> Option<String> {
+        let is_absent =
+            survey::has_stray_characters(path) && self.look_up(path).await.ok()?.attr.is_none();
+        is_absent.then(|| survey::tidy(path))
+    }
+
     /// Measures how much of a file or directory the cache nodes have.
     ///
     /// # Errors

@@ -136,8 +136,15 @@ pub(super) fn literal_prefix(path: &str) -> &str {
     }
 }
 
+/// Reports whether `path` is no pattern, and has blanks, empty cells or backslashes that a search
+/// takes out of it if it does not exist.
+pub fn has_stray_characters(path: &str) -> bool {
+    let tidied = tidy(path);
+    tidied != path && !tidied.is_empty() && !is_pattern(path) && !path.contains('{')
+}
+
 /// Returns `path` without the blanks, empty cells and backslashes that spreadsheets and Windows add.
-pub(super) fn tidy(path: &str) -> String {
+pub(crate) fn tidy(path: &str) -> String {
     let is_escaped = is_pattern(path);
     let names = path
         .split(|c| c == '/' || (c == '\\' && !is_escaped))

@@ -105,7 +105,11 @@ fn plan_restores(
         let team = token_of_author(by).filter(|id| is_team_id(id));
         team.is_none_or(|id| tokens.get(id).is_some_and(|it| it.expires_ms > now_ms))
     };
-    context.job_board.lock().restores.plan(&Round {
+    let mut board = context.job_board.lock();
+    board.mounts.retain_members(view);
+    let gone_snapshots = board.mounts.gone_snapshots(view);
+    board.restores.plan(&Round {
+        gone_snapshots: &gone_snapshots,
         table,
         view,
         capacity,

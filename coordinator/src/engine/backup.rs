@@ -229,7 +229,7 @@ impl ClusterState {
         effects: &mut Vec<Effect>,
     ) -> Result<CommandAnswer, Failure> {
         match step {
-            RestoreStep::RemoveMount(mount) => self.remove_mount(&mount.path, effects),
+            RestoreStep::RemoveMount(mount) => self.remove_mount(&mount.path, None, effects),
             RestoreStep::AddMount(mount) => {
                 let Mount {
                     path, ufs, options, ..

@@ -14,10 +14,13 @@ use super::jobs::{JobOp, ORDER_FORMAT, OrderOp};
 use super::write_back::LogChange;
 
 /// Latest format of commands and snapshots that this release reads and writes.
-const FORMAT: u32 = 9;
+const FORMAT: u32 = 10;
 
 /// Latest format of 0.9.0, which every coordinator of a group reads.
 pub(crate) const COMMON_FORMAT: u32 = 9;
+
+/// First format in which the removal of a mount ends its pins.
+pub(crate) const UNPINNING_FORMAT: u32 = 10;
 
 /// First format with the logs of write-back mounts.
 pub(crate) const WRITE_BACK_FORMAT: u32 = 5;
@@ -268,6 +271,13 @@ pub(crate) enum ClusterOp {
         /// The path of the mount.
         path: MountPath,
     },
+    /// Removes a mount, ends its pins, and cancels the jobs that load or pin in it.
+    RemoveMountAndPins {
+        /// The path of the mount.
+        path: MountPath,
+        /// The time at the proposer, in Unix milliseconds.
+        now_ms: u64,
+    },
     /// Returns the cluster to the state of a backup.
     Restore {
         /// The backup.
@@ -292,6 +302,7 @@ impl ClusterOp {
             Self::Batch(all) => all.iter().map(Self::first_format).max().unwrap_or(1),
             // The upgrade test takes this command for one that the next release adds.
             Self::UpdateMount(_) if simulates_next_release() => FORMAT + 1,
+            Self::RemoveMountAndPins { .. } => UNPINNING_FORMAT,
             Self::Restore { backup, .. } if backup.has_pinned_loads() => ORDER_FORMAT,
             Self::Restore { .. } => 5,
             Self::WriteBack { changes, .. } => {

@@ -64,14 +64,19 @@ impl ClusterState {
         Ok(CommandAnswer::Mount(changed))
     }
 
-    /// Removes a mount, and returns it.
+    /// Removes a mount, and returns it. Its pins and jobs end at `unpins_at_ms`, if that is given.
     pub(super) fn remove_mount(
         &mut self,
         path: &MountPath,
+        unpins_at_ms: Option<u64>,
         effects: &mut Vec<Effect>,
     ) -> Result<CommandAnswer, Failure> {
         if let Some(mount) = self.mounts.at(path) {
             self.check_no_backlog(mount)?;
+        }
+        if let Some(now_ms) = unpins_at_ms.filter(|_| self.jobs.has_work_in(path, &self.mounts)) {
+            self.jobs.end_work_in(path, &self.mounts, now_ms)?;
+            effects.push(Effect::OutsideView);
         }
         if self.jobs.end_loads_in(path, &self.mounts) {
             effects.push(Effect::OutsideView);

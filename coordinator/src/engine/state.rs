@@ -260,7 +260,10 @@ impl ClusterState {
             }
             ClusterOp::AddMount(mount) => self.add_mount(mount, effects),
             ClusterOp::UpdateMount(change) => self.update_mount(change, effects),
-            ClusterOp::RemoveMount { path } => self.remove_mount(path, effects),
+            ClusterOp::RemoveMount { path } => self.remove_mount(path, None, effects),
+            ClusterOp::RemoveMountAndPins { path, now_ms } => {
+                self.remove_mount(path, Some(*now_ms), effects)
+            }
         }
     }
 
@@ -281,7 +284,7 @@ impl ClusterState {
             epoch: self.epoch,
             block_size: constants.block_size,
             members: self.members.values().map(|r| r.member.clone()).collect(),
-            mounts: self.mounts.clone(),
+            mounts: self.mounts.with_inherited_options(),
             revoked: self.revoked.clone(),
         })
     }

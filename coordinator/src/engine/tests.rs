@@ -648,7 +648,7 @@ fn stored_names_stay_when_the_code_is_renamed() {
 
 #[test]
 fn a_command_of_a_later_format_is_refused() {
-    let later = r#"{"v":10,"op":{"mark_dead":{"node":3,"incarnation":7}}}"#;
+    let later = r#"{"v":11,"op":{"mark_dead":{"node":3,"incarnation":7}}}"#;
     let error = serde_json::from_str::<ClusterCommand>(later)
         .unwrap_err()
         .to_string();

@@ -1,18 +1,19 @@
 //! Compares the pinned loads with the nodes' counts, and decides when one is restored. Pure: time
 //! is an argument.
 
-mod upsets;
+mod moves;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use millpond_proto::backoff::Backoff;
 use millpond_proto::job::{Job, JobId, JobKind, JobState};
+use millpond_proto::mount_report::GoneSnapshot;
 use millpond_proto::pinned_load::{Census, LoadState, NO_ROOM, PinnedLoad};
 use millpond_proto::profile::{cache_quota, cache_ttl, restores_pins};
 use millpond_proto::{ClusterView, Epoch, Member, MemberState, Mount, MountPath, NodeId};
 
-use self::upsets::Upsets;
+use self::moves::{Copies, Departures};
 use super::MAX_RUNNING;
 use crate::engine::jobs::{JobRole, JobTable, LoadOrder, OrderOp};
 
@@ -42,6 +43,7 @@ const NO_ROOM_PAUSE: Duration = Duration::from_secs(24 * 3600);
 pub(crate) struct Round<'a> {
     pub(crate) table: &'a JobTable,
     pub(crate) view: &'a ClusterView,
+    pub(crate) gone_snapshots: &'a [GoneSnapshot],
     /// Bytes that the serving nodes can hold at present.
     pub(crate) capacity: u64,
     /// True if a node is handing blocks over.
@@ -62,7 +64,7 @@ pub(crate) struct Restores {
     away_since: HashMap<NodeId, Instant>,
     /// The nodes that have given up their shares, so that nobody waits for them.
     drained: BTreeSet<NodeId>,
-    upsets: Upsets,
+    departures: Departures,
     loads: BTreeMap<MountPath, WatchedLoad>,
 }
 
@@ -71,12 +73,9 @@ pub(crate) struct Restores {
 struct WatchedLoad {
     shown: PinnedLoad,
     lack: Option<Lack>,
+    copies: Copies,
     /// The restore whose end has not been judged yet.
     attempt: Option<Attempt>,
-    /// The number of [`Upsets`] so far.
-    upsets: u64,
-    /// Bytes that a restore has found since the last upset, and that nodes count under other paths.
-    under_other_paths: u64,
     pauses: Backoff,
     not_before: Instant,
     /// The least room while its last job ran, and the end of that job.
@@ -104,13 +103,13 @@ struct Absences {
     nodes: BTreeSet<NodeId>,
     /// Time for which each is waited for.
     wait: Duration,
+    /// Time until the last of these waits ends.
+    time_left: Duration,
 }
 
-/// The state in which a restore was ordered.
+/// A restore that was ordered.
 #[derive(Debug, Clone, Copy)]
 struct Attempt {
-    upsets: u64,
-    present: u64,
     /// The job, once the log has it.
     job: Option<JobId>,
 }
@@ -150,8 +149,8 @@ impl Restores {
     pub(crate) fn plan(&mut self, cluster: &Round<'_>) -> Vec<OrderOp> {
         let Round { table, now, .. } = *cluster;
         let away = self.note_absences(cluster.view, now);
+        let departure = self.departures.note(cluster.view, cluster.is_moving);
         let counts = self.counts(cluster.view);
-        let upsets = self.upsets.note(cluster, counts.as_ref());
         let active = Vec::from_iter(table.jobs().filter(|job| job.state.is_active()));
         let (restores, of_users): (Vec<&Job>, Vec<&Job>) =
             (active.iter()).partition(|job| table.role(job.id) == JobRole::Restores);
@@ -166,18 +165,17 @@ impl Restores {
             }
             let known = before.remove(path);
             let mut load = known.unwrap_or_else(|| WatchedLoad::new(path, now));
-            if std::mem::replace(&mut load.upsets, upsets) != upsets {
-                load.under_other_paths = 0;
-            }
             let names_it = |job: &&&Job| job.spec.pin && job.spec.paths.contains(path);
             let counted = counts.as_ref().and_then(|it| it.of(order));
             let present = counted.map(|it| load.note_count(order, it, &away, cluster));
             load.show(order, present);
+            load.copies.note_departure(departure);
             let need = match (active.iter().find(names_it), present) {
                 (Some(job), _) => load.follow(job, cluster),
                 (None, None) => load.set(LoadState::Counting),
                 (None, Some(present)) => load.judge(order, present, &away, cluster),
             };
+            load.show_move(cluster.view.epoch);
             // A user's job in the same place may do the work, or undo it.
             let is_free = || {
                 let shares_mount = |job: &&Job| {
@@ -191,11 +189,7 @@ impl Restores {
             match need {
                 Need::Restore if may_start && is_free() => {
                     may_start = false;
-                    load.attempt = present.map(|present| Attempt {
-                        upsets,
-                        present,
-                        job: None,
-                    });
+                    load.attempt = Some(Attempt { job: None });
                     due.push(OrderOp::Restore {
                         path: path.clone(),
                         now_ms: cluster.now_ms,
@@ -229,7 +223,13 @@ impl Restores {
         let wait = self.wait_for_nodes.unwrap_or(DEFAULT_WAIT);
         let young = (self.away_since.iter()).filter(|(_, since)| now - **since < wait);
         let nodes = young.map(|(node, _)| *node).collect();
-        Absences { nodes, wait }
+        let ages = self.away_since.values().map(|since| now - *since);
+        let time_left = wait.saturating_sub(ages.min().unwrap_or(wait));
+        Absences {
+            nodes,
+            wait,
+            time_left,
+        }
     }
 
     /// Sums the counts of the serving nodes; `None` unless each has counted by the present ring.
@@ -275,11 +275,11 @@ impl WatchedLoad {
                 wanted_bytes: None,
                 present_bytes: None,
                 failure: None,
+                restore_in_seconds: None,
             },
             lack: None,
+            copies: Copies::MayBeLost,
             attempt: None,
-            upsets: 0,
-            under_other_paths: 0,
             pauses: PAUSES,
             not_before: now,
             tried_with: None,
@@ -297,8 +297,6 @@ impl WatchedLoad {
     ) -> u64 {
         let Round { view, now, .. } = *cluster;
         let wanted = (order.bytes).map(|it| it.saturating_mul(order.replicas.into()));
-        let lacking = wanted.map_or(0, |wanted| wanted.saturating_sub(counted));
-        let counted = counted + self.under_other_paths.min(lacking);
         let lacks = wanted.is_none_or(|wanted| counted < wanted);
         let lack = self.lack.get_or_insert_with(|| Lack {
             waits_since: None,
@@ -330,6 +328,22 @@ impl WatchedLoad {
         shown.replicas = order.replicas;
         shown.wanted_bytes = (order.bytes).map(|it| it.saturating_mul(order.replicas.into()));
         shown.failure.clone_from(&order.failure);
+        shown.restore_in_seconds = None;
+    }
+
+    /// Shows a lack as a move, if the ring of `epoch` has only given the copies new owners.
+    fn show_move(&mut self, epoch: Epoch) {
+        let will_mend = matches!(self.shown.state, LoadState::Restoring | LoadState::Counting);
+        if will_mend && self.shown.is_incomplete() && self.copies.are_moving(epoch) {
+            self.shown.state = LoadState::Moving;
+            self.shown.restore_in_seconds = None;
+        }
+    }
+
+    /// Shows that a restore is due after `time`, or after the pause that follows the last one.
+    fn announce_restore(&mut self, time: Duration, now: Instant) {
+        let time = time.max(self.not_before.saturating_duration_since(now));
+        self.shown.restore_in_seconds = Some(time.as_secs());
     }
 
     const fn set(&mut self, state: LoadState) -> Need {
@@ -340,13 +354,15 @@ impl WatchedLoad {
     /// Notes that `job` is loading it.
     fn follow(&mut self, job: &Job, cluster: &Round<'_>) -> Need {
         let mut room = Room::of(&self.shown.path, cluster);
-        let is_running = matches!(self.shown.state, LoadState::Loading | LoadState::Restoring);
+        let is_running = matches!(
+            self.shown.state,
+            LoadState::Loading | LoadState::Restoring | LoadState::Moving
+        );
         if let Some((before, _)) = self.tried_with.filter(|_| is_running) {
             room.capacity = room.capacity.min(before.capacity);
         }
         self.tried_with = Some((room, cluster.now));
         self.lack = None;
-        self.under_other_paths = 0;
         if cluster.table.role(job.id) != JobRole::Restores {
             self.attempt = None;
             self.has_second_try = false;
@@ -355,6 +371,7 @@ impl WatchedLoad {
         if let Some(attempt) = &mut self.attempt {
             attempt.job = Some(job.id);
         }
+        self.copies.note_restore();
         self.set(LoadState::Restoring)
     }
 
@@ -374,12 +391,23 @@ impl WatchedLoad {
                 .bytes
                 .is_some_and(|it| present >= it.saturating_mul(copies))
         };
-        let found_nothing = self.end_attempt(present, cluster);
+        self.end_attempt(cluster);
+        self.copies.note_count(has_all(replicas), view.epoch);
         if has_all(replicas) {
             self.lack = None;
             self.pauses.succeed();
             self.has_second_try = false;
-            self.set(LoadState::Complete);
+            let is_gone = |mount: &Mount| {
+                cluster
+                    .gone_snapshots
+                    .iter()
+                    .any(|it| it.mount == mount.path)
+            };
+            let is_unreadable = mounts_of(&self.shown.path, view).any(is_gone);
+            self.set(match is_unreadable {
+                true => LoadState::SnapshotGone,
+                false => LoadState::Complete,
+            });
             // Files that were added and read since would hide a loss.
             let has_grown = order
                 .bytes
@@ -391,12 +419,6 @@ impl WatchedLoad {
         }
         if has_all(copies) || copies == 0 {
             return self.set(LoadState::TooFewNodes);
-        }
-        // Nodes know a file with several paths by only one of them.
-        if found_nothing {
-            let all = order.bytes.unwrap_or(0).saturating_mul(copies);
-            self.under_other_paths = all.saturating_sub(present);
-            return Need::Nothing;
         }
         if !may_restore(&self.shown.path, view) {
             return self.set(LoadState::RestoreOff);
@@ -413,6 +435,11 @@ impl WatchedLoad {
             must_wait && now - since < away.wait.saturating_mul(MAX_WAITS)
         });
         if waits && !away.nodes.is_empty() {
+            let since = self.lack.as_ref().and_then(|it| it.waits_since);
+            let waited = now - since.unwrap_or(now);
+            let limit = away.wait.saturating_mul(MAX_WAITS).saturating_sub(waited);
+            self.announce_restore(away.time_left.min(limit), now);
+            self.copies = Copies::MayBeLost;
             return self.set(LoadState::WaitsForNode);
         }
         let lacked_room = (order.failure.as_ref()).is_some_and(|it| it.contains(NO_ROOM));
@@ -430,27 +457,27 @@ impl WatchedLoad {
         } else {
             self.set(LoadState::Restoring);
         }
+        if !waits {
+            self.announce_restore(SETTLE_TIME.saturating_sub(now - in_ring_since), now);
+        }
         match !is_unsettled && !waits && now >= self.not_before {
             true => Need::Restore,
             false => Need::Nothing,
         }
     }
 
-    /// Sets the pause after a restore that has ended. Reports whether that found all blocks cached
-    /// although nodes count only `present` bytes, as before it.
-    fn end_attempt(&mut self, present: u64, cluster: &Round<'_>) -> bool {
+    /// Sets the pause after a restore that has ended.
+    fn end_attempt(&mut self, cluster: &Round<'_>) {
         let Some(attempt) = self.attempt.take() else {
-            return false;
+            return;
         };
+        self.copies = Copies::MayBeLost;
         let job = attempt.job.and_then(|id| cluster.table.job(id).ok());
         let files = job.map_or(0, |job| job.progress.total_files);
         let for_files = PAUSE_PER_FILE.saturating_mul(files.try_into().unwrap_or(u32::MAX));
         self.not_before = cluster.now + self.pauses.fail().max(for_files);
         let has_read = job.is_some_and(|job| job.progress.changed_bytes > 0);
         self.has_second_try = has_read && !self.has_second_try;
-        job.is_some_and(|job| job.state == JobState::Done && job.progress.changed_bytes == 0)
-            && attempt.upsets == self.upsets
-            && attempt.present == present
     }
 }
 

@@ -9,7 +9,10 @@ use millpond_write_log::WRITE_BACK_OPTION;
 use tokio::time::timeout;
 
 use super::audit::audited;
-use super::{ControlService, redacted_mount, validation};
+use super::rights::now_ms;
+use super::teams::JobScope;
+use super::{ControlService, redacted_mount, snapshot_mounts, validation};
+use crate::engine::command::UNPINNING_FORMAT;
 use crate::engine::write_back::writes_back;
 use crate::engine::{ClusterCommand, ClusterOp, CommandAnswer};
 use crate::failure::Failure;
@@ -27,6 +30,7 @@ impl ControlService {
     pub(super) async fn create_mount(
         &self,
         request: pb::AddMountRequest,
+        scope: &JobScope,
         by: String,
     ) -> Result<pb::MountResponse, Failure> {
         let (tries, dry_run) = (request.r#try, request.dry_run);
@@ -38,20 +42,27 @@ impl ControlService {
             ufs: new.ufs.clone(),
             options: new.options.clone(),
         };
+        let whole = snapshot_mounts::check_addition(&mount, &table, scope)?;
+        validation::check_room_for(&whole, &table)?;
         // A mount that the engine would refuse is refused here, before a node tries its store.
         let mut with_it = table;
-        with_it.add(mount.clone())?;
-        self.check_write_back(&mount)?;
-        let tried = self.try_store(tries, &new.ufs, &new.options).await?;
-        if dry_run {
-            return self.response_with_warnings(&mount, tried);
+        with_it.add(whole.clone())?;
+        self.check_write_back(&whole)?;
+        let tried = self.try_store(tries, &whole.ufs, &whole.options).await?;
+        let mount = match dry_run {
+            true => mount,
+            false => {
+                self.skip_lost_mount_numbers().await?;
+                let what = format!("{} mounted at {}", new.ufs, new.path);
+                let add = audited(ClusterOp::AddMount(new), by, what);
+                self.propose_mount_change(add).await?
+            }
+        };
+        match scope {
+            JobScope::All => self.response_with_warnings(&mount, tried),
+            // The warnings name the clients of others.
+            JobScope::Team { .. } => Ok(response(&mount, tried)),
         }
-        self.skip_lost_mount_numbers().await?;
-        let what = format!("{} mounted at {}", new.ufs, new.path);
-        let mount = self
-            .propose_mount_change(audited(ClusterOp::AddMount(new), by, what))
-            .await?;
-        self.response_with_warnings(&mount, tried)
     }
 
     /// Changes the options of a mount, after a node has tried the store with them if the request wants that. With
@@ -66,6 +77,7 @@ impl ControlService {
         let change = validation::update_mount(request, &table)?;
         let (mut tried, mut closed_log) = (None, None);
         if let Some(mount) = table.at(&change.path) {
+            snapshot_mounts::check_update(mount, &change)?;
             let mut after = mount.clone();
             after.options.retain(|key, _| !change.unset.contains(key));
             after.options.extend(change.set.clone());
@@ -97,11 +109,22 @@ impl ControlService {
     pub(super) async fn delete_mount(
         &self,
         request: pb::RemoveMountRequest,
+        scope: &JobScope,
         by: String,
     ) -> Result<pb::MountResponse, Failure> {
         let path = validation::mount_path(&request.path)?;
+        snapshot_mounts::check_removal(&path, &self.view()?.mounts, scope)?;
         let what = format!("{path} unmounted");
-        let remove = audited(ClusterOp::RemoveMount { path }, by, what);
+        // The older command lets coordinators of 0.9.0 stay in the group, or come back to it.
+        let has_pins = self.job_table().has_work_in(&path, &self.view()?.mounts);
+        let remove = match has_pins && self.context.check_understood(UNPINNING_FORMAT).is_ok() {
+            true => ClusterOp::RemoveMountAndPins {
+                path,
+                now_ms: now_ms(),
+            },
+            false => ClusterOp::RemoveMount { path },
+        };
+        let remove = audited(remove, by, what);
         Ok(response(&self.propose_mount_change(remove).await?, None))
     }
 

@@ -16,7 +16,7 @@ use crate::engine::tokens::is_team_id;
 use crate::failure::Failure;
 use crate::group::Caller;
 
-/// The jobs that a caller may start, see and change.
+/// The jobs that a caller may start, see and change, and the paths at which it may mount snapshots.
 #[derive(Debug)]
 pub(super) enum JobScope {
     All,
@@ -147,6 +147,8 @@ impl JobScope {
         all.jobs.retain(|job| self.owns(job));
         all.pins.retain(|pin| self.covers(pin));
         all.pinned_loads.retain(|load| self.covers(&load.path));
+        all.quotas.retain(|quota| self.covers(&quota.mount));
+        all.gone_snapshots.retain(|gone| self.covers(&gone.mount));
     }
 
     fn owns(&self, job: &Job) -> bool {
@@ -156,7 +158,8 @@ impl JobScope {
         }
     }
 
-    fn covers(&self, path: &MountPath) -> bool {
+    /// Reports whether `path` is one of the caller's.
+    pub(super) fn covers(&self, path: &MountPath) -> bool {
         match self {
             Self::All => true,
             Self::Team { mounts, .. } => mounts.iter().any(|it| it.covers(path.as_str())),

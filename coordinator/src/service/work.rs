@@ -205,6 +205,7 @@ impl ControlService {
         while awaits_progress() {
             sleep(REPORT_PAUSE).await;
         }
+        let view = self.view()?;
         let (table, board) = (self.job_table(), self.context.job_board.lock());
         let mut jobs = match only {
             Some(id) => vec![board.current(table.job(id)?)],
@@ -212,6 +213,13 @@ impl ControlService {
         };
         let pinned_loads = board.restores.shown().filter(|_| only.is_none());
         let pinned_loads = pinned_loads.cloned().collect();
+        let (quotas, gone_snapshots) = match only {
+            Some(_) => Default::default(),
+            None => (
+                board.mounts.quotas(&view),
+                board.mounts.gone_snapshots(&view),
+            ),
+        };
         drop(board);
         let usage = self.context.usage.lock();
         let scans = describe_scans(&usage.scanning_nodes(Instant::now()));
@@ -230,6 +238,8 @@ impl ControlService {
             jobs,
             pins,
             pinned_loads,
+            quotas,
+            gone_snapshots,
         })
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::frame::{BlockSource, NodeOp, Tier};
 use super::query::{PathInMount, PathQuery, encode};
 use crate::change::PathChange;
-use crate::id::{BlockId, Epoch, MountId, NodeId};
+use crate::id::{BlockId, Epoch, FileId, MountId, NodeId};
 use crate::job::ListId;
 use crate::mount::MountPath;
 use crate::version::FileVersion;
@@ -60,6 +60,8 @@ crate::calls! {
     Verified { source: BlockSource, file_size: u64, is_intact: bool } -> (), from All;
     /// Asks whether the file of these blocks was found to match its hash.
     IsVerified(blocks: Vec<BlockId>) -> Verification, from All;
+    /// Says at which paths a job pins files of which the node has blocks.
+    PinnedAt(files: Vec<FileAtPath>) -> (), from Nodes;
 }
 
 const fn cache_query(call: CacheCall, _: MountId) -> (NodeOp, PathQuery) {
@@ -73,6 +75,17 @@ pub struct Verification {
     pub is_intact: bool,
     /// Time since a client last found the file wrong.
     pub wrong_ago: Option<Duration>,
+}
+
+/// A file, and one of its paths.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileAtPath {
+    /// The file.
+    pub file: FileId,
+    /// The path, and its version there.
+    pub source: BlockSource,
+    /// Its length in bytes.
+    pub size: u64,
 }
 
 /// The rename of a file or directory within a mount.

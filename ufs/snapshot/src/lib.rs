@@ -11,15 +11,21 @@
 //! | `object`, `reader` | ranges of that object, from caches or the store; look-ups and listings |
 //! | `pointer` | the version of that object, as a cached file for outages of the store |
 //! | `store` | [`open`]: a snapshot as a read-only store |
+//! | `mounted` | [`MountedSnapshot`]: checks that a store still has the snapshot of a mount |
 //! | `old_versions` | the search for a replaced or deleted file in a bucket with versions |
 //! | `data_set` | [`DataSet`]: creates, lists and removes the snapshots of a prefix |
 //! | `sources`, `sort` | the rows of a new snapshot; their sorting on disk |
-//! | `verify` | the comparison of a snapshot with its bucket |
+//! | `subdirectory` | a data set in a store that cache nodes reach for this process |
+//! | `merge`, `diff` | the pairs of files in two versions; their differences |
+//! | `verify` | the trial of a snapshot's files in its bucket |
 
 mod address;
 mod data_set;
+mod diff;
 mod error;
 mod format;
+mod merge;
+mod mounted;
 mod object;
 mod old_versions;
 mod pointer;
@@ -28,16 +34,19 @@ mod row;
 mod sort;
 mod sources;
 mod store;
+mod subdirectory;
 #[cfg(test)]
 mod tests;
 mod verify;
 
 pub use self::address::{SNAPSHOT_OPTION, expand_option};
 pub use self::data_set::{Created, DataSet, Progress, SnapshotInfo, Stage};
+pub use self::diff::Difference;
 pub use self::error::SnapshotError;
 #[cfg(fuzzing)]
 pub use self::format::check_untrusted;
+pub use self::mounted::MountedSnapshot;
 pub use self::object::{NodeCache, RangeCache, StoredObject};
 pub use self::sources::RowSource;
 pub use self::store::{open, pin_id};
-pub use self::verify::{ChangedFile, Comparison, FileChange};
+pub use self::verify::{ChangedFile, Comparison, FileChange, Tried};

@@ -9,13 +9,7 @@ use std::path::Path;
 use millpond_s3_fixture::S3Fixture;
 use serde_json::Value;
 
-/// The directories of the two teams. Only `/b` has a quota.
-pub(super) const SETS: [&str; 6] = ["/a/0", "/a/1", "/a/2", "/b/0", "/b/1", "/b/2"];
-
-const FILES_PER_SET: usize = 20;
-
-/// The size of each file, which is one block.
-const SIZE: usize = 32 << 10;
+use super::data::{Data, LINE_LEN, SIZE, content_of, file_of};
 
 /// The quota of `/b`, which is too small for all its sets.
 pub(super) const QUOTA: usize = 50 * SIZE;
@@ -23,7 +17,7 @@ pub(super) const QUOTA: usize = 50 * SIZE;
 /// The permission bits of a pinned block's file.
 const PINNED_MODE: u32 = 0o500;
 
-/// The paths of the files that a node has on its disk, and for each whether it is pinned.
+/// The blocks that a node has on its disk, and for each whether it is pinned.
 pub(super) struct Disk(BTreeMap<String, bool>);
 
 impl Disk {
@@ -39,22 +33,23 @@ impl Disk {
             let Ok(metadata) = entry.metadata() else {
                 continue;
             };
-            let mut start = [0; "/a/0/00\n".len()];
+            let mut start = [0; LINE_LEN];
             if metadata.is_dir() {
                 self.add_blocks_in(&entry.path());
             } else if metadata.len() > SIZE as u64
                 && let Ok(()) =
                     File::open(entry.path()).and_then(|mut it| it.read_exact(&mut start))
-                && let Some(path) = String::from_utf8_lossy(&start).strip_suffix('\n')
+                && let Ok(block) = str::from_utf8(&start)
+                && block.starts_with('/')
             {
                 let is_pinned = metadata.permissions().mode() & 0o777 == PINNED_MODE;
-                self.0.insert(path.to_owned(), is_pinned);
+                self.0.insert(block.to_owned(), is_pinned);
             }
         }
     }
 
-    fn has_pinned(&self, file: &str) -> bool {
-        self.0.get(file) == Some(&true)
+    fn has_pinned(&self, block: &str) -> bool {
+        self.0.get(block) == Some(&true)
     }
 
     /// Returns for each file below the quota whether it is pinned.
@@ -66,49 +61,65 @@ impl Disk {
 
 /// The orders so far, and the requests that they justify.
 pub(super) struct Judge {
-    pins: BTreeSet<&'static str>,
+    pub(super) data: Data,
+    pins: BTreeSet<String>,
     /// The replicas of each pinned load.
-    loads: BTreeMap<&'static str, usize>,
-    /// Most GETs for each file without a quota.
+    loads: BTreeMap<String, usize>,
+    /// Most GETs for each file without a quota that has never changed.
     allowed: BTreeMap<String, usize>,
 }
 
 impl Judge {
-    /// Puts the files into `store`. Each repeats its path.
+    /// Puts the files into `store`.
     pub(super) fn fill(store: &S3Fixture) -> Self {
-        let files = Vec::from_iter(SETS.into_iter().flat_map(files_of));
-        for file in &files {
-            let line = format!("{file}\n");
-            store.put("lake", &file[1..], line.repeat(SIZE / line.len()));
+        let data = Data::new();
+        for block in data.blocks_at("/a").chain(data.blocks_at("/b")) {
+            store.put("lake", &file_of(&block)[1..], content_of(&block));
         }
-        let unlimited = files.into_iter().filter(|file| file.starts_with("/a/"));
+        let allowed = data.blocks_at("/a").map(|it| (file_of(&it).to_owned(), 1));
         Self {
+            allowed: allowed.collect(),
+            data,
             pins: BTreeSet::new(),
             loads: BTreeMap::new(),
-            allowed: unlimited.map(|file| (file, 1)).collect(),
         }
     }
 
-    pub(super) fn pin(&mut self, set: &'static str) {
-        self.pins.insert(set);
+    pub(super) fn pin(&mut self, path: &str) {
+        self.pins.insert(path.to_owned());
     }
 
-    pub(super) fn load_and_pin(&mut self, set: &'static str, replicas: usize) {
-        self.pin(set);
-        let ordered = self.loads.entry(set).or_default();
+    pub(super) fn is_pinned(&self, path: &str) -> bool {
+        self.pins.contains(path)
+    }
+
+    pub(super) fn load_and_pin(&mut self, path: &str, replicas: usize) {
+        self.pin(path);
+        let ordered = self.loads.entry(path.to_owned()).or_default();
         *ordered = replicas.max(*ordered);
     }
 
-    pub(super) fn unpin(&mut self, set: &str) {
-        self.pins.remove(set);
-        self.loads.remove(set);
+    /// Ends the orders at and below `path`.
+    pub(super) fn unpin(&mut self, path: &str) {
+        self.pins.retain(|it| !it.starts_with(path));
+        self.loads.retain(|it, _| !it.starts_with(path));
+    }
+
+    /// Gives `file` a new version, and returns its content.
+    pub(super) fn change(&mut self, file: &str) -> String {
+        // The store's log does not tell the versions apart.
+        self.allowed.remove(file);
+        content_of(&self.data.change(file))
     }
 
     /// Allows one more GET for each file that none of `disks` has.
     pub(super) fn allow_lost(&mut self, store: &S3Fixture, disks: &[Disk]) {
         let gets = gets_by_file(store);
         for (file, allowed) in &mut self.allowed {
-            if !disks.iter().any(|disk| disk.0.contains_key(file)) {
+            if !disks
+                .iter()
+                .any(|disk| disk.0.keys().any(|it| file_of(it) == file))
+            {
                 *allowed = gets.get(file).map_or(0, |it| *it).min(*allowed) + 1;
             }
         }
@@ -133,53 +144,79 @@ impl Judge {
         }
         let shown = status["pinned_loads"].as_array().unwrap();
         let paths = shown.iter().map(|load| load["path"].as_str().unwrap());
-        if !paths.eq(self.loads.keys().copied()) {
+        if !paths.eq(self.loads.keys()) {
             return Err(format!("the pinned loads are {shown:?}"));
         }
-        for ((set, replicas), shown) in self.loads.iter().zip(shown) {
-            check_load(set, *replicas, shown, disks)?;
+        for ((path, replicas), shown) in self.loads.iter().zip(shown) {
+            self.check_load(path, *replicas, shown, disks)?;
         }
-        let unpinned = SETS.into_iter().filter(|set| !self.pins.contains(set));
-        let is_pinned = |file: &String| disks.iter().any(|disk| disk.has_pinned(file));
-        match unpinned.flat_map(files_of).find(is_pinned) {
-            Some(file) => Err(format!("{file} is still pinned")),
-            None => Ok(()),
+        let covered = BTreeSet::from_iter(self.pins.iter().flat_map(|it| self.data.blocks_at(it)));
+        for block in disks.iter().flat_map(|disk| disk.0.keys()) {
+            let is_pinned = disks.iter().any(|disk| disk.has_pinned(block));
+            match (is_pinned, covered.contains(block)) {
+                (true, false) => return Err(format!("{block:?} is still pinned")),
+                // A quota may have no room for the pin.
+                (false, true) if !block.starts_with("/b/") => {
+                    return Err(format!("{block:?} is cached, and has lost its pin"));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the most replicas that a load has ordered of each block.
+    fn ordered_replicas(&self) -> BTreeMap<String, usize> {
+        let mut ordered = BTreeMap::new();
+        for (path, replicas) in &self.loads {
+            for block in self.data.blocks_at(path) {
+                let most = ordered.entry(block).or_default();
+                *most = *replicas.max(most);
+            }
+        }
+        ordered
+    }
+
+    /// Compares the order for `path`, the state that is `shown`, and the `disks`.
+    fn check_load(
+        &self,
+        path: &str,
+        replicas: usize,
+        shown: &Value,
+        disks: &[Disk],
+    ) -> Result<(), String> {
+        let blocks = Vec::from_iter(self.data.blocks_at(path));
+        let count = |block: &String| disks.iter().filter(|it| it.has_pinned(block)).count();
+        let copies = Vec::from_iter(blocks.iter().map(count));
+        let ordered = self.ordered_replicas();
+        let expected = Vec::from_iter(blocks.iter().map(|it| ordered[it].min(disks.len())));
+        let possible = replicas.min(disks.len());
+        // Each node enforces its share of the quota, and counts a little more than the data.
+        let is_full = |disk: &Disk| {
+            let pinned = disk.in_quota().filter(|is_pinned| *is_pinned).count();
+            (pinned + 1) * SIZE * 5 / 4 > QUOTA / disks.len()
+        };
+        let may_not_fit = path.starts_with("/b/") && disks.iter().any(is_full);
+        let state = match copies == expected {
+            _ if may_not_fit && shown["state"] == "does_not_fit" => "does_not_fit",
+            true if possible == replicas => "complete",
+            true => "too_few_nodes",
+            false => "none at rest",
+        };
+        let wanted = (replicas * blocks.len() * SIZE) as u64;
+        let pinned = (copies.iter().map(|it| replicas.min(*it)).sum::<usize>() * SIZE) as u64;
+        let is_counted = match (state, shown["present_bytes"].as_u64()) {
+            // A copy for which its owner has no room stays pinned where it is, but does not count.
+            ("does_not_fit", Some(present)) => present <= pinned && present < wanted,
+            (_, present) => present == Some(pinned),
+        };
+        match is_counted && shown["state"] == state && shown["wanted_bytes"] == wanted {
+            true => Ok(()),
+            false => Err(format!(
+                "{shown} has the pinned copies {copies:?}, and not {expected:?}"
+            )),
         }
     }
-}
-
-/// Compares the order for `set`, the state that is `shown`, and the `disks`.
-fn check_load(set: &str, replicas: usize, shown: &Value, disks: &[Disk]) -> Result<(), String> {
-    let count = |file: String| disks.iter().filter(|it| it.has_pinned(&file)).count();
-    let copies = Vec::from_iter(files_of(set).map(count));
-    let possible = replicas.min(disks.len());
-    // Each node enforces its share of the quota, and counts a little more than the data.
-    let is_full = |disk: &Disk| {
-        let pinned = disk.in_quota().filter(|is_pinned| *is_pinned).count();
-        (pinned + 1) * SIZE * 5 / 4 > QUOTA / disks.len()
-    };
-    let may_not_fit = set.starts_with("/b/") && disks.iter().any(is_full);
-    let state = match copies.iter().all(|it| *it == possible) {
-        _ if may_not_fit && shown["state"] == "does_not_fit" => "does_not_fit",
-        true if possible == replicas => "complete",
-        true => "too_few_nodes",
-        false => "none at rest",
-    };
-    let wanted = (replicas * FILES_PER_SET * SIZE) as u64;
-    let pinned = (copies.iter().sum::<usize>() * SIZE) as u64;
-    let is_counted = match (state, shown["present_bytes"].as_u64()) {
-        // A copy for which its owner has no room stays pinned where it is, but does not count.
-        ("does_not_fit", Some(present)) => present <= pinned && present < wanted,
-        (_, present) => present == Some(pinned),
-    };
-    match is_counted && shown["state"] == state && shown["wanted_bytes"] == wanted {
-        true => Ok(()),
-        false => Err(format!("{shown} has these pinned copies: {copies:?}")),
-    }
-}
-
-fn files_of(set: &str) -> impl Iterator<Item = String> {
-    (0..FILES_PER_SET).map(move |number| format!("{set}/{number:02}"))
 }
 
 fn gets_by_file(store: &S3Fixture) -> BTreeMap<String, usize> {

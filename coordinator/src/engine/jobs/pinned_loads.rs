@@ -193,6 +193,11 @@ impl LoadOrders {
     }
 }
 
+/// Reports whether `path` lies in the one of `mounts` that is at `mount`.
+fn lies_in(path: &MountPath, mount: &MountPath, mounts: &MountTable) -> bool {
+    (mounts.resolve(path.as_str())).is_some_and(|(found, _)| found.path == *mount)
+}
+
 /// Reports whether `author` has used the token of a team.
 fn is_by_team(author: &str) -> bool {
     token_of_author(author).is_some_and(is_team_id)
@@ -233,14 +238,44 @@ impl JobTable {
     /// would else load the next store at that path. Reports whether there were any.
     pub(crate) fn end_loads_in(&mut self, path: &MountPath, mounts: &MountTable) -> bool {
         let before = self.loads.by_path.len();
-        let is_inside = |load: &MountPath| {
-            let mount = mounts.resolve(load.as_str());
-            mount.is_some_and(|(mount, _)| mount.path == *path)
-        };
-        self.loads.by_path.retain(|load, _| !is_inside(load));
+        self.loads
+            .by_path
+            .retain(|load, _| !lies_in(load, path, mounts));
         let has_changed = self.loads.by_path.len() < before;
         self.version += u64::from(has_changed);
         has_changed
+    }
+
+    /// Reports whether the mount at `path` of `mounts` has pins, or active jobs that load or pin.
+    pub(crate) fn has_work_in(&self, path: &MountPath, mounts: &MountTable) -> bool {
+        self.pins.iter().any(|pin| lies_in(pin, path, mounts))
+            || !self.jobs_in(path, mounts).is_empty()
+    }
+
+    /// Ends those pins, and cancels those jobs at `now_ms`.
+    pub(crate) fn end_work_in(
+        &mut self,
+        path: &MountPath,
+        mounts: &MountTable,
+        now_ms: u64,
+    ) -> Result<(), Failure> {
+        for id in self.jobs_in(path, mounts) {
+            let progress = self.job(id)?.progress.clone();
+            self.end(id, JobState::Cancelled, &progress, now_ms)?;
+        }
+        self.pins.retain(|pin| !lies_in(pin, path, mounts));
+        self.loads.retain_pinned(&self.pins);
+        self.version += 1;
+        Ok(())
+    }
+
+    fn jobs_in(&self, path: &MountPath, mounts: &MountTable) -> Vec<JobId> {
+        let found = self.jobs().filter(|job| {
+            job.state.is_active()
+                && matches!(job.spec.kind, JobKind::Load | JobKind::Pin)
+                && job.spec.paths.iter().any(|it| lies_in(it, path, mounts))
+        });
+        found.map(|job| job.id).collect()
     }
 
     /// Returns the part that the job `id` has in pinned loads.

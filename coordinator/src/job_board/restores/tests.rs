@@ -16,6 +16,7 @@ struct Leader {
     view: ClusterView,
     capacity: u64,
     has_token: bool,
+    is_moving: bool,
     now: Instant,
     /// The bytes that the first node counts. The second has none.
     present: u64,
@@ -38,6 +39,7 @@ impl Leader {
             view,
             capacity: BYTES,
             has_token: true,
+            is_moving: false,
             now: Instant::now(),
             present: BYTES,
         };
@@ -117,8 +119,9 @@ impl Leader {
         let due = self.restores.plan(&Round {
             table: &self.table,
             view: &self.view,
+            gone_snapshots: &[],
             capacity: self.capacity,
-            is_moving: false,
+            is_moving: self.is_moving,
             may_order: &|_| self.has_token,
             now: self.now,
             now_ms: 0,
@@ -160,6 +163,72 @@ fn a_loss_is_restored_once_the_node_has_stayed_away() {
 }
 
 #[test]
+fn the_time_of_a_restore_is_known_while_a_node_is_away() {
+    let mut leader = Leader::after_load(&[]);
+    leader.view.members[1].state = MemberState::Dead;
+    leader.present = 500;
+    assert_eq!(leader.restore_within(100), None);
+    let load = leader.restores.shown().next().unwrap();
+    let seconds = load.restore_in_seconds.unwrap();
+    assert_eq!(leader.restore_within(seconds - 1), None);
+    assert!(leader.restore_within(2).is_some());
+}
+
+/// Cordons the second node of a load of which the nodes have counted `present` bytes.
+fn cordoned_at(present: u64) -> Leader {
+    let mut leader = Leader::after_load(&[]);
+    for bytes in [BYTES, present] {
+        leader.present = bytes;
+        assert_eq!(leader.round(), None);
+    }
+    leader.view.members[1].state = MemberState::Draining;
+    leader.view.epoch = leader.view.epoch.next();
+    leader.present = 500;
+    assert_eq!(leader.round(), None);
+    leader
+}
+
+#[test]
+fn a_cordon_is_a_move_until_a_restore_leaves_a_lack() {
+    let mut leader = cordoned_at(BYTES);
+    let restore = leader.restore_within(20).unwrap();
+    assert_eq!(leader.round(), None);
+    assert_eq!(leader.shown(), "/data: moving to other nodes");
+    leader.end(restore, 0, None);
+    assert_eq!(leader.round(), None);
+    assert!(leader.shown().ends_with("present, restoring"));
+}
+
+#[test]
+fn a_long_drain_is_a_move_although_the_last_count_is_late() {
+    let mut leader = cordoned_at(BYTES);
+    leader.is_moving = true;
+    assert_eq!(leader.restore_within(60), None);
+    leader.is_moving = false;
+    leader.view.members[1].state = MemberState::Left;
+    leader.restore_within(2).unwrap();
+    assert_eq!(leader.round(), None);
+    assert_eq!(leader.shown(), "/data: moving to other nodes");
+}
+
+#[test]
+fn a_cordon_hides_no_loss() {
+    assert!(cordoned_at(900).shown().ends_with("restoring"));
+    for (state, first) in [
+        (MemberState::Dead, "restoring"),
+        (MemberState::Left, "moving to other nodes"),
+    ] {
+        let mut leader = cordoned_at(BYTES);
+        leader.view.members[1].state = state;
+        assert_eq!(leader.round(), None);
+        assert!(leader.shown().ends_with(first), "{state:?}");
+        leader.restore_within(20).unwrap();
+        assert_eq!(leader.round(), None);
+        assert!(leader.shown().ends_with("restoring"), "{state:?}");
+    }
+}
+
+#[test]
 fn a_load_that_does_not_fit_waits_for_more_room() {
     let mut leader = Leader::after_load(&[]);
     leader.present = 500;
@@ -187,49 +256,6 @@ fn a_restore_that_keeps_failing_is_repeated_less_and_less() {
     }
     assert!((5..25).contains(&restores), "{restores}");
     assert_eq!(leader.table.jobs().count(), 2, "only the latest is kept");
-}
-
-#[test]
-fn bytes_that_nodes_count_under_another_path_are_not_restored_for_ever() {
-    let mut leader = Leader::after_load(&[]);
-    leader.present = 900;
-    let restore = leader.restore_within(20).unwrap();
-    leader.end(restore, 0, None);
-    assert_eq!(leader.restore_within(3600), None);
-    assert!(leader.shown().ends_with("complete"));
-}
-
-#[test]
-fn bytes_under_another_path_are_looked_for_again_after_each_upset() {
-    let other = || MountPath::parse("/other").unwrap();
-    let upsets: [&dyn Fn(&mut Leader); 5] = [
-        &|leader| assert!(leader.table.pins.remove(&other())),
-        &|leader| drop(leader.view.mounts.remove(&other()).unwrap()),
-        &|leader| leader.view.epoch.0 += 1,
-        &|leader| leader.present -= 1,
-        // A new leader.
-        &|leader| leader.restores = Restores::default(),
-    ];
-    for upset in upsets {
-        let mut leader = Leader::after_load(&[]);
-        let mount = Mount {
-            id: MountId(2),
-            path: other(),
-            ..leader.view.mounts.by_id(MountId(1)).unwrap().clone()
-        };
-        leader.view.mounts.add(mount).unwrap();
-        leader.table.pins.insert(other());
-        leader.present = 100;
-        let restore = leader.restore_within(20).unwrap();
-        leader.end(restore, 0, None);
-        leader.table.pins.insert(MountPath::parse("/more").unwrap());
-        assert_eq!(leader.restore_within(3600), None);
-        let shown = leader.restores.shown().next().unwrap();
-        assert_eq!(shown.wanted_bytes, Some(BYTES));
-        assert_eq!(shown.present_bytes, Some(BYTES));
-        upset(&mut leader);
-        assert!(leader.restore_within(20).is_some());
-    }
 }
 
 #[test]
@@ -342,6 +368,42 @@ fn an_order_outlasts_a_team_and_a_cancelled_job_but_not_its_mount() {
     let path = path.clone();
     assert!(leader.table.end_loads_in(&path, &leader.view.mounts));
     assert!(leader.table.loads.by_path.is_empty());
+}
+
+#[test]
+fn a_removed_mount_takes_its_pins_and_loads_along_and_no_others() {
+    let mut leader = Leader::after_load(&[]);
+    let [data, inner] = ["/data", "/data/inner"].map(|it| MountPath::parse(it).unwrap());
+    let mount = Mount {
+        id: MountId(2),
+        path: inner,
+        ..leader.view.mounts.by_id(MountId(1)).unwrap().clone()
+    };
+    leader.view.mounts.add(mount).unwrap();
+    let [own, in_inner, above] = ["/data/a", "/data/inner/a", "/"].map(|path| {
+        let pinned = JobSpec {
+            pin: true,
+            ..spec(JobKind::Load, path)
+        };
+        leader.order("operator", pinned)
+    });
+    let (table, mounts) = (&mut leader.table, &leader.view.mounts);
+    assert!(table.has_work_in(&data, mounts));
+    table.end_work_in(&data, mounts, 0).unwrap();
+    assert!(!table.has_work_in(&data, mounts));
+    let states = [own, in_inner, above].map(|id| table.job(id).unwrap().state);
+    assert_eq!(
+        states,
+        [JobState::Cancelled, JobState::Queued, JobState::Queued]
+    );
+    assert!(
+        table
+            .pins
+            .iter()
+            .map(MountPath::as_str)
+            .eq(["/", "/data/inner/a"])
+    );
+    assert!(table.loads.by_path.keys().eq(&table.pins));
 }
 
 #[test]
