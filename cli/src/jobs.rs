@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use millpond_net::control::ControlClient;
 use millpond_process::Size;
-use millpond_proto::job::{JobId, JobKind, JobPhase, JobSpec};
+use millpond_proto::job::{JobId, JobKind, JobPhase, JobSpec, JobState};
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::manage::{JobArgs, run};
@@ -183,14 +183,29 @@ pub(crate) async fn unpin(UnpinArgs { change }: UnpinArgs) -> anyhow::Result<()>
 async fn submit(mut spec: JobSpec, args: &SubmitArgs, waits: bool) -> anyhow::Result<()> {
     let (cluster, list_within) = args.targets.add_to(&mut spec, &args.cluster).await?;
     let control = cluster.control()?;
+    let may_be_idle = spec.kind == JobKind::Unpin && !names_a_pin(&control, &spec).await?;
     let job = control.submit_job(&spec, &list_within).await?;
     let id = job.id;
-    follow::finish(&control, job, waits, args.output).await?;
+    let job = follow::finish(&control, job, waits, args.output).await?;
+    // The pins of lists and links are only in the blocks.
+    if may_be_idle && job.state == JobState::Done && job.progress.changed_bytes == 0 {
+        let paths = spec.describe_paths();
+        output::notice(printable(&format!(
+            "nothing was changed: there was no pin of {paths}"
+        )));
+    }
     if matches!(spec.kind, JobKind::Load | JobKind::Pin) {
         // The job goes on, whether or not the coordinators answer these questions.
         let _ = timeout(ADVICE_TIMEOUT, advise(&control, &spec, id)).await;
     }
     Ok(())
+}
+
+/// Reports whether the coordinators know a pin at or below one of the paths of `spec`.
+async fn names_a_pin(control: &ControlClient, spec: &JobSpec) -> anyhow::Result<bool> {
+    let pins = control.jobs(None).await?.pins;
+    let mut paths = spec.paths.iter();
+    Ok(paths.any(|path| pins.iter().any(|pin| path.covers(pin.as_str()))))
 }
 
 /// Names the option that saves look-ups, for each mount whose store would be asked for the files of the job.

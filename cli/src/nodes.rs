@@ -135,7 +135,14 @@ pub(crate) async fn run(args: NodesArgs) -> anyhow::Result<()> {
     };
     if let Some((node, change)) = change {
         let is_drain = matches!(change, NodeUpdate::Drained);
-        control.change_node(node, change).await?;
+        if !control.change_node(node, change).await? {
+            crate::output::notice(match change {
+                NodeUpdate::Cordoned(false) => {
+                    format!("nothing was changed: {node} was not cordoned")
+                }
+                _ => format!("nothing was changed: {node} had that setting already"),
+            });
+        }
         if is_drain {
             crate::output::notice(format!(
                 "if {node} is started again, as Kubernetes does at once, it caches nothing until \

@@ -42,6 +42,7 @@ interface CacheNode {
   release: string;
   heartbeat_age_ms: number | null;
   unreachable: string | null;
+  changed: boolean | null;
   hit_ratio: number | null;
   stats: Capacity & {
     served_bytes: number;
@@ -105,6 +106,14 @@ interface Job {
     failed_paths: number;
     failures: Failure[];
   };
+}
+
+interface PinnedLoad {
+  path: string;
+  replicas: number;
+  summary: string;
+  remedy: string | null;
+  restore_in_seconds: number | null;
 }
 
 interface CachedAtNode {
@@ -217,6 +226,7 @@ interface Answers {
   ring: { epoch: number; nodes: RingNode[] };
   jobs: Job[];
   pins: string[];
+  "pinned-loads": PinnedLoad[];
   usage: UsageTables;
   stores: StoreHealth[];
   graphs: Graph[];
@@ -226,6 +236,12 @@ interface Answers {
 
 /** The content of an element. Strings become text; `null`, `undefined` and `false` show nothing. */
 type Content = Node | string | null | undefined | false | Content[];
+
+/** The notice after an action. The tone "warn" is for one that has changed nothing. */
+interface Outcome {
+  text: string;
+  tone?: "warn";
+}
 
 /** One page of the dashboard. */
 interface View {

@@ -63,6 +63,7 @@ impl Website {
             .route("/jobs/{id}", get(cache::job))
             .route("/jobs/{id}/{action}", post(cache::change_job))
             .route("/pins", get(cache::pins))
+            .route("/pinned-loads", get(cache::pinned_loads))
             .route("/cached", get(cache::cached))
             .route("/usage", get(cache::usage))
             .route("/stores", get(monitor::stores))

@@ -19,12 +19,13 @@ const LINE_PAUSE: Duration = Duration::from_secs(5);
 const OUTAGE_PATIENCE: Duration = Duration::from_secs(300);
 
 /// Prints a job that was just queued. If the command `waits`, prints it at its end, and fails unless it is done.
+/// Returns the job as it was printed.
 pub(super) async fn finish(
     control: &ControlClient,
     job: Job,
     waits: bool,
     format: PrintArgs,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Job> {
     let id = job.id;
     let job = match waits {
         true => follow(control, job).await?,
@@ -44,7 +45,7 @@ pub(super) async fn finish(
             bail!("job {id} has failed; `millpond job retry {id}` repeats only what failed")
         }
         JobState::Cancelled => bail!("job {id} was cancelled"),
-        JobState::Queued | JobState::Running | JobState::Done => Ok(()),
+        JobState::Queued | JobState::Running | JobState::Done => Ok(job),
     }
 }
 

@@ -75,7 +75,7 @@ pub(crate) async fn run(args: JobArgs) -> anyhow::Result<()> {
             let job = control.jobs(Some(JobId(id))).await?.jobs.pop();
             let job = job.context("the coordinator returned no job")?;
             if wait {
-                return follow::finish(&control, job, true, output).await;
+                return follow::finish(&control, job, true, output).await.map(drop);
             }
             (job, output)
         }
@@ -84,7 +84,8 @@ pub(crate) async fn run(args: JobArgs) -> anyhow::Result<()> {
         }
         JobCommand::Retry(FollowArgs { job, wait }) => {
             let retried = control.retry_job(JobId(job.id)).await?;
-            return follow::finish(&control, retried, wait, job.output).await;
+            follow::finish(&control, retried, wait, job.output).await?;
+            return Ok(());
         }
     };
     match format.is_json() {

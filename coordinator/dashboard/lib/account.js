@@ -65,7 +65,7 @@ function signIn() {
         throw new Error("This is not a token: paste only the line that the command prints.");
       rights = await get("session", token);
       storeToken(token);
-      return canChange() ? "Signed in as an operator." : "Signed in as a viewer.";
+      return { text: canChange() ? "Signed in as an operator." : "Signed in as a viewer." };
     },
   });
 }

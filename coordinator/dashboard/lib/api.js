@@ -44,6 +44,12 @@ export const post = (route, body) =>
   );
 
 /**
+ * @param {number} id
+ * @returns {Promise<Job>}
+ */
+export const getJob = (id) => request(`jobs/${id}`, { signal: AbortSignal.timeout(READ_LIMIT) }, storedToken());
+
+/**
  * Measures the cached part of a path. The coordinator limits the time.
  * @param {string} path
  * @param {number} maxFiles

@@ -18,9 +18,10 @@ const COLUMNS = [
 /**
  * Returns the cached share with a bar, and the reasons why it may be wrong.
  * @param {{ report?: CachedReport, error?: string, isPending: boolean }} measurement
+ * @param {boolean} lacksCopies True if a pinned load at this path lacks copies. One copy of each block may still be cached.
  * @returns {Content}
  */
-export function cachedShare({ report, error, isPending }) {
+export function cachedShare({ report, error, isPending }, lacksCopies) {
   if (!report)
     return error && !isPending ? h("p", { class: "bad" }, error) : note(isPending ? "Measuring…" : "Not measured");
   const { cached_percent: percent, cached_bytes, bytes, cached_files, files, silent_nodes, failures } = report;
@@ -33,7 +34,11 @@ export function cachedShare({ report, error, isPending }) {
       ? note(failures.length > 0 ? "Unknown" : "No files")
       : [
           h("strong", {}, `${percent} % cached`),
-          bar(`Cached share of ${report.path}`, percent / 100, percent === 100 ? "good" : "accent"),
+          bar(
+            `Cached share of ${report.path}`,
+            percent / 100,
+            lacksCopies ? "warn" : percent === 100 ? "good" : "accent",
+          ),
           note(`${sizes}, ${format.number(cached_files)} of ${format.count(files, "file")}`),
         ],
     isPending && note("Measuring again…"),

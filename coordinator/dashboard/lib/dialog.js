@@ -11,7 +11,7 @@ import { notify } from "./notice.js";
  * @property {Content} content
  * @property {string} submit Text of the button that runs the action.
  * @property {boolean} [isDangerous] Gives the focus to the button that does nothing.
- * @property {(form: FormData) => Promise<string>} action Returns the notice to show. If it throws, the dialog stays open.
+ * @property {(form: FormData) => Promise<Outcome>} action If it throws, the dialog stays open.
  */
 
 /** @param {DialogOptions} options */
@@ -34,7 +34,8 @@ export function openDialog({ title, content, submit, isDangerous = false, action
     form.ariaBusy = "true";
     update(problem);
     try {
-      notify(await action(new FormData(form)));
+      const { text, tone } = await action(new FormData(form));
+      notify(text, tone);
       dialog.close();
       reload();
     } catch (error) {

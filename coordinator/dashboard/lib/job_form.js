@@ -1,10 +1,12 @@
 // The dialog that starts a job.
 
 import { canChange } from "./account.js";
-import { post } from "./api.js";
+import { get, post } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
+import { reportEarlyEnd } from "./jobs.js";
+import { covers } from "./pins.js";
 import { button, field, note } from "./widgets.js";
 
 const MIB = 1 << 20;
@@ -62,8 +64,23 @@ export function openJobForm(kind, path = "") {
     title: "New job",
     content: [field("Action", choice), effect, field("Paths, one per line", paths), forLoad, forFree],
     submit: "Start job",
-    action: async (form) => `Job ${(await post("jobs", readOrder(form))).id} was started.`,
+    action: (form) => start(readOrder(form)),
   });
+}
+
+/**
+ * @param {JobSpec} order
+ * @returns {Promise<Outcome>}
+ */
+async function start(order) {
+  const pins = order.kind === "unpin" ? await get("pins") : null;
+  /** @type {Job} */
+  const { id, spec } = await post("jobs", order);
+  const mayBeIdle = pins !== null && !pins.some((pin) => spec.paths.some((path) => covers(path, pin)));
+  reportEarlyEnd(id, mayBeIdle);
+  return mayBeIdle
+    ? { text: `No pin names these paths. Job ${id} looks for pinned blocks.`, tone: "warn" }
+    : { text: `Job ${id} was started.` };
 }
 
 /**

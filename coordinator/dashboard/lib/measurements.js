@@ -3,6 +3,8 @@
 import { getCached } from "./api.js";
 import { redraw } from "./events.js";
 import * as format from "./format.js";
+import { JobEnds, mayChange } from "./jobs.js";
+import { lacksCopies, overlap } from "./pins.js";
 
 /** Number of files after which a measurement stops. */
 export const MAX_FILES = 200_000;
@@ -17,8 +19,9 @@ export class Measurements {
   #waiting = [];
   /** @type {Set<string>} */
   #running = new Set();
-  /** The ends of the jobs at the last poll; `null` before the first. @type {Set<string> | null} */
-  #jobEnds = null;
+  #jobEnds = new JobEnds();
+  /** The pinned loads that lacked copies at the last poll. @type {Set<string>} */
+  #lacking = new Set();
   #closed = new AbortController();
 
   /**
@@ -49,19 +52,18 @@ export class Measurements {
   }
 
   /**
-   * Repeats the measurements of the paths on which a job has ended since the last call.
+   * Repeats the measurements of the paths on which, since the last call, a job has ended, or a pinned load has lost
+   * or regained copies.
    * @param {Job[]} jobs
+   * @param {PinnedLoad[]} loads
    */
-  followJobs(jobs) {
-    /** @param {Job} job A job that is retried ends more than once. */
-    const endOf = (job) => `${job.id} ${job.ended_ms}`;
-    const [known, ended] = [this.#jobEnds, jobs.filter((job) => job.ended_ms !== null)];
-    this.#jobEnds = new Set(ended.map(endOf));
-    const orders = ended.filter((job) => known && !known.has(endOf(job))).map((job) => job.spec);
+  follow(jobs, loads) {
+    const ended = this.#jobEnds.takeNew(jobs);
+    const lacking = new Set(loads.filter(lacksCopies).map((load) => load.path));
+    const changed = [...lacking.symmetricDifference(this.#lacking)];
+    this.#lacking = lacking;
     for (const path of new Set([...this.#results.keys(), ...this.#running])) {
-      if (orders.some(({ list, paths }) => list || paths.some((other) => covers(path, other) || covers(other, path)))) {
-        this.measure(path);
-      }
+      if (ended.some((job) => mayChange(job, path)) || changed.some((load) => overlap(load, path))) this.measure(path);
     }
   }
 
@@ -93,10 +95,3 @@ export class Measurements {
     redraw();
   }
 }
-
-/**
- * Reports whether `path` is `directory` or lies below it.
- * @param {string} directory
- * @param {string} path
- */
-const covers = (directory, path) => `${path}/`.startsWith(directory.replace(/\/?$/, "/"));

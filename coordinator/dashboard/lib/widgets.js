@@ -26,6 +26,9 @@ export const empty = (...content) => h("p", { class: "empty" }, content);
 /** @param {Content[]} content */
 export const note = (...content) => h("p", { class: "note" }, content);
 
+/** @param {string} text Has commands between backticks. */
+export const withCommands = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
+
 /**
  * @param {string} title
  * @param {Content[]} content

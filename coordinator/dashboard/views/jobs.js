@@ -6,18 +6,12 @@ import { h } from "../lib/dom.js";
 import { redraw } from "../lib/events.js";
 import * as format from "../lib/format.js";
 import { openJobForm } from "../lib/job_form.js";
+import { isActive, jobBadge, jobBar } from "../lib/jobs.js";
 import { reportOutcome } from "../lib/notice.js";
-import { badge, bar, button, empty, facts, failureList, filterField, matches, note } from "../lib/widgets.js";
+import { button, empty, facts, failureList, filterField, matches, note } from "../lib/widgets.js";
 
 /** Number of jobs that are drawn until the user asks for all. */
 const FIRST_JOBS = 50;
-const TONES = /** @type {const} */ ({
-  queued: "warn",
-  running: "accent",
-  done: "good",
-  failed: "bad",
-  cancelled: "plain",
-});
 /** The meaning of `changed_bytes` for each kind of job. */
 const CHANGES = { load: "Read from the store", free: "Freed", pin: "Pinned", unpin: "Unpinned" };
 const PHASES = {
@@ -35,6 +29,8 @@ export const jobs = {
   async load() {
     if (!canInspect()) return () => signInHint("jobs");
     const all = (await get("jobs")).sort((a, b) => Number(isActive(b)) - Number(isActive(a)) || b.id - a.id);
+    const id = new URLSearchParams(location.hash.replace(/^[^?]*/, "")).get("id");
+    if (id !== null) return () => single(all, id);
     return () => [
       toolbar(all),
       all.length === 0 ? empty("There are no jobs. A job loads, frees, pins or unpins files.") : list(all),
@@ -42,8 +38,16 @@ export const jobs = {
   },
 };
 
-/** @param {Job} job */
-const isActive = (job) => job.ended_ms === null;
+/**
+ * Returns the one job that the address names.
+ * @param {Job[]} all
+ * @param {string} id
+ */
+function single(all, id) {
+  const job = all.find((job) => String(job.id) === id);
+  const toAll = h("p", {}, h("a", { href: "#/jobs" }, "All jobs"));
+  return [toAll, job ? card(job) : empty(`There is no job ${id}. Only the last 200 that have ended are kept.`)];
+}
 
 /** @param {Job[]} all */
 const toolbar = (all) =>
@@ -87,7 +91,7 @@ function card(job) {
   return h(
     "article",
     { class: "card stack", "data-key": id, "aria-label": `Job ${id}` },
-    h("div", { class: "heading" }, badge(state, TONES[state]), title, action(job)),
+    h("div", { class: "heading" }, jobBadge(job), title, action(job)),
     others.length > 0 &&
       h(
         "details",
@@ -99,11 +103,12 @@ function card(job) {
           others.map((path) => h("li", {}, path)),
         ),
       ),
-    bar(`Progress of job ${id}`, doneShare(job), TONES[state]),
+    jobBar(job),
     (state === "queued" || job.waits_for !== null) &&
       h("p", { class: "warn" }, `Waits for ${job.waits_for ?? "its turn"}.`),
     state === "running" && PHASES[progress.phase] !== "" && note(PHASES[progress.phase]),
     state !== "queued" && figures(job),
+    state === "done" && spec.kind === "unpin" && progress.changed_bytes === 0 && note("No cached block was changed."),
     progress.failed_paths > 0 && failures(job),
     note(origin(job)),
   );
@@ -117,21 +122,9 @@ function action(job) {
     : ["Retry", "retry", "was queued again"];
   return button(
     text,
-    () => reportOutcome(post(`jobs/${job.id}/${route}`), `Job ${job.id} ${outcome}.`),
+    () => reportOutcome(post(`jobs/${job.id}/${route}`).then(() => ({ text: `Job ${job.id} ${outcome}.` }))),
     `job ${job.id}`,
   );
-}
-
-/**
- * Returns the finished share of a job; `undefined` while its total is unknown.
- * @param {Job} job
- */
-function doneShare({ state, progress }) {
-  if (state === "done") return 1;
-  if (state === "running" && progress.phase === "listing") return undefined;
-  return progress.total_bytes > 0
-    ? progress.done_bytes / progress.total_bytes
-    : progress.done_files / (progress.total_files || 1);
 }
 
 /** @param {Job} job */

@@ -9,6 +9,7 @@ import { redraw } from "../lib/events.js";
 import * as format from "../lib/format.js";
 import { jobButtons, openJobForm } from "../lib/job_form.js";
 import { Measurements } from "../lib/measurements.js";
+import { lacksCopies, loadState, overlap, pinnedByOption } from "../lib/pins.js";
 import { storeState } from "../lib/stores.js";
 import { Table, numberColumn } from "../lib/table.js";
 import { button, empty, noMounts, note, section } from "../lib/widgets.js";
@@ -23,6 +24,8 @@ const pinTable = new Table("Pins", (path) => path, "Path");
 let measurements = new Measurements();
 /** The path that the user has asked to measure; empty if there is none. */
 let askedPath = "";
+/** The pinned loads at the last poll. @type {PinnedLoad[]} */
+let loads = [];
 
 /** @type {View} */
 export const mounts = {
@@ -35,12 +38,19 @@ export const mounts = {
     }
     // If the user leaves meanwhile, this object is closed, and measures nothing.
     const ofThisVisit = measurements;
-    const [all, usage, pins, jobs] = await Promise.all([get("mounts"), get("usage"), get("pins"), get("jobs")]);
+    const [all, usage, pins, jobs, pinnedLoads] = await Promise.all([
+      get("mounts"),
+      get("usage"),
+      get("pins"),
+      get("jobs"),
+      get("pinned-loads"),
+    ]);
     // The list is worth showing without the health of stores.
     const stores = await get("stores").catch(() => []);
     const backlogs = all.some((mount) => "write_back" in mount.options) ? await get("write-back") : [];
     const hasNodes = cluster.serving_nodes > 0;
-    ofThisVisit.followJobs(jobs);
+    loads = pinnedLoads;
+    ofThisVisit.follow(jobs, loads);
     const measured = [...all.slice(0, MEASURED_PATHS).map((mount) => mount.path), ...pins.slice(0, MEASURED_PATHS)];
     if (hasNodes) measured.forEach((path) => ofThisVisit.measureOnce(path));
     return () => [
@@ -89,9 +99,11 @@ function store({ ufs, options }) {
 function cacheColumns(usage, stores, hasNodes) {
   const health = new Map(stores.map((store) => [store.mount, store]));
   const used = new Map(usage.mounts.map((row) => [row.name, row]));
+  /** @type {Column<Mount>} */
+  const cached = cachedColumn(({ path }) => path, hasNodes);
   return [
     { title: "Health", cell: ({ path }) => storeState(health.get(path)) },
-    cachedColumn(({ path }) => path, hasNodes),
+    { ...cached, cell: (mount) => [cached.cell(mount), lackWarning(mount.path)] },
     numberColumn("Read", ({ path }) => used.get(path)?.total.read_bytes, format.bytes),
     numberColumn("Cost", ({ path }) => used.get(path)?.cost, format.price),
     {
@@ -112,9 +124,23 @@ function cacheColumns(usage, stores, hasNodes) {
 const cachedColumn = (pathOf, hasNodes) => ({
   title: "Cached",
   kind: "wide",
-  cell: (row) => (hasNodes ? cachedShare(measurements.get(pathOf(row))) : note("Nothing: no cache node is in service")),
+  cell: (row) => (hasNodes ? share(pathOf(row)) : note("Nothing: no cache node is in service")),
   order: (row) => measurements.get(pathOf(row)).report?.cached_percent ?? -1,
 });
+
+/** @param {string} path */
+const lackingLoadsAt = (path) => loads.filter((load) => lacksCopies(load) && overlap(load.path, path));
+
+/** @param {string} path */
+const share = (path) => cachedShare(measurements.get(path), lackingLoadsAt(path).length > 0);
+
+/** @param {string} path */
+function lackWarning(path) {
+  const { length } = lackingLoadsAt(path);
+  return (
+    length > 0 && h("p", { class: "bad" }, `Copies of ${format.count(length, "pinned load")} are missing: see Pins.`)
+  );
+}
 
 /** @param {string} path */
 function measure(path) {
@@ -157,7 +183,7 @@ function askedResult() {
     "div",
     { class: "stack" },
     h("h3", {}, askedPath),
-    h("div", { "aria-live": "polite" }, cachedShare(measurement)),
+    h("div", { "aria-live": "polite" }, share(askedPath)),
     details,
   );
 }
@@ -168,7 +194,8 @@ function askedResult() {
  * @param {boolean} hasNodes
  */
 function pinList(pins, all, hasNodes) {
-  const byOption = all.filter(({ options }) => options["cache_profile"] === "pin").map(({ path }) => path);
+  const byOption = pinnedByOption(all);
+  const loadAt = new Map(loads.map((load) => [load.path, load]));
   const paths = [...new Set([...pins, ...byOption])];
   if (paths.length === 0) return empty("No path is pinned.");
   return pinTable.draw(
@@ -180,6 +207,14 @@ function pinList(pins, all, hasNodes) {
       },
       numberColumn("Size", (path) => measurements.get(path).report?.bytes, format.bytes),
       cachedColumn((path) => path, hasNodes),
+      {
+        title: "Pinned load",
+        kind: "wide",
+        cell(path) {
+          const load = loadAt.get(path);
+          return load ? loadState(load) : note("None: lost blocks are not restored");
+        },
+      },
       {
         title: "Actions",
         kind: "actions",

@@ -22,6 +22,11 @@ const CONSEQUENCES = {
   drain:
     "It moves its blocks to the other nodes, and its process ends. Started again, it owns nothing until you uncordon it.",
 };
+const RESULTS = {
+  cordon: { changed: "is cordoned", unchanged: "was cordoned already" },
+  drain: { changed: "is draining", unchanged: "was draining already" },
+  uncordon: { changed: "may own blocks again", unchanged: "was not cordoned" },
+};
 
 const filter = { text: "" };
 /** @type {Table<CacheNode>} */
@@ -99,7 +104,7 @@ function stateBadges(node) {
 /** @param {CacheNode} node */
 function actions({ id, state }) {
   const name = format.node(id);
-  const uncordon = () => reportOutcome(post(`nodes/${id}/uncordon`), `${name} may own blocks again.`);
+  const uncordon = () => reportOutcome(change(id, "uncordon"));
   return [
     // A drained node stays cordoned after it has left.
     state === "active" ? button("Cordon", () => confirm(id, "cordon"), name) : button("Uncordon", uncordon, name),
@@ -117,9 +122,21 @@ function confirm(id, action) {
     content: h("p", {}, CONSEQUENCES[action]),
     submit: format.capitalized(action),
     isDangerous: true,
-    async action() {
-      await post(`nodes/${id}/${action}`);
-      return `${format.node(id)} is ${action === "cordon" ? "cordoned" : "draining"}.`;
-    },
+    action: () => change(id, action),
   });
+}
+
+/**
+ * @param {number} id
+ * @param {keyof typeof RESULTS} action
+ * @returns {Promise<Outcome>}
+ */
+async function change(id, action) {
+  /** @type {CacheNode} */
+  const { changed, state } = await post(`nodes/${id}/${action}`);
+  const name = format.node(id);
+  const absence = state === "dead" || state === "left" ? " It is not running: start it again." : "";
+  return changed
+    ? { text: `${name} ${RESULTS[action].changed}.${absence}` }
+    : { text: `Nothing was changed: ${name} ${RESULTS[action].unchanged}.${absence}`, tone: "warn" };
 }

@@ -7,7 +7,7 @@ import { canInspect } from "../lib/account.js";
 import { graphGrid } from "../lib/graphs.js";
 import { troubleTable } from "../lib/stores.js";
 import { Table } from "../lib/table.js";
-import { badge, facts, fill, note, section } from "../lib/widgets.js";
+import { badge, facts, fill, note, section, withCommands } from "../lib/widgets.js";
 
 /** Number of problems that are shown unfolded. A lost rack makes one for each of its nodes. */
 const FIRST_PROBLEMS = 5;
@@ -129,6 +129,3 @@ function role({ silent, leads, votes }) {
   if (leads) return badge("leader", "good");
   return votes ? badge("follower") : badge("catching up", "warn");
 }
-
-/** @param {string} text Has commands between backticks. */
-const withCommands = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));

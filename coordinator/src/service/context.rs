@@ -98,7 +98,14 @@ impl CoordinatorContext {
         &self,
         command: impl Into<ClusterCommand>,
     ) -> Result<CommandAnswer, Failure> {
-        let command = command.into();
+        self.commit(command.into()).await?.result
+    }
+
+    /// Commits a command, logs and counts its effects, and returns them with the engine's result.
+    ///
+    /// # Errors
+    /// It was not committed.
+    pub(super) async fn commit(&self, command: ClusterCommand) -> Result<AppliedCommand, Failure> {
         self.check_understood(command.format())?;
         let origin = command.origin.clone();
         let AppliedCommand { result, effects } = self.consensus.propose(command).await?;
@@ -110,7 +117,7 @@ impl CoordinatorContext {
         for effect in &effects {
             self.log_effect(effect);
         }
-        result
+        Ok(AppliedCommand { result, effects })
     }
 
     /// Checks that all coordinators of the group can read a command of `format`. One that cannot read an entry of the

@@ -3,17 +3,39 @@
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
+use millpond_proto::MountPath;
 use millpond_proto::cached::CachedQuery;
 use millpond_proto::job::{Job, JobList};
+use millpond_proto::pinned_load::LoadState;
 use millpond_proto::usage::UsageTables;
 use millpond_proto::wire::pb::cache_server::Cache as _;
 use millpond_proto::wire::pb::{self, Document};
 use millpond_write_log::LogCall;
+use serde::Serialize;
+use utoipa::ToSchema;
 
 use super::caller::WebCaller;
 use super::reply::{
     ApiError, ApiResult, PathParts, json, number_parameter, parse, path_parameter, relay,
 };
+
+/// A load that stands until its path is unpinned.
+#[derive(Serialize, ToSchema)]
+#[schema(as = PinnedLoad)]
+pub(super) struct ShownLoad {
+    path: MountPath,
+    /// Number of copies of each block.
+    replicas: u8,
+    /// Its state, such as `complete` or `waits_for_node`, as in `millpond status`.
+    #[schema(value_type = String)]
+    state: LoadState,
+    /// The state and the share of the copies that are present, in words.
+    summary: String,
+    /// The advice if copies lack, which is a problem of the cluster; otherwise `None`.
+    remedy: Option<&'static str>,
+    /// Seconds until a restore is due; `None` unless one waits only for time to pass.
+    restore_in_seconds: Option<u64>,
+}
 
 /// `GET /jobs`: returns the active and the recent jobs.
 pub(super) async fn jobs(caller: WebCaller) -> ApiResult {
@@ -29,6 +51,20 @@ pub(super) async fn job(caller: WebCaller, path: PathParts<String>) -> ApiResult
 /// `GET /pins`: returns the pinned paths.
 pub(super) async fn pins(caller: WebCaller) -> ApiResult {
     json(&list(&caller, 0).await?.pins)
+}
+
+/// `GET /pinned-loads`: returns the state of each pinned load.
+pub(super) async fn pinned_loads(caller: WebCaller) -> ApiResult {
+    let loads = list(&caller, 0).await?.pinned_loads;
+    let shown = loads.into_iter().map(|load| ShownLoad {
+        replicas: load.replicas,
+        state: load.state,
+        summary: load.describe_state(),
+        remedy: load.is_incomplete().then(|| load.remedy()),
+        restore_in_seconds: load.restore_in_seconds,
+        path: load.path,
+    });
+    json(&shown.collect::<Vec<_>>())
 }
 
 /// `POST /jobs`: queues the job in the body.

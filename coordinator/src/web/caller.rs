@@ -64,11 +64,15 @@ impl FromRequestParts<Website> for WebCaller {
 }
 
 impl WebCaller {
+    /// Reports whether this caller may see all jobs and pins.
+    pub(super) fn may_inspect(&self) -> bool {
+        self.service.may_inspect_and_change(&self.request(())).0
+    }
+
     /// Returns the gRPC request of this caller for a call that shows jobs or usage.
     pub(super) fn inspect<T>(&self, message: T) -> Result<Request<T>, ApiError> {
-        let request = self.request(message);
-        match self.bearer.is_some() || self.service.may_inspect_and_change(&request).0 {
-            true => Ok(request),
+        match self.bearer.is_some() || self.may_inspect() {
+            true => Ok(self.request(message)),
             false => Err(unauthorized("viewer")),
         }
     }

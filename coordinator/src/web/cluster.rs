@@ -7,6 +7,7 @@ use axum::extract::State;
 use millpond_net::control::ClusterStatus;
 use millpond_proto::health::{StoreHealth, StoreState};
 use millpond_proto::job::JobList;
+use millpond_proto::mount_report::GoneSnapshot;
 use millpond_proto::process::describe_scans;
 use millpond_proto::reachability::UNREACHABLE_REMEDY;
 use millpond_proto::usage::UsageTables;
@@ -109,6 +110,8 @@ pub(super) struct Node {
     /// A sentence that says who cannot reach the node, and why; `None` if nobody reports that.
     unreachable: Option<String>,
     stats: NodeStats,
+    /// In the answer to a change: false if the node had that setting already. `None` in lists.
+    changed: Option<bool>,
 }
 
 /// A store at a path of the namespace.
@@ -176,19 +179,14 @@ pub(super) async fn overview(caller: WebCaller) -> ApiResult {
     let stores: Vec<StoreHealth> = from_leader(&status, caller.service.stores(request())).await;
     let usage: UsageTables = from_leader(&status, caller.service.usage(request())).await;
     let request = caller.as_coordinator(pb::ListJobsRequest { id: 0 });
-    let mut jobs: JobList = from_leader(&status, caller.service.list_jobs(request)).await;
-    // The failures name files, which not everybody may see.
-    for load in &mut jobs.pinned_loads {
-        load.failure = None;
-    }
+    let jobs: JobList = from_leader(&status, caller.service.list_jobs(request)).await;
     let advice = stores.iter().filter_map(|store| store.advice(true));
     let advice = advice.map(|(finding, remedy)| format!("The {finding}: {remedy}."));
     let scans = describe_scans(&usage.scanning);
     let advice = advice.chain(scans.map(|nodes| format!("Jobs wait for {nodes}.")));
     let mut problems = store_problems(&stores, &status);
     problems.extend(cluster_problems(&status, &group));
-    let incomplete = jobs.pinned_loads.iter().filter(|load| load.is_incomplete());
-    problems.extend(incomplete.map(|load| format!("{}: {}.", load.describe(), load.remedy())));
+    problems.extend(data_problems(jobs, caller.may_inspect()));
     json(&Cluster {
         cluster: view.cluster.to_string(),
         release: env!("CARGO_PKG_VERSION"),
@@ -223,18 +221,15 @@ pub(super) async fn change_node(caller: WebCaller, path: PathParts<(String, Stri
         _ => return Err(ApiError::no_route()),
     };
     let node: NodeId = id.parse().map_err(ApiError::invalid)?;
-    caller
-        .service
-        .change_node(caller.change(pb::ChangeNodeRequest {
-            node_id: node.0,
-            change: Some(change),
-        })?)
-        .await?;
-    json(
-        &node_list(&status(&caller).await?)
-            .into_iter()
-            .find(|shown| shown.id == node),
-    )
+    let request = caller.change(pb::ChangeNodeRequest {
+        node_id: node.0,
+        change: Some(change),
+    })?;
+    let answer = caller.service.change_node(request).await?;
+    let changed = Some(!answer.get_ref().unchanged);
+    let nodes = node_list(&status(&caller).await?);
+    let shown = nodes.into_iter().find(|shown| shown.id == node);
+    json(&shown.map(|shown| Node { changed, ..shown }))
 }
 
 /// `GET /mounts`: returns the mount table without credentials.
@@ -295,6 +290,7 @@ fn node_list(status: &ClusterStatus) -> Vec<Node> {
             hit_ratio: node.stats.hit_ratio(),
             unreachable: node.unreachable.clone(),
             stats: node.stats,
+            changed: None,
         })
     });
     nodes.collect()
@@ -323,6 +319,32 @@ fn store_problems(stores: &[StoreHealth], status: &ClusterStatus) -> Vec<String>
         Some(format!("The {trouble}: {}.", store.state.remedy()?))
     });
     sentences.collect()
+}
+
+/// Returns a sentence for each snapshot that is gone, and each pinned load that lacks copies. Paths
+/// below mounts and the errors of stores are only for a caller who `may_inspect`.
+fn data_problems(jobs: JobList, may_inspect: bool) -> Vec<String> {
+    let mut problems = Vec::new();
+    for gone in jobs.gone_snapshots {
+        let finding = match may_inspect {
+            true => gone.describe(),
+            false => format!("snapshot of {} is gone", gone.mount),
+        };
+        problems.push(format!("The {finding}: {}.", GoneSnapshot::REMEDY));
+    }
+    for mut load in jobs.pinned_loads {
+        if !load.is_incomplete() {
+            continue;
+        }
+        let finding = if may_inspect {
+            load.describe()
+        } else {
+            load.failure = None;
+            format!("A pinned load: {}", load.describe_state())
+        };
+        problems.push(format!("{finding}: {}.", load.remedy()));
+    }
+    problems
 }
 
 /// Returns a sentence for each fault of coordinators and nodes.

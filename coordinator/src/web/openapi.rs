@@ -11,6 +11,7 @@ use millpond_write_log::LogStatus;
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 
+use super::cache::ShownLoad;
 use super::caller::Session;
 use super::cluster::{Cluster, Mount, Node, RingOwners};
 use super::graphs::Graph;
@@ -19,7 +20,7 @@ use super::reply::ApiError;
 #[derive(OpenApi)]
 #[openapi(components(schemas(
     ApiError, Session, Cluster, Node, Mount<'_>, RingOwners, Job, CachedReport, UsageTables, LogStatus,
-    StoreHealth, History, Graph, ClientGroup, BrowsedPage,
+    StoreHealth, History, Graph, ClientGroup, BrowsedPage, ShownLoad,
 )))]
 struct Schemas;
 
@@ -43,9 +44,10 @@ type Operation = (
 );
 
 #[rustfmt::skip]
-const OPERATIONS: [Operation; 23] = [
+const OPERATIONS: [Operation; 24] = [
     ("get /session", "getSession", "cluster", Rights::Nobody, "Session", "Get the rights of the caller", ""),
-    ("get /cluster", "getCluster", "cluster", Rights::Nobody, "Cluster", "Get the health and capacity of the cluster", ""),
+    ("get /cluster", "getCluster", "cluster", Rights::Nobody, "Cluster", "Get the health and capacity of the cluster",
+        "Problems name pinned paths only to viewers and operators."),
     ("get /mounts", "listMounts", "cluster", Rights::Nobody, "[]Mount", "List the mounts", "Credentials are hidden."),
     ("get /openapi.json", "getOpenApi", "cluster", Rights::Nobody, "", "Get this document", ""),
     ("get /nodes", "listNodes", "nodes", Rights::Nobody, "[]Node", "List the cache nodes",
@@ -67,6 +69,8 @@ const OPERATIONS: [Operation; 23] = [
     ("post /jobs/{id}/retry", "retryJob", "jobs", Rights::Operator, "Job", "Queue a failed or cancelled job again",
         "A failed job repeats only the paths that failed."),
     ("get /pins", "listPins", "jobs", Rights::Viewer, "[]Path", "List the pinned paths", "They are sorted."),
+    ("get /pinned-loads", "listPinnedLoads", "jobs", Rights::Viewer, "[]PinnedLoad", "List the pinned loads with their states",
+        "They are sorted by their paths."),
     ("get /cached", "measureCached", "usage", Rights::Viewer, "CachedReport", "Measure how much of a path is cached",
         "A cache node lists the path, which may send requests to the store and take up to ten minutes. Do not poll this."),
     ("get /usage", "getUsage", "usage", Rights::Viewer, "UsageTables", "Get the usage by mount, client, node and prefix",

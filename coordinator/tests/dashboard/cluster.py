@@ -1,12 +1,13 @@
 """A cluster whose coordinators serve the REST API and the dashboard."""
 
 import os
+import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 from testkit.cluster import Cluster
-from testkit.processes import run, wait_until
+from testkit.processes import program, run, wait_until
 
 from api import Api
 
@@ -23,11 +24,11 @@ class WebCluster(Cluster):
         self.tokens: dict[str, str] = {}
         self.start_coordinators(secret="s" * 64)
 
-    def start_nodes(self, *zones: str, environment: tuple[str, ...] = ()) -> None:
+    def start_nodes(self, *zones: str, flags: tuple[str, ...] = (), environment: tuple[str, ...] = ()) -> None:
         """Starts a node in each zone, and waits until all are in service. `nodes[0]` has the id 1."""
         for zone in zones:
-            flags = (f"--zone={zone}", "--memory=256MiB", "--disk-capacity=256MiB")
-            self.start_node(*flags, environment=environment).ready()
+            usual = (f"--zone={zone}", "--memory=256MiB", "--disk-capacity=256MiB")
+            self.start_node(*usual, *flags, environment=environment).ready()
         wait_until(lambda: self.api().get("cluster")["serving_nodes"] == len(self.nodes))
 
     def token(self, role: str) -> str:
@@ -53,6 +54,12 @@ class WebCluster(Cluster):
         route = f"jobs/{self.api('operator').post('jobs', {'kind': kind, 'paths': paths, **options})['id']}"
         wait_until(lambda: self.api().get(route)["ended_ms"])
         return self.api().get(route)
+
+    def notices(self, *words: str) -> str:
+        """Runs a `millpond` command that must succeed, and returns its standard error."""
+        environment = os.environ | {"MILLPOND_COORDINATOR": self.address}
+        command = [str(program("millpond")), *words]
+        return subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=60).stderr
 
     def put_objects(self, keys: list[str], content: bytes) -> None:
         """Stores `content` under each of the keys in the bucket `data`."""

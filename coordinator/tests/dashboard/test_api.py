@@ -13,7 +13,7 @@ from cluster import WebCluster
 
 PUBLIC = ["cluster", "nodes", "mounts", "ring", "openapi.json"]
 FOR_VIEWERS = ["jobs", "jobs/1", "pins", "usage", "write-back", "cached?path=/data/train", "browse?path=/data"]
-FOR_VIEWERS += ["stores", "history", "graphs", "clients"]
+FOR_VIEWERS += ["pinned-loads", "stores", "history", "graphs", "clients"]
 # An operator gets an error for each of these, too, so that none changes the cluster.
 FOR_OPERATORS = ["jobs", "jobs/99/cancel", "jobs/99/retry", "nodes/99/cordon", "nodes/99/uncordon", "nodes/99/drain"]
 

@@ -44,7 +44,7 @@ def test_three_nodes_are_shown_and_hostile_text_stays_text(open_tab: OpenTab, sm
         "Overview": ["The cluster is healthy", "3 of 3", "of 768.0 MiB", "Throughput by source"],
         "Nodes": ["3 of 3 nodes", "east", HOSTILE_AS_SHOWN],
         "Mounts": ["s3://data", "50 % cached", "4.0 MiB of 8.0 MiB, 4 of 8 files", "100 % cached", HOSTILE_AS_SHOWN],
-        "Files": ["data/", "50 %, pinned", f"{HOSTILE_AS_SHOWN}/"],
+        "Files": ["data/", "50 %, partly pinned", f"{HOSTILE_AS_SHOWN}/"],
         "Clients": [],
         "Jobs": ["5 of 5", f"Load /{HOSTILE_AS_SHOWN}/missing", "1 path failed"],
         "Usage": ["/data", HOSTILE_AS_SHOWN],

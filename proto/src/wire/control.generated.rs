@@ -130,7 +130,11 @@ pub mod change_node_request {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ChangeNodeResponse {}
+pub struct ChangeNodeResponse {
+    /// True if the node had that setting already.
+    #[prost(bool, tag = "1")]
+    pub unchanged: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenLocksRequest {
     /// Drawn by the client at random, for these locks alone.

@@ -91,7 +91,8 @@ impl ControlClient {
         Box::pin(self.call("leave", Stub::leave, request).map_ok(drop))
     }
 
-    /// Changes an operator's setting of the node `id`, or removes the node.
+    /// Changes an operator's setting of the node `id`, or removes the node. Returns false if the
+    /// node had that setting already.
     ///
     /// # Errors
     /// `NotFound` if there is no such node; `Invalid` for an invalid weight, or if a live node is to be removed;
@@ -100,13 +101,13 @@ impl ControlClient {
         &self,
         id: NodeId,
         change: NodeUpdate,
-    ) -> BoxFuture<'_, Result<(), NetError>> {
+    ) -> BoxFuture<'_, Result<bool, NetError>> {
         let request = pb::ChangeNodeRequest {
             node_id: id.0,
             change: Some(change.into()),
         };
         let call = self.call("change the node", Stub::change_node, request);
-        Box::pin(call.map_ok(drop))
+        Box::pin(call.map_ok(|answer| !answer.unchanged))
     }
 
     /// Returns the cluster view with the latest report of each node.
