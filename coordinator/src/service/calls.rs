@@ -434,8 +434,11 @@ impl Control for ControlService {
                 caller_name(&request),
                 what,
             );
-            self.context.propose(change).await?;
-            Ok(pb::ChangeNodeResponse {})
+            let applied = self.context.commit(change).await?;
+            applied.result?;
+            Ok(pb::ChangeNodeResponse {
+                unchanged: applied.effects.is_empty(),
+            })
         };
         self.answer_call(ControlRpc::ChangeNode, call).await
     }
