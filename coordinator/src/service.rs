@@ -17,6 +17,7 @@
 //! | `mounts` | mounts: added, changed, removed |
 //! | `nodes` | joins and heartbeats of cache nodes |
 //! | `rights` | permissions of callers |
+//! | `snapshot_mounts` | mounts of snapshots that follow a live mount; those that a team may add and remove |
 //! | `tokens` | tokens: created, listed, revoked |
 //! | `history` | views and mount numbers after changes were lost |
 //! | `validation` | checks and converts requests |
@@ -44,6 +45,7 @@ mod monitor_calls;
 mod mounts;
 mod nodes;
 mod rights;
+mod snapshot_mounts;
 mod teams;
 mod tokens;
 mod validation;

@@ -155,6 +155,7 @@ impl MetadataOptions {
             HEDGE_BUDGET_OPTION,
             NODES_ONLY_OPTION,
             ANONYMOUS_READ_OPTION,
+            crate::snapshot_mount::SNAPSHOT_OF_OPTION,
         ];
         options
             .iter()

@@ -207,6 +207,12 @@ impl MountTable {
         }
     }
 
+    /// Returns the table of `mounts`, which are taken from a valid one.
+    pub(crate) fn of(mounts: impl IntoIterator<Item = Mount>) -> Self {
+        let mounts = mounts.into_iter().map(|it| (it.path.clone(), it)).collect();
+        Self { mounts }
+    }
+
     /// Adds `mount`.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use millpond_net::tls::{PeerIdentity, PeerRole};
 use millpond_proto::credentials::CredentialScope;
+use millpond_proto::snapshot_mount::SNAPSHOT_OF_OPTION;
 use millpond_proto::wire::pb;
 use millpond_proto::{ErrorKind, MountPath};
 use tonic::Request;
@@ -66,7 +67,12 @@ impl CallerLimits {
     pub(super) fn filter_view(&self, view: &mut pb::View) {
         view.mounts.retain(|mount| self.may_use(&mount.path));
         for mount in &mut view.mounts {
-            self.credentials.withhold(&mut mount.options);
+            // The credentials of a snapshot are those of its base.
+            let credentials = match mount.options.get(SNAPSHOT_OF_OPTION) {
+                Some(base) if !self.may_use(base) => CredentialScope::None,
+                _ => self.credentials,
+            };
+            credentials.withhold(&mut mount.options);
         }
     }
 
@@ -107,6 +113,34 @@ impl CallerLimits {
                 );
                 Err(Failure::new(ErrorKind::Denied, message))
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_has_credentials_only_for_those_who_may_use_its_base() {
+        for (path, has_secret) in [("/team", true), ("/team/v1", false)] {
+            let options = [
+                (SNAPSHOT_OF_OPTION, "/team/train"),
+                ("secret_access_key", "hush"),
+            ];
+            let mut view = pb::View::default();
+            view.mounts.push(pb::Mount {
+                path: "/team/v1".to_owned(),
+                options: options.map(|(k, v)| (k.to_owned(), v.to_owned())).into(),
+                ..pb::Mount::default()
+            });
+            let limits = CallerLimits::for_request(&Request::new(()));
+            let limits = limits.with_token_for(vec![MountPath::parse(path).unwrap()]);
+            limits.filter_view(&mut view);
+            assert_eq!(
+                view.mounts[0].options.contains_key("secret_access_key"),
+                has_secret
+            );
         }
     }
 }

@@ -157,11 +157,12 @@ impl Control for ControlService {
         request: Request<pb::AddMountRequest>,
     ) -> RpcResult<pb::MountResponse> {
         let call = async {
-            self.authorize(&request, Right::Change)?;
+            let scope = self.authorize_jobs(&request, Right::Change)?;
             // A node may have to try the store before the leader can answer.
             leave_to_leader!(self, request, control_client.add_mount, within mounts::TRIAL_TIMEOUT * 2);
             let author = caller_name(&request);
-            self.create_mount(request.into_inner(), author).await
+            self.create_mount(request.into_inner(), &scope, author)
+                .await
         };
         self.answer_call(ControlRpc::AddMount, call).await
     }
@@ -190,10 +191,11 @@ impl Control for ControlService {
         request: Request<pb::RemoveMountRequest>,
     ) -> RpcResult<pb::MountResponse> {
         let call = async {
-            self.authorize(&request, Right::Change)?;
+            let scope = self.authorize_jobs(&request, Right::Change)?;
             leave_to_leader!(self, request, control_client.remove_mount);
             let author = caller_name(&request);
-            self.delete_mount(request.into_inner(), author).await
+            self.delete_mount(request.into_inner(), &scope, author)
+                .await
         };
         self.answer_call(ControlRpc::RemoveMount, call).await
     }

@@ -6,7 +6,7 @@
 //! | in plain text, from another user or host | see the status without secrets; everything with `--open-join` |
 //! | over TLS, as `node-N` | act as `node-N`, get a client certificate for its gateway, watch the view, write back and ship, see the status |
 //! | over TLS, as `client` | renew its certificate, watch the view, lock files, write back, see the status |
-//! | over TLS, with a token | get the certificate that the token is for; operators: everything; viewers: see everything but credentials; teams: run jobs in their mounts |
+//! | over TLS, with a token | get the certificate that the token is for; operators: everything; viewers: see everything but credentials; teams: run jobs in their mounts, and mount snapshots of them |
 //! | another coordinator | forward calls that it has checked |
 
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use millpond_net::tls::PeerRole;
 use millpond_proto::ring::MAX_WEIGHT;
 use millpond_proto::store_kind::{SNAPSHOT_PREFIX, VOLUME_PREFIX, is_snapshot};
 use millpond_proto::wire::pb;
-use millpond_proto::{ClusterId, Lock, LockCall, MountPath, MountTable, NodeId};
+use millpond_proto::{ClusterId, Lock, LockCall, Mount, MountPath, MountTable, NodeId};
 
 use crate::engine::command::JoinIdentity;
 use crate::engine::{MountChange, NewMount, NodeJoin, OperatorChange};
@@ -221,6 +221,12 @@ pub(super) fn add_mount(
     let added = mount.ufs.len() + mount.path.as_str().len() + text_size(&mount.options);
     check_table_size(table, added)?;
     Ok(mount)
+}
+
+/// Checks that a view with `table` has room for `mount`, with all that it inherits.
+pub(super) fn check_room_for(mount: &Mount, table: &MountTable) -> Result<(), Failure> {
+    let added = mount.ufs.len() + mount.path.as_str().len() + text_size(&mount.options);
+    check_table_size(table, added)
 }
 
 /// Checks a request to change the options of a mount in `table`.
@@ -481,7 +487,7 @@ mod tests {
         };
         let first = add_mount(big(1), &table).unwrap();
         table
-            .add(millpond_proto::Mount {
+            .add(Mount {
                 id: millpond_proto::MountId(1),
                 path: first.path,
                 ufs: first.ufs,
