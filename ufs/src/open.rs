@@ -41,6 +41,23 @@ pub async fn open(
     limited.encode().await
 }
 
+/// Opens the keys below `prefix` in the S3 `bucket`, to read objects that another program has
+/// named. Unlike that of a URI, this prefix may have several slashes in a row. A read then holds
+/// its whole range in memory.
+///
+/// # Errors
+/// The errors of [`open()`].
+#[compiled_once]
+pub async fn open_exact_prefix(
+    bucket: &str,
+    prefix: &str,
+    options: &BTreeMap<String, String>,
+    context: UfsContext,
+) -> Result<Arc<dyn Ufs>, UfsError> {
+    let parsed = UfsUri::exact_prefix(bucket, prefix).map_err(|error| invalid("s3", error))?;
+    Ok(open_parsed(parsed, options, &context).await?.store)
+}
+
 /// A driver within its limits, before the layers for write-back and encoding.
 #[expect(missing_debug_implementations, reason = "the options hold secrets")]
 pub struct LimitedStore<'a> {
@@ -102,6 +119,14 @@ pub async fn open_limited(
         };
         invalid(shown, error)
     })?;
+    open_parsed(parsed, options, context).await
+}
+
+async fn open_parsed<'a>(
+    parsed: UfsUri,
+    options: &'a BTreeMap<String, String>,
+    context: &UfsContext,
+) -> Result<LimitedStore<'a>, UfsError> {
     let options = OptionSet::new(parsed.to_string(), parsed.scheme(), options)?;
     let policy = RetryPolicy::from_options(&options)?;
     let concurrency = options.number("concurrency", context.concurrency, 1, MAX_CONCURRENCY)?;

@@ -49,7 +49,8 @@ millpond_proto::named_enum! {
 /// | `hf://`, `hf://owner/name[@revision]/dir` | the [model hub](crate::hub), or a part of it |
 ///
 /// Invariants: `root` has no `/` at either end (except that of `File`, which is an absolute
-/// path without one at its end, or `/`), no empty component, no `.` or `..`.
+/// path without one at its end, or `/`), no empty component, no `.` or `..`. Only
+/// [`open_exact_prefix`](crate::open::open_exact_prefix) makes one with empty components.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct UfsUri {
     scheme: Scheme,
@@ -103,6 +104,16 @@ impl UfsUri {
                 "unknown scheme {other:?}; expected s3, gs, az, abfs, file, ec, hf, memory, http or https"
             ))),
         }
+    }
+
+    /// Returns the URI of the keys below `prefix` in the S3 `bucket`. Slashes stay as they are.
+    pub(crate) fn exact_prefix(bucket: &str, prefix: &str) -> Result<Self, ParseUriError> {
+        let mut names = prefix.split('/').filter(|name| !name.is_empty());
+        names.try_for_each(|name| parse_prefix(name).map(drop))?;
+        Ok(Self {
+            root: prefix.to_owned(),
+            ..Self::bucket(Scheme::S3, bucket)?
+        })
     }
 
     /// Returns the type of the store.

@@ -150,6 +150,12 @@ pub(crate) trait ObjectWriter: Debug + Send + Sync + 'static {
         None
     }
 
+    /// Reads the bytes `range` of `object`, whose key may have an empty name, into memory. Returns
+    /// `None` if the store has no way to do that.
+    async fn read_any_key(&self, _: &ObjectMeta, _: Range<u64>) -> Result<Option<Bytes>, UfsError> {
+        Ok(None)
+    }
+
     /// Tests once whether the store checks the conditions of writes. There is no object at `key`,
     /// and none is left there.
     async fn find_conditions(&self, _: &str) -> Result<(), UfsError> {
@@ -281,8 +287,9 @@ pub(crate) trait TagBackend: Send + Sync {
 /// Lists, describes and removes the versions of objects.
 #[async_trait]
 pub(crate) trait VersionBackend: Send + Sync {
-    /// Returns the state of the bucket's versioning.
-    async fn versioning(&self) -> Result<Versioning, UfsError>;
+    /// Returns the state of the bucket's versioning for the keys that begin with `below`. It is
+    /// `Suspended` if that may hold for some of them.
+    async fn versioning(&self, below: &str) -> Result<Versioning, UfsError>;
 
     /// Returns the version `id` of the object at `key`, or its latest, with its headers and its id.
     /// Returns `None` if there is no such version.

@@ -45,7 +45,7 @@ impl ObjectTree {
             }
             ObjectCall::Versioning => {
                 return Ok(ObjectAnswer::Versioning(match self.writer().versions() {
-                    Some(versions) => versions.versioning().await?,
+                    Some(versions) => versions.versioning(&self.directory(path)?).await?,
                     None => Versioning::Off,
                 }));
             }

@@ -12,7 +12,8 @@ use object_store::list::{PaginatedListOptions, PaginatedListResult};
 
 use crate::error::{UfsError, UfsOp};
 use crate::object::backend::{
-    BackendTraits, Backslash, DescribedObject, HeadResult, ObjectBackend, ObjectWriter, RawPage,
+    BackendTraits, Backslash, DescribedObject, HeadResult, ObjectBackend, ObjectMeta, ObjectWriter,
+    RawPage,
 };
 use crate::object::bucket_reader::{
     BucketClient, BucketReader, ReadResponse, is_directory, is_stub, modified_version, to_meta,
@@ -301,6 +302,18 @@ impl ObjectBackend for StoreBackend {
         range: Range<u64>,
         describes: bool,
     ) -> Result<(ByteStream, Option<DescribedObject>), UfsError> {
+        // The client of `object_store` cannot name such a key, which only an exact prefix has.
+        if key.split('/').any(str::is_empty) {
+            let object = ObjectMeta {
+                key: key.to_owned(),
+                size: range.end,
+                version: Some(version.clone()),
+                mtime: None,
+            };
+            if let Some(bytes) = self.writer.read_any_key(&object, range.clone()).await? {
+                return Ok((Box::pin(futures::stream::iter([Ok(bytes)])), None));
+            }
+        }
         let log = match describes {
             true => CallLog::with_headers(),
             false => CallLog::new(None),

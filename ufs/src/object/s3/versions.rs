@@ -33,15 +33,14 @@ impl S3Writer {
 
 #[async_trait]
 impl VersionBackend for S3Writer {
-    async fn versioning(&self) -> Result<Versioning, UfsError> {
+    async fn versioning(&self, below: &str) -> Result<Versioning, UfsError> {
         let request =
             StoreRequest::new(Method::GET, UfsOp::GetAttributes, "").query("versioning", "");
         match self.client.send(&request).await {
-            Ok(answer) => Ok(match answer.xml_text("Status").as_deref() {
-                Some("Enabled") => Versioning::Enabled,
-                Some("Suspended") => Versioning::Suspended,
-                _ => Versioning::Off,
-            }),
+            Ok(answer) => Ok(parse_versioning(
+                &String::from_utf8_lossy(&answer.body),
+                below,
+            )),
             Err(refused) if refused.status == 501 => Ok(Versioning::Off),
             Err(refused) => Err(refused.error),
         }
@@ -136,6 +135,22 @@ fn request<'a>(method: Method, op: UfsOp, key: &'a str, id: Option<&str>) -> Sto
     }
 }
 
+/// Parses the answer to `GetBucketVersioning`, for the keys that begin with `below`.
+fn parse_versioning(document: &str, below: &str) -> Versioning {
+    // MinIO keeps no versions of the keys that begin with one of these patterns.
+    let mut excluded = xml::elements(document, &["ExcludedPrefixes"])
+        .filter_map(|element| xml::text(element.content, "Prefix"));
+    let may_match = |pattern: String| {
+        let start = pattern.split(['*', '?']).next().unwrap_or_default();
+        start.starts_with(below) || below.starts_with(start)
+    };
+    match xml::text(document, "Status").as_deref() {
+        Some("Enabled") if !excluded.any(may_match) => Versioning::Enabled,
+        Some("Enabled" | "Suspended") => Versioning::Suspended,
+        _ => Versioning::Off,
+    }
+}
+
 /// Parses the answer to `ListObjectVersions`, and removes `below` from its keys.
 fn parse_page(document: &str, below: &str) -> VersionPage {
     use xml::text;
@@ -174,6 +189,26 @@ fn parse_page(document: &str, below: &str) -> VersionPage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_excluded_prefix_suspends_the_directories_that_it_may_touch() {
+        for (pattern, below, expected) in [
+            ("set/", "set/train/", Versioning::Suspended),
+            ("set/tmp/*", "set/", Versioning::Suspended),
+            ("*/_temporary", "set/", Versioning::Suspended),
+            ("tmp/", "", Versioning::Suspended),
+            ("set/tmp/*", "set/train/", Versioning::Enabled),
+            ("set2", "set/", Versioning::Enabled),
+        ] {
+            let document = format!(
+                "<VersioningConfiguration><Status>Enabled</Status>\
+                 <ExcludedPrefixes><Prefix>tmp/x</Prefix></ExcludedPrefixes>\
+                 <ExcludedPrefixes><Prefix>{pattern}</Prefix></ExcludedPrefixes>\
+                 </VersioningConfiguration>"
+            );
+            assert_eq!(parse_versioning(&document, below), expected, "{pattern}");
+        }
+    }
 
     #[test]
     fn a_page_has_paths_below_the_directory() {

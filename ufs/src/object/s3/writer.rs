@@ -472,6 +472,17 @@ impl ObjectWriter for S3Writer {
         }
     }
 
+    async fn read_any_key(
+        &self,
+        object: &ObjectMeta,
+        range: std::ops::Range<u64>,
+    ) -> Result<Option<Bytes>, UfsError> {
+        self.client
+            .read_range(UfsOp::Read, object, range)
+            .await
+            .map(Some)
+    }
+
     fn parse_description(&self, key: &str, headers: HeaderMap) -> Option<DescribedObject> {
         let answer = StoreAnswer::without_body(headers);
         if self.versions().is_some() {
